@@ -23,7 +23,7 @@ use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tenure::{Acquire, HashSeed, Lease, LockManager, ManualClock, Mode, OwnerId};
+use tenure::{Acquire, FencingToken, HashSeed, Lease, LockManager, ManualClock, Mode, OwnerId};
 
 const TTL: Duration = Duration::from_secs(60);
 const ME: OwnerId = OwnerId(1);
@@ -37,6 +37,9 @@ const BATCH: u64 = 16;
 /// Keys that take turns, and leases that end together.
 const MANY: u64 = 1_000;
 
+/// Leases of a large table. It is as full as one with a million, and quicker to fill.
+const LARGE: u64 = 1_000_000 / 16;
+
 /// The same in each run, so that the same keys share a bucket.
 const SEED: HashSeed = HashSeed::new(1);
 
@@ -44,7 +47,7 @@ type Done = Result<(), Box<dyn Error>>;
 type Operation = fn(u64) -> Done;
 
 /// The operations, by their names in `benches/instructions.txt`.
-const OPERATIONS: [(&str, Operation); 21] = [
+const OPERATIONS: [(&str, Operation); 25] = [
     ("pair", pair),
     ("pair_1k_keys", pair_1k_keys),
     ("pair_beside", pair_beside),
@@ -66,6 +69,10 @@ const OPERATIONS: [(&str, Operation); 21] = [
     ("expiry", expiry),
     ("expiry_by_driver", expiry_by_driver),
     ("hand_over", hand_over),
+    ("large_pair", large_pair),
+    ("large_refused", large_refused),
+    ("large_renew_by_token", large_renew_by_token),
+    ("growth", growth),
 ];
 
 fn main() -> Done {
@@ -96,7 +103,20 @@ fn measured<R>(work: impl FnOnce() -> R) -> R {
 
 /// A manager with the default clock and driver, after everything that happens only once.
 fn manager() -> Result<LockManager, Box<dyn Error>> {
-    let locks = LockManager::builder().hash_seed(SEED).build()?;
+    warmed(LockManager::builder().hash_seed(SEED).build()?)
+}
+
+/// The same without a driver: the calling thread does all the work of a resize, alike in each run.
+fn driverless() -> Result<LockManager, Box<dyn Error>> {
+    warmed(
+        LockManager::builder()
+            .hash_seed(SEED)
+            .driver(false)
+            .build()?,
+    )
+}
+
+fn warmed(locks: LockManager) -> Result<LockManager, Box<dyn Error>> {
     // The clock's thread sleeps until there are enough readings. Until then no two readings are the same.
     while locks.now() != locks.now() {
         thread::yield_now();
@@ -378,6 +398,58 @@ fn hand_over(times: u64) -> Done {
             };
         }
         held.release()?;
+        Ok(())
+    })
+}
+
+/// Leaves the keys below `leases` held, and returns their tokens.
+fn fill(locks: &LockManager, leases: u64) -> Result<Vec<FencingToken>, Box<dyn Error>> {
+    let grant = |key| Ok(locks.try_acquire(key, ME, TTL)?.detach());
+    (0..leases).map(grant).collect()
+}
+
+/// Of other keys, while [`LARGE`] leases are out.
+fn large_pair(times: u64) -> Done {
+    let locks = &driverless()?;
+    fill(locks, LARGE)?;
+    pairs(locks, LARGE..=2 * LARGE, times)
+}
+
+fn large_refused(times: u64) -> Done {
+    let locks = &driverless()?;
+    fill(locks, LARGE)?;
+    let ttl = black_box(TTL);
+    measured(move || {
+        for (key, _) in (0..LARGE).cycle().zip(0..times) {
+            assert!(black_box(locks.try_acquire(key, ME, ttl)).is_err());
+        }
+    });
+    Ok(())
+}
+
+fn large_renew_by_token(times: u64) -> Done {
+    let locks = &driverless()?;
+    let tokens = &fill(locks, LARGE)?;
+    let first = black_box(TTL);
+    measured(move || {
+        let mut ttl = first;
+        for (key, _) in (0..tokens.len()).cycle().zip(0..times) {
+            ttl += LATER;
+            black_box(locks.renew(key, tokens[key], ttl)?);
+        }
+        Ok(())
+    })
+}
+
+/// A grant that stays, with its share of the resizes.
+fn growth(times: u64) -> Done {
+    let locks = &driverless()?;
+    // Beyond the wheel's horizon: the work of the wheel does not depend on how long the run takes.
+    let ttl = black_box(1_000 * TTL);
+    measured(move || {
+        for key in 0..times {
+            locks.try_acquire(key, ME, ttl)?.detach();
+        }
         Ok(())
     })
 }

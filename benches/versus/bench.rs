@@ -1,5 +1,7 @@
 //! Measures the rows.
 
+use std::time::Duration;
+
 use tenure_benches::measure::{Budget, Kind, Lane, interleave};
 
 use crate::options::Options;
@@ -24,7 +26,8 @@ impl Bench {
         self.options.wants_row(name)
     }
 
-    /// Measures operations of so many threads. The contenders take turns of some milliseconds.
+    /// Measures operations of so many threads, on a quiet core and on a busy one: two rows. The contenders take
+    /// turns of some milliseconds.
     pub(crate) fn slices(
         &mut self,
         name: &str,
@@ -33,14 +36,20 @@ impl Bench {
         lanes: &[Lane<'_>],
     ) {
         eprintln!("Measuring {name}");
-        let budget = if self.options.test {
-            Budget::Operations(100)
+        let (quiet, busy) = if self.options.test {
+            (
+                Budget::Operations(100),
+                Budget::BusyTime(Duration::from_millis(1)),
+            )
         } else {
-            Budget::Time(self.options.slice(lanes.len()))
+            let time = self.options.slice(lanes.len());
+            (Budget::Time(time), Budget::BusyTime(time))
         };
-        let tracks = interleave(lanes, threads, self.options.rounds(), budget);
-        self.rows
-            .push(Row::new(name, operation, &series_of(&tracks)));
+        for (name, budget) in [(name, quiet), (&format!("{name}, busy"), busy)] {
+            let tracks = interleave(lanes, threads, self.options.rounds(), budget);
+            self.rows
+                .push(Row::new(name, operation, &series_of(&tracks)));
+        }
     }
 
     /// Measures longer tasks. The contenders take turns, so many rounds.

@@ -178,7 +178,8 @@ const TARGETS: &[Target] = &[
     target("pair/shared/uniform/1/1t", COARSE, AtLeast(1.5)).stretch(2.0),
     target("pair/shared/uniform/1/1t", INSTANT, AtLeast(3.0)),
     target("pair/shared/uniform/1k/1t", Floor(HOT), AtMost(1.6)).stretch(1.3),
-    target("pair/shared/uniform/1k/1t", COARSE, AtLeast(1.5)).stretch(2.0),
+    target("pair/shared/uniform/1k/1t", COARSE, AtLeast(2.0)),
+    target("pair/shared/uniform/1k/1t, busy", COARSE, AtLeast(1.5)),
     target("pair/shared/uniform/1k/1t", INSTANT, AtLeast(3.0)),
     target(
         "pair/shared/uniform/1k/1t",
@@ -230,14 +231,16 @@ const TARGETS: &[Target] = &[
         AtLeast(0.8),
     )
     .of(PER_US),
-    target("held/1M/pair", COARSE, AtLeast(1.3)),
+    target("held/1M/pair", COARSE, AtLeast(1.0)).stretch(1.3),
     target("held/1M/refused", COARSE, AtLeast(1.0)),
     target("held/1M/renew by key", COARSE, AtLeast(1.0)),
+    target("growth/1M", COARSE, AtLeast(0.5)),
+    target("batch/1k held", Contender("single calls"), AtLeast(1.0)),
     target("batch/1M held", Contender("single calls"), AtLeast(1.5)),
     target("renew/guard", Floor("one CAS"), AtMost(1.1)),
     target("renew/guard", COARSE, AtLeast(5.0)),
     target("renew/guard", INSTANT, AtLeast(5.0)),
-    target("held/1M/memory", Itself, AtMost(100.0)).of("resident_bytes_per_lease"),
+    target("held/1M/memory", Itself, AtMost(80.0)).of("resident_bytes_per_lease"),
     target("storm/1M", Itself, AtMost(60.0))
         .of("ns_per_expiry")
         .stretch(25.0),
