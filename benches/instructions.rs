@@ -38,7 +38,7 @@ const BATCH: u64 = 16;
 const MANY: u64 = 1_000;
 
 /// Leases of a large table. It is as full as one with a million, and quicker to fill.
-const LARGE: u64 = 1_000_000 / 16;
+const LARGE: u64 = 1_000_000 / 4;
 
 /// The same in each run, so that the same keys share a bucket.
 const SEED: HashSeed = HashSeed::new(1);

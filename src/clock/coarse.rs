@@ -262,13 +262,21 @@ impl CoarseClock {
         })
     }
 
-    /// Creates a clock without a ticker. Only [`ticked`](Self::ticked) may be called.
+    /// Creates a clock without a ticker. Only [`ticked`](Self::ticked) and [`at_most`](Self::at_most) may be called.
     pub(crate) fn stopped() -> Self {
         let timers = Timers {
             sleep: sleep_or_stop,
             tick: Duration::ZERO,
         };
-        Self::start(COARSEST, Real::System(SystemClock::new()), timers, |_| None)
+        let clock = Self::start(COARSEST, Real::System(SystemClock::new()), timers, |_| None);
+        clock.shared.word.stop();
+        clock
+    }
+
+    /// Returns the reading in nanoseconds if the ticker is running, and else a number above all readings.
+    #[inline(always)]
+    pub(crate) fn at_most(&self) -> u64 {
+        self.shared.word.at_most()
     }
 
     /// Returns the reading in nanoseconds, if the ticker is running.

@@ -1,8 +1,8 @@
 //! The state word of a coarse clock: a time, and two flags that say if it can be trusted.
 //!
 //! ```text
-//!   63                                   2   1        0
-//!   [ nanoseconds since the origin         | ASLEEP | UNUSED ]     62 bits are 146 years
+//!   63       62       61                           0
+//!   [ ASLEEP | UNUSED | nanoseconds since the origin ]     62 bits are 146 years
 //! ```
 //!
 //! | ASLEEP | UNUSED | the ticker … | a reader … |
@@ -40,10 +40,10 @@
 
 use crate::sync::{AtomicU64, Ordering};
 
-const UNUSED: u64 = 0b01;
-const ASLEEP: u64 = 0b10;
+const UNUSED: u64 = 1 << 62;
+const ASLEEP: u64 = 1 << 63;
 const FLAGS: u64 = UNUSED | ASLEEP;
-const SHIFT: u32 = 2;
+const TIME: u64 = !FLAGS;
 
 #[derive(Debug)]
 pub(super) struct TickWord(AtomicU64);
@@ -59,27 +59,34 @@ impl TickWord {
     #[inline]
     pub(super) fn trusted(&self) -> Option<u64> {
         let word = self.0.load(Ordering::Relaxed);
-        if word & FLAGS == 0 {
-            Some(word >> SHIFT)
-        } else {
-            None
-        }
+        (word & FLAGS == 0).then_some(word)
+    }
+
+    /// Returns the trusted time, or else a number above all times: the flags are the highest bits.
+    #[inline(always)]
+    pub(super) fn at_most(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// For a clock without a ticker: makes [`at_most`](Self::at_most) the greatest number.
+    pub(super) fn stop(&self) {
+        self.0.store(u64::MAX, Ordering::Relaxed);
     }
 
     /// Tells the ticker that the clock is in use, and returns the time. Returns `None` if the
     /// ticker is asleep.
     pub(super) fn mark_used(&self) -> Option<u64> {
         let mark = |word: u64| (word & ASLEEP == 0).then_some(word & !UNUSED);
-        self.update(mark).map(|before| before >> SHIFT)
+        self.update(mark).map(|before| before & TIME)
     }
 
     /// Raises the time to `real`, and keeps the flags. Returns the new time and the time before.
     pub(super) fn publish(&self, real: u64) -> (u64, u64) {
-        let raise = |word: u64| (word >> SHIFT < real).then_some(pack(real, word & FLAGS));
+        let raise = |word: u64| (word & TIME < real).then_some(pack(real, word & FLAGS));
         if let Some(before) = self.update(raise) {
-            (clamp(real), before >> SHIFT)
+            (clamp(real), before & TIME)
         } else {
-            let later = self.0.load(Ordering::Relaxed) >> SHIFT;
+            let later = self.0.load(Ordering::Relaxed) & TIME;
             (later, later)
         }
     }
@@ -98,7 +105,7 @@ impl TickWord {
     /// For the ticker: publishes the time, and marks the ticker as awake. Returns `true` if the
     /// clock was not read since the last tick.
     pub(super) fn tick(&self, real: u64) -> bool {
-        let tick = |word: u64| Some(pack(real.max(word >> SHIFT), UNUSED));
+        let tick = |word: u64| Some(pack(real.max(word & TIME), UNUSED));
         self.update(tick).is_some_and(|before| before & UNUSED != 0)
     }
 
@@ -125,15 +132,11 @@ impl TickWord {
 /// Limits a time to what the word can hold: after 146 years the time stands still, and does not
 /// wrap.
 const fn clamp(nanos: u64) -> u64 {
-    if nanos > u64::MAX >> SHIFT {
-        u64::MAX >> SHIFT
-    } else {
-        nanos
-    }
+    if nanos > TIME { TIME } else { nanos }
 }
 
 const fn pack(nanos: u64, flags: u64) -> u64 {
-    clamp(nanos) << SHIFT | flags
+    clamp(nanos) | flags
 }
 
 /// One test body, with and without loom. An `hour` passes only while the ticker sleeps, and a
@@ -275,15 +278,21 @@ mod tests {
 
     fn state(word: &TickWord) -> (u64, u64) {
         let word = word.0.load(Ordering::Relaxed);
-        (word >> SHIFT, word & FLAGS)
+        (word & TIME, word & FLAGS)
     }
 
     #[test]
     fn every_step_does_what_the_table_says() {
-        for flags in 0..=FLAGS {
+        for flags in [0, UNUSED, ASLEEP, FLAGS] {
             let asleep = flags & ASLEEP != 0;
 
             assert_eq!(word(flags).trusted(), (flags == 0).then_some(THEN));
+            let at_most = word(flags).at_most();
+            assert!(if flags == 0 {
+                at_most == THEN
+            } else {
+                at_most > TIME
+            });
 
             let used = word(flags);
             assert_eq!(used.mark_used(), (!asleep).then_some(THEN));
@@ -316,12 +325,12 @@ mod tests {
     #[test]
     fn after_146_years_time_stands_still_and_the_flags_stay_whole() {
         let word = TickWord::new();
-        word.tick((u64::MAX >> SHIFT) + 1);
-        assert_eq!(state(&word), (u64::MAX >> SHIFT, UNUSED));
+        word.tick(TIME + 1);
+        assert_eq!(state(&word), (TIME, UNUSED));
         word.tick(u64::MAX);
-        assert_eq!(state(&word), (u64::MAX >> SHIFT, UNUSED));
-        assert_eq!(word.publish(u64::MAX).0, u64::MAX >> SHIFT);
-        assert_eq!(state(&word), (u64::MAX >> SHIFT, UNUSED));
+        assert_eq!(state(&word), (TIME, UNUSED));
+        assert_eq!(word.publish(u64::MAX).0, TIME);
+        assert_eq!(state(&word), (TIME, UNUSED));
     }
 
     #[test]

@@ -1,24 +1,34 @@
 //! Batches: the same operation on many keys, one after the other.
 //!
-//! The memory of all of them is loaded first, so that their cache misses overlap.
+//! The memory of all of them is fetched first, so that their cache misses overlap.
 
 use super::Engine;
-use super::grant::Denied;
+use super::grant::Located;
 use crate::engine::thread_state;
-use crate::queue::{Acquired, PlainRequest};
+use crate::error::AcquireError;
+use crate::queue::PlainRequest;
 pub(crate) use crate::table::CHUNK;
-use crate::table::{Ended, Handle, Layout};
+use crate::table::{Cell, Ended, Handle, Layout};
 use crate::types::{Key, Mode};
 
 impl<L: Layout> Engine<L> {
+    /// Whether a batch is faster than single calls: the table is large, or a reading of the clock is more than a load.
+    #[inline]
+    pub(crate) fn gains_by_batches(&self) -> bool {
+        !self.time.is_coarse()
+            || self
+                .with_fast(|thread| Some(thread.is_large()))
+                .unwrap_or(true)
+    }
+
     /// Grants each of the keys in order, and passes the answers to `answer`. Takes at most [`CHUNK`] keys.
     /// One reading of the clock serves all grants that are simple.
     #[inline]
-    pub(crate) fn grant_chunk(
-        &self,
+    pub(crate) fn grant_chunk<'e>(
+        &'e self,
         keys: &[Key],
         plain: impl Fn(Key) -> PlainRequest,
-        mut answer: impl FnMut(Key, Result<Acquired, Denied>),
+        mut answer: impl FnMut(Key, Result<Located<'e>, AcquireError>),
     ) {
         let mut hashes = [0; CHUNK];
         for (hash, key) in hashes.iter_mut().zip(keys) {
@@ -31,15 +41,19 @@ impl<L: Layout> Engine<L> {
         let mut now = self.time.now();
         for (key, hash) in keys.iter().zip(hashes) {
             let plain = plain(*key);
-            let granted = match self.grant_fast_at(now, *hash, plain, Mode::Exclusive) {
-                Ok(acquired) => Ok(acquired),
-                Err(begun) => {
-                    let granted = self.grant_chain(begun, &{ plain });
-                    // The slow path may have taken a while, or have run code of the user's.
-                    now = self.time.now();
-                    granted
+            let simple = match self.take_stamped(now, &plain) {
+                Some(mut state) => {
+                    let answer = self.ask_chain(&mut state, *hash, &plain);
+                    self.conclude(state, answer)
                 }
+                None => Err(thread_state::take(self)),
             };
+            let granted = simple.unwrap_or_else(|state| {
+                let granted = self.grant_slow(state, (now, *hash), &{ plain }, Mode::Exclusive);
+                // The slow path may have taken a while, or have run code of the user's.
+                now = self.time.now();
+                Ok(self.locate(granted?))
+            });
             answer(*key, granted);
         }
     }
@@ -52,22 +66,32 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Like [`release`](Self::release), but one reading of the clock serves all releases that are simple.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn release_in_chunk(
         &self,
         now: &mut u64,
-        handle: Handle,
+        (handle, cell): (Handle, Option<Cell<'_>>),
         deadline: u64,
         key: Key,
         token: u64,
     ) -> Result<(), Ended> {
-        match self.release_fast(*now, handle, deadline, token) {
-            Ok(()) => Ok(()),
-            Err(begun) => {
-                let released = self.release_slow(begun, handle, key, token, *now, false);
-                *now = self.time.now();
-                released
-            }
+        if self.release_fast(*now, (handle, cell), deadline, token) {
+            return Ok(());
         }
+        self.release_in_chunk_slow(now, handle, key, token)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn release_in_chunk_slow(
+        &self,
+        now: &mut u64,
+        handle: Handle,
+        key: Key,
+        token: u64,
+    ) -> Result<(), Ended> {
+        let released = self.release_slow(handle, key, token, *now, false);
+        *now = self.time.now();
+        released
     }
 }

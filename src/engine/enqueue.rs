@@ -605,7 +605,12 @@ impl<L: Layout> Engine<L> {
                 });
             } else {
                 // An error says that the lease has expired meanwhile, which is as good.
-                let _ = self.release(acquired.handle, acquired.deadline, key, acquired.token);
+                let _ = self.release(
+                    (acquired.handle, None),
+                    acquired.deadline,
+                    key,
+                    acquired.token,
+                );
             }
             waiter.take();
         }

@@ -1,22 +1,18 @@
 //! Grants: the functions behind `try_acquire`, from the fastest to the slowest.
 //!
-//! `LockManager::try_acquire` calls them in this order, until one gives an answer:
+//! They run in this order, until one gives an answer:
 //!
-//! 1. [`grant_fast`](Engine::grant_fast): the bucket of the key is empty. One compare-and-swap grants the
-//!    lease.
-//! 2. [`refuse_fast`](Engine::refuse_fast): the first lease in the bucket is the key's, and is live. The
-//!    caller is refused.
-//! 3. [`grant_chain`](Engine::grant_chain): the bucket has a few leases and nothing else. Grants the key, or
-//!    refuses.
+//! 1. [`grant_fast`](Engine::grant_fast): the thread has a *stamp* for this TTL and this reading of the clock, which is
+//!    the deadline in all forms that a grant needs. If not, [`grant`](Engine::grant) reads the clock and makes one.
+//! 2. `grant_stamped`: the bucket of the key is empty, and one compare-and-swap grants the lease. Or the first lease in
+//!    the bucket is the key's, and the caller is refused.
+//! 3. `grant_chain`, or `grant_beside` for a lease that is not exclusive: the bucket has a few leases and no mark.
 //! 4. `grant_slow`: everything else that the table can decide, such as expired leases, a resize, or the limit
 //!    on leases.
 //! 5. [`enter_now`](Engine::enter_now) in `enqueue.rs`: the key has a queue, which decides.
 //!
-//! An acquisition in another mode goes from step 1 to step 3 ([`grant_in_mode`](Engine::grant_in_mode)).
-//!
-//! Each function that gives no answer passes a [`Begun`] on, so that the clock is read and the key is hashed
-//! once. If step 1 fails before it has looked at the bucket, step 2 is left out. A manager that keeps the
-//! names of keys goes from step 1 to step 5, through [`grant_by_queue`](Engine::grant_by_queue).
+//! Steps 1 and 2 are inlined into the caller. A value that only a later step needs would take one of their registers. So
+//! those steps find the time and the TTL in the stamp.
 
 use std::time::Duration;
 
@@ -27,32 +23,37 @@ use super::thread_state::{self, ThreadState};
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, PlainRequest, Request, Shortage};
-use crate::sync::Ordering;
 use crate::table::{
-    Ask, ChainGrant, Contents, Granted, LastStamp, Layout, Local, MAX_TOKEN, Refused, Stamp,
+    Ask, Cell, ChainGrant, Contents, Granted, LastStamp, Layout, Local, MAX_TOKEN, Refused, Stamp,
 };
 use crate::types::{FencingToken, Key, Mode, OwnerId};
+use crate::wheel::Wheel;
 
 /// The highest `at_least` that a caller may ask for. A jump of tokens moves the tokens of all keys, so the
 /// rest of the range is kept for later grants: 2^56 of the busiest key.
 pub(crate) const MAX_AT_LEAST: u64 = FencingToken::MAX.get() - (1 << 56);
 
-/// An acquisition that the fast path did not decide, with the work that is already done for it.
+/// A lease with the address of its cell, which spares its release the look-up. For a lease that a queue holds, that is
+/// the null cell.
+pub(crate) type Located<'e> = (Acquired, Cell<'e>);
+
+/// The part of a request that is not in the thread's stamp.
 #[derive(Debug)]
-pub(crate) struct Begun {
-    /// The state that was in the thread's slot, this engine's or another's.
-    last: Option<Box<ThreadState>>,
-    now: u64,
-    hash: u64,
-    /// `last` is this engine's state, and has the deadline of the request, which is valid.
-    checked: bool,
+struct Unstamped {
+    key: Key,
+    owner: u64,
+    at_least: u64,
 }
 
-impl Begun {
-    /// Whether a fast path has looked at the bucket.
+impl Unstamped {
     #[inline(always)]
-    pub(crate) fn is_checked(&self) -> bool {
-        self.checked
+    fn with(&self, last: &LastStamp) -> PlainRequest {
+        PlainRequest {
+            key: self.key,
+            owner: self.owner,
+            ttl: last.ttl(),
+            at_least: self.at_least,
+        }
     }
 }
 
@@ -99,125 +100,66 @@ impl From<Denied> for AcquireError {
 }
 
 impl<L: Layout> Engine<L> {
-    /// Grants a lease of `ttl` from now, if that is simple. If not, the caller goes on with
-    /// [`refuse_fast`](Self::refuse_fast) or [`grant_chain`](Self::grant_chain).
-    ///
-    /// These are separate functions, so that the caller keeps a simple grant in registers.
+    /// Grants a lease in any mode that the table has room for, or says why not. Never waits. `None` if the thread has
+    /// no stamp for it: then the caller goes on with [`grant`](Self::grant).
     #[inline(always)]
-    pub(crate) fn grant_fast(&self, plain: PlainRequest) -> Result<Acquired, Begun> {
-        let now = self.time.now();
-        self.grant_fast_at(now, self.table.hash(plain.key), plain, Mode::Exclusive)
+    pub(crate) fn grant_fast(
+        &self,
+        plain: PlainRequest,
+        mode: Mode,
+    ) -> Option<Result<Located<'_>, AcquireError>> {
+        let hash = self.table.hash(plain.key);
+        let state = self.take_fast()?;
+        if !state.last.is_of(self.time.now_at_most(), plain.ttl) || plain.at_least > MAX_AT_LEAST {
+            thread_state::put_back(state);
+            return None;
+        }
+        Some(self.grant_stamped(state, hash, plain, mode))
     }
 
-    /// Grants a lease in any mode that the table has room for, or says why not. Never waits.
+    /// The same with its fallback.
     #[inline(always)]
     pub(crate) fn grant_in_mode(
         &self,
         plain: PlainRequest,
         mode: Mode,
-    ) -> Result<Acquired, Denied> {
-        let (now, hash) = (self.time.now(), self.table.hash(plain.key));
-        match self.grant_fast_at(now, hash, plain, mode) {
-            Ok(acquired) => Ok(acquired),
+    ) -> Result<Located<'_>, AcquireError> {
+        match self.grant_fast(plain, mode) {
+            Some(answer) => answer,
             // A copy: the original stays in registers.
-            Err(begun) => self.grant_beside(begun, &{ plain }, mode),
+            None => Ok(self.locate(self.grant(&{ plain }, mode)?)),
         }
     }
 
-    /// Grants the lease if that is simple, for an acquisition that would wait. `Err(true)` if a live lease is in
-    /// the way, and the key has no queue yet.
-    pub(crate) fn grant_or_wait(&self, plain: PlainRequest, mode: Mode) -> Result<Acquired, bool> {
+    /// The same for the first grant of a tick, and for all grants with a clock that is not coarse.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn grant(&self, plain: &PlainRequest, mode: Mode) -> Result<Acquired, AcquireError> {
         let (now, hash) = (self.time.now(), self.table.hash(plain.key));
-        let begun = match self.grant_fast_at(now, hash, plain, mode) {
-            Ok(acquired) => return Ok(acquired),
-            Err(begun) => begun,
-        };
-        let mut state = thread_state::take_after(self, begun.last);
-        if !begun.checked {
-            thread_state::put(state);
-            return Err(false);
+        match self.take_stamped(now, plain) {
+            Some(state) => self
+                .grant_stamped(state, hash, *plain, mode)
+                .map(|located| located.0),
+            None => Ok(self.grant_slow(thread_state::take(self), (now, hash), plain, mode)?),
         }
-        let stamp = state.last.stamp.of_mode(mode);
-        let ask = plain.ask(hash, stamp.deadline, mode);
-        let is_live = |deadline| self.time.is_before(now, deadline);
-        let granted = if mode == Mode::Exclusive {
-            match self.table.grant_chain(&mut state, &ask, &stamp, is_live) {
-                ChainGrant::Granted(granted) => Ok(granted),
-                ChainGrant::Held(_) => Err(true),
-                ChainGrant::Neither => Err(false),
-            }
-        } else {
-            self.table
-                .grant_beside(&mut state, &ask, &stamp, is_live)
-                .ok_or(false)
-        };
-        if let Ok(granted) = &granted {
-            self.schedule(granted.handle.cell(), granted.wheel, ask.deadline);
-        }
-        if state.has_chores() {
-            self.with_state(state, now, |_| ());
-        } else {
-            thread_state::put_back(state);
-        }
-        granted.map(|granted| Acquired::new(&granted, ask.deadline))
     }
 
-    /// The same at a given reading of the clock, with the hash of the key.
     #[inline(always)]
-    pub(super) fn grant_fast_at(
-        &self,
-        now: u64,
-        hash: u64,
-        plain: PlainRequest,
-        mode: Mode,
-    ) -> Result<Acquired, Begun> {
-        let in_range = plain.at_least <= MAX_AT_LEAST;
-        let begun = |last, checked| Begun {
-            last,
-            now,
-            hash,
-            checked,
-        };
-        let mut state = match thread_state::take_last(self.fast_id.load(Ordering::Relaxed)) {
-            Ok(state) => state,
-            Err(last) => return Err(begun(last, false)),
-        };
-        let thread = &mut *state;
-        if !thread.last.is_of(now, plain.ttl) && !self.stamp(thread, now, plain.ttl) {
-            return Err(begun(Some(state), false));
+    pub(crate) fn locate(&self, acquired: Acquired) -> Located<'_> {
+        let cell = self.table.cell(acquired.handle.cell());
+        (acquired, cell)
+    }
+
+    /// Takes the thread's state, with a stamp for that request. `None` if there is no fast path for it.
+    #[inline(always)]
+    pub(super) fn take_stamped(&self, now: u64, plain: &PlainRequest) -> Option<Box<ThreadState>> {
+        let mut state = self.take_fast()?;
+        let stamped = state.last.is_of(now, plain.ttl) || self.stamp(&mut state, now, plain.ttl);
+        if stamped && plain.at_least <= MAX_AT_LEAST {
+            return Some(state);
         }
-        let stamp = thread.last.stamp.of_mode(mode);
-        let ask = plain.ask(hash, stamp.deadline, mode);
-        // Checked this late because the compiler knows the answer for a grant of any token, and drops the
-        // check.
-        if !in_range {
-            return Err(begun(Some(state), false));
-        }
-        let Some(granted) = self.table.grant_fast(thread, &ask, &stamp) else {
-            return Err(begun(Some(state), true));
-        };
         thread_state::put_back(state);
-        self.schedule(granted.handle.cell(), granted.wheel, ask.deadline);
-        Ok(Acquired::new(&granted, ask.deadline))
-    }
-
-    /// Refuses an acquisition that [`grant_fast`](Self::grant_fast) has tried, if the live lease of the key
-    /// is the first of its bucket. Most are.
-    #[inline(always)]
-    pub(crate) fn refuse_fast(&self, begun: Begun, key: Key) -> Result<Denied, Begun> {
-        let (now, hash) = (begun.now, begun.hash);
-        let is_live = |deadline| self.time.is_before(now, deadline);
-        let held = begun
-            .last
-            .as_ref()
-            .and_then(|state| self.table.live_fast(&state.local, (key, hash), 1, is_live));
-        match (held, begun.last) {
-            (Some(held), Some(state)) if begun.checked => {
-                thread_state::put_back(state);
-                Ok(self.held(&held, now))
-            }
-            (_, last) => Err(Begun { last, ..begun }),
-        }
+        None
     }
 
     /// Converts a TTL to a deadline, for this grant and for the next ones with the same TTL at the same
@@ -227,89 +169,164 @@ impl<L: Layout> Engine<L> {
     pub(super) fn stamp(&self, thread: &mut ThreadState, now: u64, ttl: Duration) -> bool {
         let deadline = self.time.deadline(now, ttl);
         if let Ok(deadline) = deadline {
-            thread.last = LastStamp::new(now, ttl, Stamp::new::<L>(deadline));
+            thread.last = LastStamp::new(
+                now,
+                ttl,
+                Stamp::new::<L>(deadline),
+                self.wheel.bound(deadline),
+            );
         }
         deadline.is_ok()
+    }
+
+    /// Grants or refuses a request that the thread has the stamp for.
+    #[inline(always)]
+    fn grant_stamped(
+        &self,
+        mut state: Box<ThreadState>,
+        hash: u64,
+        plain: PlainRequest,
+        mode: Mode,
+    ) -> Result<Located<'_>, AcquireError> {
+        let ask = plain.ask(hash, state.last.stamp.deadline, mode);
+        let stamp = |local: &Local| local.last.stamp.of_mode(mode);
+        let is_live = |local: &Local, deadline| self.time.is_before(local.last.now, deadline);
+        let answer = self.table.grant_fast(&mut state, &ask, stamp, is_live);
+        match self.conclude(state, answer) {
+            Ok(answer) => answer,
+            Err(state) => {
+                let rest = &Unstamped {
+                    key: plain.key,
+                    owner: plain.owner,
+                    at_least: plain.at_least,
+                };
+                // Taken apart and put together again, so that the answer above stays in registers.
+                Ok(if mode == Mode::Exclusive {
+                    self.grant_chain(state, hash, rest)?
+                } else {
+                    self.locate(self.grant_beside(state, hash, rest, mode)?)
+                })
+            }
+        }
+    }
+
+    /// Ends an operation that a short path of the table has answered by the thread's stamp. If it has not, the state
+    /// comes back.
+    #[inline(always)]
+    pub(super) fn conclude<'e>(
+        &self,
+        state: Box<ThreadState>,
+        answer: ChainGrant<'e>,
+    ) -> Result<Result<Located<'e>, AcquireError>, Box<ThreadState>> {
+        match answer {
+            ChainGrant::Granted(granted, cell) => {
+                let (deadline, bound) = (state.last.stamp.deadline, state.last.wheel_bound);
+                let is_watched = Wheel::is_within(granted.wheel, bound);
+                thread_state::put_back(state);
+                if !is_watched {
+                    self.schedule_slow(granted.handle.cell(), granted.wheel, deadline);
+                }
+                Ok(Ok((Acquired::new(&granted, deadline), cell)))
+            }
+            ChainGrant::Held(held) => {
+                let now = state.last.now;
+                thread_state::put_back(state);
+                Ok(Err(self.held(&held, now).into()))
+            }
+            ChainGrant::Neither => Err(state),
+        }
+    }
+
+    /// Asks the table for an exclusive lease with the thread's stamp, by a short walk.
+    #[inline(always)]
+    pub(super) fn ask_chain(
+        &self,
+        thread: &mut ThreadState,
+        hash: u64,
+        plain: &PlainRequest,
+    ) -> ChainGrant<'_> {
+        let LastStamp { now, stamp, .. } = thread.last;
+        let ask = plain.ask(hash, stamp.deadline, Mode::Exclusive);
+        let is_live = |deadline| self.time.is_before(now, deadline);
+        self.table.grant_chain(thread, &ask, &stamp, is_live)
     }
 
     /// Grants the lease or refuses it, in a bucket with a few leases. Falls back on `grant_slow`. (Called
     /// more often than `#[cold]` says. The attribute makes the compiler favour the caller's other branch.)
     #[cold]
     #[inline(never)]
-    pub(crate) fn grant_chain(
+    fn grant_chain(
         &self,
-        begun: Begun,
-        plain: &PlainRequest,
-    ) -> Result<Acquired, Denied> {
-        let Begun { now, hash, .. } = begun;
-        let last = match begun.last {
-            Some(mut state) if begun.checked => {
-                let thread = &mut *state;
-                let stamp = thread.last.stamp;
-                let ask = plain.ask(hash, stamp.deadline, Mode::Exclusive);
-                let is_live = |deadline| self.time.is_before(now, deadline);
-                match self.table.grant_chain(thread, &ask, &stamp, is_live) {
-                    ChainGrant::Held(held) => {
-                        thread_state::put_back(state);
-                        return Err(self.held(&held, now));
-                    }
-                    ChainGrant::Granted(granted) => {
-                        thread_state::put_back(state);
-                        self.schedule(granted.handle.cell(), granted.wheel, ask.deadline);
-                        return Ok(Acquired::new(&granted, ask.deadline));
-                    }
-                    ChainGrant::Neither => Some(state),
-                }
-            }
-            last => last,
-        };
-        self.grant_slow(Begun { last, ..begun }, plain, Mode::Exclusive)
+        mut state: Box<ThreadState>,
+        hash: u64,
+        rest: &Unstamped,
+    ) -> Result<Located<'_>, AcquireError> {
+        let plain = rest.with(&state.last);
+        let answer = self.ask_chain(&mut state, hash, &plain);
+        self.conclude(state, answer).unwrap_or_else(|state| {
+            let (now, plain) = (state.last.now, rest.with(&state.last));
+            Ok(self.locate(self.grant_slow(state, (now, hash), &plain, Mode::Exclusive)?))
+        })
     }
 
-    /// The same for a lease in any mode. Others may stand beside it.
+    /// The same for a lease that others may stand beside.
     #[cold]
     #[inline(never)]
     fn grant_beside(
         &self,
-        begun: Begun,
-        plain: &PlainRequest,
+        state: Box<ThreadState>,
+        hash: u64,
+        rest: &Unstamped,
         mode: Mode,
     ) -> Result<Acquired, Denied> {
-        if mode == Mode::Exclusive {
-            return self.grant_chain(begun, plain);
-        }
-        let Begun { now, hash, .. } = begun;
-        let last = match begun.last {
-            Some(mut state) if begun.checked => {
-                let thread = &mut *state;
-                let stamp = thread.last.stamp.of_mode(mode);
-                let ask = plain.ask(hash, stamp.deadline, mode);
-                let is_live = |deadline| self.time.is_before(now, deadline);
-                if let Some(granted) = self.table.grant_beside(thread, &ask, &stamp, is_live) {
-                    self.schedule(granted.handle.cell(), granted.wheel, ask.deadline);
-                    if thread.has_chores() {
-                        self.with_state(state, now, |_| ());
-                    } else {
-                        thread_state::put_back(state);
-                    }
-                    return Ok(Acquired::new(&granted, ask.deadline));
-                }
-                Some(state)
-            }
-            last => last,
-        };
-        self.grant_slow(Begun { last, ..begun }, plain, mode)
+        let (now, plain) = (state.last.now, &rest.with(&state.last));
+        self.try_beside(state, hash, plain, mode)
+            .or_else(|state| self.grant_slow(state, (now, hash), plain, mode))
     }
 
-    /// The fallback of a manager that keeps the names of keys: goes to the key's queue at once.
-    #[cold]
-    pub(crate) fn grant_by_queue(
+    /// Grants such a lease with the thread's stamp, by a short walk. If that fails, the state comes back.
+    #[inline(always)]
+    fn try_beside(
         &self,
-        begun: Begun,
-        request: &Request,
-    ) -> Result<Acquired, Denied> {
-        thread_state::put(thread_state::take_after(self, begun.last));
-        self.enter_now(request)
+        mut state: Box<ThreadState>,
+        hash: u64,
+        plain: &PlainRequest,
+        mode: Mode,
+    ) -> Result<Acquired, Box<ThreadState>> {
+        let (now, stamp) = (state.last.now, state.last.stamp.of_mode(mode));
+        let ask = plain.ask(hash, stamp.deadline, mode);
+        let is_live = |deadline| self.time.is_before(now, deadline);
+        let Some(granted) = self.table.grant_beside(&mut state, &ask, &stamp, is_live) else {
+            return Err(state);
+        };
+        self.schedule(granted.handle.cell(), granted.wheel, ask.deadline);
+        if state.has_chores() {
+            self.with_state(state, now, |_| ());
+        } else {
+            thread_state::put_back(state);
+        }
+        Ok(Acquired::new(&granted, ask.deadline))
+    }
+
+    /// Grants the lease if that is simple, for an acquisition that would wait. `Err(true)` if a live lease is in
+    /// the way, and the key has no queue yet.
+    pub(crate) fn grant_or_wait(&self, plain: PlainRequest, mode: Mode) -> Result<Acquired, bool> {
+        let (now, hash) = (self.time.now(), self.table.hash(plain.key));
+        let mut state = self.take_stamped(now, &plain).ok_or(false)?;
+        let answer = if mode == Mode::Exclusive {
+            let answer = self.ask_chain(&mut state, hash, &plain);
+            self.conclude(state, answer)
+                .map(|answer| Some(answer.ok()?.0))
+        } else {
+            self.try_beside(state, hash, &plain, mode).map(Some)
+        };
+        match answer {
+            Ok(acquired) => acquired.ok_or(true),
+            Err(state) => {
+                thread_state::put_back(state);
+                Err(false)
+            }
+        }
     }
 
     #[inline(always)]
@@ -322,14 +339,13 @@ impl<L: Layout> Engine<L> {
     }
 
     #[inline(never)]
-    fn grant_slow(
+    pub(super) fn grant_slow(
         &self,
-        begun: Begun,
+        state: Box<ThreadState>,
+        (now, hash): (u64, u64),
         plain: &PlainRequest,
         mode: Mode,
     ) -> Result<Acquired, Denied> {
-        let Begun { now, hash, .. } = begun;
-        let state = thread_state::take_after(self, begun.last);
         let deadline = match self.time.deadline(now, plain.ttl) {
             Ok(deadline) if plain.at_least <= MAX_AT_LEAST => deadline,
             refused => {

@@ -7,15 +7,11 @@ use super::Engine;
 use super::restore::nanos;
 use super::thread_state::{self, ThreadState};
 use crate::queue::Holder;
-use crate::sync::Ordering;
+use crate::sync::hint::unlikely;
 use crate::table::{
-    Contents, Ended, FEW, FIRST_ENTRY, Found, Handle, Layout, Name, Unrenewed, Wanted,
+    Cell, Contents, Ended, FEW, FIRST_ENTRY, Found, Handle, Layout, Name, Table, Unrenewed, Wanted,
 };
 use crate::types::{Key, Mode};
-
-/// A release that is not simple: the content of the thread's slot, and whether that is this engine's state
-/// and the lease's deadline has not passed.
-type ReleaseBegun = (Option<Box<ThreadState>>, bool);
 
 /// A lease as it was seen, in the table or in a queue.
 #[derive(Clone, Copy, Debug)]
@@ -117,7 +113,10 @@ impl<L: Layout> Engine<L> {
     /// [`renew_by_key`](Self::renew_by_key) decides.
     #[inline(always)]
     pub(crate) fn renew_by_key_fast(&self, name: &Name, wanted: &impl Wanted) -> Option<u64> {
-        self.with_fast(|thread| self.table.renew_by_key_fast(thread, name, wanted))
+        self.with_fast(
+            #[inline(always)]
+            |thread| self.table.renew_by_key_fast(thread, name, wanted),
+        )
     }
 
     /// Releases by token, if that is simple. If this returns false, [`release_by_key`](Self::release_by_key)
@@ -125,10 +124,13 @@ impl<L: Layout> Engine<L> {
     #[inline(always)]
     pub(crate) fn release_by_key_fast(&self, name: &Name, now: u64) -> bool {
         let is_live = |deadline| self.time.is_before(now, deadline);
-        self.with_fast(|thread| {
-            let released = self.table.release_by_key_fast(thread, name, is_live);
-            released.then_some(())
-        })
+        self.with_fast(
+            #[inline(always)]
+            |thread| {
+                let released = self.table.release_by_key_fast(thread, name, is_live);
+                released.then_some(())
+            },
+        )
         .is_some()
     }
 
@@ -137,26 +139,20 @@ impl<L: Layout> Engine<L> {
     #[inline(always)]
     pub(crate) fn live_fast(&self, key: Key, hash: u64, now: u64) -> Option<Contents> {
         let is_live = |deadline| self.time.is_before(now, deadline);
-        self.with_fast(|thread| self.table.live_fast(thread, (key, hash), FEW, is_live))
+        self.with_fast(
+            #[inline(always)]
+            |thread| self.table.live_fast(thread, (key, hash), FEW, is_live),
+        )
     }
 
     /// Runs `f` on this thread's state, if that is in the slot and the engine has fast paths. `f` must leave
     /// nothing to do after the operation.
     #[inline(always)]
-    fn with_fast<R>(&self, f: impl FnOnce(&mut ThreadState) -> Option<R>) -> Option<R> {
-        match thread_state::take_last(self.fast_id.load(Ordering::Relaxed)) {
-            Ok(mut state) => {
-                let result = f(&mut state);
-                thread_state::put_back(state);
-                result
-            }
-            Err(last) => {
-                if let Some(other) = last {
-                    thread_state::put_back(other);
-                }
-                None
-            }
-        }
+    pub(super) fn with_fast<R>(&self, f: impl FnOnce(&mut ThreadState) -> Option<R>) -> Option<R> {
+        let mut state = self.take_fast()?;
+        let result = f(&mut state);
+        thread_state::put_back(state);
+        result
     }
 
     pub(crate) fn renew_by_key(
@@ -181,80 +177,94 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Releases through a handle. The caller knows that the lease lasts until `deadline` or longer, unless it
-    /// was ended.
+    /// was ended. It may know the cell that the lease was granted in.
     #[inline(always)]
     pub(crate) fn release(
+        &self,
+        (handle, cell): (Handle, Option<Cell<'_>>),
+        deadline: u64,
+        key: Key,
+        token: u64,
+    ) -> Result<(), Ended> {
+        if self.release_fast(self.time.now_at_most(), (handle, cell), deadline, token) {
+            return Ok(());
+        }
+        self.release_by_clock(handle, deadline, key, token, false)
+    }
+
+    /// The same for a guard that is dropped. If a panic drops it, its entry has ended uncleanly.
+    #[inline(always)]
+    pub(crate) fn release_dropped(
+        &self,
+        (handle, cell): (Handle, Option<Cell<'_>>),
+        deadline: u64,
+        key: Key,
+        token: u64,
+    ) {
+        if !self.release_fast(self.time.now_at_most(), (handle, cell), deadline, token) {
+            // An error says that the lease has expired, which is as good.
+            let _ = self.release_by_clock(handle, deadline, key, token, true);
+        }
+    }
+
+    /// Releases if that is simple, at a time that is not after `now`. If this returns false, nothing has happened.
+    #[inline(always)]
+    pub(super) fn release_fast(
+        &self,
+        now: u64,
+        (handle, cell): (Handle, Option<Cell<'_>>),
+        deadline: u64,
+        token: u64,
+    ) -> bool {
+        if self.time.is_before(now, deadline)
+            && let Some(mut state) = self.take_fast()
+        {
+            let cell = cell.unwrap_or_else(
+                #[inline(always)]
+                || self.table.cell(handle.cell()),
+            );
+            if Table::<L>::release_by_grant_word(&mut state, handle, token, cell) {
+                thread_state::put_back(state);
+                return true;
+            }
+            unlikely();
+            thread_state::put_back(state);
+        }
+        false
+    }
+
+    /// Reads the clock, and releases. Tries the fast path again if that may have failed for want of a reading.
+    #[cold]
+    #[inline(never)]
+    fn release_by_clock(
         &self,
         handle: Handle,
         deadline: u64,
         key: Key,
         token: u64,
+        dropped: bool,
     ) -> Result<(), Ended> {
-        let now = self.time.now();
-        match self.release_fast(now, handle, deadline, token) {
-            Ok(()) => Ok(()),
-            Err(begun) => self.release_slow(begun, handle, key, token, now, false),
+        let (at_most, now) = (self.time.now_at_most(), self.time.now());
+        if at_most != now && self.release_fast(now, (handle, None), deadline, token) {
+            return Ok(());
         }
+        self.release_slow(handle, key, token, now, dropped)
     }
 
-    /// The same for a guard that is dropped. If a panic drops it, its entry has ended uncleanly.
+    /// Releases a lease that has expired, is held by a session or a queue, or whose bucket has changed.
     #[inline(always)]
-    pub(crate) fn release_dropped(&self, handle: Handle, deadline: u64, key: Key, token: u64) {
-        let now = self.time.now();
-        if let Err(begun) = self.release_fast(now, handle, deadline, token) {
-            // An error says that the lease has expired, which is as good.
-            let _ = self.release_slow(begun, handle, key, token, now, true);
-        }
-    }
-
-    /// Releases at a given reading of the clock, if that is simple. If not,
-    /// [`release_slow`](Self::release_slow) goes on with the content of the thread's slot.
-    #[inline(always)]
-    pub(super) fn release_fast(
-        &self,
-        now: u64,
-        handle: Handle,
-        deadline: u64,
-        token: u64,
-    ) -> Result<(), ReleaseBegun> {
-        match thread_state::take_last(self.fast_id.load(Ordering::Relaxed)) {
-            Ok(mut state) => {
-                let live = self.time.is_before(now, deadline);
-                if live && self.table.release_fast(&mut state.local, handle, token) {
-                    thread_state::put_back(state);
-                    return Ok(());
-                }
-                Err((Some(state), live))
-            }
-            Err(last) => Err((last, false)),
-        }
-    }
-
-    /// Releases a lease that is not alone in its bucket, has expired, or is held by a queue.
-    #[cold]
-    #[inline(never)]
     pub(super) fn release_slow(
         &self,
-        (last, live): ReleaseBegun,
         handle: Handle,
         key: Key,
         token: u64,
         now: u64,
         dropped: bool,
     ) -> Result<(), Ended> {
-        let mut last = last;
-        if handle.is_in_session() {
-            match self.release_in_session(last, handle, (key, token), now) {
-                Ok(()) => return Ok(()),
-                Err(back) => last = back,
-            }
-        }
-        let mut state = thread_state::take_after(self, last);
-
-        if live && self.table.release_chain(&mut state.local, handle, token) {
-            thread_state::put_back(state);
+        if handle.is_in_session() && self.release_in_session(handle, (key, token), now) {
             return Ok(());
         }
+        let mut state = thread_state::take(self);
         if self.is_observed() && self.release_observed(&mut state, handle, (key, token)) {
             Self::put_observed(state);
             return Ok(());

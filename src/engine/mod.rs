@@ -86,7 +86,7 @@ pub(crate) use self::batches::CHUNK;
 use self::block_on::Blocked;
 use self::deadlock::Detector;
 pub(crate) use self::enqueue::Entered;
-pub(crate) use self::grant::{Begun, Denied, MAX_AT_LEAST};
+pub(crate) use self::grant::{Denied, Located, MAX_AT_LEAST};
 pub(crate) use self::lease_ops::Seen;
 pub(crate) use self::raise::Unraised;
 pub(crate) use self::reassign::Reassigned;
@@ -170,32 +170,40 @@ impl Totals {
 }
 
 impl<L: Layout> Cells for Table<L> {
+    #[inline(always)]
     fn wheel(&self, cell: u32) -> &AtomicU64 {
         self.cell(cell).wheel()
     }
 
+    #[inline(always)]
     fn wheel_next(&self, cell: u32) -> &AtomicU64 {
         self.cell(cell).wheel_next()
     }
 }
 
 impl<L: Layout> Cells for Turned<'_, L> {
+    #[inline(always)]
     fn wheel(&self, cell: u32) -> &AtomicU64 {
         self.table.wheel(cell)
     }
 
+    #[inline(always)]
     fn wheel_next(&self, cell: u32) -> &AtomicU64 {
         self.table.wheel_next(cell)
     }
 
-    #[inline]
+    #[inline(always)]
     fn words(&self, cell: u32) -> (&AtomicU64, &AtomicU64) {
         let cell = self.table.cell(cell);
         (cell.wheel(), cell.wheel_next())
     }
 
-    fn fetch(&self, cells: impl Iterator<Item = u32>, is_due: impl Fn(&AtomicU64) -> bool) {
-        self.fetch(cells, is_due);
+    fn is_large(&self) -> bool {
+        self.is_large()
+    }
+
+    fn fetch(&self, cells: &[u32]) {
+        self.fetch(cells);
     }
 }
 
@@ -304,6 +312,12 @@ impl<L: Layout> Engine<L> {
             token,
             entry: BY_TOKEN,
         }
+    }
+
+    /// Takes this thread's state, if that is in the slot and the engine has fast paths.
+    #[inline(always)]
+    fn take_fast(&self) -> Option<Box<ThreadState>> {
+        thread_state::take_if(|state| state.is_of(self.fast_id.load(Ordering::Relaxed)))
     }
 
     /// Runs an operation `f` at the clock reading `now`, and then what follows from it (`after_op.rs`).

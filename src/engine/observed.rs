@@ -29,7 +29,7 @@ impl<L: Layout> Engine<L> {
         }
         let stamp = Stamp::new::<L>(deadline).of_mode(mode);
         let ask = plain.ask(hash, deadline, mode);
-        let granted = self.table.grant_fast(thread, &ask, &stamp)?;
+        let granted = self.table.grant_if_empty(thread, &ask, &stamp)?;
         self.schedule(granted.handle.cell(), granted.wheel, deadline);
         self.tell_plain(thread, &[EventKind::Granted], &ask.contents(granted.token));
         drop(stripe);
@@ -55,6 +55,7 @@ impl<L: Layout> Engine<L> {
         };
         let live = self.time.is_before(self.time.now(), lease.deadline);
         if !live
+            || !handle.was_alone()
             || stripe.get(key).is_some()
             || !self.table.release_fast(&mut thread.local, handle, token)
         {

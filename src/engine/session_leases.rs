@@ -42,13 +42,7 @@ impl<L: Layout> Engine<L> {
         mode: Mode,
     ) -> Option<Acquired> {
         let now = self.time.now();
-        let mut state = match thread_state::take_last(self.fast_id.load(Ordering::Relaxed)) {
-            Ok(state) => state,
-            Err(last) => {
-                last.into_iter().for_each(thread_state::put_back);
-                return None;
-            }
-        };
+        let mut state = self.take_fast()?;
         let granted = self.grant_on(&mut state, session, plain, mode, now);
         // Its leases are most often released by the thread that has acquired them.
         if state
@@ -103,21 +97,18 @@ impl<L: Layout> Engine<L> {
         })
     }
 
-    /// Releases a session's lease that is still in the table. `last` is the content of the thread's slot; comes back if
-    /// the lease is not there, or is over.
+    /// Releases a session's lease that is still in the table. False if the lease is not there, or is over.
     pub(super) fn release_in_session(
         &self,
-        last: Option<Box<ThreadState>>,
         handle: Handle,
         (key, token): (Key, u64),
         now: u64,
-    ) -> Result<(), Option<Box<ThreadState>>> {
-        let mut state = match last {
-            Some(state) if state.is_of(self.fast_id.load(Ordering::Relaxed)) => state,
-            last => return Err(last),
-        };
+    ) -> bool {
         let Some(holder) = self.table.session_of(handle, key, token) else {
-            return Err(Some(state));
+            return false;
+        };
+        let Some(mut state) = self.take_fast() else {
+            return false;
         };
         let is_last = |last: &Arc<SessionCore>| last.id == holder.session;
         if !state.session.as_ref().is_some_and(is_last) {
@@ -133,15 +124,12 @@ impl<L: Layout> Engine<L> {
             }
             ended
         });
-        if !ended {
-            return Err(Some(state));
-        }
         if state.has_chores() {
             self.with_state(state, now, |_| ());
         } else {
             thread_state::put_back(state);
         }
-        Ok(())
+        ended
     }
 
     /// The deadline of a session's lease that is still in the table. `None` if it is not there, or is over.

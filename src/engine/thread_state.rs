@@ -132,20 +132,25 @@ fn with_last<R>(f: impl FnOnce(&Slot) -> R) -> R {
     // the list must be the first.
     #[cfg(tenure_shuttle)]
     let _ = OTHERS.try_with(|_| ());
-    // `LocalKey::with` is inlined in every crate; `take` and `set` are not.
-    LAST.with(f)
+    // Of the methods of `LocalKey`, only this one is inlined everywhere.
+    match LAST.try_with(f) {
+        Ok(result) => result,
+        Err(_) => unreachable!("the slot has no destructor"),
+    }
 }
 
-/// Takes the state out of this thread's slot. `Ok` if it is the state of the engine with that number.
+/// Takes the state out of this thread's slot, if it `is_right`.
 ///
 /// Only for operations that call no code of the user's. If such code called the manager, the inner call would
 /// put a state of its own into the slot. [`put`] copes with that, and [`put_back`] does not.
 #[inline(always)]
-pub(crate) fn take_last(id: u64) -> Result<Box<ThreadState>, Option<Box<ThreadState>>> {
-    match with_last(Cell::take).map(ManuallyDrop::into_inner) {
-        Some(state) if state.id == id => Ok(state),
-        other => Err(other),
+pub(crate) fn take_if(is_right: impl FnOnce(&ThreadState) -> bool) -> Option<Box<ThreadState>> {
+    let state = ManuallyDrop::into_inner(with_last(Cell::take)?);
+    if is_right(&state) {
+        return Some(state);
     }
+    put_back(state);
+    None
 }
 
 /// Puts a state back into the empty slot.
@@ -156,15 +161,7 @@ pub(crate) fn put_back(state: Box<ThreadState>) {
 
 /// This thread's state for `engine`.
 pub(crate) fn take<E: StateOwner>(engine: &E) -> Box<ThreadState> {
-    take_last(engine.id()).unwrap_or_else(|other| find(engine, other))
-}
-
-/// The same, for a caller that has taken the slot's content already.
-pub(crate) fn take_after<E: StateOwner>(
-    engine: &E,
-    last: Option<Box<ThreadState>>,
-) -> Box<ThreadState> {
-    match last {
+    match with_last(Cell::take).map(ManuallyDrop::into_inner) {
         Some(state) if state.id == engine.id() => state,
         other => find(engine, other),
     }

@@ -185,6 +185,11 @@ impl Timeline {
         }
     }
 
+    #[inline]
+    pub(crate) fn is_coarse(&self) -> bool {
+        matches!(self.source, Source::Coarse(_))
+    }
+
     /// The tick at which the clock was read first.
     pub(crate) fn start(&self) -> u64 {
         self.start
@@ -197,6 +202,13 @@ impl Timeline {
             Some(nanos) => nanos,
             None => self.now_slow(),
         }
+    }
+
+    /// The same if one load can tell. If not, a number that is not below [`now`](Self::now), and equals no reading
+    /// that a deadline was made of. So a fast path compares it without another test, and falls back if that fails.
+    #[inline(always)]
+    pub(crate) fn now_at_most(&self) -> u64 {
+        self.ticking.at_most()
     }
 
     #[cold]

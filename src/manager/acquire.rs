@@ -432,15 +432,13 @@ impl<'m> Acquire<'m> {
             let (plain, mode) = (self.plain, self.mode);
             // It has nothing to drop.
             std::mem::forget(self);
-            return match engine.grant_in_mode(plain, mode) {
-                Ok(acquired) => Ok(Lease::new(
-                    engine,
-                    plain.key,
-                    OwnerId(plain.owner),
-                    &acquired,
-                )),
-                Err(denied) => Err(denied.into()),
-            };
+            let located = engine.grant_in_mode(plain, mode)?;
+            return Ok(Lease::new(
+                engine,
+                plain.key,
+                OwnerId(plain.owner),
+                &located,
+            ));
         }
         self.try_slow()
     }

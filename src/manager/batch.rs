@@ -25,15 +25,12 @@ impl LockManager {
     /// # Cost
     ///
     /// One compare-and-swap for each grant, and lock-free, as with single calls. The clock is read
-    /// and the TTL converted once for 32 keys.
+    /// and the TTL converted once for 32 keys. In a small table with the default clock there is
+    /// nothing to gain, and this makes single calls.
     ///
     /// The gain is in memory latency: the loads of 32 keys are under way together, where single
-    /// calls wait for each in turn. So it pays in a table that does not fit the processor's caches:
-    ///
-    /// - With a million leases out, acquiring and releasing batches of 16 takes 0.5 to 0.6 of the
-    ///   time of single calls.
-    /// - With a thousand leases out, it takes 1.5 times as long as single calls, since 16 guards
-    ///   travel through memory.
+    /// calls wait for each in turn. So it pays in a table that does not fit the processor's caches.
+    /// With a million leases out, batches of 16 take a half to two thirds of the time of single calls.
     ///
     /// The returned vector costs one allocation, which
     /// [`try_acquire_many_into`](Self::try_acquire_many_into) avoids.
@@ -147,6 +144,7 @@ impl LockManager {
     /// }
     /// assert_eq!(ended, [Ok(()); 6]);
     /// ```
+    #[inline]
     pub fn try_acquire_many_into<'m, K: ToKey>(
         &'m self,
         keys: impl IntoIterator<Item = K>,
@@ -156,8 +154,10 @@ impl LockManager {
     ) {
         let owner = owner.into();
         let mut keys = keys.into_iter();
-        if self.engine.keeps_names() {
-            answers.extend(keys.map(|key| self.try_acquire(key, owner, ttl)));
+        if self.engine.keeps_names() || !self.engine.gains_by_batches() {
+            for key in keys {
+                answers.push(self.try_acquire(key, owner, ttl));
+            }
             return;
         }
         let mut chunk = [Key::from_raw(0); CHUNK];
@@ -194,10 +194,7 @@ impl LockManager {
             at_least: 0,
         };
         self.engine.grant_chunk(keys, plain, |key, granted| {
-            answers.push(match granted {
-                Ok(acquired) => Ok(Lease::new(&self.engine, key, owner, &acquired)),
-                Err(denied) => Err(denied.into()),
-            });
+            answers.push(granted.map(|located| Lease::new(&self.engine, key, owner, &located)));
         });
     }
 }

@@ -428,7 +428,7 @@ impl Builder {
         let engine = Engine::new(Options {
             seed: self.hash_seed.unwrap_or_else(HashSeed::random),
             time,
-            buckets: (self.initial_capacity * 3).max(MIN_BUCKETS),
+            buckets: crate::table::buckets_for(self.initial_capacity).max(MIN_BUCKETS),
             max_leases: self.max_keys,
             max_waiters_per_key: self.max_waiters_per_key,
             max_waiters: self.max_waiters,

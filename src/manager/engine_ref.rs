@@ -40,7 +40,12 @@ impl EngineRef<'_> {
         // A temporary guard, for this check only. It borrows, so it has nothing to drop but the
         // lease, which it does not own.
         let owner = OwnerId::default();
-        let lease = ManuallyDrop::new(Lease::new(self.get(), key, owner, acquired));
+        let lease = ManuallyDrop::new(Lease::with_engine(
+            EngineRef::Borrowed(self.get()),
+            key,
+            owner,
+            acquired,
+        ));
         !self.is_closed() && lease.lasts_by_itself()
     }
 

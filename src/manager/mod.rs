@@ -65,7 +65,7 @@ pub use self::transaction::{Savepoint, Transaction, TransactionLock};
 pub use self::upgrade::Upgrade;
 use crate::engine::authority::{self, KeeperThread};
 use crate::engine::driver::Driver;
-use crate::engine::{Begun, Denied, Engine, Seen};
+use crate::engine::{Engine, Seen};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
 use crate::manager::lease::{bad_ttl, release_error, renew_error};
 use crate::queue::{Acquired, PlainRequest, Request};
@@ -73,7 +73,7 @@ use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::process::Process;
 use crate::table::{Ended, Name, Wanted};
-use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
+use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey};
 
 /// An embedded lock manager: grants leases on keys, each with a fencing token that only rises.
 ///
@@ -102,7 +102,7 @@ use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
 /// hold or automatic renewal. It may be shared, but only 16 plain leases of a key need no queue. A
 /// permit is one of 63 at most.
 ///
-/// Memory follows the number of leases that are out at once. Each takes a cell of 64 bytes and 24
+/// Memory follows the number of leases that are out at once. Each takes a cell of 64 bytes and 12
 /// to 48 bytes of buckets; a queue with a lease in it takes some 900 bytes. A free key takes no
 /// memory. Cells are reused, and not given back to the operating system.
 ///
@@ -267,7 +267,7 @@ impl LockManager {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> Result<Lease<'_>, AcquireError> {
-        self.acquire_now(&key, owner.into(), ttl, 0)
+        self.acquire_now(key, owner.into(), ttl, 0)
     }
 
     /// Acquires a lease like [`try_acquire`](Self::try_acquire), with a token of at least
@@ -277,7 +277,7 @@ impl LockManager {
     /// index, a restarted node the start of its reserved block, and a quorum of managers the
     /// highest token that any of them has seen.
     ///
-    /// A token more than 2^36 above those in use makes the manager copy its table, and raises the
+    /// A token more than 2^32 above those in use makes the manager copy its table, and raises the
     /// tokens of all keys. Such a jump costs nothing if it is rare, but is expensive on each call.
     ///
     /// # Errors
@@ -293,13 +293,13 @@ impl LockManager {
         ttl: Duration,
         at_least: FencingToken,
     ) -> Result<Lease<'_>, AcquireError> {
-        self.acquire_now(&key, owner.into(), ttl, at_least.get())
+        self.acquire_now(key, owner.into(), ttl, at_least.get())
     }
 
     #[inline(always)]
     fn acquire_now(
         &self,
-        named: &impl ToKey,
+        named: impl ToKey,
         owner: OwnerId,
         ttl: Duration,
         at_least: u64,
@@ -311,33 +311,30 @@ impl LockManager {
             ttl,
             at_least,
         };
-        let acquired = match self.engine.grant_fast(plain) {
-            Ok(acquired) => acquired,
-            Err(begun) if begun.is_checked() => match self.engine.refuse_fast(begun, key) {
-                Ok(denied) => return Err(denied.into()),
-                // A copy: the original stays in registers.
-                Err(begun) => self.engine.grant_chain(begun, &{ plain })?,
-            },
-            Err(begun) => self.acquire_slow(begun, &{ plain }, named)?,
+        let acquired = match self.engine.grant_fast(plain, Mode::Exclusive) {
+            Some(answer) => answer?,
+            // Copies: the originals stay in registers.
+            None if !self.engine.keeps_names() => self
+                .engine
+                .locate(self.engine.grant(&{ plain }, Mode::Exclusive)?),
+            None => self
+                .engine
+                .locate(self.acquire_named(&{ plain }, &{ named })?),
         };
         Ok(Lease::new(&self.engine, key, owner, &acquired))
     }
 
-    /// Acquires a lease off the fast path, with the key's name if the manager keeps names.
+    /// Acquires a lease by way of its queue, for a manager that keeps the names of keys.
     #[cold]
     #[inline(never)]
-    fn acquire_slow(
+    fn acquire_named(
         &self,
-        begun: Begun,
         plain: &PlainRequest,
         named: &impl ToKey,
-    ) -> Result<Acquired, Denied> {
-        if !self.engine.keeps_names() {
-            return self.engine.grant_chain(begun, plain);
-        }
+    ) -> Result<Acquired, AcquireError> {
         let mut request = Request::plain(*plain);
         request.name = named.name();
-        self.engine.grant_by_queue(begun, &request)
+        Ok(self.engine.enter_now(&request)?)
     }
 
     /// Renews a lease by its token, and returns its deadline.
@@ -371,6 +368,7 @@ impl LockManager {
     /// locks.release("a", token)?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
+    #[inline]
     pub fn renew(
         &self,
         key: impl ToKey,
@@ -386,7 +384,7 @@ impl LockManager {
         let name = engine.name(key.to_key(&engine.seed), token.get());
         match engine.renew_by_key_fast(&name, &wanted) {
             Some(deadline) => Ok(engine.time.start_of(deadline)),
-            None => self.renew_slow(&name, wanted.ticks().1, now),
+            None => self.renew_slow(&{ name }, wanted.ticks().1, now),
         }
     }
 

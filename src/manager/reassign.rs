@@ -192,7 +192,7 @@ impl LockManager {
             engine,
             plain.key,
             OwnerId(plain.owner),
-            &acquired,
+            &self.engine.locate(acquired),
         ))
     }
 }

@@ -8,7 +8,7 @@ use super::LockManager;
 ///
 /// # Memory
 ///
-/// - *Buckets* take 8 bytes each, and there are 3 to 16 for each cell in use. Their number follows
+/// - *Buckets* take 8 bytes each, and there are 1.5 to 16 for each cell in use. Their number follows
 ///   the leases that are out. A resize allocates new buckets, and frees the old ones once no thread
 ///   refers to them. A thread refers to the buckets that it used last until it uses the manager
 ///   again, [trims](LockManager::trim) or ends.

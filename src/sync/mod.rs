@@ -6,6 +6,7 @@
 //! time.
 
 pub(crate) mod failpoint;
+pub(crate) mod hint;
 pub(crate) mod process;
 pub(crate) mod shrink;
 pub(crate) mod wake;

@@ -1,7 +1,10 @@
 //! An array of buckets: one generation of the table.
 
-use super::bucket::BucketWord;
+use crossbeam_utils::CachePadded;
+
+use super::bucket::{BucketWord, Head};
 use super::layout::Layout;
+use crate::sync::hint::prefetch;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, Ordering, SharedArc, zeroed_words};
 
 /// The buckets of one generation, in a power-of-two number.
@@ -26,9 +29,9 @@ pub(crate) struct Array {
     /// The array that the leases of this one come from; none once they all have moved.
     pub(crate) parent: SharedArc<Array>,
     /// Parent buckets that are not `DONE` yet. The thread that counts the last one ends the resize.
-    pub(crate) left: AtomicUsize,
+    pub(crate) left: CachePadded<AtomicUsize>,
     /// The next group of buckets that a helper moves.
-    pub(crate) cursor: AtomicUsize,
+    pub(crate) cursor: CachePadded<AtomicUsize>,
 }
 
 impl Array {
@@ -52,8 +55,8 @@ impl Array {
             grant_limit: AtomicU64::new(version_limit.min(allowed.saturating_sub(base))),
             shut,
             parent: SharedArc::new(parent),
-            left: AtomicUsize::new(left),
-            cursor: AtomicUsize::new(0),
+            left: AtomicUsize::new(left).into(),
+            cursor: AtomicUsize::new(0).into(),
         })
     }
 
@@ -65,10 +68,7 @@ impl Array {
     ) -> Option<Self> {
         let array = Self::new::<L>(buckets, base, None, allowed)?;
         for word in &array.words {
-            word.store(
-                BucketWord::<L>::new(0, 0, super::bucket::NORMAL).0,
-                Ordering::Release,
-            );
+            word.store(BucketWord::<L>::new(0, Head::EMPTY).0, Ordering::Release);
         }
         Some(array)
     }
@@ -108,10 +108,14 @@ impl Array {
         self.at(hash as usize)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn at(&self, index: usize) -> Bucket<'_> {
-        // The mask is `len - 1`, which spares the bounds check on the hot path.
-        Bucket(&self.words[index & (self.words.len() - 1)])
+        // Not by `[]`, which keeps the length in a register for its message.
+        Bucket(
+            self.words
+                .get(index & self.mask)
+                .expect("the mask is below the length"),
+        )
     }
 }
 
@@ -120,6 +124,11 @@ impl Array {
 pub(crate) struct Bucket<'a>(&'a AtomicU64);
 
 impl Bucket<'_> {
+    #[inline]
+    pub(crate) fn prefetch(self) {
+        prefetch(self.0);
+    }
+
     #[inline]
     pub(crate) fn load<L: Layout>(self) -> BucketWord<L> {
         BucketWord::from_raw(self.0.load(Ordering::Acquire))

@@ -1,29 +1,119 @@
-//! The bucket word: `[version : 36 | first cell : 25 | flag : 3]`.
+//! The bucket word: `[version : 32 | head : 32]`, with the [`Head`] `[fingerprint : 4 | flag : 3 | first cell : 25]`.
 //!
-//! The widths are those of [`Wide`](super::Wide). A bucket without cells has 0 for the first one.
+//! A bucket without cells has 0 for the first one.
 //!
 //! | flag | meaning | next flag |
 //! |---|---|---|
-//! | `UNINIT` (0, with version and cell 0) | its leases are still in the parent array | `NORMAL` |
+//! | `UNINIT` (the whole word is 0) | its leases are still in the parent array | `NORMAL` |
 //! | `NORMAL` | the chain from the first cell holds the leases of this bucket | `REBUILD`, `FROZEN` |
 //! | `REBUILD` | being copied in place, to shed dead cells (rule 12) | `NORMAL`, `FROZEN` |
 //! | `FROZEN` | being copied to the child array (rules 9, 10) | `DONE` |
 //! | `DONE` | the children stand; the chain is freed or about to be | nothing: the array dies |
 //!
-//! A word never comes back within its array. The version rises at each grant, mark, rebuild and copy. In
-//! between, the first cell only moves down one chain.
+//! # Hints (rule M)
+//!
+//! In a large table each cell is a cache miss. So `NORMAL` has two more forms, which tell about the chain:
+//!
+//! | hint | promises | so that |
+//! |---|---|---|
+//! | none | nothing | every operation walks |
+//! | `CLEAR` | no cell behind the first is a mark of the first one's key | the end of the first lease reads no other cell |
+//! | `ALONE` | no cell is behind the first, whose key has this fingerprint | the same; and a grant of a key with another fingerprint reads no cell |
+//!
+//! The CAS that links a cell publishes its hint, so hints need no ordering of their own. They stay true, because key and
+//! link of a linked cell never change, and new cells come in front. (A session's lease may become a mark in place, but
+//! its key has no other lease.) The link of a new cell keeps the head that it covers, and its end puts that head back.
+//!
+//! Such an end would leave dead cells behind it linked, with no operation to free them. So a thread that leaves a dead
+//! cell in a chain takes `CLEAR` off the word by a CAS, and links never keep `CLEAR`. If that CAS comes first, the CAS of
+//! the end fails, and the end walks. If the end comes first, the killer loads the word again, and may find its cell in
+//! front. Races with a cell that is dying are tolerated: a thread that has seen the cell live may bring it to the front, or
+//! publish `CLEAR` over it, after its death. That cell stays until a grant reads it in front, or the bucket is copied.
+//! Such cells can't pile up: a grant passes only one cell unread.
+//!
+//! A word never comes back within its array. The version rises at each grant, mark, rebuild and copy. In between, the
+//! first cell only moves down one chain, or loses its hint.
 
 use std::marker::PhantomData;
 
 use super::layout::Layout;
 
-pub(crate) const UNINIT: u64 = 0;
-pub(crate) const NORMAL: u64 = 1;
-pub(crate) const REBUILD: u64 = 2;
-pub(crate) const FROZEN: u64 = 3;
-pub(crate) const DONE: u64 = 4;
+const FLAG_SHIFT: u32 = 25;
+const CELL: u32 = (1 << FLAG_SHIFT) - 1;
+const FLAG: u32 = 7 << FLAG_SHIFT;
+/// These bits of the key's hash, where the hash has them. They choose no bucket: no array is that large.
+const FINGERPRINT: u32 = !(FLAG | CELL);
 
-const FLAG_BITS: u32 = 3;
+pub(crate) const UNINIT: u32 = 0;
+pub(crate) const REBUILD: u32 = 1 << FLAG_SHIFT;
+pub(crate) const FROZEN: u32 = 2 << FLAG_SHIFT;
+pub(crate) const DONE: u32 = 3 << FLAG_SHIFT;
+/// This bit is set in all three forms.
+pub(crate) const NORMAL: u32 = 4 << FLAG_SHIFT;
+const CLEAR: u32 = 5 << FLAG_SHIFT;
+const ALONE: u32 = 6 << FLAG_SHIFT;
+
+/// The beginning of a chain: the lower half of a bucket's word, of a cell's link, and of a handle's place.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Head(pub(super) u32);
+
+impl Head {
+    /// No cell. There is no other `NORMAL` head without one.
+    pub(crate) const EMPTY: Self = Self::plain(0);
+
+    /// Without a hint, which is always right.
+    #[inline(always)]
+    pub(crate) const fn plain(cell: u32) -> Self {
+        Self(NORMAL | cell)
+    }
+
+    /// A cell for a key with that hash, in front of the chain `behind`. That chain has no mark of the key.
+    #[inline(always)]
+    pub(crate) fn over(behind: Self, cell: u32, hash: u64) -> Self {
+        debug_assert!(cell != 0 && cell <= CELL);
+        let hint = if behind == Self::EMPTY { ALONE } else { CLEAR };
+        Self((hash as u32 & FINGERPRINT) + hint + cell)
+    }
+
+    #[inline(always)]
+    pub(crate) fn cell(self) -> u32 {
+        self.0 & CELL
+    }
+
+    #[inline(always)]
+    pub(crate) fn is_alone(self) -> bool {
+        self.0 & FLAG == ALONE
+    }
+
+    #[inline(always)]
+    pub(crate) fn is_clear(self) -> bool {
+        self.0 & FLAG == CLEAR
+    }
+
+    /// Whether it is `CLEAR` or `ALONE`.
+    #[inline(always)]
+    pub(crate) fn has_hint(self) -> bool {
+        self.0 & FLAG > NORMAL
+    }
+
+    /// The same `NORMAL` head, but not `CLEAR`.
+    #[inline(always)]
+    pub(crate) fn without_clear(self) -> Self {
+        Self(self.0 & !(CLEAR ^ NORMAL))
+    }
+
+    /// Whether it is `NORMAL`, and the first cell is likely to be of the key with that hash.
+    #[inline(always)]
+    pub(crate) fn suggests(self, hash: u64) -> bool {
+        (self.0 ^ (hash as u32 | NORMAL)) & (FINGERPRINT | NORMAL) == 0
+    }
+
+    /// Whether the chain is one cell, and certainly not of the key with that hash.
+    #[inline(always)]
+    pub(crate) fn rules_out(self, hash: u64) -> bool {
+        self.is_alone() && !self.suggests(hash)
+    }
+}
 
 /// One value of a bucket's word.
 #[derive(Clone, Copy, Debug)]
@@ -36,12 +126,13 @@ impl<L: Layout> PartialEq for BucketWord<L> {
 }
 
 impl<L: Layout> BucketWord<L> {
+    pub(crate) const UNINIT: Self = Self(0, PhantomData);
+
     #[inline]
-    pub(crate) fn new(version: u64, cell: u32, flag: u64) -> Self {
+    pub(crate) fn new(version: u64, head: Head) -> Self {
+        const { assert!(L::VERSION_BITS <= u32::BITS && L::CELL_BITS <= FLAG_SHIFT) };
         debug_assert!(version < 1 << L::VERSION_BITS, "a version wrapped");
-        debug_assert!(cell < L::CELLS);
-        let word = version << (L::CELL_BITS + FLAG_BITS) | u64::from(cell) << FLAG_BITS | flag;
-        Self(word, PhantomData)
+        Self::from_raw(version << u32::BITS | u64::from(head.0))
     }
 
     #[inline]
@@ -51,52 +142,43 @@ impl<L: Layout> BucketWord<L> {
 
     #[inline]
     pub(crate) fn version(self) -> u64 {
-        self.0 >> (L::CELL_BITS + FLAG_BITS)
+        self.0 >> u32::BITS
+    }
+
+    #[inline]
+    pub(crate) fn head(self) -> Head {
+        Head(self.0 as u32)
     }
 
     #[inline]
     pub(crate) fn cell(self) -> u32 {
-        (self.0 >> FLAG_BITS) as u32 & (L::CELLS - 1)
+        self.head().cell()
     }
 
+    /// `NORMAL` for all of its forms.
     #[inline]
-    pub(crate) fn flag(self) -> u64 {
-        self.0 & ((1 << FLAG_BITS) - 1)
+    pub(crate) fn flag(self) -> u32 {
+        (self.head().0 & FLAG).min(NORMAL)
     }
 
     #[inline]
     pub(crate) fn is_normal(self) -> bool {
-        self.flag() == NORMAL
+        self.head().0 & NORMAL != 0
     }
 
-    /// `[any version | 0 | NORMAL]`: a grant needs no walk.
+    /// `NORMAL`, and without a cell: a grant needs no walk.
     #[inline]
     pub(crate) fn is_empty(self) -> bool {
-        self.0 & ((1 << (L::CELL_BITS + FLAG_BITS)) - 1) == NORMAL
+        self.head() == Head::EMPTY
     }
 
     #[inline]
-    pub(crate) fn with_flag(self, flag: u64) -> Self {
-        Self::new(self.version(), self.cell(), flag)
-    }
-
-    /// The next version, with one cell in what was an empty bucket.
-    #[inline]
-    pub(crate) fn granted(self, cell: u32) -> Self {
-        debug_assert!(self.is_empty());
-        let next = (1 << (L::CELL_BITS + FLAG_BITS)) | u64::from(cell) << FLAG_BITS;
-        Self::from_raw(self.0 + next)
-    }
-
-    /// The same version, with one cell in an empty bucket.
-    #[inline]
-    pub(crate) fn with_first(self, cell: u32) -> Self {
-        debug_assert!(self.is_empty());
-        Self::from_raw(self.0 | u64::from(cell) << FLAG_BITS)
+    pub(crate) fn with_flag(self, flag: u32) -> Self {
+        Self::from_raw(self.0 & !u64::from(FLAG) | u64::from(flag))
     }
 
     #[inline]
-    pub(crate) fn with_cell(self, cell: u32) -> Self {
-        Self::new(self.version(), cell, self.flag())
+    pub(crate) fn with_head(self, head: Head) -> Self {
+        Self::new(self.version(), head)
     }
 }

@@ -34,8 +34,10 @@
 
 use std::marker::PhantomData;
 
+use super::bucket::Head;
 use super::layout::Layout;
 use super::{Handle, Name};
+use crate::sync::hint::prefetch;
 use crate::sync::{AtomicU64, Ordering, fence_after_rmw};
 use crate::types::{Key, Mode, ModeBits};
 
@@ -94,10 +96,12 @@ impl<L: Layout> State<L> {
     #[inline]
     pub(crate) fn next_life(self, stamp: &Stamp) -> Self {
         let life_shift = L::DEADLINE_BITS + DEADLINE_SHIFT;
-        // A life after the last is the first: the sum wraps, and only the life's bits take part.
-        let life = (self.0 >> life_shift).wrapping_add(1) << (u64::BITS - L::LIFE_BITS)
-            >> (u64::BITS - L::LIFE_BITS - life_shift);
-        Self(life | stamp.state, PhantomData)
+        // With all lower bits set, one more carries into the life. A life after the last is the first.
+        let next = (self.0 | ((1 << life_shift) - 1)).wrapping_add(stamp.state_and_carry);
+        Self(
+            next & u64::MAX >> (u64::BITS - L::LIFE_BITS - life_shift),
+            PhantomData,
+        )
     }
 
     #[inline]
@@ -221,11 +225,11 @@ const WHEEL_NEXT: usize = 7;
 pub(crate) const CELL_WORDS: usize = 8;
 
 /// A view of one cell.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct Cell<'a>(pub(crate) &'a [AtomicU64; CELL_WORDS]);
 
-/// The permits of the key, as the lease sees them, the era of its deadline, and the cell behind it:
-/// `[permits : 6 | era : 26 | next : 32]`.
+/// The permits of the key, as the lease sees them, the era of its deadline, and the chain behind it:
+/// `[permits : 6 | era : 26 | head : 32]`.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Link(pub(super) u64);
 
@@ -257,7 +261,12 @@ pub(super) fn permits(mode: Mode) -> u64 {
 impl Link {
     #[inline]
     pub(crate) fn next(self) -> u32 {
-        self.0 as u32
+        self.behind().cell()
+    }
+
+    #[inline]
+    pub(crate) fn behind(self) -> Head {
+        Head(self.0 as u32)
     }
 
     #[inline]
@@ -276,34 +285,40 @@ pub(crate) struct Stamp {
     pub(crate) deadline: u64,
     /// A [`Link`] with no cell behind.
     link: u64,
-    /// A [`State`] of life 0.
-    state: u64,
+    /// A [`State`] of life 0, plus one: see [`State::next_life`].
+    state_and_carry: u64,
 }
 
 impl Stamp {
     #[inline]
     pub(crate) fn new<L: Layout>(deadline: u64) -> Self {
+        Self::tagged::<L>(deadline, HELD)
+    }
+
+    #[inline]
+    fn tagged<L: Layout>(deadline: u64, tag: u64) -> Self {
         let era = deadline >> L::ERA_SHIFT;
         let offset = deadline - (era << L::ERA_SHIFT);
         Self {
             deadline,
-            link: era << 32,
-            state: State::<L>::new(0, offset, HELD).0,
+            link: era << 32 | u64::from(Head::EMPTY.0),
+            state_and_carry: State::<L>::new(0, offset, tag).0 + 1,
         }
     }
 
     /// The same for a lease that lasts as long as its session. The deadline only tells when it was granted.
     #[inline(always)]
     pub(crate) fn in_session(mut self) -> Self {
-        self.state ^= HELD ^ SESSION;
+        self.state_and_carry += SESSION - HELD;
         self
     }
 
     /// The same for a lease in that mode.
     #[inline(always)]
     pub(crate) fn of_mode(mut self, mode: Mode) -> Self {
-        debug_assert!(has_room_for(mode));
-        self.state |= mode.kind() << KIND_SHIFT;
+        // Not `has_room_for`: a slow thread may copy a cell that has been freed, and read 0 permits.
+        debug_assert!(!matches!(mode, Mode::Permit { of } if of > MOST_PERMITS));
+        self.state_and_carry += mode.kind() << KIND_SHIFT;
         self.link |= permits(mode);
         self
     }
@@ -320,6 +335,11 @@ pub(crate) struct Contents {
 }
 
 impl<'a> Cell<'a> {
+    #[inline]
+    pub(crate) fn prefetch(self) {
+        prefetch(&self.0[STATE]);
+    }
+
     #[inline]
     pub(crate) fn state<L: Layout>(self) -> State<L> {
         State(self.0[STATE].load(Ordering::Acquire), PhantomData)
@@ -358,7 +378,7 @@ impl<'a> Cell<'a> {
             .is_ok()
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn key(self) -> Key {
         let low = self.0[KEY_LOW].load(Ordering::Acquire);
         let high = self.0[KEY_HIGH].load(Ordering::Acquire);
@@ -386,35 +406,35 @@ impl<'a> Cell<'a> {
     }
 
     #[inline]
+    pub(crate) fn behind(self) -> Head {
+        self.link().behind()
+    }
+
+    #[inline]
     pub(crate) fn era(self) -> u64 {
         self.link().era()
     }
 
     /// Fills a private cell with a lease, starts its next life, and returns the state.
-    pub(crate) fn prepare<L: Layout>(self, contents: &Contents, next: u32) -> State<L> {
+    #[inline(always)]
+    pub(crate) fn prepare<L: Layout>(self, contents: &Contents, behind: Head) -> State<L> {
         let stamp = Stamp::new::<L>(contents.deadline).of_mode(contents.mode.get());
-        self.fill(contents.key, contents.owner, &stamp, next);
+        self.fill(contents.key, contents.owner, &stamp, behind);
         self.start(contents.token, &stamp)
     }
 
     /// Fills a private cell as the mark of a queue. The bucket's version takes the place of the deadline, so
     /// that the states of two marks differ even if the life has come round.
-    pub(crate) fn prepare_mark<L: Layout>(self, key: Key, version: u64, next: u32) {
-        let offset = version & ((1 << L::DEADLINE_BITS) - 1);
-        let stamp = Stamp {
-            deadline: 0,
-            link: 0,
-            state: State::<L>::new(0, offset, MARK).0,
-        };
-        self.fill(key, 0, &stamp, next);
+    pub(crate) fn prepare_mark<L: Layout>(self, key: Key, version: u64, behind: Head) {
+        let stamp = Stamp::tagged::<L>(version, MARK);
+        self.fill(key, 0, &stamp, behind);
         let _: State<L> = self.start(0, &stamp);
     }
 
     /// Makes a private cell a timer.
     pub(crate) fn prepare_timer<L: Layout>(self, key: Key, kind: u64, deadline: u64) {
-        let mut stamp = Stamp::new::<L>(deadline);
-        stamp.state = stamp.state & !((1 << TAG_BITS) - 1) | TIMER;
-        self.fill(key, kind, &stamp, 0);
+        let stamp = Stamp::tagged::<L>(deadline, TIMER);
+        self.fill(key, kind, &stamp, Head::EMPTY);
         let _: State<L> = self.start(0, &stamp);
     }
 
@@ -427,19 +447,21 @@ impl<'a> Cell<'a> {
         self.0[LINK].store(stamp.link, Ordering::Release);
         let state = self.state::<L>();
         let life = state.life();
-        let offset = stamp.state >> DEADLINE_SHIFT & ((1 << L::DEADLINE_BITS) - 1);
+        let offset = deadline & ((1 << L::ERA_SHIFT) - 1);
         let set = self.change(state, State::new(life, offset, TIMER));
         debug_assert!(set, "a timer has one owner");
     }
 
     /// The first half of [`prepare`](Self::prepare): all words that don't depend on the bucket.
     #[inline(always)]
-    pub(crate) fn fill(self, key: Key, owner: u64, stamp: &Stamp, next: u32) {
+    pub(crate) fn fill(self, key: Key, owner: u64, stamp: &Stamp, behind: Head) {
         let raw = key.as_raw();
         self.0[KEY_LOW].store(raw as u64, Ordering::Release);
         self.0[KEY_HIGH].store((raw >> 64) as u64, Ordering::Release);
         self.0[OWNER].store(owner, Ordering::Release);
-        self.0[LINK].store(stamp.link | u64::from(next), Ordering::Release);
+        // Rule M: a link never keeps `CLEAR`.
+        let behind = behind.without_clear().0 & !Head::EMPTY.0;
+        self.0[LINK].store(stamp.link | u64::from(behind), Ordering::Release);
     }
 
     /// The second half: the token, then the state. From here on the wheel may take the cell for a lease.
@@ -461,11 +483,17 @@ impl<'a> Cell<'a> {
     }
 
     /// The words of the cell. They count only once the caller's check has passed; see the head of this file.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn contents<L: Layout>(self, state: State<L>) -> Contents {
+        self.contents_of(self.key(), state)
+    }
+
+    /// The same for a caller that has read the key.
+    #[inline(always)]
+    pub(crate) fn contents_of<L: Layout>(self, key: Key, state: State<L>) -> Contents {
         let link = self.link();
         Contents {
-            key: self.key(),
+            key,
             token: self.token(),
             owner: self.owner(),
             deadline: state.deadline(link.era()),
@@ -495,6 +523,7 @@ impl<'a> Cell<'a> {
     }
 
     /// Links a free cell to the next one of its batch; the first cell also names the batch below (`free.rs`).
+    #[inline]
     pub(crate) fn set_batch(self, next_in_batch: u32, next_batch: u64) {
         self.0[LINK].store(u64::from(next_in_batch), Ordering::Release);
         self.0[TOKEN].store(next_batch, Ordering::Release);

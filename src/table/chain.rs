@@ -5,7 +5,7 @@
 
 use super::layout::Layout;
 use super::local::Local;
-use super::{BucketWord, Table, WALK_CHECK};
+use super::{BucketWord, Head, Table, WALK_CHECK};
 
 impl<L: Layout> Table<L> {
     /// Frees the cells from `from` to just before `to`, which this thread's CAS has unlinked.
@@ -25,22 +25,26 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// The first cell of a chain, from `at` on, that has to stay linked: a lease or a mark. 0 if there is
-    /// none; `None` if the bucket has changed meanwhile.
-    #[inline]
+    /// The chain that stays when the first cell of `word` is unlinked, with the dead cells behind it. It begins with
+    /// a lease or a mark, or is empty. `None` if the bucket has changed meanwhile.
+    #[inline(always)]
     pub(super) fn first_kept(
         &self,
         bucket: super::array::Bucket<'_>,
         word: BucketWord<L>,
-        mut at: u32,
-    ) -> Option<u32> {
-        let mut steps = 0;
-        while at != 0 {
-            let cell = self.cell(at);
+        behind: Head,
+    ) -> Option<Head> {
+        // Rule M.
+        if word.head().has_hint() {
+            return Some(behind);
+        }
+        let (mut at, mut steps) = (behind, 0);
+        while at.cell() != 0 {
+            let cell = self.cell(at.cell());
             if cell.state::<L>().is_kept() {
                 break;
             }
-            at = cell.next();
+            at = cell.behind();
             steps += 1;
             if steps % WALK_CHECK == 0 && bucket.load::<L>() != word {
                 return None;
@@ -49,7 +53,41 @@ impl<L: Layout> Table<L> {
         Some(at)
     }
 
+    /// Rule M: makes the end of the first lease look for dead cells behind it. Returns the word that the bucket has
+    /// then; `None` if it has changed in another way.
+    #[inline]
+    pub(super) fn drop_clear(
+        bucket: super::array::Bucket<'_>,
+        word: BucketWord<L>,
+    ) -> Option<BucketWord<L>> {
+        if !word.head().is_clear() {
+            return Some(word);
+        }
+        let plain = word.with_head(word.head().without_clear());
+        // Publishes: there is something to free. Decides against the end of the first lease: see `bucket.rs`.
+        bucket.change(word, plain).then_some(plain)
+    }
+
+    /// Checks each promise of rule M in a chain that no thread changes.
+    #[cfg(all(test, not(tenure_shuttle)))]
+    pub(super) fn assert_hints(&self, mut head: Head) {
+        let unmarked = head.is_clear().then(|| self.cell(head.cell()).key());
+        let first = head;
+        while head.cell() != 0 {
+            let cell = self.cell(head.cell());
+            if head.is_alone() {
+                assert!(cell.next() == 0 && head.suggests(self.hash(cell.key())));
+            }
+            let is_its_mark = cell.state::<L>().is_mark() && Some(cell.key()) == unmarked;
+            assert!(head == first || !is_its_mark, "a mark is hidden");
+            head = cell.behind();
+            assert!(!head.is_clear(), "a link keeps CLEAR");
+        }
+        assert_eq!(head, Head::EMPTY);
+    }
+
     /// Whether the chain of `word` links the cell; `None` if the bucket has changed meanwhile.
+    #[inline]
     pub(super) fn links(
         &self,
         bucket: super::array::Bucket<'_>,

@@ -5,7 +5,7 @@
 //! a renewal that comes first saves the lease.
 
 use super::Table;
-use super::cell::{Contents, KILLED_EXPIRED, TIMER};
+use super::cell::{Cell, Contents, DEAD, KILLED_EXPIRED, TIMER};
 use super::layout::Layout;
 use super::local::Local;
 use super::lookup::{Found, NotFound};
@@ -55,8 +55,18 @@ impl<L: Layout> Table<L> {
     ///
     /// The wheel keeps a cell registered across its lives. So the cell may be private, free, or hold another
     /// lease than the one that was registered. It is killed only once it has been found in its key's bucket.
+    #[inline(always)]
     pub(crate) fn look(&self, local: &mut Local, at: u32) -> Look {
         let cell = self.cell(at);
+        // The second look at a cell most often finds this.
+        if cell.state_in_order::<L>().tag() == DEAD {
+            return Look::Nothing;
+        }
+        self.look_at_used(local, at, cell)
+    }
+
+    #[inline(never)]
+    fn look_at_used(&self, local: &mut Local, at: u32, cell: Cell<'_>) -> Look {
         loop {
             let state = cell.state_in_order::<L>();
             if state.tag() == TIMER {

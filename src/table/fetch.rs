@@ -1,85 +1,91 @@
-//! Loads ahead of many operations at once, so that their cache misses overlap.
+//! Fetches memory ahead of many operations, so that their cache misses overlap.
 //!
-//! In a table that outgrows the caches an operation waits for memory: for its bucket, and for the first cell
-//! if there is one. The compare-and-swap that ends it is a full barrier on x86-64, so the loads of the next
-//! operation can't start before. Here the loads of many operations are made first, without a CAS in between.
-//! Their values are not used (rule 1 wants them loaded again): they only bring the cache lines.
-
-use std::hint::black_box;
+//! In a table that outgrows the caches an operation waits for memory: for its bucket, and then for a cell. The processor
+//! looks ahead by one or two operations only. Batches, resizes and the wheel know their next operations, and ask for
+//! those cache lines early. What is read here may be out of date: it only says which lines to bring.
+//!
+//! Lines are asked for in short loops of their own. A prefetch that misses the TLB holds up the instructions behind it,
+//! and only those that follow each other closely have their page walks together.
 
 use super::array::Array;
 use super::layout::Layout;
 use super::local::Local;
-use super::{Handle, Table};
-use crate::sync::{Arc, AtomicU64};
+use super::{Handle, Head, Table};
+use crate::sync::Arc;
 
-/// Operations that have their loads made together: more than a core has under way at once, few enough that
+/// Operations that have their memory fetched together: more than a core has under way at once, few enough that
 /// the lines are still there when their turn comes.
 pub(crate) const CHUNK: usize = 32;
 
 /// A table of fewer buckets stays in a core's own cache, and its cells too.
-const WORTH_IT: usize = 1 << 15;
+const LARGE: usize = 1 << 15;
+
+impl Local {
+    /// Whether the table, as this thread knows it, is so large that fetching ahead pays.
+    #[inline]
+    pub(crate) fn is_large(&self) -> bool {
+        self.array.len() >= LARGE
+    }
+}
 
 impl<L: Layout> Table<L> {
-    /// The buckets of these hashes and their first cells, for grants. At most a [`CHUNK`].
+    /// The buckets of these hashes and the first cells that grants will read. At most a [`CHUNK`].
     pub(crate) fn fetch_buckets(&self, local: &Local, hashes: &[u64]) {
-        if local.array.len() < WORTH_IT {
-            return;
+        for hash in hashes {
+            local.array.bucket(*hash).prefetch();
         }
-        let mut first = [0; CHUNK];
-        for (cell, hash) in first.iter_mut().zip(hashes) {
-            *cell = local.array.bucket(*hash).load::<L>().cell();
-        }
-        self.fetch_cells(&first[..hashes.len().min(CHUNK)]);
+        self.fetch_chains(hashes.iter().map(|&hash| {
+            let head = local.array.bucket(hash).load::<L>().head();
+            (head, !head.rules_out(hash))
+        }));
     }
 
-    /// The cells and the buckets of these leases, and the cells behind them, for releases. At most a
-    /// [`CHUNK`].
+    /// The cells and the buckets of these leases, for releases. At most a [`CHUNK`].
     pub(crate) fn fetch_leases(&self, local: &Local, handles: impl Iterator<Item = Handle>) {
-        if local.array.len() < WORTH_IT {
-            return;
+        for handle in handles {
+            local.array.bucket(handle.hash()).prefetch();
+            self.cell(handle.cell()).prefetch();
         }
-        let mut behind = [0; CHUNK];
-        let (mut count, mut words) = (0, 0);
-        for (next, handle) in behind.iter_mut().zip(handles) {
-            words ^= local.array.bucket(handle.hash()).load::<L>().0;
-            *next = self.cell(handle.cell()).next();
-            count += 1;
-        }
-        black_box(words);
-        self.fetch_cells(&behind[..count]);
     }
 
-    /// The first cells of the buckets of an array that move next: a [`CHUNK`] of groups from this one on.
-    pub(crate) fn fetch_groups(&self, array: &Array, group: usize, groups: usize) {
-        if array.len() < WORTH_IT {
-            return;
+    /// The chains of a [`CHUNK`] of buckets from that one on, which are about to move.
+    #[inline(never)]
+    pub(super) fn fetch_for_move(&self, array: &Array, index: usize) {
+        if array.len() >= LARGE {
+            self.fetch_chains((index..index + CHUNK).map(|index| {
+                let word = array.at(index).load::<L>();
+                (word.head(), word.is_normal())
+            }));
         }
-        let mut first = [0; CHUNK];
-        for (place, cell) in first.iter_mut().enumerate() {
-            *cell = array.at((group + place) & (groups - 1)).load::<L>().cell();
+    }
+
+    /// The first two cells of those chains that are wanted. At most a [`CHUNK`].
+    #[inline(always)]
+    fn fetch_chains(&self, chains: impl Iterator<Item = (Head, bool)>) {
+        // Picked without a branch, which the processor would guess wrong.
+        let (mut first, mut firsts) = ([0; CHUNK], 0);
+        let (mut long, mut longs) = ([0; CHUNK], 0);
+        for (head, wanted) in chains {
+            let wanted = wanted & (head.cell() != 0);
+            first[firsts % CHUNK] = head.cell();
+            firsts += usize::from(wanted);
+            long[longs % CHUNK] = head.cell();
+            longs += usize::from(wanted & !head.is_alone());
         }
-        self.fetch_cells(&first);
+        for cell in first.iter().take(firsts) {
+            self.cell(*cell).prefetch();
+        }
+        for cell in long.iter().take(longs) {
+            self.cell(self.cell(*cell).next()).prefetch();
+        }
     }
 
     /// For a turn of the wheel by that thread.
     pub(crate) fn turned_by(&self, local: &Local) -> Turned<'_, L> {
-        let worth_it = local.array.len() >= WORTH_IT;
         Turned {
             table: self,
-            array: worth_it.then(|| Arc::clone(&local.array)),
+            array: local.is_large().then(|| Arc::clone(&local.array)),
         }
-    }
-
-    fn fetch_cells(&self, cells: &[u32]) {
-        let mut states = 0;
-        for cell in cells {
-            if *cell != 0 {
-                states ^= self.cell(*cell).state::<L>().0;
-            }
-        }
-        // Otherwise the compiler could leave the loads out.
-        black_box(states);
     }
 }
 
@@ -87,29 +93,32 @@ impl<L: Layout> Table<L> {
 #[derive(Debug)]
 pub(crate) struct Turned<'t, L: Layout> {
     pub(crate) table: &'t Table<L>,
-    /// The newest array that the thread knew when the turn began, if it is a large one. Kept here, so that
-    /// the turn leaves its reference count alone: that lies beside words that every grant reads.
+    /// The newest array that the thread knew when the turn began, if it is a large one.
     array: Option<Arc<Array>>,
 }
 
 impl<L: Layout> Turned<'_, L> {
-    /// Loads these cells, and the buckets of their keys where the wheel's word `is_due`.
-    pub(crate) fn fetch(
-        &self,
-        cells: impl Iterator<Item = u32>,
-        is_due: impl Fn(&AtomicU64) -> bool,
-    ) {
-        let Some(array) = &self.array else {
+    pub(crate) fn is_large(&self) -> bool {
+        self.array.is_some()
+    }
+
+    /// Fetches the buckets of these cells, and the other cells there. At most a [`CHUNK`].
+    pub(crate) fn fetch(&self, cells: &[u32]) {
+        let (table, Some(array)) = (self.table, &self.array) else {
             return;
         };
-        let words = cells.fold(0, |words, cell| {
-            let cell = self.table.cell(cell);
-            if !is_due(cell.wheel()) {
-                return words;
-            }
-            // The cell may have another key by now, which does no harm.
-            words ^ array.bucket(self.table.hash(cell.key())).load::<L>().0
-        });
-        black_box(words);
+        let mut buckets = [array.at(0); CHUNK];
+        for (bucket, cell) in buckets.iter_mut().zip(cells) {
+            *bucket = array.bucket(table.hash(table.cell(*cell).key()));
+        }
+        for bucket in buckets {
+            bucket.prefetch();
+        }
+        let heads = buckets.iter().map(|bucket| bucket.load::<L>().head());
+        table.fetch_chains(
+            heads
+                .zip(cells)
+                .map(|(head, cell)| (head, (head.cell() != *cell) | !head.has_hint())),
+        );
     }
 }

@@ -57,8 +57,10 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Called before the cells of a thread that may have panicked are given back. The cell for its next grant
+    /// Called after a short grant has failed, or may have panicked. The cell for the thread's next grant
     /// may be filled in already, and must not be `HELD` when it is free (rule C).
+    #[cold]
+    #[inline(never)]
     pub(crate) fn unfill_next(&self, local: &Local) {
         if let Some(next) = local.free.peek() {
             self.set_dead(next);

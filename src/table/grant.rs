@@ -2,13 +2,14 @@
 //!
 //! There are three ways, tried in this order:
 //!
-//! 1. [`grant_fast`](Table::grant_fast): the bucket is empty. No walk, one CAS.
-//! 2. [`grant_chain`](Table::grant_chain): the bucket holds a few leases and nothing else. A short walk, one
+//! 1. [`grant_fast`](Table::grant_fast): the bucket is empty: one CAS. Or its first cell is the key's: the
+//!    refusal. No walk.
+//! 2. [`grant_chain`](Table::grant_chain): the bucket holds a few leases and no mark. A short walk, one
 //!    CAS; or the refusal, if one of them is the key's. For leases that are not exclusive, this is
 //!    [`grant_beside`](Table::grant_beside) in `share.rs`.
 //! 3. [`grant`](Table::grant): everything else.
 //!
-//! All of them take the new cell *before* they load the bucket. In the other order, a cell of the chain could
+//! In all of them the thread has the new cell *before* it loads the bucket. In the other order, a cell of the chain could
 //! be released, and come back as the thread's own free cell, while the bucket's word still names it: the cell
 //! would be linked to itself.
 //!
@@ -19,13 +20,14 @@
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::bucket::NORMAL;
+use super::array::Bucket;
 use super::cell::{Cell, Contents, DEAD, EXCLUSIVE, KILLED_EXPIRED, Stamp, State};
 use super::layout::Layout;
 use super::local::{Local, Moved};
-use super::{BucketWord, Handle, MAX_TOKEN, Table, WALK_CHECK};
+use super::{BucketWord, Handle, Head, MAX_TOKEN, Table, WALK_CHECK};
 use crate::sync::Ordering;
 use crate::sync::failpoint::failpoint;
+use crate::sync::hint::unlikely;
 use crate::types::{Key, Mode, are_compatible};
 
 /// Dead cells behind a live one that a bucket may keep over and above one for each live one.
@@ -114,20 +116,34 @@ pub(crate) enum Refused {
     },
 }
 
-/// The result of [`Table::grant_chain`].
+/// The result of [`Table::grant_fast`] and [`Table::grant_chain`].
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum ChainGrant {
+pub(crate) enum ChainGrant<'t> {
     Held(Contents),
-    Granted(Granted),
+    Granted(Granted, Cell<'t>),
     /// The case is not that simple; nothing has happened.
     Neither,
 }
 
+impl ChainGrant<'_> {
+    #[inline(always)]
+    pub(super) fn granted(self) -> Option<Granted> {
+        match self {
+            Self::Granted(granted, _) => Some(granted),
+            Self::Held(_) | Self::Neither => None,
+        }
+    }
+}
+
+/// The result of a short walk. `Ok`: the word is `NORMAL`, and its chain has no mark of the key and no lease that is in
+/// the way; this part of it stays. `Err`: the lease that is in the way, or `None` if the case is not that simple.
+pub(super) type ShortWalk = Result<Head, Option<Contents>>;
+
 /// The result of a walk along the chain.
 pub(super) enum Walk<L: Layout> {
-    /// No lease is in the way. `keep` is the first cell of the chain that has to stay linked.
+    /// No lease is in the way. `keep` is the part of the chain that has to stay linked.
     Free {
-        keep: u32,
+        keep: Head,
         crowded: bool,
         marked: bool,
         /// Leases of the key, beside which the new one may stand.
@@ -144,46 +160,106 @@ pub(super) enum Walk<L: Layout> {
 }
 
 impl<L: Layout> Table<L> {
-    /// Grants a lease in an empty bucket, if the thread has a free cell and no other thread interferes.
-    /// `None` otherwise; then nothing has happened.
+    /// Grants a lease in an empty bucket, if the thread has a free cell and no other thread interferes. Refuses an
+    /// exclusive one, if the first cell is the only lease of the key and its deadline `is_live`.
+    ///
+    /// Both functions get the `Local`, so that what they read there takes no register before it is needed.
     #[inline(always)]
     pub(crate) fn grant_fast(
         &self,
         local: &mut Local,
         ask: &Ask,
+        stamp: impl Fn(&Local) -> Stamp,
+        is_live: impl Fn(&Local, u64) -> bool,
+    ) -> ChainGrant<'_> {
+        self.grant_with(
+            local,
+            ask,
+            stamp,
+            #[inline(always)]
+            |local, bucket, word| {
+                if word.is_empty() {
+                    return Ok(Head::EMPTY);
+                }
+                // The fingerprint is known a cache miss earlier than the key, and so is a wrong guess of the processor.
+                if ask.mode == Mode::Exclusive
+                    && word.head().suggests(ask.hash)
+                    && let Some(spotted) = self.spot_in(bucket, word, ask.key, 1)
+                    && let Some(held) = spotted.only_lease(ask.key)
+                    && is_live(local, held.deadline)
+                {
+                    return Err(Some(held));
+                }
+                Err(None)
+            },
+        )
+    }
+
+    /// The same without the refusal. `None` if the case is not that simple; then nothing has happened.
+    #[inline(always)]
+    pub(crate) fn grant_if_empty(
+        &self,
+        local: &mut Local,
+        ask: &Ask,
         stamp: &Stamp,
     ) -> Option<Granted> {
+        self.grant_with(
+            local,
+            ask,
+            |_| *stamp,
+            |_, _, word| word.is_empty().then_some(Head::EMPTY).ok_or(None),
+        )
+        .granted()
+    }
+
+    /// All short grants: loads the bucket, has `walk` decide, and links the thread's next free cell.
+    #[inline(always)]
+    pub(super) fn grant_with(
+        &self,
+        local: &mut Local,
+        ask: &Ask,
+        stamp: impl Fn(&Local) -> Stamp,
+        walk: impl FnOnce(&Local, Bucket<'_>, BucketWord<L>) -> ShortWalk,
+    ) -> ChainGrant<'_> {
         debug_assert!(!self.exact, "no short path leads here");
-        // Filled in before the bucket is loaded, too: otherwise the CAS would wait for these stores.
-        let new = local.free.peek()?;
-        let cell = self.cell(new);
-        cell.fill(ask.key, ask.owner, stamp, 0);
         let array = &*local.array;
         let bucket = array.bucket(ask.hash);
         let word = bucket.load::<L>();
+        let keep = match walk(local, bucket, word) {
+            Ok(keep) => keep,
+            Err(Some(held)) => return ChainGrant::Held(held),
+            Err(None) => return ChainGrant::Neither,
+        };
         let version = word.version() + 1;
         let token = array.base + version;
-        if !word.is_empty() || version > array.grant_limit() || token < ask.at_least {
-            return None;
+        if version > array.grant_limit() || token < ask.at_least {
+            unlikely();
+            return ChainGrant::Neither;
         }
-        let state = cell.start::<L>(token, stamp);
+        let new = local.free.top();
+        let Some(cell) = self.slab.get(new) else {
+            return ChainGrant::Neither;
+        };
+        cell.fill(ask.key, ask.owner, &stamp(local), keep);
+        let state = cell.start::<L>(token, &stamp(local));
+        let head = Head::over(keep, new, ask.hash);
         failpoint!("grant/filled");
-        // Publishes: the lease. Decides between two grants: if another grant, a mark or a freeze comes first,
-        // the word differs and this fails; if this comes first, theirs fails.
-        if !bucket.change(word, word.granted(new)) {
-            self.set_dead(new);
-            return None;
+        // Publishes: the lease and its hint. Decides between two grants: if another grant, a mark or a freeze comes
+        // first, the word differs and this fails; if this comes first, theirs fails.
+        if !bucket.change(word, BucketWord::new(version, head)) {
+            self.unfill_next(local);
+            return ChainGrant::Neither;
         }
         local.free.drop_peeked();
         local.counters.add_grant();
         let with = Self::unwatched(local, new, ask.deadline);
         failpoint!("grant/published");
         ScopeGuard::into_inner(with);
-        let handle = Handle::new(ask.hash, new, state).of_mode(ask.mode);
-        Some(Granted::new(cell, handle, token))
+        let handle = Handle::new(ask.hash, head, state).of_mode(ask.mode);
+        ChainGrant::Granted(Granted::new(cell, handle, token), cell)
     }
 
-    /// The same for an exclusive lease, where the bucket holds a few leases and nothing else. Refuses if one
+    /// Grants an exclusive lease, where the bucket holds a few leases and no mark. Refuses if one
     /// of them is the key's and its deadline `is_live`; grants in front of them if none is the key's.
     #[inline(always)]
     pub(crate) fn grant_chain(
@@ -192,62 +268,59 @@ impl<L: Layout> Table<L> {
         ask: &Ask,
         stamp: &Stamp,
         is_live: impl Fn(u64) -> bool,
-    ) -> ChainGrant {
-        let Some(new) = local.free.peek() else {
-            return ChainGrant::Neither;
-        };
-        let array = &*local.array;
-        let bucket = array.bucket(ask.hash);
-        let word = bucket.load::<L>();
-        let mut at = word.cell();
+    ) -> ChainGrant<'_> {
+        self.grant_with(
+            local,
+            ask,
+            |_| *stamp,
+            #[inline(always)]
+            |_, bucket, word| self.walk_few(bucket, word, ask, is_live),
+        )
+    }
+
+    #[inline(always)]
+    fn walk_few(
+        &self,
+        bucket: Bucket<'_>,
+        word: BucketWord<L>,
+        ask: &Ask,
+        is_live: impl Fn(u64) -> bool,
+    ) -> ShortWalk {
+        if !word.is_normal() {
+            return Err(None);
+        }
+        let mut at = word.head();
+        // Rule M: the last cell is not read if it is of another key.
+        let is_done = |at: Head| at.rules_out(ask.hash) || at.cell() == 0;
         for _ in 0..FEW {
-            if at == 0 || !word.is_normal() {
+            if is_done(at) {
                 break;
             }
-            let cell = self.cell(at);
+            let cell = self.cell(at.cell());
             let state = cell.state::<L>();
             if !state.is_held() {
-                if !state.is_in_session() || cell.key() == ask.key {
-                    return ChainGrant::Neither;
+                // A dead cell in front has to be unlinked. So few behind another need no rebuild.
+                let stays_dead = state.tag() == DEAD && at != word.head();
+                if !stays_dead && (!state.is_in_session() || cell.key() == ask.key) {
+                    return Err(None);
                 }
             } else if cell.key() == ask.key {
                 if !state.is_exclusive() {
-                    return self.refuse_by_sharers((bucket, word), at, ask.key, is_live);
+                    return Err(self.refuse_by_sharers(
+                        (bucket, word),
+                        at.cell(),
+                        ask.key,
+                        is_live,
+                    ));
                 }
-                let held = cell.contents(state);
+                let held = cell.contents_of(ask.key, state);
                 // Rule 7: the cell may have been recycled while it was read.
                 let stands = bucket.load_in_order::<L>() == word && is_live(held.deadline);
-                return if stands {
-                    ChainGrant::Held(held)
-                } else {
-                    ChainGrant::Neither
-                };
+                return Err(stands.then_some(held));
             }
-            at = cell.next();
+            at = cell.behind();
         }
-        let version = word.version() + 1;
-        let token = array.base + version;
-        let simple =
-            at == 0 && word.is_normal() && version <= array.grant_limit() && token >= ask.at_least;
-        if !simple {
-            return ChainGrant::Neither;
-        }
-        let cell = self.cell(new);
-        cell.fill(ask.key, ask.owner, stamp, word.cell());
-        let state = cell.start::<L>(token, stamp);
-        failpoint!("grant/filled");
-        // As in `grant_fast`. The word has not changed since the walk, so there is still no lease of the key.
-        if !bucket.change(word, BucketWord::<L>::new(version, new, NORMAL)) {
-            self.set_dead(new);
-            return ChainGrant::Neither;
-        }
-        local.free.drop_peeked();
-        local.counters.add_grant();
-        let with = Self::unwatched(local, new, ask.deadline);
-        failpoint!("grant/published");
-        ScopeGuard::into_inner(with);
-        let handle = Handle::new(ask.hash, new, state);
-        ChainGrant::Granted(Granted::new(cell, handle, token))
+        is_done(at).then_some(word.head()).ok_or(None)
     }
 
     /// Grants the lease if no live lease of the key stands at `local.now`: the whole of rule 1.
@@ -270,7 +343,7 @@ impl<L: Layout> Table<L> {
                 continue;
             }
             let first = word.cell();
-            let (keep, crowded) = match self.walk_for_grant(local, word, ask) {
+            let (keep, crowded, marked) = match self.walk_for_grant(local, word, ask) {
                 Walk::Free { marked: true, .. } if !ask.admitted => {
                     drop(with);
                     return Err(Refused::Marked);
@@ -279,7 +352,12 @@ impl<L: Layout> Table<L> {
                     drop(with);
                     return Err(Refused::Crowded);
                 }
-                Walk::Free { keep, crowded, .. } => (keep, crowded),
+                Walk::Free {
+                    keep,
+                    crowded,
+                    marked,
+                    ..
+                } => (keep, crowded, marked),
                 Walk::Again => continue,
                 Walk::Expired(at, state) => {
                     self.kill(local, ask.hash, at, state, KILLED_EXPIRED);
@@ -311,15 +389,22 @@ impl<L: Layout> Table<L> {
             let token = self.token(local, version, ask);
             let cell = self.cell(new);
             let state = cell.prepare::<L>(&ask.contents(token), keep);
+            let hinted = Head::over(keep, new, ask.hash);
+            // Rule M: the end of a lease in front of its key's mark has to find that mark.
+            let head = if marked {
+                hinted.without_clear()
+            } else {
+                hinted
+            };
             failpoint!("grant/filled");
-            // As in `grant_fast`; and the dead cells before `keep` are unlinked by the same CAS. If it fails,
+            // As in `grant_with`; and the dead cells before `keep` are unlinked by the same CAS. If it fails,
             // the word has changed: walk again.
-            if bucket.change(word, BucketWord::<L>::new(version, new, NORMAL)) {
+            if bucket.change(word, BucketWord::<L>::new(version, head)) {
                 local.counters.add_grant();
-                let handle = Handle::new(ask.hash, new, state).of_mode(ask.mode);
+                let handle = Handle::new(ask.hash, hinted, state).of_mode(ask.mode);
                 let granted = Granted::new(cell, handle, token);
                 ScopeGuard::into_inner(with);
-                break (granted, first, keep, crowded);
+                break (granted, first, keep.cell(), crowded);
             }
         };
         let mut with = Self::unwatched(local, new, ask.deadline);
@@ -406,15 +491,15 @@ impl<L: Layout> Table<L> {
     /// Looks for leases and for a mark of the key along the chain of `word`.
     pub(super) fn walk_for_grant(&self, local: &Local, word: BucketWord<L>, ask: &Ask) -> Walk<L> {
         let bucket = local.array.bucket(ask.hash);
-        let (mut keep, mut marked) = (0, false);
+        let (mut keep, mut marked) = (Head::EMPTY, false);
         let (mut sharers, mut obstacle) = (0, Obstacle::default());
         let (mut live, mut dead, mut steps) = (0, 0, 0);
-        let mut at = word.cell();
-        while at != 0 {
-            let cell = self.cell(at);
+        let mut at = word.head();
+        while at.cell() != 0 {
+            let cell = self.cell(at.cell());
             let state = cell.state::<L>();
             if state.is_lease() {
-                if keep == 0 {
+                if keep == Head::EMPTY {
                     keep = at;
                 }
                 live += 1;
@@ -426,7 +511,7 @@ impl<L: Layout> Table<L> {
                         return Walk::Again;
                     }
                     if contents.deadline <= local.now {
-                        return Walk::Expired(at, state);
+                        return Walk::Expired(at.cell(), state);
                     }
                     if contents.mode.kind() == EXCLUSIVE {
                         // There is no other.
@@ -446,14 +531,14 @@ impl<L: Layout> Table<L> {
                     }
                     marked = true;
                 }
-                if keep == 0 {
+                if keep == Head::EMPTY {
                     keep = at;
                 }
                 live += 1;
-            } else if keep != 0 {
+            } else if keep != Head::EMPTY {
                 dead += 1;
             }
-            at = cell.next();
+            at = cell.behind();
             steps += 1;
             if steps % WALK_CHECK == 0 && bucket.load::<L>() != word {
                 return Walk::Again;

@@ -1,4 +1,4 @@
-//! Growing, shrinking and rebuilding: rules 9 to 12.
+//! Growing and shrinking: rules 9 to 11.
 //!
 //! A resize makes a new array, all `UNINIT`, with the old one as its `parent`. Buckets move in *groups*. A
 //! group is the buckets of both arrays with indices that agree in the bits that both have:
@@ -13,46 +13,38 @@
 //!
 //! 1. Freeze the old bucket: its word, then the states of its cells. No grant, renewal or end succeeds there
 //!    any more.
-//! 2. Copy the leases and marks of the new bucket into fresh cells, in private.
+//! 2. Copy the leases and marks into fresh cells, in private: a chain for each new bucket.
 //! 3. Publish the copies: new bucket `UNINIT -> NORMAL`.
 //! 4. When all new buckets of the group stand: old bucket `FROZEN -> DONE`. The winner frees the old cells.
 //!
-//! Any thread may do any step, several may do the same one, and none waits for another. A rebuild does the
-//! same within one bucket, with `REBUILD` in place of `FROZEN`.
-
-use std::iter;
+//! Any thread may do any step, several may do the same one, and none waits for another. `copy.rs` has the steps.
+//!
+//! A slow thread may copy cells that have been freed. By then all new buckets of the group stand, and none is ever
+//! `UNINIT` again. So its copies are never published.
 
 use scopeguard::{ScopeGuard, guard};
 
 use super::array::Array;
-use super::bucket::{DONE, FROZEN, NORMAL, REBUILD, UNINIT};
-use super::cell::{self, DEAD, Stamp};
+use super::bucket::{DONE, FROZEN, REBUILD, UNINIT};
 use super::fetch::CHUNK;
 use super::layout::Layout;
-use super::local::{Local, Moved};
-use super::{BucketWord, Contents, Table, WALK_CHECK};
+use super::local::Local;
+use super::{BucketWord, Table};
 use crate::sync::failpoint::failpoint;
 use crate::sync::{Arc, Ordering};
 
-/// Groups that one refill or spill helps to move.
-const HELP: usize = 128;
-/// Grow when there are fewer than this many buckets for each cell handed out ...
-const GROW_BELOW: usize = 3;
-/// ... and shrink when there are more than this many.
+/// Groups that one refill or spill helps to move. A group that moves with its neighbours costs a fraction of one that
+/// an operation has to move by itself, so a resize should be over soon.
+const HELP: usize = 512;
+/// An array of up to so many buckets (4 MiB) is kept sparse: short chains are worth more than its memory.
+const SPARSE: usize = 1 << 19;
+/// Shrink when there are more than this many buckets for each cell handed out.
 const SHRINK_ABOVE: usize = 16;
 
-/// The buckets of one array that belong to one group. (`step_by` would divide, to know how many there are.)
-fn group_members(
-    array: &Array,
-    group: usize,
-    groups: usize,
-) -> impl Iterator<Item = usize> + use<> {
-    let (len, mut next) = (array.len(), group);
-    iter::from_fn(move || {
-        let index = next;
-        next += groups;
-        (index < len).then_some(index)
-    })
+/// The fewest buckets for so many cells: three for each in a small table, half as many in a large one.
+pub(crate) fn buckets_for(cells: usize) -> usize {
+    let sparse = cells.saturating_mul(3);
+    sparse.min(SPARSE).max(sparse / 2)
 }
 
 fn groups(child: &Array, parent: &Array) -> usize {
@@ -68,13 +60,7 @@ impl<L: Layout> Table<L> {
         match array.bucket(hash).load::<L>().flag() {
             UNINIT => {
                 if let Some(parent) = array.parent.load() {
-                    self.move_bucket(local, &array, &parent, array.index(hash));
-                    self.finish_group(
-                        local,
-                        &array,
-                        &parent,
-                        array.index(hash) & (groups(&array, &parent) - 1),
-                    );
+                    self.move_groups(local, &array, &parent, array.index(hash), 1);
                 }
             }
             REBUILD => self.rebuild(local, &array, array.index(hash)),
@@ -99,7 +85,7 @@ impl<L: Layout> Table<L> {
         }
         let handed = self.handed.load(Ordering::Relaxed);
         let buckets = newest.len();
-        let wanted = if handed.saturating_mul(GROW_BELOW) > buckets {
+        let wanted = if buckets_for(handed) > buckets {
             buckets * 2
         } else if handed.saturating_mul(SHRINK_ABOVE) < buckets && buckets > self.min_buckets {
             buckets / 2
@@ -136,6 +122,10 @@ impl<L: Layout> Table<L> {
         let newest = self.newest();
         let resizing = newest.parent.is_some();
         if resizing {
+            // After two rounds, the resize waits for a helper that has stalled before it could count its share. One pass
+            // over all groups ends it.
+            let stalled = newest.cursor.load(Ordering::Relaxed) >= 2 * newest.len();
+            let count = if stalled { usize::MAX } else { count };
             self.help(local, &newest, count);
         }
         resizing
@@ -193,16 +183,7 @@ impl<L: Layout> Table<L> {
         let count = count.min(groups);
         // The cursor goes round until the resize is over. So if a helper stalls, others move its share too.
         let start = child.cursor.fetch_add(count, Ordering::Relaxed);
-        for (place, group) in (start..start + count).enumerate() {
-            if place % CHUNK == 0 {
-                self.fetch_groups(&parent, group, groups);
-            }
-            let group = group & (groups - 1);
-            for index in group_members(child, group, groups) {
-                self.move_bucket(local, child, &parent, index);
-            }
-            self.finish_group(local, child, &parent, group);
-        }
+        self.move_groups(local, child, &parent, start, count);
         if count == groups {
             // This thread has seen every parent bucket `DONE`. Another one may not have counted its last
             // bucket yet.
@@ -210,300 +191,85 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Rule 10, steps 1 to 3: copies the leases of a child bucket, and publishes them.
-    fn move_bucket(
+    /// Moves so many groups from that one on. After the last group comes the first.
+    fn move_groups(
         &self,
         local: &mut Local,
-        child: &Arc<Array>,
-        parent: &Arc<Array>,
-        index: usize,
-    ) {
-        let bucket = child.at(index);
-        // Loaded before the source is read. Only this exact word is replaced, so late copies are never
-        // published.
-        let unset = bucket.load::<L>();
-        if unset.flag() != UNINIT {
-            return;
-        }
-        let groups = groups(child, parent);
-        let mut copies = self.copying(local);
-        let mut version = 0;
-        // Rule B: a child of a table that shrinks has two parents.
-        for source in group_members(parent, index & (groups - 1), groups) {
-            let frozen = self.freeze(parent, source);
-            failpoint!("resize/frozen");
-            if frozen.flag() == DONE {
-                // Then this child stands already, and the old chain has been freed. The CAS below will fail.
-                break;
-            }
-            // Rule G: above every token that was granted there.
-            version = version.max((parent.base + frozen.version() + 1).saturating_sub(child.base));
-            let belongs = |hash| child.index(hash) == index;
-            self.copy_chain(&mut copies, parent.at(source), frozen, belongs, |_| ());
-        }
-        failpoint!("resize/copied");
-        Self::publish(copies, bucket, unset, version);
-        failpoint!("resize/published");
-    }
-
-    /// Rule 10, step 4: `FROZEN -> DONE` for the parents of a group, once all its children stand. Rule 11:
-    /// the thread that counts the last one ends the resize.
-    fn finish_group(
-        &self,
-        local: &mut Local,
-        child: &Arc<Array>,
-        parent: &Arc<Array>,
-        group: usize,
+        child: &Array,
+        parent: &Array,
+        start: usize,
+        count: usize,
     ) {
         let groups = groups(child, parent);
-        let stands = |index| child.at(index).load::<L>().flag() != UNINIT;
-        if !group_members(child, group, groups).all(stands) {
-            return;
-        }
-        for index in group_members(parent, group, groups) {
-            let bucket = parent.at(index);
-            let frozen = bucket.load::<L>();
-            // Publishes: the bucket has moved. Of all threads that help, the winner alone frees the old
-            // chain.
-            if frozen.flag() == FROZEN && bucket.change(frozen, frozen.with_flag(DONE)) {
-                let done = guard(&mut *local, |local| {
-                    self.free_chain(local, frozen.cell());
-                    // Acquire and release: the last one to count comes after all that the others have done.
-                    if child.left.fetch_sub(1, Ordering::AcqRel) == 1 {
-                        child.parent.clear();
-                    }
-                });
-                failpoint!("resize/done");
-                drop(done);
+        debug_assert!(child.len().max(parent.len()) <= 2 * groups);
+        // Rule 11: the thread that counts the last old bucket ends the resize. Acquire and release: it comes after all
+        // that the others have done.
+        let mut done = guard(0, |done| {
+            if done > 0 && child.left.fetch_sub(done, Ordering::AcqRel) == done {
+                child.parent.clear();
             }
-        }
-    }
-
-    /// Rule 9: no grant, renewal or end succeeds in this bucket after this returns.
-    fn freeze(&self, array: &Array, index: usize) -> BucketWord<L> {
-        let bucket = array.at(index);
-        let frozen = loop {
-            let word = bucket.load::<L>();
-            if !matches!(word.flag(), NORMAL | REBUILD) {
-                break word;
-            }
-            let frozen = word.with_flag(FROZEN);
-            // Publishes: the chain is fixed. If a grant, a mark or a release comes first, this fails, and the
-            // next round freezes the new chain. If this comes first, theirs fails, and they help to move the
-            // bucket.
-            if bucket.change(word, frozen) {
-                break frozen;
-            }
-        };
-        if frozen.flag() == FROZEN {
-            self.freeze_states(bucket, frozen);
-        }
-        frozen
-    }
-
-    /// `HELD -> FROZEN`, `MARK -> FROZEN_MARK` and `SESSION -> FROZEN_SESSION` along the chain of `word`, for as
-    /// long as the bucket has that word.
-    pub(super) fn freeze_states(&self, bucket: super::array::Bucket<'_>, word: BucketWord<L>) {
-        let mut at = word.cell();
-        while at != 0 {
-            let cell = self.cell(at);
-            let state = cell.state::<L>();
-            // Between the load of the state and its CAS: otherwise a cell that has been freed, and linked
-            // elsewhere, could be frozen there.
-            if bucket.load_in_order::<L>() != word {
-                return;
-            }
-            let frozen = match state.tag() {
-                _ if state.is_held() => state.frozen(),
-                cell::MARK => state.with_tag(cell::FROZEN_MARK),
-                cell::SESSION => state.with_tag(cell::FROZEN_SESSION),
-                _ => state,
-            };
-            // Publishes: the deadline is fixed. If a renewal or a kill comes first, this fails, and the state
-            // is read again. If this comes first, theirs fails, and they look for the copy.
-            if frozen == state || cell.change(state, frozen) {
-                at = cell.next();
-            }
-        }
-    }
-
-    /// Copies, in private, the frozen leases and marks of a chain that belong to the new bucket: `belongs`
-    /// tells by the hash. `change` may give the copy of a lease another content.
-    pub(super) fn copy_chain(
-        &self,
-        (local, copies): &mut Copying<'_>,
-        bucket: super::array::Bucket<'_>,
-        word: BucketWord<L>,
-        belongs: impl Fn(u64) -> bool,
-        change: impl Fn(&mut Contents),
-    ) {
-        let mut at = word.cell();
-        let mut steps = 0;
-        while at != 0 {
-            let source = self.cell(at);
-            let state = source.state::<L>();
-            // Killed cells are not copied: their ends are reported when the chain is freed (rule 6).
-            if state.is_frozen() {
-                let mut contents = source.contents(state);
-                if belongs(self.hash(contents.key)) {
-                    change(&mut contents);
-                    let copy = self.cell_for_copy(local);
-                    self.cell(copy).prepare::<L>(&contents, copies.first);
-                    copies.first = copy;
-                    local.moved.push(Moved {
-                        cell: copy,
-                        deadline: contents.deadline,
-                    });
-                }
-            } else if matches!(state.tag(), cell::FROZEN_MARK | cell::FROZEN_SESSION) {
-                let key = source.key();
-                if belongs(self.hash(key)) {
-                    let copy = self.cell_for_copy(local);
-                    let cell = self.cell(copy);
-                    if state.is_mark() {
-                        cell.prepare_mark::<L>(key, word.version(), copies.first);
-                    } else {
-                        let stamp = Stamp::new::<L>(state.deadline(source.era())).in_session();
-                        cell.fill(key, source.owner(), &stamp, copies.first);
-                        cell.start::<L>(source.token(), &stamp);
-                    }
-                    copies.first = copy;
-                    copies.marks.push(copy);
+        });
+        for group in start..start + count {
+            let one = group & (groups - 1);
+            let two = [one, one + groups];
+            if count >= CHUNK && (group - start).is_multiple_of(CHUNK) {
+                self.fetch_for_move(parent, one + CHUNK);
+                if parent.len() > groups {
+                    self.fetch_for_move(parent, two[1] + CHUNK);
                 }
             }
-            at = source.next();
-            steps += 1;
-            if steps % WALK_CHECK == 0 && bucket.load::<L>() != word {
-                // Another thread has published its copies: these will be thrown away.
-                return;
-            }
-        }
-    }
-
-    /// Publishes the copies by one CAS from `from`, or throws them away: then another thread has published
-    /// its own.
-    pub(super) fn publish<'l>(
-        copies: ScopeGuard<Copying<'l>, impl FnOnce(Copying<'l>)>,
-        bucket: super::array::Bucket<'_>,
-        from: BucketWord<L>,
-        version: u64,
-    ) -> bool {
-        let first = copies.1.first;
-        // Publishes: the bucket is in use. Of all threads that have copied it, one wins, so each lease has one
-        // copy.
-        let won = bucket.change(from, BucketWord::new(version, first, NORMAL));
-        if won {
-            ScopeGuard::into_inner(copies);
-        } else {
-            drop(copies);
-        }
-        won
-    }
-
-    /// Begins a list of copies. It throws them away if it is dropped: when another thread was faster, or by a
-    /// panic.
-    pub(super) fn copying<'l>(
-        &self,
-        local: &'l mut Local,
-    ) -> ScopeGuard<Copying<'l>, impl FnOnce(Copying<'l>)> {
-        let copies = Copies {
-            first: 0,
-            moved_before: local.moved.len(),
-            marks: vec![],
-        };
-        guard((local, copies), |(local, mut copies)| {
-            while local.moved.len() > copies.moved_before {
-                copies.marks.extend(local.moved.pop().map(|copy| copy.cell));
-            }
-            for copy in copies.marks.drain(..) {
-                let cell = self.cell(copy);
-                cell.set_state(cell.state::<L>().with_tag(DEAD));
-                self.give_cell(local, copy);
-            }
-        })
-    }
-
-    /// A cell for a copy (rule J). Grants leave half of the cells to copies, and only a few buckets are
-    /// copied at a time. So this fails only if the allocator does, which ends the process, as it does for
-    /// every collection of `std`.
-    fn cell_for_copy(&self, local: &mut Local) -> u32 {
-        local
-            .free
-            .pop()
-            .or_else(|| self.refill(local))
-            .unwrap_or_else(|| {
-                std::alloc::handle_alloc_error(std::alloc::Layout::new::<[u64; cell::CELL_WORDS]>())
-            })
-    }
-
-    /// Frees a chain that this thread alone may free, since its CAS has taken the chain out of use.
-    ///
-    /// The cells keep their lives. A handle that finds `DEAD` here does not take that for the end of its
-    /// lease, which may live on as a copy: it looks the lease up by key (rule D).
-    pub(super) fn free_chain(&self, local: &mut Local, first: u32) {
-        let mut at = first;
-        while at != 0 {
-            let cell = self.cell(at);
-            let next = cell.next();
-            let state = cell.state::<L>();
-            if state.is_killed() {
-                self.report_once(local, at, state);
+            if child.len() > groups {
+                self.move_group(local, (parent, [one]), (child, two), &mut done);
+            } else if parent.len() > groups {
+                // Rule B.
+                self.move_group(local, (parent, two), (child, [one]), &mut done);
             } else {
-                cell.set_state(state.with_tag(DEAD));
+                self.move_group(local, (parent, [one]), (child, [one]), &mut done);
             }
-            self.give_cell(local, at);
-            at = next;
         }
     }
 
-    /// Rule 12: copies the leases of a bucket in place. That drops its dead cells, and moves each lease to
-    /// the era of its deadline. False if that can't be done.
-    #[cold]
-    pub(crate) fn shed_dead(&self, local: &mut Local, hash: u64) -> bool {
-        let array = Arc::clone(&local.array);
-        let bucket = array.bucket(hash);
-        let word = bucket.load::<L>();
-        if word.version() + 1 >= 1 << L::VERSION_BITS {
-            // Rule H. No version is left for it: the move to a new array does the same.
-            return self.raise_base(local, array.base + word.version() + 1);
+    /// Rule 10: the four steps, from those old buckets to those new ones. Counts the buckets that it turns `DONE`.
+    #[inline(always)]
+    fn move_group<const OLD: usize, const NEW: usize>(
+        &self,
+        local: &mut Local,
+        (parent, old): (&Array, [usize; OLD]),
+        (child, new): (&Array, [usize; NEW]),
+        done: &mut usize,
+    ) {
+        let mut old = old.map(|index| (parent.at(index), BucketWord::UNINIT));
+        for (bucket, frozen) in &mut old {
+            *frozen = self.freeze(*bucket);
+            failpoint!("resize/frozen");
         }
-        // Publishes: the chain is fixed, as by a freeze. Other threads that come here help with the copy.
-        if word.is_normal() && bucket.change(word, word.with_flag(REBUILD)) {
-            failpoint!("rebuild/begun");
-            self.rebuild(local, &array, array.index(hash));
+        // If one is `DONE`, all new buckets stand already.
+        if old.iter().all(|(_, frozen)| frozen.flag() == FROZEN) {
+            let mut copies = self.copying(local);
+            let split = if NEW > 1 { parent.len() as u64 } else { 0 };
+            let mut version = 0;
+            for (bucket, frozen) in old {
+                // Rule G: above every token that was granted there.
+                version =
+                    version.max((parent.base + frozen.version() + 1).saturating_sub(child.base));
+                self.copy_chain(&mut copies, bucket, frozen, split, |_| ());
+            }
+            failpoint!("resize/copied");
+            for (chain, index) in new.into_iter().enumerate() {
+                copies
+                    .1
+                    .publish(chain, child.at(index), BucketWord::<L>::UNINIT, version);
+                failpoint!("resize/published");
+            }
         }
-        true
+        for (bucket, frozen) in old {
+            // Publishes: the bucket has moved. Of all threads that help, the winner alone frees the old chain.
+            if frozen.flag() == FROZEN && bucket.change(frozen, frozen.with_flag(DONE)) {
+                *done += 1;
+                let unfreed = guard(&mut *local, |local| self.free_chain(local, frozen.cell()));
+                failpoint!("resize/done");
+                self.free_chain(ScopeGuard::into_inner(unfreed), frozen.cell());
+            }
+        }
     }
-
-    /// Finishes a rebuild that has begun. Any number of threads may do it at once: the first one publishes
-    /// its copies and frees the old chain.
-    pub(super) fn rebuild(&self, local: &mut Local, array: &Arc<Array>, index: usize) {
-        let bucket = array.at(index);
-        let word = bucket.load::<L>();
-        if word.flag() != REBUILD {
-            return;
-        }
-        self.freeze_states(bucket, word);
-        let mut copies = self.copying(local);
-        self.copy_chain(&mut copies, bucket, word, |_| true, |_| ());
-        failpoint!("rebuild/copied");
-        if Self::publish(copies, bucket, word, word.version() + 1) {
-            let old = guard(local, |local| self.free_chain(local, word.cell()));
-            failpoint!("rebuild/published");
-            drop(old);
-        }
-    }
-}
-
-/// What a thread has in hand while it makes copies.
-pub(super) type Copying<'l> = (&'l mut Local, Copies);
-
-/// Cells filled in private for one bucket.
-#[derive(Debug)]
-pub(super) struct Copies {
-    first: u32,
-    /// The copies of leases are in `Local::moved`, from this place on.
-    moved_before: usize,
-    /// The copies of marks and of leases in sessions. They have no deadline, so the wheel is not told of them.
-    marks: Vec<u32>,
 }

@@ -12,14 +12,14 @@
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::bucket::{DONE, NORMAL, UNINIT};
+use super::bucket::{DONE, Head, UNINIT};
 use super::cell::{
     Cell, Contents, DEAD, EXCLUSIVE, KILLED_EXPIRED, KILLED_REVOKED, KILLED_TAKEN, State,
 };
 use super::layout::Layout;
 use super::local::Local;
 use super::lookup::{Found, NotFound};
-use super::{LeaseEnd, Table};
+use super::{BucketWord, LeaseEnd, Table};
 use crate::Key;
 use crate::sync::failpoint::failpoint;
 use crate::types::Loss;
@@ -85,6 +85,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The same, if the caller has read the contents of the lease.
+    #[inline(always)]
     pub(super) fn kill_seen(
         &self,
         local: &mut Local,
@@ -132,7 +133,8 @@ impl<L: Layout> Table<L> {
 
     /// Rule 5: takes a killed cell out of sight, and reports the end unless another thread has.
     ///
-    /// False if this call has emptied the bucket. Then the key has no mark, and no queue to tell.
+    /// False if this call has unlinked the cell, and knows that the key has no mark, and no queue to tell.
+    #[inline(always)]
     pub(super) fn finish_kill(
         &self,
         local: &mut Local,
@@ -146,43 +148,27 @@ impl<L: Layout> Table<L> {
             // Partner: a release loads the bucket, then the state; see "Orderings" in `mod.rs`.
             let word = bucket.load_in_order::<L>();
             // Another state: another thread has reported. `DONE`: the thread that frees the chain does.
-            if cell.state::<L>() != killed || matches!(word.flag(), DONE | UNINIT) {
+            if cell.state::<L>() != killed
+                || !word.is_normal() && matches!(word.flag(), DONE | UNINIT)
+            {
                 return true;
             }
-            if word.flag() == NORMAL && word.cell() == at {
-                let next = cell.next();
-                let Some(keep) = self.first_kept(bucket, word, next) else {
+            if word.is_normal() && word.cell() == at {
+                let Some(keep) = self.first_kept(bucket, word, cell.behind()) else {
                     continue;
                 };
-                // Publishes: the cell, and the dead cells behind it, are unlinked. If another change of the
-                // bucket comes first, this fails, and the next round sees whether it was a release, or a
-                // grant that skipped the cell: those report the end. If this comes first, theirs fails, and
-                // this thread alone reports the end and frees the cells.
-                if bucket.change(word, word.with_cell(keep)) {
-                    let report = |local: &mut Local| {
-                        Self::count(local, killed, killed.deadline(cell.era()));
-                        cell.set_state(killed.with_tag(DEAD));
-                        self.give_cell(local, at);
-                        if next != keep {
-                            self.free_skipped(local, next, keep);
-                        }
-                    };
-                    let unlinked = guard(&mut *local, |local| {
-                        report(local);
-                        let end = LeaseEnd::new(contents, hash, Self::loss(killed));
-                        local.lease_ends.push(end);
-                    });
-                    failpoint!("kill/unlinked");
-                    ScopeGuard::into_inner(unlinked);
-                    report(local);
-                    // `first_kept` would have kept a mark. One that comes later is put by a thread that has
-                    // found no lease.
-                    return keep != 0;
+                if self.unlink_killed(local, (hash, word), (cell, killed), keep, contents) {
+                    // A mark would have been kept, or there would be no hint. The thread that puts a later one does not
+                    // find this lease.
+                    return keep != Head::EMPTY && !word.head().has_hint();
                 }
                 continue;
             }
             // Deeper in the chain, or in a bucket that is being copied: the cell stays linked, and dead.
             // (Copies leave killed cells out.)
+            let Some(word) = Self::drop_clear(bucket, word) else {
+                continue;
+            };
             match self.links(bucket, word, at) {
                 Some(true) => {
                     self.report_once(local, at, killed);
@@ -191,6 +177,56 @@ impl<L: Layout> Table<L> {
                 Some(false) => return true,
                 None => {}
             }
+        }
+    }
+
+    /// Unlinks the first cell of `word`, which this thread has killed, and those before `keep`. Then reports the end and
+    /// frees them. False if the bucket has changed.
+    #[inline(always)]
+    fn unlink_killed(
+        &self,
+        local: &mut Local,
+        (hash, word): (u64, BucketWord<L>),
+        (cell, killed): (Cell<'_>, State<L>),
+        keep: Head,
+        contents: &Contents,
+    ) -> bool {
+        // Publishes: the cells are unlinked. If another change of the bucket comes first, this fails, and the caller
+        // finds out whether it was a release, or a grant that skipped the cell: those report the end. If this comes
+        // first, theirs fails, and this thread alone reports the end and frees the cells.
+        if !local.array.bucket(hash).change(word, word.with_head(keep)) {
+            return false;
+        }
+        let unlinked = guard(local, |local| {
+            self.free_killed(local, (word.cell(), cell), killed, keep);
+            local
+                .lease_ends
+                .push(LeaseEnd::new(contents, hash, Self::loss(killed)));
+        });
+        failpoint!("kill/unlinked");
+        self.free_killed(
+            ScopeGuard::into_inner(unlinked),
+            (word.cell(), cell),
+            killed,
+            keep,
+        );
+        true
+    }
+
+    #[inline(always)]
+    fn free_killed(
+        &self,
+        local: &mut Local,
+        (at, cell): (u32, Cell<'_>),
+        killed: State<L>,
+        keep: Head,
+    ) {
+        let link = cell.link();
+        Self::count(local, killed, killed.deadline(link.era()));
+        cell.set_state(killed.with_tag(DEAD));
+        self.give_cell(local, at);
+        if link.behind() != keep {
+            self.free_skipped(local, link.next(), keep.cell());
         }
     }
 
@@ -205,6 +241,7 @@ impl<L: Layout> Table<L> {
         }
     }
 
+    #[inline(always)]
     fn count(local: &mut Local, killed: State<L>, deadline: u64) {
         match killed.tag() {
             // The lease goes on in its queue.

@@ -2,12 +2,12 @@
 //!
 //! | field | bits | what wraps, when, and what happens then |
 //! |---|---|---|
-//! | version | 36 | One more for each grant of a bucket: at 30 ns a grant the busiest bucket fills in 34 minutes. It never wraps: a grant that would pass [`Layout::VERSION_SOFT`] first has the array copied to one with a higher token base, where the version starts again near zero. The top 16th is headroom for the copies and rebuilds of that passage, which raise a version by one each. |
+//! | version | 32 | One more for each grant of a bucket: at 30 ns a grant the busiest bucket fills in two minutes. It never wraps: a grant that would pass [`Layout::VERSION_SOFT`] first has the array copied to one with a higher token base, where the version starts again near zero. The top 16th is headroom for the copies and rebuilds of that passage, which raise a version by one each. |
 //! | cell | 25 | 33,554,432 cells. Half of them may be out on lease ([`Layout::MAX_LEASES`]); the rest is for the copies of a resize, dead cells not yet skipped, and per-thread free lists. |
 //! | life | 23 | One more at each reuse of a cell; wraps after 8,388,608. A stale compare-and-swap on a state errs only if the whole word repeats. That takes a multiple of 2^23 reuses of this one cell (a quarter of a second of nothing else at the least) while a thread sleeps between a load and a CAS, *and* the same deadline to the tick, which moves on meanwhile. (If the clock stands still, or a tick is minutes, only the count of reuses protects.) A stale handle is also checked by key and token, and the tokens of one key never repeat; or, in a release by the word of the grant, by that word. |
 //! | deadline | 36 | Ticks since the start of the cell's era. Eras are 2^35 ticks (397 days of 1 ms). A grant takes the era of its own deadline, so it fits whatever the TTL, and renewals up to a whole era later fit too. One beyond that first has the bucket rebuilt: the copies take later eras. A TTL is at most one era, so the next try fits. |
 //!
-//! Tokens are `base + version` and end at `i64::MAX`: at one passage every 34 minutes, after 8,000
+//! Tokens are `base + version` and end at `i64::MAX`: at one passage every two minutes, after 8,000
 //! years.
 //!
 //! The tests run the same code with narrow fields, to reach every wrap within seconds.
@@ -40,7 +40,7 @@ pub(crate) trait Layout: Copy + Send + Sync + std::fmt::Debug + 'static {
 pub(crate) struct Wide;
 
 impl Layout for Wide {
-    const VERSION_BITS: u32 = 36;
+    const VERSION_BITS: u32 = 32;
     const CELL_BITS: u32 = 25;
     const LIFE_BITS: u32 = 23;
     const DEADLINE_BITS: u32 = 36;

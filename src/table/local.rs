@@ -18,6 +18,9 @@ pub(crate) const KEPT: usize = 64;
 pub(crate) const BATCH: usize = 32;
 const _: () = assert!(KEPT < u8::MAX as usize);
 
+/// The index of no cell of any slab.
+const NO_CELL: u32 = u32::MAX;
+
 /// A small stack of free cells. It has a place for every value of a `u8`, which spares the bounds checks, and
 /// uses the lowest [`KEPT`].
 #[derive(Debug)]
@@ -31,7 +34,7 @@ impl FreeCells {
     const fn new() -> Self {
         Self {
             top: 0,
-            cells: [0; 256],
+            cells: [NO_CELL; 256],
         }
     }
 
@@ -45,9 +48,14 @@ impl FreeCells {
     /// The cell that [`pop`](Self::pop) would take.
     #[inline(always)]
     pub(crate) fn peek(&self) -> Option<u32> {
-        // At 0 is the null cell.
-        let cell = self.cells[usize::from(self.top)];
-        (cell != 0).then_some(cell)
+        let cell = self.top();
+        (cell != NO_CELL).then_some(cell)
+    }
+
+    /// The same, or an index that the slab does not have: its check of the bounds then serves for both.
+    #[inline(always)]
+    pub(super) fn top(&self) -> u32 {
+        self.cells[usize::from(self.top)]
     }
 
     /// Takes the cell that was peeked.
@@ -57,28 +65,20 @@ impl FreeCells {
         self.top = self.top.wrapping_sub(1);
     }
 
-    #[inline(always)]
-    pub(crate) fn is_full(&self) -> bool {
-        usize::from(self.top) >= KEPT
-    }
-
     /// False if the stack is full: then the caller has to `spill` first.
     #[inline]
     pub(crate) fn push(&mut self, cell: u32) -> bool {
-        let room = !self.is_full();
-        if room {
-            self.push_checked(cell);
-        }
-        room
+        self.vacancy().map(|vacancy| vacancy.fill(cell)).is_some()
     }
 
-    /// The caller has seen that the stack is not full.
+    /// The place for one more cell, unless the stack is full.
     #[inline(always)]
-    pub(crate) fn push_checked(&mut self, cell: u32) {
-        debug_assert!(!self.is_full() && cell != 0);
-        let top = self.top.wrapping_add(1);
-        self.cells[usize::from(top)] = cell;
-        self.top = top;
+    pub(super) fn vacancy(&mut self) -> Option<Vacancy<'_>> {
+        let place = self.cells[1..=KEPT].get_mut(usize::from(self.top))?;
+        Some(Vacancy {
+            place,
+            top: &mut self.top,
+        })
     }
 
     pub(crate) fn extend(&mut self, cells: impl Iterator<Item = u32>) {
@@ -96,6 +96,21 @@ impl FreeCells {
         self.cells.copy_within(1 + count..=top, 1);
         self.top = (top - count) as u8;
         count
+    }
+}
+
+/// The place above the top of [`FreeCells`].
+pub(super) struct Vacancy<'f> {
+    place: &'f mut u32,
+    top: &'f mut u8,
+}
+
+impl Vacancy<'_> {
+    #[inline(always)]
+    pub(super) fn fill(self, cell: u32) {
+        debug_assert_ne!(cell, 0);
+        *self.place = cell;
+        *self.top += 1;
     }
 }
 
@@ -133,6 +148,7 @@ impl Counters {
             .cast_signed()
     }
 
+    #[inline]
     pub(crate) fn add_expired(&self, lag: u64) {
         self.expired
             .store(self.expired.load(Ordering::Relaxed) + 1, Ordering::Relaxed);
@@ -150,37 +166,57 @@ impl Counters {
 /// same.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct LastStamp {
-    now: u64,
-    ttl_secs: u64,
-    ttl_nanos: u32,
+    /// The reading of the clock.
+    pub(crate) now: u64,
+    /// See [`packed`].
+    ttl: u64,
     pub(crate) stamp: Stamp,
+    /// The deadline, as the wheel compares it with the word of a cell.
+    pub(crate) wheel_bound: u64,
+}
+
+const NANOS_BITS: u32 = 30;
+
+/// A TTL in one word. Two TTLs have the same word only beyond 544 years, which no manager accepts.
+#[inline(always)]
+fn packed(ttl: Duration) -> u64 {
+    ttl.as_secs().min(u64::MAX >> NANOS_BITS) << NANOS_BITS | u64::from(ttl.subsec_nanos())
 }
 
 impl Default for LastStamp {
     fn default() -> Self {
         Self {
             now: 0,
-            ttl_secs: 0,
             // No TTL has so many nanoseconds, so this matches none.
-            ttl_nanos: u32::MAX,
+            ttl: u64::MAX,
             stamp: Stamp::default(),
+            wheel_bound: 0,
         }
     }
 }
 
 impl LastStamp {
-    pub(crate) fn new(now: u64, ttl: Duration, stamp: Stamp) -> Self {
+    #[inline]
+    pub(crate) fn new(now: u64, ttl: Duration, stamp: Stamp, wheel_bound: u64) -> Self {
         Self {
             now,
-            ttl_secs: ttl.as_secs(),
-            ttl_nanos: ttl.subsec_nanos(),
+            ttl: packed(ttl),
             stamp,
+            wheel_bound,
         }
     }
 
     #[inline(always)]
     pub(crate) fn is_of(&self, now: u64, ttl: Duration) -> bool {
-        self.now == now && self.ttl_secs == ttl.as_secs() && self.ttl_nanos == ttl.subsec_nanos()
+        self.now == now && self.ttl == packed(ttl)
+    }
+
+    #[inline(always)]
+    pub(crate) fn ttl(&self) -> Duration {
+        Duration::new(
+            self.ttl >> NANOS_BITS,
+            self.ttl as u32 & ((1 << NANOS_BITS) - 1),
+        )
     }
 }
 

@@ -6,11 +6,11 @@
 
 use super::array::{Array, Bucket};
 use super::bucket::{DONE, FROZEN};
-use super::cell::{Cell, Contents, EXCLUSIVE, State};
+use super::cell::{Cell, Contents, EXCLUSIVE, Link, State};
 use super::layout::Layout;
 use super::local::Local;
 use super::release::Ended;
-use super::{BucketWord, Handle, Name, Table, WALK_CHECK};
+use super::{BucketWord, Handle, Head, Name, Table, WALK_CHECK};
 use crate::Key;
 
 /// A lease found in its bucket. The bucket's word was the same before and after the walk. The deadline of the
@@ -21,8 +21,8 @@ pub(crate) struct Found<L: Layout> {
     pub(crate) cell: u32,
     pub(crate) state: State<L>,
     pub(crate) contents: Contents,
-    /// The era of the deadline.
-    pub(super) era: u64,
+    /// The era of the deadline, and the chain behind the cell.
+    pub(super) link: Link,
     /// The bucket's word at the end of the walk.
     pub(super) word: BucketWord<L>,
 }
@@ -36,7 +36,8 @@ pub(crate) struct NotFound {
 
 impl<L: Layout> Found<L> {
     pub(crate) fn handle(&self) -> Handle {
-        Handle::new(self.hash, self.cell, self.state).of_mode(self.contents.mode.get())
+        let head = Head::over(self.link.behind(), self.cell, self.hash);
+        Handle::new(self.hash, head, self.state).of_mode(self.contents.mode.get())
     }
 }
 
@@ -84,8 +85,7 @@ impl Collected {
 #[derive(Clone, Copy)]
 pub(crate) struct Spotted<'t, 'a, L: Layout> {
     bucket: Bucket<'a>,
-    word: BucketWord<L>,
-    pub(super) at: u32,
+    pub(super) word: BucketWord<L>,
     pub(super) cell: Cell<'t>,
     pub(super) state: State<L>,
 }
@@ -95,6 +95,17 @@ impl<L: Layout> Spotted<'_, '_, L> {
     #[inline(always)]
     pub(super) fn stands(&self) -> bool {
         self.bucket.load_in_order::<L>() == self.word
+    }
+
+    /// The lease, if it is the only one of its key and the bucket still stands.
+    #[inline(always)]
+    pub(super) fn only_lease(&self, key: Key) -> Option<Contents> {
+        // Behind a lease that may be shared there could be others of the key.
+        if !self.state.is_exclusive() && self.cell.next() != 0 {
+            return None;
+        }
+        let found = self.cell.contents_of(key, self.state);
+        self.stands().then_some(found)
     }
 }
 
@@ -113,6 +124,18 @@ impl<L: Layout> Table<L> {
         if !word.is_normal() {
             return None;
         }
+        self.spot_in(bucket, word, key, few)
+    }
+
+    /// The same in the chain of a `NORMAL` word.
+    #[inline(always)]
+    pub(super) fn spot_in<'t, 'a>(
+        &'t self,
+        bucket: Bucket<'a>,
+        word: BucketWord<L>,
+        key: Key,
+        few: usize,
+    ) -> Option<Spotted<'t, 'a, L>> {
         let mut at = word.cell();
         for _ in 0..few {
             // The null cell, at the end of the chain, is never held.
@@ -125,7 +148,6 @@ impl<L: Layout> Table<L> {
                 return Some(Spotted {
                     bucket,
                     word,
-                    at,
                     cell,
                     state,
                 });
@@ -145,12 +167,9 @@ impl<L: Layout> Table<L> {
         is_live: impl Fn(u64) -> bool,
     ) -> Option<Contents> {
         let spotted = self.spot(&local.array, (key, hash), few)?;
-        // Behind a lease that may be shared there could be others of the key.
-        if !spotted.state.is_exclusive() && spotted.cell.next() != 0 {
-            return None;
-        }
-        let found = spotted.cell.contents(spotted.state);
-        (spotted.stands() && is_live(found.deadline)).then_some(found)
+        spotted
+            .only_lease(key)
+            .filter(|found| is_live(found.deadline))
     }
 
     /// The newest lease of the key, even if its deadline has passed.
@@ -241,7 +260,7 @@ impl<L: Layout> Table<L> {
                         cell: at,
                         state,
                         contents: cell.contents(state),
-                        era: cell.era(),
+                        link: cell.link(),
                         word,
                     };
                     // Rule 7. Without this, the cell could be a private one: a grant or a copy that is not

@@ -15,8 +15,8 @@
 //! | yes | any | the request that the queue and the leases in the table admit, by a thread that holds the queue's lock; the thread that ends a lease in the table finds the mark and tells the queue |
 //!
 //! The fast paths pay nothing for this. The CAS that puts the mark raises the bucket's version, so a release
-//! by the word of the grant fails from then on. And a bucket with a mark is not empty, nor does it hold leases
-//! only.
+//! by the word of the grant fails from then on. And a bucket with a mark is not empty, and a lease in front of its
+//! key's mark has no hint.
 //!
 //! So while a thread holds the queue's lock, no lease of the key comes, and the leases in the table and in the
 //! queue are all that there are.
@@ -24,7 +24,8 @@
 //! # An end against a mark
 //!
 //! A thread that ends a lease changes the state or the bucket by CAS, *then* looks for a mark in the bucket.
-//! (Not if its CAS has emptied the bucket.) A thread that puts a mark changes the bucket by CAS, *then* loads
+//! (Not if its CAS has emptied the bucket, or has replaced a word with a hint: rule M.)
+//! A thread that puts a mark changes the bucket by CAS, *then* loads
 //! the state of the lease. Both sides are sequentially consistent. If the end comes first, the marker sees
 //! that the lease is over (a kill), or its CAS fails (a release that unlinks). If the mark comes first, the
 //! other thread sees it, and tells the queue. A lease that is given a weaker mode counts as an end here. If
@@ -35,7 +36,7 @@
 //! A lease that the queue holds has no cell, but a token of the same counter: [`Table::issue`] raises the
 //! bucket's version without a grant.
 
-use super::bucket::NORMAL;
+use super::bucket::Head;
 use super::cell::{DEAD, EXCLUSIVE, KILLED_EXPIRED, MARK, State};
 use super::grant::{Ask, DEAD_ALLOWED, Refused, Walk};
 use super::layout::Layout;
@@ -95,10 +96,10 @@ impl<L: Layout> Table<L> {
                 self.return_unused(local, new);
                 return Marked::Full;
             }
-            self.cell(new).prepare_mark::<L>(key, version, word.cell());
+            self.cell(new).prepare_mark::<L>(key, version, word.head());
             let bucket = local.array.bucket(hash);
             // Publishes: the key has a queue. From now on grants are refused, and releases look for the mark.
-            if bucket.change(word, BucketWord::<L>::new(version, new, NORMAL)) {
+            if bucket.change(word, BucketWord::<L>::new(version, Head::plain(new))) {
                 // The mark stands. But the lease may have been killed before it, by a thread that has found
                 // no mark. Partner: `note_end`; see the head of this file.
                 let state = self.cell(found.cell).state_in_order::<L>();
@@ -153,9 +154,9 @@ impl<L: Layout> Table<L> {
             }
             self.cell(new).prepare_mark::<L>(ask.key, version, keep);
             // Publishes the mark. If a grant comes first, this fails, and the next round finds the lease.
-            if bucket.change(word, BucketWord::<L>::new(version, new, NORMAL)) {
-                if first != keep {
-                    self.free_skipped(local, first, keep);
+            if bucket.change(word, BucketWord::<L>::new(version, Head::plain(new))) {
+                if first != keep.cell() {
+                    self.free_skipped(local, first, keep.cell());
                 }
                 if crowded {
                     self.shed_dead(local, ask.hash);
@@ -196,18 +197,19 @@ impl<L: Layout> Table<L> {
                 continue;
             }
             let bucket = local.array.bucket(hash);
-            if word.cell() == at {
-                // Unlinks the dead mark if it is in front. If it is deeper, or another change of the bucket
-                // comes first, a later grant skips it.
-                let next = cell.next();
-                if let Some(keep) = self.first_kept(bucket, word, next)
-                    && bucket.change(word, word.with_cell(keep))
-                {
-                    self.give_cell(local, at);
-                    if next != keep {
-                        self.free_skipped(local, next, keep);
-                    }
+            let next = cell.behind();
+            // Unlinks the dead mark if it is in front. If it is deeper, or another change of the bucket comes first,
+            // it is left to the end of the lease before it.
+            if word.cell() == at
+                && let Some(keep) = self.first_kept(bucket, word, next)
+                && bucket.change(word, word.with_head(keep))
+            {
+                self.give_cell(local, at);
+                if next != keep {
+                    self.free_skipped(local, next.cell(), keep.cell());
                 }
+            } else {
+                Self::drop_clear(bucket, bucket.load());
             }
             return;
         }
@@ -284,14 +286,14 @@ impl<L: Layout> Table<L> {
                 keep
             } else {
                 self.cell(new).prepare_mark::<L>(ask.key, version, keep);
-                new
+                Head::plain(new)
             };
             let token = self.token(local, version, ask);
             // Publishes the version, and so the token: no later grant of the key gets it or a lower one. If
             // any other change of the bucket comes first, this fails: there may be a lease of the key by now.
-            if bucket.change(word, BucketWord::<L>::new(version, top, NORMAL)) {
-                if first != keep {
-                    self.free_skipped(local, first, keep);
+            if bucket.change(word, BucketWord::<L>::new(version, top)) {
+                if first != keep.cell() {
+                    self.free_skipped(local, first, keep.cell());
                 }
                 if crowded {
                     self.shed_dead(local, ask.hash);

@@ -3,7 +3,7 @@
 //! ```text
 //! Table ── current ──▶ Array: one word for each bucket ── parent ──▶ the old Array, while a resize goes on
 //!                        │
-//!                        │  bucket word: [version | first cell | flag]
+//!                        │  bucket word: [version | fingerprint | flag | first cell]
 //!                        ▼
 //!                      Cell ── next ──▶ Cell ── next ──▶ 0
 //!
@@ -45,10 +45,10 @@
 //! | 6 | A killed cell is turned `DEAD` before it is skipped or freed; the winner of that CAS reports the end | `chain.rs` |
 //! | 7 | By key and token: walk, read the cell, load the bucket again, and only then CAS the state | `lookup.rs` |
 //! | 8 | A key with a queue has a mark in its bucket: a cell that is no lease and refuses grants. Its leases may be in the table, in the queue, or in both. A session's lease stands for such a mark, until the queue takes it over | `mark.rs`, `session.rs` |
-//! | 9 | Freeze: first the word of the bucket, then the states of its cells | `growth.rs` |
-//! | 10 | Copy: into fresh cells, published by one CAS; the old chain is freed when all copies stand | `growth.rs` |
+//! | 9 | Freeze: first the word of the bucket, then the states of its cells | `copy.rs` |
+//! | 10 | Copy: into fresh cells, published by one CAS; the old chain is freed when all copies stand | `copy.rs` |
 //! | 11 | A resize ends when all old buckets are `DONE`; only then may the next one start | `growth.rs` |
-//! | 12 | Rebuild: the same copy within one bucket, when dead cells pile up behind a live one | `growth.rs` |
+//! | 12 | Rebuild: the same copy within one bucket, when dead cells pile up behind a live one | `copy.rs` |
 //! | 13 | A walk loads its bucket again every [`WALK_CHECK`] cells: recycled cells can form a cycle | `chain.rs` |
 //! | A | Each resize makes a new array; a thread uses the array that it last saw until a bucket's flag sends it on | `array.rs` |
 //! | B | When a table shrinks, each new bucket takes the leases of two old ones | `growth.rs` |
@@ -61,6 +61,7 @@
 //! | J | Grants take at most half of the cells; the rest is for the copies of a resize | `grant.rs` |
 //! | K | Tokens may be granted up to a limit; a table can be shut, and then grants none | `token_limit.rs` |
 //! | L | Raise: one CAS on the bucket raises its version and leaves the chain as it is | `raise.rs` |
+//! | M | Hints in the bucket's word spare a grant and an end the walk | `bucket.rs` |
 //!
 //! `docs/architecture.md` defines all of them in full. The protocol is model-checked: `tests/model`.
 //!
@@ -83,6 +84,7 @@ mod array;
 mod bucket;
 mod cell;
 mod chain;
+mod copy;
 mod expire;
 mod fetch;
 mod free;
@@ -109,12 +111,13 @@ mod token_limit;
 mod upgrade;
 
 use self::array::Array;
-use self::bucket::BucketWord;
+use self::bucket::{BucketWord, Head};
 use self::cell::State;
 pub(crate) use self::cell::{Cell, Contents, Stamp, has_room_for};
 pub(crate) use self::expire::Look;
 pub(crate) use self::fetch::{CHUNK, Turned};
 pub(crate) use self::grant::{Ask, ChainGrant, FEW, Granted, MOST_SHARERS, Refused};
+pub(crate) use self::growth::buckets_for;
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 pub(crate) use self::layout::Narrow;
 pub(crate) use self::layout::{Layout, Wide};
@@ -144,14 +147,14 @@ const WALK_CHECK: usize = 32;
 ///
 /// | lease | `place` | `state` |
 /// |---|---|---|
-/// | in the table | low bits of the key's hash, cell | the state of the cell |
-/// | a permit in the table | the number of permits of the key, low bits of the hash, cell | the same |
-/// | a session's lease in the table | the kind of its mode, low bits of the hash, cell | the same, with a tag that no cell has |
+/// | in the table | low bits of the key's hash, head | the state of the cell |
+/// | a permit in the table | the number of permits of the key, low bits of the hash, head | the same |
+/// | a session's lease in the table | the kind of its mode, low bits of the hash, head | the same, with a tag that no cell has |
 /// | held by the key's queue | a code of the guard's (its mode), 0 | `u64::MAX` less the number of the entry |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Handle {
-    /// `[low bits of the key's hash, or code : 32 | cell, or 0 : 32]`. Whole words keep results that carry a
-    /// handle in registers.
+    /// `[low bits of the key's hash, or code : 32 | head, or 0 : 32]`. The [`Head`] names the cell, and has the hint
+    /// that a release expects in the bucket (rule G). Whole words keep results that carry a handle in registers.
     pub(crate) place: u64,
     /// See the table above.
     pub(crate) state: u64,
@@ -159,9 +162,10 @@ pub(crate) struct Handle {
 
 impl Handle {
     #[inline]
-    pub(crate) fn new<L: Layout>(hash: u64, cell: u32, state: State<L>) -> Self {
+    pub(crate) fn new<L: Layout>(hash: u64, head: Head, state: State<L>) -> Self {
+        debug_assert!(head.has_hint(), "a release relies on it");
         Self {
-            place: hash << 32 | u64::from(cell),
+            place: hash << 32 | u64::from(head.0),
             state: state.0,
         }
     }
@@ -215,7 +219,17 @@ impl Handle {
 
     #[inline]
     pub(crate) fn cell(self) -> u32 {
-        self.place as u32
+        self.head().cell()
+    }
+
+    #[inline]
+    fn head(self) -> Head {
+        Head(self.place as u32)
+    }
+
+    /// Whether no cell was behind that of the lease.
+    pub(crate) fn was_alone(self) -> bool {
+        self.head().is_alone()
     }
 
     #[inline]
@@ -302,7 +316,7 @@ impl<L: Layout> Table<L> {
         self.hasher.hash(key)
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn cell(&self, index: u32) -> Cell<'_> {
         self.slab.cell(index)
     }

@@ -6,7 +6,6 @@
 //!
 //! The caller renews the lease *after* this. If that succeeds, no other lease of the key was granted before the raise.
 
-use super::bucket::NORMAL;
 use super::layout::Layout;
 use super::local::Local;
 use super::{BucketWord, MAX_TOKEN, Table};
@@ -54,7 +53,7 @@ impl<L: Layout> Table<L> {
             }
             // Publishes the counter. Decides against a grant: if that comes first, this fails, and the next round
             // starts from its token; if this comes first, the grant fails, and gets a token above this one.
-            if bucket.change(word, BucketWord::<L>::new(version, word.cell(), NORMAL)) {
+            if bucket.change(word, BucketWord::<L>::new(version, word.head())) {
                 return Ok(());
             }
         }

@@ -1,23 +1,20 @@
 //! Rules 2 and G: a release.
 //!
-//! There are three ways, tried in this order:
+//! There are two ways, tried in this order:
 //!
-//! 1. [`release_fast`](Table::release_fast): the lease is alone in its bucket, and nothing has changed there
-//!    since the grant. One CAS on the bucket, which is not even loaded before.
-//! 2. [`release_chain`](Table::release_chain): the same, with a few other leases behind it.
-//! 3. [`release`](Table::release): everything else.
+//! 1. [`release_fast`](Table::release_fast): nothing has changed in the bucket since the grant, and the key has no
+//!    mark. One CAS on the bucket, which is not even loaded before.
+//! 2. [`release`](Table::release): everything else.
 //!
 //! A caller that has the token but no handle begins with
 //! [`release_by_key_fast`](Table::release_by_key_fast), then takes [`release_by_key`](Table::release_by_key).
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::bucket::NORMAL;
 use super::cell::{Cell, Contents, DEAD, KILLED_EXPIRED, KILLED_RELEASED, KILLED_TAKEN, State};
-use super::grant::FEW;
 use super::layout::Layout;
 use super::local::Local;
-use super::{BucketWord, Handle, LeaseEnd, Name, Table};
+use super::{BucketWord, Handle, Head, LeaseEnd, Name, Table};
 use crate::sync::failpoint::failpoint;
 use crate::types::Loss;
 
@@ -33,11 +30,11 @@ pub(crate) enum Ended {
 }
 
 impl<L: Layout> Table<L> {
-    /// Releases a lease that is alone in its bucket, by the word of its grant (rule G). False if the case is
+    /// Releases a lease that is the first of its bucket, by the word of its grant (rule G). False if the case is
     /// not that simple; then nothing has happened. The caller has seen that the deadline is not over.
     ///
     /// The bucket is not read before it is changed. The word that the grant published follows from the token
-    /// and the cell, and the CAS replaces that exact word only. If the CAS succeeds, the lease still stands:
+    /// and the handle, and the CAS replaces that exact word only. If the CAS succeeds, the lease still stands:
     ///
     /// - In the array of the grant, no bucket word ever comes back.
     /// - In a newer array, the versions of the bucket began above that of this token.
@@ -45,37 +42,15 @@ impl<L: Layout> Table<L> {
     ///
     /// So the CAS does the work of a comparison of key, token and life. The state is still read first: a
     /// lease that another thread is ending already is left to [`release`](Self::release).
+    ///
+    /// The head of a handle always has a hint. So if the CAS succeeds, no mark of the key is behind the cell (rule M).
     #[inline(always)]
     pub(crate) fn release_fast(&self, local: &mut Local, handle: Handle, token: u64) -> bool {
         let cell = self.cell(handle.cell());
-        cell.next() == 0 && Self::release_by_grant_word(local, handle, token, cell, 0)
+        Self::release_by_grant_word(local, handle, token, cell)
     }
 
-    /// The same with a few leases, and nothing else, behind the cell.
-    ///
-    /// The links of a chain never change while the bucket's word stands. So if the CAS succeeds, the cells
-    /// behind are those that were looked at here: no mark among them, and nothing to free. One that has died
-    /// since stays linked until a grant skips it.
-    pub(crate) fn release_chain(&self, local: &mut Local, handle: Handle, token: u64) -> bool {
-        let cell = self.cell(handle.cell());
-        let next = cell.next();
-        let mut at = next;
-        for _ in 0..Self::most_behind(handle) {
-            if at == 0 {
-                break;
-            }
-            let behind = self.cell(at);
-            let state = behind.state::<L>();
-            // A session's lease is of another key.
-            if !state.is_lease() && !state.is_in_session() {
-                return false;
-            }
-            at = behind.next();
-        }
-        at == 0 && Self::release_by_grant_word(local, handle, token, cell, next)
-    }
-
-    /// Releases by key and token, if the lease is alone in its bucket and its deadline `is_live`.
+    /// Releases by key and token, if the lease is the first of its bucket and its deadline `is_live`.
     #[inline(always)]
     pub(crate) fn release_by_key_fast(
         &self,
@@ -83,52 +58,54 @@ impl<L: Layout> Table<L> {
         name: &Name,
         is_live: impl Fn(u64) -> bool,
     ) -> bool {
-        let Some(spotted) = self.spot(&local.array, (name.key, name.hash), FEW) else {
+        let Some(spotted) = self.spot(&local.array, (name.key, name.hash), 1) else {
             return false;
         };
-        let (at, cell, state) = (spotted.at, spotted.cell, spotted.state);
+        let (head, cell, state) = (spotted.word.head(), spotted.cell, spotted.state);
         let (token, link) = (cell.token(), cell.link());
-        let simple = link.next() == 0 && token == name.token && spotted.stands();
+        let simple = head.has_hint() && token == name.token && spotted.stands();
         simple
             && is_live(state.deadline(link.era()))
-            && Self::release_by_grant_word(local, Handle::new(name.hash, at, state), token, cell, 0)
+            && Self::release_by_grant_word(local, Handle::new(name.hash, head, state), token, cell)
     }
 
-    /// One CAS from the word that the grant published to the same version with `next` in front.
+    /// One CAS from the word that the grant published to the same version with the chain behind the cell.
+    ///
+    /// `cell` is the handle's, or the one that the lease was granted in. If these differ, the lease has moved: the
+    /// word of its grant is gone, and the CAS fails.
     #[inline(always)]
-    fn release_by_grant_word(
+    pub(crate) fn release_by_grant_word(
         local: &mut Local,
         handle: Handle,
         token: u64,
         cell: Cell<'_>,
-        next: u32,
     ) -> bool {
-        let array = &*local.array;
+        let (array, counters) = (&*local.array, &*local.counters);
+        let Some(vacancy) = local.free.vacancy() else {
+            return false;
+        };
         // A token below the base of this array wraps, and is out of range.
         let version = token.wrapping_sub(array.base);
         let state = cell.state::<L>();
-        let plain =
-            version <= array.version_limit && state == handle.state() && !local.free.is_full();
-        if !plain {
+        if version > array.version_limit || state != handle.state() {
             return false;
         }
-        let empty = BucketWord::<L>::new(version, 0, NORMAL);
-        let granted = empty.with_first(handle.cell());
+        let granted = BucketWord::<L>::new(version, handle.head());
         let bucket = array.bucket(handle.hash());
         failpoint!("release/before");
         // Publishes: the key is free. Decides against all other changes of the bucket. If a grant, a mark, a
         // freeze or the CAS of `finish_kill` comes first, the word differs and this fails. If this comes
         // first, theirs fails, and they start again. A thread that has killed the cell since the state was
         // read, but has not unlinked it, finds it gone and reports nothing: this release is what counts.
-        if !bucket.change(granted, empty.with_first(next)) {
+        if !bucket.change(granted, granted.with_head(cell.behind())) {
             return false;
         }
-        let unlinked = guard(local, |local| {
+        let unlinked = guard(vacancy, |vacancy| {
             // As in `retire`. A plain store will do: a lease that its queue takes over has a mark in its
             // bucket, so the CAS above has failed.
             cell.set_state(state.with_tag(DEAD));
-            local.counters.add_end();
-            local.free.push_checked(handle.cell());
+            counters.add_end();
+            vacancy.fill(handle.cell());
         });
         failpoint!("release/unlinked");
         drop(unlinked);
@@ -166,7 +143,7 @@ impl<L: Layout> Table<L> {
                 }
                 continue;
             }
-            let next = cell.next();
+            let next = cell.behind();
             let Some(keep) = self.first_kept(bucket, word, next) else {
                 continue;
             };
@@ -175,7 +152,7 @@ impl<L: Layout> Table<L> {
             // Publishes: the cell, and the dead cells behind it, are unlinked. Decides as the CAS of
             // `release_by_grant_word` does: after a success the release counts, whatever the state says by
             // now.
-            if bucket.change(word, word.with_cell(keep)) {
+            if bucket.change(word, word.with_head(keep)) {
                 let note = || {
                     let contents = Contents {
                         key: name.key,
@@ -189,7 +166,7 @@ impl<L: Layout> Table<L> {
                 let report = |local: &mut Local| {
                     let taken = self.retire(local, handle.cell(), state);
                     if next != keep {
-                        self.free_skipped(local, next, keep);
+                        self.free_skipped(local, next.cell(), keep.cell());
                     }
                     taken
                 };
@@ -204,9 +181,9 @@ impl<L: Layout> Table<L> {
                     // Its queue took it over before our CAS: it has to be released there.
                     return Err(Ended::Queued);
                 }
-                if keep != 0 || local.observed {
-                    // Rule 8: is there a mark? Not if the bucket is empty now: a mark that comes later is put
-                    // by a thread that has found no lease, so its queue waits for no end.
+                if keep != Head::EMPTY && !word.head().has_hint() || local.observed {
+                    // Rule 8: is there a mark? Not if the bucket is empty now, or had a hint. A mark that comes
+                    // later is put by a thread that does not find this lease, so its queue waits for no such end.
                     let mut unheard = guard(local, |local| local.lease_ends.push(note()));
                     self.note_end(&mut unheard, note());
                     ScopeGuard::into_inner(unheard);

@@ -129,10 +129,9 @@ impl<L: Layout> Table<L> {
             return None;
         }
         let old = state.deadline(era);
-        if wanted.is_met_by(old) {
-            return Some(old);
-        }
-        let deadline = wanted.later_than(old)?;
+        let Some(deadline) = wanted.later_than(old) else {
+            return wanted.is_met_by(old).then_some(old);
+        };
         let renewed = state.with_deadline(era, deadline)?;
         failpoint!("renew/before");
         // Publishes the new deadline, unless any other change of the state comes first.
@@ -165,7 +164,10 @@ impl<L: Layout> Table<L> {
             }
             let cell = self.cell(found.cell);
             // The era that was found, not the cell's: that may be of a later life by now.
-            match found.state.with_deadline(found.era, deadline.max(old)) {
+            match found
+                .state
+                .with_deadline(found.link.era(), deadline.max(old))
+            {
                 Some(renewed) if found.state.is_held() => {
                     failpoint!("renew/before");
                     // As in `renew_fast`.

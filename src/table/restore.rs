@@ -10,7 +10,7 @@
 //! token that was granted in it. It may be above, since rebuilds, marks and resizes raise versions too.
 
 use super::array::Array;
-use super::bucket::{DONE, FROZEN, NORMAL};
+use super::bucket::{DONE, FROZEN, Head};
 use super::cell::{Cell, Contents};
 use super::grant::{Granted, Refused};
 use super::layout::Layout;
@@ -49,10 +49,10 @@ impl<L: Layout> Table<L> {
         contents: &Contents,
         hash: u64,
     ) -> Result<Granted, Refused> {
-        let prepare = |cell: Cell<'_>, _, next| cell.prepare::<L>(contents, next);
-        let (new, state) = self.place(local, hash, prepare)?;
+        let prepare = |cell: Cell<'_>, _, next| (cell.prepare::<L>(contents, next), next);
+        let (new, (state, next)) = self.place(local, hash, prepare)?;
         local.counters.add_grant();
-        let handle = Handle::new(hash, new, state);
+        let handle = Handle::new(hash, Head::over(next, new, hash), state);
         Ok(Granted::new(self.cell(new), handle, contents.token))
     }
 
@@ -69,13 +69,13 @@ impl<L: Layout> Table<L> {
         self.place(local, hash, prepare).map(drop)
     }
 
-    /// Takes a cell, has it filled in by `prepare` (from the bucket's next version and its first cell), and
+    /// Takes a cell, has it filled in by `prepare` (from the bucket's next version and its chain), and
     /// publishes it as the new first cell.
     fn place<R>(
         &self,
         local: &mut Local,
         hash: u64,
-        prepare: impl Fn(Cell<'_>, u64, u32) -> R,
+        prepare: impl Fn(Cell<'_>, u64, Head) -> R,
     ) -> Result<(u32, R), Refused> {
         let free = local.free.pop().or_else(|| self.cell_for_grant(local));
         let new = free.ok_or(Refused::NoCell)?;
@@ -96,9 +96,11 @@ impl<L: Layout> Table<L> {
                 self.return_unused(local, new);
                 return Err(Refused::NoToken { wanted });
             }
-            let prepared = prepare(self.cell(new), version, word.cell());
+            let prepared = prepare(self.cell(new), version, word.head());
+            // The chain has not been searched for a mark.
+            let head = Head::over(word.head(), new, hash).without_clear();
             // Publishes the cell. Fails if any other change of the bucket comes first.
-            if bucket.change(word, BucketWord::<L>::new(version, new, NORMAL)) {
+            if bucket.change(word, BucketWord::<L>::new(version, head)) {
                 return Ok((new, prepared));
             }
         }

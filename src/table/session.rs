@@ -22,7 +22,7 @@ use super::cell::{
 use super::grant::{Ask, Granted};
 use super::layout::Layout;
 use super::local::Local;
-use super::{BucketWord, Contents, Handle, Table};
+use super::{BucketWord, Contents, Handle, Head, Table};
 use crate::types::{Key, Mode, ModeBits};
 
 /// The widths of what the cell has in place of an owner: `[number of the session : 40 | place in its book : 21 | kind of the
@@ -113,7 +113,7 @@ impl<L: Layout> Table<L> {
             mode: Mode::Exclusive,
             ..*ask
         };
-        let granted = match self.grant_fast(local, &alone, &stamp) {
+        let granted = match self.grant_if_empty(local, &alone, &stamp) {
             Some(granted) => granted,
             None => self.grant_in_chain(local, alone, stamp)?,
         };
@@ -239,12 +239,12 @@ impl<L: Layout> Table<L> {
         let alone = word.is_normal() && word.cell() == at && cell.next() == 0;
         if alone
             && cell.state::<L>() == killed
-            && !local.free.is_full()
-            && bucket.change(word, word.with_cell(0))
+            && let Some(vacancy) = local.free.vacancy()
+            && bucket.change(word, word.with_head(Head::EMPTY))
         {
             cell.set_state(killed.with_tag(DEAD));
             local.counters.add_end();
-            local.free.push_checked(at);
+            vacancy.fill(at);
             return true;
         }
         self.finish_end(local, hash, (at, cell), killed, key);

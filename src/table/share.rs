@@ -10,14 +10,12 @@
 use scopeguard::ScopeGuard;
 
 use super::array::Bucket;
-use super::bucket::NORMAL;
 use super::cell::{DEAD, KILLED_EXPIRED, Stamp};
-use super::grant::{Ask, ChainGrant, DEAD_ALLOWED, FEW, Granted, MOST_SHARERS};
+use super::grant::{Ask, DEAD_ALLOWED, Granted, MOST_SHARERS};
 use super::layout::Layout;
 use super::local::Local;
 use super::lookup::Found;
-use super::{BucketWord, Contents, Ended, Handle, Name, Table};
-use crate::sync::failpoint::failpoint;
+use super::{BucketWord, Contents, Ended, Head, Name, Table};
 use crate::types::{Key, Mode, are_compatible};
 
 /// Cells that the short walks pass: the leases of one key, some of other keys, and some dead ones.
@@ -34,25 +32,55 @@ impl<L: Layout> Table<L> {
         stamp: &Stamp,
         is_live: impl Fn(u64) -> bool,
     ) -> Option<Granted> {
-        let new = local.free.peek()?;
-        let array = &*local.array;
-        let bucket = array.bucket(ask.hash);
-        let word = bucket.load::<L>();
+        let (mut first, mut keep) = (0, 0);
+        let granted = self
+            .grant_with(
+                local,
+                ask,
+                |_| *stamp,
+                |_, _, word| {
+                    let kept = self.walk_beside(word, ask, is_live).ok_or(None)?;
+                    (first, keep) = (word.cell(), kept.cell());
+                    Ok(kept)
+                },
+            )
+            .granted()?;
+        if first != keep {
+            // Rule 6: the same CAS has unlinked the dead cells before `keep`.
+            let mut with = Self::unwatched(local, granted.handle.cell(), ask.deadline);
+            self.free_skipped(&mut with, first, keep);
+            ScopeGuard::into_inner(with);
+        }
+        Some(granted)
+    }
+
+    /// The part of the chain that stays behind such a lease, if it may be granted.
+    #[inline(always)]
+    fn walk_beside(
+        &self,
+        word: BucketWord<L>,
+        ask: &Ask,
+        is_live: impl Fn(u64) -> bool,
+    ) -> Option<Head> {
         if !word.is_normal() {
             return None;
         }
         let kind = ask.mode.kind();
-        let (mut sharers, mut keep, mut dead) = (0, 0, 0);
-        let mut at = word.cell();
+        let (mut sharers, mut keep, mut dead) = (0, Head::EMPTY, 0);
+        let mut at = word.head();
+        // Rule M.
+        if at.rules_out(ask.hash) {
+            (keep, at) = (at, Head::EMPTY);
+        }
         for _ in 0..MOST_CELLS {
-            if at == 0 {
+            if at.cell() == 0 {
                 break;
             }
-            let cell = self.cell(at);
+            let cell = self.cell(at.cell());
             let state = cell.state::<L>();
             let link = cell.link();
             if state.is_held() {
-                if keep == 0 {
+                if keep == Head::EMPTY {
                     keep = at;
                 }
                 if cell.key() == ask.key {
@@ -65,49 +93,19 @@ impl<L: Layout> Table<L> {
                 if cell.key() == ask.key {
                     return None;
                 }
-                if keep == 0 {
+                if keep == Head::EMPTY {
                     keep = at;
                 }
             } else {
                 // Sharers come and go in any order, and leave dead cells behind others.
-                dead += usize::from(keep != 0);
+                dead += usize::from(keep != Head::EMPTY);
                 if state.tag() != DEAD || dead > DEAD_ALLOWED {
                     return None;
                 }
             }
-            at = link.next();
+            at = link.behind();
         }
-        let version = word.version() + 1;
-        let token = array.base + version;
-        let simple = at == 0
-            && sharers < MOST_SHARERS
-            && !ask.is_one_too_many(sharers)
-            && version <= array.grant_limit()
-            && token >= ask.at_least;
-        if !simple {
-            return None;
-        }
-        let cell = self.cell(new);
-        cell.fill(ask.key, ask.owner, stamp, keep);
-        let state = cell.start::<L>(token, stamp);
-        failpoint!("grant/filled");
-        // As in `grant_fast`. The word has not changed since the walk, so no other lease of the key has come;
-        // and the dead cells before `keep` are unlinked by the same CAS.
-        if !bucket.change(word, BucketWord::<L>::new(version, new, NORMAL)) {
-            self.set_dead(new);
-            return None;
-        }
-        local.free.drop_peeked();
-        local.counters.add_grant();
-        let mut with = Self::unwatched(local, new, ask.deadline);
-        failpoint!("grant/published");
-        if word.cell() != keep {
-            // Rule 6.
-            self.free_skipped(&mut with, word.cell(), keep);
-        }
-        ScopeGuard::into_inner(with);
-        let handle = Handle::new(ask.hash, new, state).of_mode(ask.mode);
-        Some(Granted::new(cell, handle, token))
+        (at.cell() == 0 && sharers < MOST_SHARERS && !ask.is_one_too_many(sharers)).then_some(keep)
     }
 
     /// Refuses an exclusive lease. The cell `at` is the first of several leases of the key that may share it:
@@ -119,7 +117,7 @@ impl<L: Layout> Table<L> {
         mut at: u32,
         key: Key,
         is_live: impl Fn(u64) -> bool,
-    ) -> ChainGrant {
+    ) -> Option<Contents> {
         let mut longest = None;
         for _ in 0..MOST_CELLS {
             if at == 0 {
@@ -132,28 +130,12 @@ impl<L: Layout> Table<L> {
                 let rank = |lease: &Contents| (lease.deadline, lease.token);
                 longest = longest.into_iter().chain([held]).max_by_key(rank);
             } else if !state.is_held() && state.tag() != DEAD {
-                return ChainGrant::Neither;
+                return None;
             }
             at = cell.next();
         }
-        match longest {
-            Some(held)
-                if at == 0 && bucket.load_in_order::<L>() == word && is_live(held.deadline) =>
-            {
-                ChainGrant::Held(held)
-            }
-            _ => ChainGrant::Neither,
-        }
-    }
-
-    /// How many cells behind a lease a short release may have to look at: those that share its key, if it is
-    /// not exclusive.
-    pub(super) fn most_behind(handle: Handle) -> usize {
-        if handle.state::<L>().is_exclusive() {
-            FEW
-        } else {
-            MOST_SHARERS
-        }
+        longest
+            .filter(|held| at == 0 && bucket.load_in_order::<L>() == word && is_live(held.deadline))
     }
 
     /// All live leases of the key, in the order of their tokens, and whether it has a mark. Ends those that are

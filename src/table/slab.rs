@@ -1,7 +1,7 @@
 //! The slab: cells at addresses that never change, in chunks that double.
 //!
-//! Chunk `k` holds `FIRST << k` cells, so the highest bit of a cell's index says which chunk it is in, and 25
-//! bits of index need 16 chunks. The allocator returns large blocks as zero pages that the system makes when
+//! The first chunk holds the cells below `FIRST`. Beyond it, chunk `k` holds those whose index has `k` for its
+//! highest bit. The allocator returns large blocks as zero pages that the system makes when
 //! they are written: so a chunk costs only what has been used of it. Cells start at cache lines because the
 //! chunk is cut there. Asking the allocator for that alignment would make it write the zeros. Only the first
 //! chunk does ask: it is small, and most programs need no other.
@@ -26,8 +26,8 @@
 //! So before a page goes, no thread may be in the middle of an operation. The cheapest known way to make sure
 //! is an asymmetric barrier. Each thread says by plain stores that an operation begins and ends. The other
 //! side makes a barrier run on all processors (`membarrier(2)`, 0.5 to 6 µs), then waits for all operations
-//! that have begun. The plain stores alone cost 8 instructions, of 180 for a grant and release and of 165 for
-//! a refusal; and a renewal through its guard, which uses no word of its thread today, would need them too.
+//! that have begun. The plain stores alone cost 8 instructions for a grant and release;
+//! and a renewal through its guard, which uses no word of its thread today, would need them too.
 //!
 //! Then there would have to be pages without a cell that is leased, in a thread's list, in the table's stack
 //! or in the wheel. But free cells are in the order of their last use, all over the slab, and one lease keeps
@@ -39,6 +39,7 @@ use std::sync::OnceLock;
 
 use super::cell::{CELL_WORDS, Cell};
 use super::layout::Layout;
+use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU32, AtomicU64, MODELLED, Ordering, zeroed_words};
 
 const CACHE_LINE: usize = 64;
@@ -55,15 +56,15 @@ struct Line([AtomicU64; CELL_WORDS]);
 #[derive(Debug)]
 struct Chunk {
     words: Box<[AtomicU64]>,
-    /// Words before the first cell.
-    skew: usize,
+    /// The place in `words` that cell 0 would have. It wraps.
+    origin: u32,
 }
 
 /// All cells of a table.
 #[derive(Debug)]
 pub(crate) struct Slab<L: Layout> {
     first: Box<[Line; FIRST]>,
-    /// The chunks from 1; place 0 stays empty.
+    /// By [`chunk_of`]. The places of the first chunk stay empty.
     chunks: [OnceLock<Chunk>; MAX_CHUNKS],
     /// The next index that was never used. Index 0 is the null cell.
     fresh: AtomicU32,
@@ -71,17 +72,34 @@ pub(crate) struct Slab<L: Layout> {
 }
 
 impl Chunk {
+    /// The chunk of so many cells, which is also the index of its first one.
     fn new(cells: usize) -> Option<Self> {
         let words = zeroed_words((cells + 1) * CELL_WORDS)?;
         let misaligned = words.as_ptr().addr() % CACHE_LINE;
         let skew = (CACHE_LINE - misaligned) % CACHE_LINE / size_of::<u64>();
-        Some(Self { words, skew })
+        let origin = skew.wrapping_sub(cells * CELL_WORDS) as u32;
+        Some(Self { words, origin })
     }
 
-    fn cell(&self, offset: usize) -> Cell<'_> {
-        let words = &self.words[self.skew + offset * CELL_WORDS..];
-        Cell(words.first_chunk().expect("a chunk ends with a whole cell"))
+    #[inline(always)]
+    fn cell(&self, index: u32) -> Option<Cell<'_>> {
+        // In 32 bits, so that the end of the range can't overflow: one comparison checks the bounds.
+        let start = self.origin.wrapping_add(index * CELL_WORDS as u32) as usize;
+        self.words
+            .get(start..start + CELL_WORDS)?
+            .first_chunk()
+            .map(Cell)
     }
+}
+
+/// The place of a cell's chunk: one for each highest bit that an index may have.
+///
+/// The exponent of a float tells that bit. `ilog2` is `bsr` on x86-64, which waits for the old value of its result's
+/// register. If that came from the bucket, the next operation can't begin its cache miss during this one's, and grants
+/// in a large table take twice as long.
+#[inline(always)]
+fn chunk_of(index: u32) -> usize {
+    (f64::from(index).to_bits() >> (f64::MANTISSA_DIGITS - 1)) as usize % MAX_CHUNKS
 }
 
 fn first_chunk() -> Option<Box<[Line; FIRST]>> {
@@ -102,31 +120,21 @@ impl<L: Layout> Slab<L> {
         })
     }
 
-    /// The chunk of a cell and the cell's place in it.
-    #[inline]
-    fn place(index: u32) -> (usize, usize) {
-        let shifted = index as usize + FIRST;
-        let level = (shifted.ilog2() - FIRST.ilog2()) as usize;
-        (level, shifted - (FIRST << level))
-    }
-
     #[inline(always)]
     pub(crate) fn cell(&self, index: u32) -> Cell<'_> {
-        match self.first.get(index as usize) {
-            Some(line) => Cell(&line.0),
-            None => self.cell_beyond(index),
-        }
+        self.get(index)
+            .expect("a cell's index is handed out after its chunk is in place")
     }
 
-    /// Out of line: programs with few leases never come here.
-    #[cold]
-    #[inline(never)]
-    fn cell_beyond(&self, index: u32) -> Cell<'_> {
-        let (level, offset) = Self::place(index);
-        let chunk = self.chunks[level & (MAX_CHUNKS - 1)]
-            .get()
-            .expect("a cell's index is handed out after its chunk is in place");
-        chunk.cell(offset)
+    /// `None` if no chunk has that index.
+    #[inline(always)]
+    pub(crate) fn get(&self, index: u32) -> Option<Cell<'_>> {
+        if let Some(line) = self.first.get(index as usize) {
+            return Some(Cell(&line.0));
+        }
+        // Programs with few leases never come here.
+        unlikely();
+        self.chunks[chunk_of(index)].get()?.cell(index)
     }
 
     /// Up to `count` cells that were never used, as a range. Empty if the table is full or memory can't be
@@ -153,14 +161,15 @@ impl<L: Layout> Slab<L> {
 
     /// Makes sure of the chunks up to the one of `index` (a batch spans at most two).
     fn ensure(&self, index: u32) -> bool {
-        let (last, _) = Self::place(index);
+        let last = index.ilog2() as usize;
         (last.saturating_sub(1)..=last).all(|level| {
-            level == 0 || self.chunks[level].get().is_some() || {
-                let chunk = Chunk::new(FIRST << level);
+            let place = &self.chunks[chunk_of(1 << level)];
+            1 << level < FIRST || place.get().is_some() || {
+                let chunk = Chunk::new(1 << level);
                 // If another thread has been faster, its chunk stays, and this one, still untouched, is
                 // dropped.
                 chunk.is_some_and(|chunk| {
-                    let _ = self.chunks[level].set(chunk);
+                    let _ = place.set(chunk);
                     true
                 })
             }

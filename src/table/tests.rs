@@ -1,6 +1,7 @@
 //! The table with narrow words, where every wrap is near; one thread, the clock set by hand.
 
 mod cells;
+mod hints;
 mod locals;
 mod resizes;
 mod sharing;
@@ -315,7 +316,10 @@ fn the_wheels_look_ends_what_is_over_and_spares_the_rest() {
         owner: 1,
         deadline: 5,
     };
-    bench.table.cell(private).prepare::<Narrow>(&contents, 0);
+    bench
+        .table
+        .cell(private)
+        .prepare::<Narrow>(&contents, Head::EMPTY);
     assert_eq!(bench.table.look(&mut bench.local, private), Look::At(11));
     assert_eq!(bench.leases(), 1);
 }
@@ -374,7 +378,6 @@ fn a_release_notices_a_mark_however_deep_it_stands() {
             .expect("kept for it");
         let local = &mut bench.local;
         assert!(!bench.table.release_fast(local, head.handle, head.token));
-        assert!(!bench.table.release_chain(local, head.handle, head.token));
         assert_eq!(bench.release(1, head), Ok(()));
         assert!(
             !bench.local.lease_ends.is_empty(),

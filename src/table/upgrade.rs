@@ -2,7 +2,7 @@
 //! an earlier deadline.
 //!
 //! An upgrade ends one lease and grants another, in one moment. Other threads may renew or end the old lease
-//! until then, and may lease the key beside it. So the bucket is copied in place, as for rule 12 (`growth.rs`),
+//! until then, and may lease the key beside it. So the bucket is copied in place, as for rule 12 (`copy.rs`),
 //! and the copy of the lease is the new one:
 //!
 //! 1. Bucket `NORMAL -> REBUILD`, and the states of its cells are frozen. From now on nothing comes to the bucket
@@ -19,7 +19,7 @@ use scopeguard::guard;
 use super::bucket::REBUILD;
 use super::layout::Layout;
 use super::local::Local;
-use super::{BucketWord, Contents, Handle, Name, Table};
+use super::{BucketWord, Contents, Handle, Head, Name, Table};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::types::Mode;
@@ -121,24 +121,29 @@ impl<L: Layout> Table<L> {
             let changed = Contents { token, ..changed };
 
             let mut copies = self.copying(local);
-            self.copy_chain(
-                &mut copies,
-                bucket,
-                fixed,
-                |_| true,
-                |lease| {
-                    if lease.key == name.key && lease.token == name.token {
-                        *lease = changed;
-                    }
-                },
-            );
+            self.copy_chain(&mut copies, bucket, fixed, 0, |lease| {
+                if lease.key == name.key && lease.token == name.token {
+                    *lease = changed;
+                }
+            });
             failpoint!("rebuild/copied");
             let cells = copies.0.moved.iter().map(|copy| copy.cell);
-            let copy = cells.rev().find(|&at| self.cell(at).token() == token);
+            let copy = cells
+                .rev()
+                .find(|&at| self.cell(at).token() == token && self.cell(at).key() == name.key);
             let handle = copy.map(|at| {
-                Handle::new(name.hash, at, self.cell(at).state::<L>()).of_mode(changed.mode.get())
+                let cell = self.cell(at);
+                let head = Head::over(cell.behind(), at, name.hash);
+                Handle::new(name.hash, head, cell.state::<L>()).of_mode(changed.mode.get())
             });
-            if Self::publish(copies, bucket, fixed, version) {
+            // Rule G: the word of a grant stands from that grant on, or never. A deeper copy could come to the front
+            // after another thread has reported its end, and its release would report it again.
+            let is_deep = grants && copy != Some(copies.1.first());
+            let published = copies
+                .1
+                .publish(0, bucket, fixed, version + u64::from(is_deep));
+            drop(copies);
+            if published {
                 if grants {
                     local.counters.add_grant();
                     local.counters.add_end();

@@ -10,6 +10,9 @@ use crate::sync::{AtomicU64, Ordering, fence_after_rmw};
 /// No deadline. Others are stored as the tick + 1.
 const NONE: u64 = 0;
 
+/// About as many cells as a table has when its wheel begins to fetch ahead.
+const LARGE: usize = 1 << 13;
+
 /// What a timer is made of, on a line of its own as a lease's cell.
 #[repr(align(64))]
 #[derive(Debug, Default)]
@@ -23,6 +26,10 @@ struct Cell {
 struct Memory(Box<[Cell]>);
 
 impl Cells for Memory {
+    fn is_large(&self) -> bool {
+        self.0.len() >= LARGE
+    }
+
     #[inline]
     fn wheel(&self, cell: u32) -> &AtomicU64 {
         &self.0[cell as usize].wheel

@@ -6,7 +6,7 @@
 //!            ├─ level 2: 128 slots of 16,384 ticks   cells move down a level
 //!            ├─ level 1: 256 slots of 128 ticks      before the time of their slot begins
 //!            ├─ level 0: 256 slots of 1 tick
-//!            └─ early stack ──▶ heap: cells that are wanted before the tick of their slot
+//!            └─ early stack ──▶ Early: cells that are wanted before the tick of their slot
 //! ```
 //!
 //! The wheel knows cells by their number and keeps two words in each ([`Cells`]): the registration
@@ -31,7 +31,7 @@
 //! A cell stays in its slot until that tick, even if its lease ends before or is renewed. So a lease costs
 //! the wheel one visit for each TTL, not one for each operation. If a cell is wanted *before* the tick of its
 //! slot, its word says so, and it goes on the shard's early stack. The next advance moves it from there into
-//! a heap that only advances touch.
+//! a list for its tick, which only advances touch (`early.rs`).
 //!
 //! # Ground rules
 //!
@@ -69,15 +69,15 @@
 //!
 //! # Costs
 //!
-//! - Memory: about 20 KiB for each shard, two words for each cell, and a heap entry of 16 bytes while a cell
-//!   is wanted early.
+//! - Memory: about 20 KiB for each shard, two words for each cell, and 4 to 8 bytes while a cell
+//!   is wanted early, with some 100 for each tick that has such cells.
 //! - Registering: two CASes on the cell, one on the slot, two fences (one of which comes with the CAS on
 //!   x86-64).
 //! - A look: one CAS on the cell, one such fence, and the callback, which is called twice.
 //! - An advance: eight loads of one line for each slot passed, at most 640 slots a shard however far it
 //!   jumps. Everything else is for each cell that is due, plus one move for a cell that was registered 256
 //!   ticks ahead or more, and two for 32,768.
-//! - Early cells: whenever their number has doubled, 64 of the heap's entries are sampled. If a quarter of
+//! - Early cells: whenever their number has doubled, 64 of their entries are sampled. If a quarter of
 //!   them no longer count, all are looked through.
 //!
 //! If a million cells are due in one tick, the last look comes some 150 ms later.
@@ -89,6 +89,7 @@
 //! ticks, or more than 8,388,608 for 16,384, or if the wheel is turned by jumps.
 
 mod advances;
+mod early;
 #[cfg(all(feature = "internals", not(any(tenure_loom, tenure_shuttle))))]
 pub(crate) mod internals;
 mod shard;
@@ -132,11 +133,13 @@ pub(crate) trait Cells {
     fn words(&self, cell: u32) -> (&AtomicU64, &AtomicU64) {
         (self.wheel(cell), self.wheel_next(cell))
     }
-    /// A hint: these cells are about to be looked at or moved, one after the other. If the word of a cell
-    /// `is_due`, the memory that a look reads can be fetched ahead, all at the same time.
-    fn fetch(&self, cells: impl Iterator<Item = u32>, is_due: impl Fn(&AtomicU64) -> bool) {
-        let _ = (cells, is_due);
+    /// Whether the cells are too many for the caches, so that it pays to fetch them ahead.
+    fn is_large(&self) -> bool {
+        false
     }
+    /// A hint: these cells are about to be looked at, one after the other. The memory that the looks read can be
+    /// fetched ahead, all at the same time.
+    fn fetch(&self, _cells: &[u32]) {}
 }
 
 /// What an advance did.
@@ -194,7 +197,19 @@ impl Wheel {
     /// [`covers`](Self::covers), and true of most cells.
     #[inline(always)]
     pub(crate) fn is_linked_by(&self, word: u64, tick: u64) -> bool {
-        Word(word).is_linked_by(tick.wrapping_sub(self.start))
+        Self::is_within(word, self.bound(tick))
+    }
+
+    /// The first half of [`is_linked_by`](Self::is_linked_by), for a caller that asks about one tick many times.
+    #[inline(always)]
+    pub(crate) fn bound(&self, tick: u64) -> u64 {
+        Word::bound(tick.wrapping_sub(self.start))
+    }
+
+    /// The second half.
+    #[inline(always)]
+    pub(crate) fn is_within(word: u64, bound: u64) -> bool {
+        Word(word).is_linked_by(bound)
     }
 
     /// Makes sure that the cell is looked at no later than `tick`, and returns whether the driver

@@ -99,6 +99,7 @@ pub(super) fn horizon(position: u64) -> u64 {
 ///
 /// Cells beyond the horizon are spread over the far half of it by their number: looked at all
 /// together, they would come back all together for ever, and delay what is due in that tick.
+#[inline(always)]
 pub(super) fn clamp(tick: u64, position: u64, cell: u32) -> u64 {
     let horizon = horizon(position);
     if tick <= horizon {
@@ -110,6 +111,7 @@ pub(super) fn clamp(tick: u64, position: u64, cell: u32) -> u64 {
 }
 
 /// The lowest level that reaches as far as `tick`.
+#[inline(always)]
 pub(super) fn place(tick: u64, position: u64) -> Place {
     debug_assert!(
         tick <= horizon(position),
@@ -157,6 +159,7 @@ impl Link {
     ///
     /// Lists are only pushed to, and taken whole. So a head that is seen twice is as good as one that has
     /// never changed: there is no ABA problem.
+    #[inline(always)]
     pub(super) fn push(self, head: &AtomicU32, cells: &impl Cells, cell: u32) {
         debug_assert!(cell < u32::MAX, "cell numbers end before u32::MAX");
         let next = cells.wheel_next(cell);
@@ -186,7 +189,7 @@ impl Link {
 pub(super) struct Shard {
     /// The tick that the wheel has been turned to; stored by the advance alone, only ever forward.
     pub(super) position: AtomicU64,
-    /// The least tick for which the early stack or the advance's heap may hold an entry, or at which
+    /// The least tick for which the early stack or the advance's `Early` may hold an entry, or at which
     /// the advance wants to go on moving cells.
     pub(super) early_due: AtomicU64,
     /// Head of the stack of cells that are wanted before their linked tick.
@@ -215,6 +218,7 @@ impl Shard {
 
     /// Pushes a cell that the caller has just registered at `tick` on its slot. Returns the tick at which an
     /// advance has to come for it.
+    #[inline(always)]
     pub(super) fn link(&self, cells: &impl Cells, cell: u32, tick: u64) -> u64 {
         let place = place(tick, self.position.load(Ordering::Acquire));
         // The cell's word says that it is linked, so no other thread will link it. If a panic comes now, the
@@ -275,6 +279,7 @@ impl Shard {
     }
 
     /// Pushes a cell on its list of a slot. The cell's link belongs to the caller.
+    #[inline(always)]
     pub(super) fn push(&self, slot: usize, cells: &impl Cells, cell: u32) {
         let head = &self.slots[slot].0[self.strand(cell)];
         Link::Slot.push(head, cells, cell);

@@ -4,11 +4,9 @@
 //! that are flagged `overdue`; then the early stack. Each cell that it finds is either looked at, if it is
 //! due, or put in the slot where it belongs by now.
 
-use std::cmp::Reverse;
-use std::collections::BinaryHeap;
-
 use scopeguard::{ScopeGuard, guard};
 
+use super::early::Early;
 use super::shard::{
     EMPTY, LEVELS, Link, Lists, STRANDS, Shard, ahead, clamp, level, place, range, slot, slots,
     start,
@@ -16,7 +14,7 @@ use super::shard::{
 use super::word::Word;
 use super::{Cells, Wheel};
 use crate::sync::failpoint::failpoint;
-use crate::sync::shrink::shrinks;
+use crate::sync::hint::prefetch;
 use crate::sync::{AtomicU64, MODELLED, Ordering, fence, fence_after_rmw};
 
 /// How many cells a wheel moves from each level to the one below in a tick, if they can wait: some 50
@@ -28,76 +26,27 @@ pub(super) const PORTION: u64 = match () {
     () => 512,
 };
 
+/// Cells that have their memory fetched together, ahead of their looks.
+const AHEAD: usize = 32;
+
 /// What the thread that advances keeps of a shard from one turn to the next.
 #[derive(Debug, Default)]
 pub(super) struct Kept {
-    heap: Heap,
+    early: Early,
     /// For each level, the rest of the lists of its next range, which are on their way to the level
     /// below. The first level never has one.
     pub(super) moving: [Lists; LEVELS],
 }
 
-/// Looks that are wanted before the tick of the cell's slot, taken off the early stack. An entry counts only
-/// while the cell's word still says that tick.
-#[derive(Debug, Default)]
-struct Heap {
-    entries: BinaryHeap<Reverse<(u64, u32)>>,
-    /// How many entries the last purge left.
-    purged_to: usize,
-}
-
-impl Heap {
-    const PURGE_FROM: usize = 64;
-    /// So many entries are sampled before a purge, and so many of these must no longer count.
-    const SAMPLE: usize = 64;
-    const STALE: usize = Self::SAMPLE / 4;
-
-    fn push(&mut self, tick: u64, cell: u32) {
-        self.entries.push(Reverse((tick, cell)));
-    }
-
-    fn first(&self) -> Option<(u64, u32)> {
-        self.entries.peek().map(|&Reverse(entry)| entry)
-    }
-
-    /// Drops the entries that no longer count, once they may outnumber the others. So a deadline that is
-    /// shortened again and again does not cost memory each time. The sample spares reading millions of
-    /// entries that do count, at some 80 ns each.
-    fn purge(&mut self, cells: &impl Cells) {
-        self.purged_to = self.purged_to.min(self.entries.len());
-        if let Some(room) = shrinks(self.entries.len(), self.entries.capacity()) {
-            self.entries.shrink_to(room);
-        }
-        if self.entries.len() < Self::PURGE_FROM.max(2 * self.purged_to) {
-            return;
-        }
-        let counts = |&Reverse((tick, cell)): &Reverse<(u64, u32)>| {
-            Word(cells.wheel(cell).load(Ordering::Acquire)).early() == Some(tick)
-        };
-        let step = self.entries.len().div_ceil(Self::SAMPLE);
-        let sample = self.entries.as_slice().iter().step_by(step);
-        if step > 1 && sample.filter(|entry| !counts(entry)).count() < Self::STALE {
-            self.purged_to = self.entries.len();
-            return;
-        }
-        let mut entries = std::mem::take(&mut self.entries).into_vec();
-        entries.sort_unstable();
-        entries.dedup();
-        entries.retain(counts);
-        self.purged_to = entries.len();
-        self.entries = BinaryHeap::from(entries);
-    }
-}
-
 impl Kept {
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
     pub(super) fn early_entries(&self) -> usize {
-        self.heap.entries.len()
+        self.early.size().0
     }
 
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
     pub(super) fn early_room(&self) -> usize {
-        self.heap.entries.capacity()
+        self.early.size().1
     }
 }
 
@@ -205,9 +154,16 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
     /// `most` so many. Returns the rest of the lists.
     fn work_off(&mut self, lists: Lists, mut most: u64) -> Lists {
         debug_assert_eq!(self.lists, EMPTY, "one slot at a time");
+        if lists == EMPTY || most == 0 {
+            return lists;
+        }
         self.lists = lists;
+        let mut rounds = 0;
         while self.lists != EMPTY && most > 0 {
-            self.fetch();
+            if rounds % (AHEAD / STRANDS) == 0 && self.cells.is_large() {
+                self.fetch();
+            }
+            rounds += 1;
             for strand in 0..STRANDS {
                 let Some(cell) = self.lists[strand].checked_sub(1) else {
                     continue;
@@ -232,11 +188,26 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         std::mem::take(&mut self.lists)
     }
 
-    /// Has the memory of the next cells fetched.
+    /// Has the memory of the next [`AHEAD`] cells fetched. Their links belong to this advance, so it may run ahead.
+    #[inline(never)]
     fn fetch(&self) {
-        let next = self.lists.iter().filter_map(|head| head.checked_sub(1));
-        let is_due = |word: &AtomicU64| Word(word.load(Ordering::Relaxed)).tick() <= self.now;
-        self.cells.fetch(next, is_due);
+        let (mut lists, mut due, mut count) = (self.lists, [0; AHEAD], 0);
+        for _ in 0..AHEAD / STRANDS {
+            for cell in lists.iter().filter_map(|head| head.checked_sub(1)) {
+                prefetch(self.cells.wheel(cell));
+            }
+            for head in &mut lists {
+                if let Some(cell) = head.checked_sub(1) {
+                    let (word, links) = self.cells.words(cell);
+                    *head = Link::Slot.next_in(links);
+                    due[count % AHEAD] = cell;
+                    count += usize::from(Word(word.load(Ordering::Relaxed)).tick() <= self.now);
+                }
+            }
+        }
+        if count > 0 {
+            self.cells.fetch(&due[..count]);
+        }
     }
 
     /// Takes a slot, and works off all of its cells.
@@ -247,6 +218,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
 
     /// Pushes a cell on the slot of `tick`. Its link belongs to this thread, which alone moves the position:
     /// so the slot can't be passed meanwhile.
+    #[inline(always)]
     fn put(&mut self, cell: u32, tick: u64) {
         let place = place(tick, self.now);
         self.shard.push(place.slot, self.cells, cell);
@@ -257,6 +229,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
     }
 
     /// Looks at a cell when the tick of its slot has come. `next` comes after it in its list.
+    #[inline(always)]
     fn fire(&mut self, cell: u32, word: &AtomicU64, (strand, next): (usize, u32)) {
         let wanted = self.look_at(cell);
         failpoint!("wheel/looked");
@@ -292,18 +265,21 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
             let word = Word(word.fetch_and(Word::NOT_QUEUED, Ordering::AcqRel));
             debug_assert!(word.is_queued(), "a cell on the early stack is marked");
             if let Some(tick) = word.early() {
-                self.kept.heap.push(tick, cell);
+                self.kept.early.push(tick, cell);
             }
         }
-        self.kept.heap.purge(self.cells);
-        while let Some((tick, cell)) = self.kept.heap.first()
+        self.kept.early.purge(self.cells);
+        while let Some((tick, due @ &[.., cell])) = self.kept.early.first()
             && tick <= self.now
         {
+            if due.len() % AHEAD == 0 {
+                self.cells.fetch(&due[due.len() - AHEAD..]);
+            }
             let word = Word(self.cells.wheel(cell).load(Ordering::Acquire));
             if word.early() == Some(tick) {
                 self.fire_early(cell, word);
             } else {
-                self.kept.heap.entries.pop();
+                self.kept.early.pop();
             }
         }
     }
@@ -313,10 +289,10 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
             || self.shard.early_due.load(Ordering::Relaxed) <= self.now
     }
 
-    /// Makes the early look that `word` and the heap's first entry ask for.
+    /// Makes the early look that `word` and the next entry of `Early` ask for.
     fn fire_early(&mut self, cell: u32, word: Word) {
         let wanted = self.look_at(cell);
-        self.kept.heap.entries.pop();
+        self.kept.early.pop();
         let linked = word.tick();
         let wanted = wanted.filter(|&tick| tick < linked);
         let new = word.with_early(wanted.unwrap_or(linked));
@@ -332,11 +308,12 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
             return;
         }
         if let Some(tick) = wanted {
-            self.kept.heap.push(tick, cell);
+            self.kept.early.push(tick, cell);
         }
         self.look_again(cell);
     }
 
+    #[inline(always)]
     fn look_at(&mut self, cell: u32) -> Option<u64> {
         self.tally.looks += 1;
         // A tick in the past would keep this advance busy for ever. The next advance is soon enough.
@@ -345,6 +322,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
 
     /// Looks once more at a cell after its registration has become later or been dropped, which was a
     /// read-modify-write.
+    #[inline(always)]
     fn look_again(&mut self, cell: u32) {
         // Partner: the fence in `table::Cell::wheel_word`, between the publication of a deadline and the load
         // of this word. If ours comes first, the grant or renewal sees our word, and registers the cell again
@@ -378,7 +356,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Drop for Turn<'_, C, L> {
         if !self.done {
             self.shard.flag_all();
         }
-        let early = self.kept.heap.first().map(|(tick, _)| tick);
+        let early = self.kept.early.first().map(|(tick, _)| tick);
         let moving = self.kept.moving != [EMPTY; LEVELS];
         let moving = moving.then_some(self.now + 1);
         if let Some(tick) = early.into_iter().chain(moving).min() {

@@ -9,7 +9,7 @@
 //! | t + 1 | 0 | 0 | linked: looked at when the wheel reaches `t` |
 //! | t + 1 | 1 | 0 | the same; on the early stack from an earlier registration |
 //! | t + 1 | 1 | d | linked at `t`, wanted at `t - d` already, and on the early stack to say so |
-//! | t + 1 | 0 | d | the same, and the advancing thread's heap knows |
+//! | t + 1 | 0 | d | the same, and the advancing thread has it in `Early` |
 //!
 //! There is never a delta without a tick. The registrar that pushes the cell on the early stack sets
 //! `queued`, and the advance that takes it off clears it. All other changes of the word keep it.
@@ -45,11 +45,17 @@ impl Word {
         self.0 >> TICK_SHIFT != 0
     }
 
-    /// Whether the cell is linked at that tick or before it.
+    /// That tick, in the form that [`is_linked_by`](Self::is_linked_by) takes.
     #[inline(always)]
-    pub(super) fn is_linked_by(self, tick: u64) -> bool {
-        // An unlinked word wraps to the maximum.
-        (self.0 >> TICK_SHIFT).wrapping_sub(1) <= tick
+    pub(super) fn bound(tick: u64) -> u64 {
+        Self::linked_at(tick.min(LAST_TICK)).0
+    }
+
+    /// Whether the cell is linked at the tick of that bound or before it.
+    #[inline(always)]
+    pub(super) fn is_linked_by(self, bound: u64) -> bool {
+        // An unlinked word wraps, and is below no bound.
+        self.0.wrapping_sub(1 << TICK_SHIFT) < bound
     }
 
     pub(super) fn is_queued(self) -> bool {

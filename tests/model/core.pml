@@ -14,7 +14,7 @@
  * FINE (each store into a private cell is a step), BOUND (rule 13: walks reload after NN cells),
  * WFRZ (the wheel also looks at FROZEN cells), MOVE (between operations a thread's cache may have been
  * refreshed by its other operations, or the handle moved to a thread with an older cache), NPW
- * (a look of the wheel counts as progress), RELWORD (a release first tries the word of the grant (G);
+ * (a look of the wheel counts as progress), RELWORD (a release first tries the word of the grant (G), and words have hints (M);
  * tokens are then base + version, the base of array a is BSTEP*a, and words hold versions), SHED (rebuilds, 12),
  * RECORD (queues and marks, 8), DYNBASE with VLIM and VMASK (versions that end: bases are raised as far as is
  * wanted), LMASK and LTICK (lives that wrap), QUOTA (cells that grants may have), SHUT (allowance).
@@ -102,7 +102,38 @@
 #define UNINIT 2
 #define DONE   3
 #define RBD    4      /* REBUILD */
-#define CTR(h) ((h)>>7)
+/* hints (M): none, CLEAR, or ALONE with a fingerprint of one bit.  SAMEPRINT: all keys have the same one */
+#define HNT(h) ((h)&24576)
+#define BARE(h) ((h)&8191)
+#define CLEAR 8192
+#ifdef SAMEPRINT
+#define ALONE(q) 16384
+#else
+#define ALONE(q) (16384+8192*((q)&1))
+#endif
+#ifdef RELWORD
+/* of cell n when it is linked; of cell n when it comes to the front again: what the link before it has kept */
+#ifdef M_ALWAYSALONE
+#define OVER(n,marked) ((n)==NIL -> 0 : ALONE(key[n]))
+#else
+#define OVER(n,marked) ((n)==NIL -> 0 : (nxt[n]==NIL -> ALONE(key[n]) : ((marked) -> 0 : CLEAR)))
+#endif
+#define KEPT(n) OVER(n,true)
+#else
+#define OVER(n,marked) 0
+#define KEPT(n) 0
+#endif
+#if defined(RECORD) && !defined(M_CLEAROVERMARK)
+#define MARKED mk
+#else
+#define MARKED false
+#endif
+#ifdef M_COPYCLEAR
+#define COPIED(m) skip
+#else
+#define COPIED(m) if :: TAG(st[m])==MARK && HNT(hd[di])==CLEAR -> hd[di]=BARE(hd[di]) :: else fi
+#endif
+#define CTR(h) (BARE(h)>>7)
 #define IDX(h) (((h)>>3)&15)
 #define FLG(h) ((h)&7)
 /* VMASK: versions are so wide.  VLIM: a grant's, less what is kept for copies and rebuilds */
@@ -135,6 +166,7 @@
 #define BASE(a) (BSTEP*(a))
 #endif
 #define RGO rw
+#define UMGO umc
 #ifdef M_RWANYVER
 #define RWGO rw2
 #else
@@ -143,6 +175,7 @@
 #else
 #define BASE(a) 0
 #define RGO hop
+#define UMGO qend
 #endif
 #define CHVER(c,v) MAX(BASE((c)-1)+(v)+1-BASE(c),0)
 /* parents of bucket b of array c: (b+i*SZ(c))%SZ(c-1), i<NPAR */
@@ -220,6 +253,14 @@ byte  rtk[NK];     /* .. of this token                   */
 byte  alw;         /* the greatest token that may be granted */
 byte  lim[NARR];   /* the last version that a grant may make in this array */
 bool  isshut, opened;
+#endif
+#ifdef ASLEEP
+bool  rebuilt;
+#define WAKES && rebuilt
+#define REBUILT rebuilt=(rebuilt || (opts & OB)!=0);
+#else
+#define WAKES
+#define REBUILT
 #endif
 #ifdef SHARED
 byte  rp;
@@ -385,6 +426,9 @@ proctype Worker(byte id; byte k; byte nacq; int opts; byte n0; byte t0; short w0
 #endif
 
   atomic {
+#ifdef ASLEEP   /* holder and rebuild begin when the waiter sleeps, which sleeps until the rebuild is over */
+    ((opts & OQ)!=0 || w0!=0 || slp[0]);
+#endif
     p=NIL; hn=NIL; n=NIL; pf=NIL; fc=NIL; m=NIL; kn=NIL; c=((n0!=NIL && w0==0) || RVC0 -> 0 : cur);   /* a holder's cache is as old as its grant */
     if
     :: n0!=NIL -> hn=n0; hl=(w0==0 -> 1 : LIFE(w0)); tk=t0; nren=NREN;
@@ -668,35 +712,11 @@ rw: /* the version of the token in the cached array; the state: exactly the one 
        fi
     fi
   };
-rw1: /* nothing behind it */
-  atomic {
-    if
+rw1: /* what is behind it */
 #ifdef M_RWNONEXT
-    :: true -> n=NIL; goto RWGO
-#elif defined(M_RWNOBEHIND)
-    :: true -> n=nxt[hn]; goto RWGO
+  atomic { n=NIL; goto RWGO };
 #else
-    :: nxt[hn]==NIL -> n=NIL; goto RWGO
-    :: nxt[hn]!=NIL -> n=nxt[hn]; kn=n; goto rwb
-#endif
-    fi
-  };
-#if !defined(M_RWNONEXT) && !defined(M_RWNOBEHIND)
-rwb: /* or leases only */
-  atomic {
-    if
-    :: TAG(st[kn])==HELD || TAG(st[kn])==FROZEN -> goto rwb1
-    :: else -> n=NIL; kn=NIL; s=0; h=0; lv=false; goto hop
-    fi
-  };
-rwb1:
-  atomic {
-    kn=nxt[kn];
-    if :: kn==NIL -> C0; goto RWGO :: else -> CNT(rwbc,rwb) fi
-  };
-#ifdef BOUND
-rwbc: atomic { n=NIL; kn=NIL; s=0; h=0; lv=false; goto hop };   /* they are few */
-#endif
+  atomic { n=nxt[hn]; goto RWGO };
 #endif
 #ifdef M_RWANYVER
 rw2: /* whatever word has the cell first */
@@ -711,7 +731,11 @@ rw2: /* whatever word has the cell first */
 rwcas: /* the one CAS: unlink = release.  The bucket was not loaded, key and token were not compared */
   atomic {
     if
-    :: hd[HB]==HW(h,hn,NORMAL) ->
+#ifdef M_RWNOBEHIND
+    :: BARE(hd[HB])==HW(h,hn,NORMAL) ->
+#else
+    :: BARE(hd[HB])==HW(h,hn,NORMAL) && HNT(hd[HB])!=0 ->
+#endif
        assert((lnk & BIT(hn))!=0 && gh[hn]==HB && gl[hn]==hl);   /* linked here, in the life of the handle */
        assert(LIFE(st[hn])==gl[hn] && key[hn]==k && tok[hn]==tk);
        assert(lv);                                               /* and live when the state was loaded */
@@ -719,7 +743,7 @@ rwcas: /* the one CAS: unlink = release.  The bucket was not loaded, key and tok
        :: TAG(st[hn])==HELD -> assert(live[k] && last[k]==tk && where[k]==hn); live[k]=false
        :: else -> assert(KILLED(st[hn]) && !(live[k] && last[k]==tk))   /* killed since; not reported yet */
        fi;
-       hd[HB]=HW(h,n,NORMAL); UNLINK(hn); n=NIL; h=0; lv=false; goto rwst
+       hd[HB]=HW(h,n,NORMAL)|KEPT(n); UNLINK(hn); n=NIL; h=0; lv=false; goto rwst
     :: else -> n=NIL; s=0; h=0; lv=false; goto hop
     fi
   };
@@ -792,7 +816,7 @@ hcas: /* not first: kill it, reason released (E) */
 #endif
   };
 hk0: /* first: keep = first cell after it that is not gone */
-  atomic { C0; n=nxt[hn]; goto hk };
+  atomic { C0; n=nxt[hn]; if :: HNT(h)!=0 -> goto rcas :: else -> goto hk fi };
 hk:
   atomic {
     if
@@ -818,9 +842,9 @@ rcas: /* unlink = release */
        :: else
        fi;
 #if defined(RECORD) && !defined(M_RELNONOTE)
-       nt=(n!=NIL);
+       nt=(n!=NIL && HNT(h)==0);
 #endif
-       hd[HB]=HW(CTR(h),n,NORMAL); pf=n; n=hn; UNLINKS(n,pf); h=0; n=NIL; goto rre
+       hd[HB]=HW(CTR(h),n,NORMAL)|KEPT(n); pf=n; n=hn; UNLINKS(n,pf); h=0; n=NIL; goto rre
     :: else -> n=NIL; goto hop
     fi
   };
@@ -945,13 +969,19 @@ kc2:
        :: FLG(h)==DONE -> goto kdone
 #ifndef M_NOKUNL
        :: FLG(h)==NORMAL && IDX(h)==kn -> goto ku0
-       :: (FLG(h)==NORMAL && IDX(h)!=kn) || FLG(h)==FRZ || FLG(h)==RBD -> n=IDX(h); goto kw
+       :: (FLG(h)==NORMAL && IDX(h)!=kn) || FLG(h)==FRZ || FLG(h)==RBD -> n=IDX(h);
+#ifndef M_CLEARSTAYS
+          if :: HNT(h)==CLEAR -> goto kdc :: else fi;
+#endif
+          goto kw
 #else
        :: FLG(h)==NORMAL || FLG(h)==FRZ || FLG(h)==RBD -> n=IDX(h); goto kw
 #endif
        fi
     fi
   };
+kdc: /* a dead cell will stay in the chain (M) */
+  atomic { if :: hd[ka]==h -> h=BARE(h); hd[ka]=h; goto kw :: else -> goto kc fi };
 kw:
   atomic {
     if
@@ -981,7 +1011,7 @@ ke:
     fi;
     goto kdone
   };
-ku0: atomic { C0; n=nxt[kn]; goto ku };
+ku0: atomic { C0; n=nxt[kn]; if :: HNT(h)!=0 -> goto kucas :: else -> goto ku fi };
 ku:
   atomic {
     if
@@ -1000,9 +1030,9 @@ kuc: atomic { if :: hd[ka]!=h -> goto kc :: else -> goto ku fi };
 kucas:
   atomic {
     if
-    :: hd[ka]==h -> hd[ka]=HW(CTR(h),n,NORMAL);
+    :: hd[ka]==h -> hd[ka]=HW(CTR(h),n,NORMAL)|KEPT(n);
 #ifdef RECORD
-       if :: n==NIL -> nt=false :: else fi;    /* a mark would be kept */
+       if :: n==NIL || HNT(h)!=0 -> nt=false :: else fi;    /* a mark would be kept */
 #endif
        pf=n; n=kn; UNLINKS(n,pf); n=NIL; h=0; goto kus
     :: else -> goto kc
@@ -1125,6 +1155,7 @@ lh:
     :: FLG(h)==FRZ || FLG(h)==DONE -> assert(cur!=c); goto again
 #endif
 #endif
+    :: mode==ACQ && HNT(h)>CLEAR && HNT(h)!=ALONE(k) -> pf=IDX(h); goto nx   /* no walk (M) */
     :: FLG(h)==NORMAL -> n=IDX(h); pf=n; pref=true; goto nx
 #ifdef SHED
     :: FLG(h)==RBD -> goto reb
@@ -1265,7 +1296,7 @@ qsl: /* waits */
 endqsl: /* a valid end only while a lease stands (Mon) */
   atomic {
     if
-    :: ntf[k] -> ntf[k]=false; slp[k]=false; goto qsv
+    :: ntf[k] WAKES -> ntf[k]=false; slp[k]=false; goto qsv
     :: (opts & OX)!=0 -> slp[k]=false; goto qlv
     fi
   };
@@ -1333,11 +1364,13 @@ um2:
     :: st[n]==s -> st[n]=TOTAG(s,DEAD); mrk[k]=false;
        if
        :: IDX(h)==n -> kn=n; n=nxt[kn]; goto um3
-       :: else -> goto qend
+       :: else -> goto UMGO
        fi
     :: else -> goto lh
     fi
   };
+umc: /* it stays in the chain (M); the CAS may fail */
+  atomic { if :: HNT(hd[HB])==CLEAR -> hd[HB]=BARE(hd[HB]) :: skip fi; goto qend };
 um3: /* first: keep what comes after it */
   atomic {
     if
@@ -1351,8 +1384,8 @@ um3c: atomic { if :: hd[HB]!=h -> kn=NIL; goto qend :: else -> goto um3 fi };
 um4:
   atomic {
     if
-    :: hd[HB]==h -> hd[HB]=HW(CTR(h),n,NORMAL); pf=n; n=kn; UNLINKS(n,pf); n=nxt[kn]; PUT(kn); kn=NIL; goto skp
-    :: else -> kn=NIL; goto qend
+    :: hd[HB]==h -> hd[HB]=HW(CTR(h),n,NORMAL)|KEPT(n); pf=n; n=kn; UNLINKS(n,pf); n=nxt[kn]; PUT(kn); kn=NIL; goto skp
+    :: else -> kn=NIL; goto UMGO
     fi
   };
 #endif
@@ -1434,7 +1467,7 @@ hcasg: /* link: the grant */
   atomic {
     if
     :: hd[HB]==h ->
-       A_GRANT(p,s); LINK(p,HB); VFITS(tk-BASE(c)); hd[HB]=HW(tk-BASE(c),p,NORMAL); p=NIL; s=0;
+       A_GRANT(p,s); LINK(p,HB); VFITS(tk-BASE(c)); hd[HB]=HW(tk-BASE(c),p,NORMAL)|OVER(p,MARKED); p=NIL; s=0;
 #ifdef M_RWGRANTVER
        gv=tk-BASE(c);
 #endif
@@ -1777,9 +1810,9 @@ m6: /* publish: UNINIT -> version above every parent's */
 #else
        hd[di]=HW(CTR(f0)+1,fc,NORMAL);
 #endif
-       m=fc;
+       hd[di]=hd[di]|OVER(fc,false); m=fc;
        do
-       :: m!=NIL -> LINK(m,di); if :: TAG(st[m])==HELD -> where[key[m]]=m :: else fi; m=nxt[m]
+       :: m!=NIL -> LINK(m,di); COPIED(m); if :: TAG(st[m])==HELD -> where[key[m]]=m :: else fi; m=nxt[m]
        :: m==NIL -> break
        od;
        n=IDX(f0); fc=NIL; m=NIL; f0=0; f1=0; i=0; fr=true; goto skp
@@ -1796,9 +1829,9 @@ m6: /* publish: UNINIT -> version above every parent's */
 #else
        hd[di]=HW(CHVER(c,MAX(CTR(f0),CTR(f1))),fc,NORMAL);
 #endif
-       m=fc;
+       hd[di]=hd[di]|OVER(fc,false); m=fc;
        do
-       :: m!=NIL -> LINK(m,di); if :: TAG(st[m])==HELD -> where[key[m]]=m :: else fi; m=nxt[m]
+       :: m!=NIL -> LINK(m,di); COPIED(m); if :: TAG(st[m])==HELD -> where[key[m]]=m :: else fi; m=nxt[m]
        :: m==NIL -> break
        od;
        fc=NIL; m=NIL; f0=0; f1=0; i=0; goto tt
@@ -1894,7 +1927,7 @@ ret: /* look at the bucket again */
 #endif
 
 fin:
-  atomic { c=0; if :: p!=NIL -> GIVE(p); p=NIL :: else fi }
+  atomic { REBUILT c=0; if :: p!=NIL -> GIVE(p); p=NIL :: else fi }
 }
 
 #ifdef EXP
@@ -1943,6 +1976,9 @@ endm:
     :: x<NN -> assert(TAG(st[x])!=MARK || mrk[key[x]]); x++
     :: x==NN -> break
     od;
+#endif
+#ifdef TIDY   /* no dead cell stays in front of bucket 0 */
+    assert(IDX(hd[0])==NIL || !GONE(st[IDX(hd[0])]));
 #endif
     assert((pool|lnk)==BIT(NN)-1)
   }

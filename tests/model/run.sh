@@ -99,6 +99,11 @@ v|G_renewals|-DRELWORD -DSEQ=0 -DSHARED -DEXP -DP0 -DO0=3 -DS0=6 -DA1=1 -DOA1=4 
 v|G_stale_handle_other_key|-DRELWORD -DSTALE=1 -DA1=1 -DNN=3
 v|G_stale_handle_same_key|-DRELWORD -DSTALE=2 -DA1=1 -DNN=3
 V|G_grow_contended|-DRELWORD -DMOVE -DSEQ=1 -DP0 -DA0=1 -DNN=4 -DLOWPOP -DH=1
+# ---- N: hints (M), which all runs with RELWORD have
+v|N_dies_behind|-DRELWORD -DTIDY -DSEQ=0 -DP0 -DO0=4 -DRV=0 -DA1=1 -DNN=3 -DLOWPOP
+v|N_released_behind|-DRELWORD -DTIDY -DSEQ=0 -DP0 -DA1=2 -DNN=3 -DLOWPOP
+v|N_same_fingerprint|-DRELWORD -DSAMEPRINT -DSEQ=0 -DP0 -DA0=1 -DA1=1 -DNN=3 -DLOWPOP
+v|N_copy_before_mark|-DRELWORD -DRECORD -DSHED -DASLEEP -DSEQ=0 -DP0 -DQ0=1 -DB0=1 -DNN=8 -DLOWPOP
 # ---- R: the record of a key, its mark, and those who wait (8)
 v|R_wait|-DRELWORD -DRECORD -DSEQ=0 -DP0 -DQ0=1 -DNN=4 -DLOWPOP
 v|R_two|-DRELWORD -DRECORD -DSEQ=0 -DP0 -DQ0=2 -DNN=5 -DLOWPOP
@@ -186,6 +191,10 @@ m|M_word_base_not_raised|-DRELWORD -DBSTEP=0 -DMOVE -DSEQ=2 -DPUBD -DRVOLD -DP0 
 m|M_word_any_version|-DRELWORD -DSEQ=0 -DP0 -DRV=0 -DA0=1 -DNN=2 -DM_RWANYVER
 m|M_word_state_unchecked|-DRELWORD -DSEQ=0 -DP0 -DRV=0 -DNN=2 -DM_RWNOSTATE
 m|M_word_next_unchecked|-DRELWORD -DSEQ=0 -DP0 -DP1 -DNN=2 -DM_RWNONEXT
+m|M_hint_alone_in_a_chain|-DRELWORD -DSEQ=0 -DP0 -DA0=1 -DA1=1 -DNN=3 -DLOWPOP -DM_ALWAYSALONE
+m|M_hint_stays_over_dead|-DRELWORD -DTIDY -DSEQ=0 -DP0 -DO0=4 -DRV=0 -DA1=1 -DNN=3 -DLOWPOP -DM_CLEARSTAYS
+m|M_hint_of_grant_over_mark|-DRELWORD -DRECORD -DSEQ=0 -DP0 -DQ0=2 -DNN=5 -DLOWPOP -DM_CLEAROVERMARK
+m|M_hint_of_copy_over_mark|-DRELWORD -DRECORD -DSHED -DASLEEP -DSEQ=0 -DP0 -DQ0=1 -DB0=1 -DNN=8 -DLOWPOP -DM_COPYCLEAR
 m|M_kill_not_noted|-DRECORD -DSEQ=0 -DP0 -DO0=4 -DRV=0 -DQ0=1 -DNN=4 -DLOWPOP -DM_KILLNONOTE
 m|M_release_not_noted|-DRECORD -DSEQ=0 -DP0 -DQ0=2 -DNN=5 -DLOWPOP -DM_RELNONOTE
 m|M_word_what_is_behind_unchecked|-DRELWORD -DRECORD -DSEQ=0 -DP0 -DQ0=2 -DNN=5 -DLOWPOP -DM_RWNOBEHIND

@@ -48,26 +48,26 @@ init { byte b; atomic { SETUP;
   cur=1;
 #endif
 #ifdef P0
-  PRE(0,0,1,NIL,0); hd[0]=HW(1,0,NORMAL);
+  PRE(0,0,1,NIL,0); hd[0]=HW(1,0,NORMAL)|OVER(0,false);
 #endif
 #ifdef P1
 #if SEQ==2 || SEQ==6 || SEQ==7 || SEQ==8
-  PRED(1,1,3,NIL,1,D1); hd[1]=HW(3,1,NORMAL);
+  PRED(1,1,3,NIL,1,D1); hd[1]=HW(3,1,NORMAL)|OVER(1,false);
 #elif defined(P0)
-  PRED(1,1,2,0,0,D1); hd[0]=HW(2,1,NORMAL);
+  PRED(1,1,2,0,0,D1); hd[0]=HW(2,1,NORMAL)|OVER(1,false);
 #else
-  PRED(1,1,2,NIL,0,D1); hd[0]=HW(2,1,NORMAL);
+  PRED(1,1,2,NIL,0,D1); hd[0]=HW(2,1,NORMAL)|OVER(1,false);
 #endif
 #endif
 #ifdef P2   /* k2 on top of k0, in bucket 0 (needs P0, NK 3) */
-  PRED(2,2,2,0,0,D2); hd[0]=HW(2,2,NORMAL);
+  PRED(2,2,2,0,0,D2); hd[0]=HW(2,2,NORMAL)|OVER(2,false);
   run Worker(32,2,0,O2,2,2,0);
 #endif
 #if defined(STALE) && STALE==1
-  PRE(0,1,3,NIL,0); hd[0]=HW(3,0,NORMAL); last[0]=1;
+  PRE(0,1,3,NIL,0); hd[0]=HW(3,0,NORMAL)|OVER(0,false); last[0]=1;
   run Worker(1,0,0,O0,0,1,0);
 #elif defined(STALE)
-  PRE(0,0,3,NIL,0); hd[0]=HW(3,0,NORMAL);
+  PRE(0,0,3,NIL,0); hd[0]=HW(3,0,NORMAL)|OVER(0,false);
   run Worker(1,0,0,O0,0,1,0); run Worker(2,0,0,OA,0,3,0);
 #endif
 #ifdef P0

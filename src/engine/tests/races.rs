@@ -279,11 +279,7 @@ fn a_table_that_is_full_of_what_is_over_grants() {
     let leases = fill(&engine);
     clock.advance(500 * MS);
     let plain = plain(leases, 500);
-    let granted = match engine.grant_fast(plain) {
-        Ok(_) => true,
-        Err(begun) => engine.grant_chain(begun, &plain).is_ok(),
-    };
-    assert!(granted);
+    assert!(engine.grant(&plain, crate::Mode::Exclusive).is_ok());
     assert_eq!(engine.totals().leases, 1);
 }
 

@@ -74,10 +74,7 @@ impl World {
             ttl,
             at_least: 0,
         };
-        self.engine
-            .grant_fast(plain)
-            .or_else(|begun| self.engine.grant_chain(begun, &plain))
-            .map_err(AcquireError::from)
+        self.engine.grant(&plain, crate::Mode::Exclusive)
     }
 
     /// Waits in the queue, or gives up after a while.
@@ -149,7 +146,9 @@ impl World {
         let inside = self.inside[key].swap(0, Ordering::SeqCst);
         assert_eq!(inside, granted.token, "I1: another holder came in");
         let released = match next(random) % 2 {
-            0 => self.engine.release(handle, until, name.key, name.token),
+            0 => self
+                .engine
+                .release((handle, None), until, name.key, name.token),
             _ => self.engine.release_by_key(&name, self.engine.time.now()),
         };
         assert_eq!(released, Ok(()), "I3: ended early");
@@ -191,7 +190,7 @@ impl World {
             let key = Key::from_raw(key as u128);
             let released =
                 self.engine
-                    .release(granted.handle, granted.deadline, key, granted.token);
+                    .release((granted.handle, None), granted.deadline, key, granted.token);
             assert_eq!(released, Ok(()), "I3");
         }
     }

@@ -1,6 +1,6 @@
 //! Releasing many leases at once.
 
-use std::{mem, ptr};
+use std::{iter, mem, ptr};
 
 use super::{Lease, release_error};
 use crate::engine::CHUNK;
@@ -17,7 +17,7 @@ impl<'m> Lease<'m> {
     /// # Cost
     ///
     /// One compare-and-swap for each lease, and lock-free, as with single calls. The clock is read
-    /// once for 32 leases.
+    /// once for 32 leases. In a small table with the default clock this makes single calls.
     ///
     /// The gain is in memory latency, as with
     /// [`try_acquire_many`](crate::LockManager::try_acquire_many): for leases that have been out so
@@ -73,11 +73,30 @@ impl<'m> Lease<'m> {
     /// # Examples
     ///
     /// See [`try_acquire_many_into`](crate::LockManager::try_acquire_many_into).
+    #[inline]
     pub fn release_many_into(
         leases: impl IntoIterator<Item = Lease<'m>>,
         answers: &mut Vec<Result<(), ReleaseError>>,
     ) {
         let mut leases = leases.into_iter();
+        let Some(first) = leases.next() else {
+            return;
+        };
+        if first.engine.is_closed() || !first.engine.get().gains_by_batches() {
+            answers.push(first.release());
+            for lease in leases {
+                answers.push(lease.release());
+            }
+        } else {
+            Self::release_chunks(iter::once(first).chain(leases), answers);
+        }
+    }
+
+    #[inline(never)]
+    fn release_chunks(
+        mut leases: impl Iterator<Item = Lease<'m>>,
+        answers: &mut Vec<Result<(), ReleaseError>>,
+    ) {
         // The array holds guards at all times, so a panic releases them.
         let mut chunk = [const { None }; CHUNK];
         loop {
@@ -131,7 +150,8 @@ impl<'m> Lease<'m> {
         let (handle, token) = (self.handle(), mem::take(&mut self.token));
         let deadline = *self.deadline.get_mut();
         let engine = self.engine.get();
-        let released = engine.release_in_chunk(now, handle, deadline, self.key, token);
+        let released =
+            engine.release_in_chunk(now, (handle, self.granted_in), deadline, self.key, token);
         released.map_err(|ended| release_error(ended, FencingToken::granted(token)))
     }
 }

@@ -6,8 +6,8 @@ use std::fmt;
 use std::mem::ManuallyDrop;
 use std::time::Duration;
 
-use crate::engine::Engine;
 use crate::engine::ticks::{BadTtl, Renewal};
+use crate::engine::{Engine, Located};
 use crate::error::{ReleaseError, RenewError};
 use crate::manager::Lost;
 use crate::manager::Upgrade;
@@ -15,7 +15,7 @@ use crate::manager::engine_ref::EngineRef;
 use crate::queue::Acquired;
 use crate::sync::Ordering;
 use crate::sync::facade::AtomicU64;
-use crate::table::{Ended, Handle, Name, Unrenewed, Wanted, Wide};
+use crate::table::{Cell, Ended, Handle, Name, Unrenewed, Wanted, Wide};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp};
 
 /// A lease on a key, as a guard: dropping it releases the lease.
@@ -71,12 +71,21 @@ pub struct Lease<'m> {
     state: AtomicU64,
     /// In ticks.
     deadline: AtomicU64,
+    /// The cell that this token was granted in, if the guard knows its address. Only a release uses it.
+    granted_in: Option<Cell<'m>>,
 }
 
 impl<'m> Lease<'m> {
     #[inline(always)]
-    pub(crate) fn new(engine: &'m Engine, key: Key, owner: OwnerId, acquired: &Acquired) -> Self {
-        Self::with_engine(EngineRef::Borrowed(engine), key, owner, acquired)
+    pub(crate) fn new(
+        engine: &'m Engine,
+        key: Key,
+        owner: OwnerId,
+        (acquired, cell): &Located<'m>,
+    ) -> Self {
+        let mut lease = Self::with_engine(EngineRef::Borrowed(engine), key, owner, acquired);
+        lease.granted_in = Some(*cell);
+        lease
     }
 
     #[inline(always)]
@@ -94,6 +103,7 @@ impl<'m> Lease<'m> {
             place: AtomicU64::new(acquired.handle.place),
             state: AtomicU64::new(acquired.handle.state),
             deadline: AtomicU64::new(acquired.deadline),
+            granted_in: None,
         }
     }
 
@@ -332,7 +342,7 @@ impl<'m> Lease<'m> {
         };
         let deadline = *self.deadline.get_mut();
         let engine = self.engine.get();
-        engine.release(handle, deadline, self.key, self.token)
+        engine.release((handle, self.granted_in), deadline, self.key, self.token)
     }
 
     /// Drops the guard without releasing the lease.
@@ -519,6 +529,7 @@ impl<'m> Lease<'m> {
     /// Takes over the exclusive lease that an upgrade has granted.
     pub(crate) fn become_upgraded(&mut self, acquired: &Acquired) {
         self.token = acquired.token;
+        self.granted_in = None;
         self.note((acquired.deadline, acquired.handle));
     }
 
@@ -526,6 +537,7 @@ impl<'m> Lease<'m> {
     ///
     /// The lease then lasts until its deadline, or until it is
     /// [released](crate::LockManager::release) by that token.
+    #[inline]
     pub fn detach(self) -> FencingToken {
         let token = self.token();
         let handle = self.handle();
@@ -552,6 +564,7 @@ impl<'m> Lease<'m> {
             place: AtomicU64::new(*self.place.get_mut()),
             state: AtomicU64::new(*self.state.get_mut()),
             deadline: AtomicU64::new(*self.deadline.get_mut()),
+            granted_in: None,
         };
         Self::discard(ManuallyDrop::new(self));
         owned
@@ -564,7 +577,7 @@ impl Drop for Lease<'_> {
         if self.token != 0 && !self.engine.is_closed() {
             let (handle, deadline) = (self.handle(), *self.deadline.get_mut());
             let engine = self.engine.get();
-            engine.release_dropped(handle, deadline, self.key, self.token);
+            engine.release_dropped((handle, self.granted_in), deadline, self.key, self.token);
         }
     }
 }

@@ -14,6 +14,7 @@
 
 mod endings;
 mod grants;
+mod hints;
 mod moves;
 mod queues;
 mod raises;
@@ -150,15 +151,14 @@ impl Hand {
             let stamp = Stamp::new::<Wide>(deadline);
             let now = local.now;
             let is_live = |deadline| deadline > now;
-            if let Some(granted) = table.grant_fast(local, &ask, &stamp) {
-                return Ok(lease(granted));
-            }
-            if let Some(held) = table.live_fast(local, (ask.key, ask.hash), 1, is_live) {
-                return Err(Refused::Held(held));
-            }
-            match table.grant_chain(local, &ask, &stamp, is_live) {
+            let answer =
+                match table.grant_fast(local, &ask, |_| stamp, |_, deadline| is_live(deadline)) {
+                    ChainGrant::Neither => table.grant_chain(local, &ask, &stamp, is_live),
+                    answer => answer,
+                };
+            match answer {
                 ChainGrant::Held(held) => return Err(Refused::Held(held)),
-                ChainGrant::Granted(granted) => return Ok(lease(granted)),
+                ChainGrant::Granted(granted, _) => return Ok(lease(granted)),
                 ChainGrant::Neither => {}
             }
         }
@@ -201,10 +201,7 @@ impl Hand {
         let Self { table, local, path } = self;
         let fast = *path == Path::Fast && lease.deadline > local.now;
         let (handle, token) = (lease.handle, lease.token);
-        if fast
-            && (table.release_fast(local, handle, token)
-                || table.release_chain(local, handle, token))
-        {
+        if fast && table.release_fast(local, handle, token) {
             return Ok(());
         }
         let now = local.now;
@@ -351,6 +348,7 @@ fn settle(hands: &mut [&mut Hand]) -> Totals {
     for index in 0..newest.len() {
         let word = newest.at(index).load::<Wide>();
         assert!(word.is_normal(), "{word:?}");
+        table.assert_hints(word.head());
         let mut at = word.cell();
         while at != 0 {
             assert!(seen.insert(at), "cell {at} is linked twice");

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::sync::Ordering;
-use crate::table::bucket::{DONE, FROZEN, NORMAL};
+use crate::table::bucket::{DONE, FROZEN};
 use crate::table::cell::{DEAD, KILLED_EXPIRED};
 use crate::table::grant::Walk;
 use crate::table::local::KEPT;
@@ -145,11 +145,17 @@ fn a_cell_that_was_filled_in_for_nothing_is_free_and_dead() {
         deadline: 5,
     };
     let next = bench.local.free.peek().expect("a cell");
-    bench.table.cell(next).prepare::<Narrow>(&contents, 0);
+    bench
+        .table
+        .cell(next)
+        .prepare::<Narrow>(&contents, Head::EMPTY);
     bench.table.unfill_next(&bench.local);
     assert_eq!(bench.table.cell(next).state::<Narrow>().tag(), DEAD);
     let taken = bench.local.free.pop().expect("a cell");
-    bench.table.cell(taken).prepare::<Narrow>(&contents, 0);
+    bench
+        .table
+        .cell(taken)
+        .prepare::<Narrow>(&contents, Head::EMPTY);
     bench.table.return_unused(&mut bench.local, taken);
     assert_eq!(bench.local.free.peek(), Some(taken), "it is given back");
     let looked = bench.table.look(&mut bench.local, taken);
@@ -329,7 +335,7 @@ fn a_lease_in_a_frozen_bucket_ends_where_it_moves_to() {
     // As if another thread were moving the bucket, and about to freeze its leases.
     let bucket = old.at(0);
     let frozen = bucket.load::<Narrow>().with_flag(FROZEN);
-    assert!(bucket.change(frozen.with_flag(NORMAL), frozen));
+    assert!(bucket.change(bucket.load(), frozen));
     assert_eq!(bench.release(2, held), Ok(()));
     assert_eq!(bucket.load::<Narrow>(), frozen.with_flag(DONE));
     assert_eq!(bench.release(1, other), Ok(()));
@@ -344,6 +350,8 @@ fn a_kill_in_a_bucket_that_is_done_leaves_the_cell_to_the_thread_that_frees_the_
     let old = bench.table.newest();
     assert!(bench.table.resize(&old, 1));
     let word = old.at(0).load::<Narrow>();
+    let moved = word.with_head(Head::EMPTY);
+    assert!(bench.table.newest().at(0).change(BucketWord::UNINIT, moved));
     assert!(old.at(0).change(word, word.with_flag(DONE)));
     let (at, hash) = (held.handle.cell(), bench.name(1, 0).hash);
     let state = bench.table.cell(at).state::<Narrow>();

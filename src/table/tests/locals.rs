@@ -21,9 +21,9 @@ fn the_youngest_free_cell_is_taken_first_and_the_oldest_go_back() {
     assert_eq!((cells.peek(), cells.pop()), (None, None));
     let all: Vec<_> = (1..=KEPT as u32).collect();
     assert!(all.iter().all(|&cell| cells.push(cell)));
-    assert!(cells.is_full() && !cells.push(1_000));
+    assert!(cells.vacancy().is_none() && !cells.push(1_000));
     assert_eq!((cells.peek(), cells.pop()), (Some(64), Some(64)));
-    assert!(!cells.is_full());
+    assert!(cells.vacancy().is_some());
     let mut oldest = [0; BATCH];
     assert_eq!(cells.take_oldest(&mut oldest), BATCH);
     assert_eq!(oldest[..], all[..BATCH]);
@@ -56,7 +56,10 @@ fn a_thread_counts_what_it_has_granted_and_ended() {
 #[test]
 fn a_deadline_is_remembered_for_one_tick_and_one_ttl() {
     let ttl = Duration::new(3, 5);
-    let last = LastStamp::new(70, ttl, Stamp::default());
+    let last = LastStamp::new(70, ttl, Stamp::default(), 0);
+    assert_eq!(last.ttl(), ttl);
+    assert!(!last.is_of(70, ttl + Duration::from_secs(1 << 34)));
+    assert!(!LastStamp::default().is_of(0, Duration::MAX));
     assert!(last.is_of(70, ttl));
     assert!(!last.is_of(71, ttl) && !last.is_of(70, Duration::new(4, 5)));
     assert!(!last.is_of(70, Duration::new(3, 6)));
@@ -149,8 +152,8 @@ fn each_class_of_hashes_has_its_leases_and_its_last_token() {
         .collect();
     let (table, local) = (&bench.table, &mut bench.local);
     for buckets in [256, 16, 1] {
-        if buckets < 256 {
-            assert!(table.resize(&table.newest(), buckets));
+        while buckets < table.size().0 {
+            assert!(table.resize(&table.newest(), table.size().0 / 2));
             while table.help_resize(local, 256) {}
         }
         for bits in [0, 1, 4, 6, 8, 10] {

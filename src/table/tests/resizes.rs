@@ -8,14 +8,22 @@ use crate::table::bucket::REBUILD;
 /// A table of so many buckets, which may be fewer, and cells that threads have.
 fn sized(buckets: usize, handed: usize) -> Bench {
     let mut bench = Bench::new(1);
-    assert!(bench.table.resize(&bench.table.newest(), buckets));
-    while bench.table.help_resize(&mut bench.local, buckets) {}
+    for bits in 1..=buckets.ilog2() {
+        assert!(bench.table.resize(&bench.table.newest(), 1 << bits));
+        while bench.table.help_resize(&mut bench.local, buckets) {}
+    }
     bench.table.handed.store(handed, Ordering::Relaxed);
     bench
 }
 
 #[test]
-fn an_array_has_three_to_sixteen_buckets_for_each_cell() {
+fn a_large_array_has_half_as_many_buckets_for_each_cell() {
+    let buckets = [1_000, 170_000, 340_000, 1_000_000].map(buckets_for);
+    assert_eq!(buckets, [3_000, 510_000, 1 << 19, 1_500_000]);
+}
+
+#[test]
+fn a_small_array_has_three_to_sixteen_buckets_for_each_cell() {
     for (handed, buckets) in [(0, 32), (3, 32), (4, 64), (21, 64), (22, 128), (64, 128)] {
         let mut bench = sized(64, handed);
         let wants = bench.table.wants_resize();
@@ -99,13 +107,13 @@ fn an_array_that_has_been_moved_out_of_is_dropped() {
 
 /// Rule 11, without any other thread.
 #[test]
-fn a_resize_is_over_when_each_bucket_has_been_used() {
+fn a_resize_is_over_when_each_group_has_been_used() {
     for (from, to) in [(8, 16), (16, 8), (8, 8)] {
         let mut bench = Bench::new(from);
         bench.grant(1, 10);
         assert!(bench.table.resize(&bench.table.newest(), to));
         bench.local.array = bench.table.newest();
-        for bucket in 0..to as u64 {
+        for bucket in 0..from.min(to) as u64 {
             assert!(bench.table.size().1);
             bench.table.help_bucket(&mut bench.local, bucket);
         }
@@ -144,4 +152,13 @@ fn a_rebuild_that_another_thread_has_begun_is_finished_when_the_bucket_is_needed
     let rebuilt = bench.local.array.bucket(name.hash).load::<Narrow>();
     assert!(rebuilt.is_normal() && rebuilt.version() == word.version() + 1);
     assert_eq!(bench.release(1, held), Ok(()));
+}
+
+/// Rule 11.
+#[test]
+fn a_resize_ends_although_a_helper_never_counts_its_share() {
+    let mut bench = Bench::new(8);
+    assert!(bench.table.resize(&bench.table.newest(), 16));
+    bench.table.newest().left.fetch_add(1, Ordering::Relaxed);
+    assert!((0..100).any(|_| !bench.table.help_resize(&mut bench.local, 1)));
 }

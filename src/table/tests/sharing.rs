@@ -192,3 +192,31 @@ fn an_upgrade_takes_the_place_of_a_lease_that_is_alone() {
     assert_eq!(bench.release(2, beside), Ok(()));
     assert_eq!(bench.leases(), 1);
 }
+
+/// Rule G.
+#[test]
+fn an_upgrade_behind_another_lease_is_never_released_by_the_word_of_its_grant() {
+    let mut bench = Bench::new(1);
+    let other = bench.grant(2, 100);
+    let shared = bench.share(Mode::Shared, 100).expect("free");
+    let name = bench.name(KEY, shared.token);
+    // The copy turns the chain round.
+    let upgraded = bench
+        .table
+        .upgrade(&mut bench.local, &name, (Mode::Exclusive, 100), || 0);
+    let (Contents { token, .. }, handle) = upgraded.expect("it is the only one");
+    assert_eq!(bench.release(2, other), Ok(()));
+    assert!(!bench.table.release_fast(&mut bench.local, handle, token));
+    assert_eq!(
+        bench.release(
+            KEY,
+            Granted {
+                handle,
+                token,
+                ..shared
+            }
+        ),
+        Ok(())
+    );
+    assert_eq!(bench.leases(), 0);
+}

@@ -4,7 +4,7 @@ use super::*;
 use crate::table::grant::FEW;
 use crate::table::renew::Wanted;
 
-fn ask(bench: &Bench, key: u128, at_least: u64) -> Ask {
+pub(super) fn ask(bench: &Bench, key: u128, at_least: u64) -> Ask {
     let name = bench.name(key, 0);
     Ask {
         key: name.key,
@@ -29,17 +29,17 @@ fn an_empty_bucket_is_granted_on_the_short_path_up_to_its_last_version() {
     for token in 2..=limit {
         let beyond = ask(&bench, 1, token + 1);
         let local = &mut bench.local;
-        assert!(bench.table.grant_fast(local, &beyond, &stamp).is_none());
+        assert!(bench.table.grant_if_empty(local, &beyond, &stamp).is_none());
         let ask = ask(&bench, 1, token);
-        let granted = bench.table.grant_fast(&mut bench.local, &ask, &stamp);
+        let granted = bench.table.grant_if_empty(&mut bench.local, &ask, &stamp);
         let granted = granted.expect("an empty bucket");
         assert_eq!(granted.token, token);
-        let again = bench.table.grant_fast(&mut bench.local, &ask, &stamp);
+        let again = bench.table.grant_if_empty(&mut bench.local, &ask, &stamp);
         assert!(again.is_none(), "the bucket is not empty");
         assert_eq!(bench.release(1, granted), Ok(()));
     }
     let ask = ask(&bench, 1, 0);
-    let none = bench.table.grant_fast(&mut bench.local, &ask, &stamp);
+    let none = bench.table.grant_if_empty(&mut bench.local, &ask, &stamp);
     assert!(none.is_none(), "no version is left");
 }
 
@@ -62,7 +62,7 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_short_path() {
             match beside {
                 ChainGrant::Held(held) => assert!(is_seen && held.key == ask.key),
                 ChainGrant::Neither => assert!(!is_seen, "{key} of {few}"),
-                ChainGrant::Granted(_) => panic!("{key} is held"),
+                ChainGrant::Granted(..) => panic!("{key} is held"),
             }
             let over = |_| false;
             let beside = bench
@@ -74,6 +74,9 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_short_path() {
             );
         }
         let ask = ask(&bench, 1_000, 0);
+        // The last cell needs no look if its fingerprint is another (rule M).
+        let oldest = Head::over(Head::EMPTY, 1, bench.name(0, 0).hash);
+        let most = FEW as u128 + u128::from(oldest.rules_out(ask.hash));
         let last = bench
             .local
             .array
@@ -84,10 +87,10 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_short_path() {
             .table
             .grant_chain(&mut bench.local, &ask, &stamp, live);
         match beside {
-            ChainGrant::Granted(granted) => {
-                assert!(few < FEW as u128 && granted.token == last + 1);
+            ChainGrant::Granted(granted, _) => {
+                assert!(few < most && granted.token == last + 1);
             }
-            other => assert!(few >= FEW as u128, "{other:?} beside {few}"),
+            other => assert!(few >= most, "{other:?} beside {few}"),
         }
     }
 }
@@ -131,7 +134,7 @@ fn a_lease_alone_in_its_bucket_is_released_by_the_word_of_its_grant() {
 }
 
 #[test]
-fn a_lease_on_top_of_a_few_is_released_by_the_word_of_its_grant() {
+fn a_lease_on_top_of_others_is_released_by_the_word_of_its_grant() {
     for behind in 0..FEW as u128 + 3 {
         let mut bench = Bench::new(1);
         for key in 0..behind {
@@ -139,12 +142,7 @@ fn a_lease_on_top_of_a_few_is_released_by_the_word_of_its_grant() {
         }
         let top = bench.grant(behind, 10);
         let local = &mut bench.local;
-        let alone = bench.table.release_fast(local, top.handle, top.token);
-        assert_eq!(alone, behind == 0);
-        if !alone {
-            let few = bench.table.release_chain(local, top.handle, top.token);
-            assert_eq!(few, behind <= FEW as u128, "{behind} behind it");
-        }
+        assert!(bench.table.release_fast(local, top.handle, top.token));
         for key in 0..behind {
             let held = bench.grant_at_least(key, 10, 0);
             assert!(matches!(held, Err(Refused::Held { .. })), "{key} is lost");

@@ -14,7 +14,7 @@ const FIRST: u128 = 2;
 /// What a walk comes to in a chain of a lease of `FIRST` and two dead cells, each behind the other, once the
 /// bucket has moved on. It is given the name of `KEY`, and the bucket's word from before.
 fn led_in_circles<R: Send>(
-    flag: u64,
+    flag: u32,
     walk: impl FnOnce(&Small, &mut Local, Name, BucketWord<Narrow>) -> R + Send,
 ) -> R {
     let mut bench = Bench::new(1);
@@ -29,7 +29,7 @@ fn led_in_circles<R: Send>(
             at != first.handle.cell()
         );
         let key = bench.name(FIRST, 0).key;
-        cell.fill(key, 1, &Stamp::new::<Narrow>(10), next);
+        cell.fill(key, 1, &Stamp::new::<Narrow>(10), Head::plain(next));
     }
     let array = bench.table.newest();
     let bucket = array.bucket(name.hash);
@@ -50,7 +50,7 @@ fn led_in_circles<R: Send>(
         thread::sleep(std::time::Duration::from_millis(5));
         let changed = || {
             let word = bucket.load::<Narrow>();
-            bucket.change(word, BucketWord::new(word.version() + 1, 0, NORMAL))
+            bucket.change(word, BucketWord::new(word.version() + 1, Head::EMPTY))
         };
         while !changed() {}
         walker.join().expect("no panic")
@@ -73,7 +73,7 @@ fn ask(name: Name) -> Ask {
 #[test]
 fn a_walk_in_circles_is_given_up_when_its_bucket_has_changed() {
     let kept = led_in_circles(NORMAL, |table, local, name, circle| {
-        let dead = table.cell(circle.cell()).next();
+        let dead = table.cell(circle.cell()).behind();
         table.first_kept(local.array.bucket(name.hash), circle, dead)
     });
     assert_eq!(kept, None);

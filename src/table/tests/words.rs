@@ -6,26 +6,41 @@ use crate::table::cell::{CELL_WORDS, DEAD, FROZEN_MARK, HELD, KILLED_TAKEN, MARK
 
 fn the_words_of_a_bucket<L: Layout>() {
     let flags = [UNINIT, NORMAL, REBUILD, FROZEN, DONE];
-    let empty = BucketWord::<L>::new(3, 0, NORMAL);
+    let empty = BucketWord::<L>::new(3, Head::EMPTY);
     assert!(empty.is_empty() && empty.is_normal());
     for cell in (0..L::CELL_BITS).map(|bit| 1 << bit) {
         for version in [0, 1, L::VERSION_SOFT, (1 << L::VERSION_BITS) - 1] {
             for flag in flags {
-                let word = BucketWord::<L>::new(version, cell, flag);
+                let word = BucketWord::<L>::new(version, Head::plain(cell)).with_flag(flag);
                 assert_eq!(
                     (word.version(), word.cell(), word.flag()),
                     (version, cell, flag)
                 );
                 assert!(!word.is_empty(), "cell {cell}");
-                assert_eq!(word.with_cell(0).is_empty(), flag == NORMAL);
-                assert_eq!(word.with_cell(0).with_cell(cell), word);
+                assert_eq!(
+                    word.with_head(Head::EMPTY).with_flag(flag).is_empty(),
+                    flag == NORMAL
+                );
+                assert_eq!(word.with_head(Head::EMPTY).with_head(word.head()), word);
                 assert_eq!(word.with_flag(DONE).with_flag(flag), word);
             }
         }
-        assert_eq!(empty.granted(cell), BucketWord::new(4, cell, NORMAL));
-        assert_eq!(empty.with_first(cell), BucketWord::new(3, cell, NORMAL));
-        assert!(empty.granted(cell) != empty.with_first(cell));
-        assert!(empty != empty.with_first(cell) && empty != empty.with_flag(FROZEN));
+        for (behind, hash) in [(Head::EMPTY, u64::MAX), (Head::plain(1), 0)] {
+            let head = Head::over(behind, cell, hash);
+            let word = empty.with_head(head);
+            assert_eq!(
+                (word.version(), word.cell(), word.flag()),
+                (3, cell, NORMAL)
+            );
+            assert!(head.has_hint() && head.suggests(hash) && !head.suggests(!hash));
+            assert!(!head.rules_out(hash));
+            assert_eq!(head.rules_out(!hash), behind == Head::EMPTY);
+            assert_eq!(head.without_clear().has_hint(), behind == Head::EMPTY);
+            for flag in [UNINIT, REBUILD, FROZEN, DONE] {
+                let head = word.with_flag(flag).head();
+                assert!(!head.has_hint() && !head.suggests(hash) && !head.rules_out(!hash));
+            }
+        }
     }
 }
 
@@ -99,14 +114,14 @@ fn a_cell_says_what_it_was_filled_with() {
         deadline: (9 << Narrow::ERA_SHIFT) + 3,
     };
     let before = cell.state::<Narrow>().life();
-    let state = cell.prepare::<Narrow>(&contents, 0xffff);
+    let state = cell.prepare::<Narrow>(&contents, Head::plain(0xffff));
     assert_eq!(state, cell.state());
     assert_eq!(state.life(), before + 1);
     assert_eq!(cell.contents(state), contents);
     assert_eq!((cell.next(), cell.era()), (0xffff, 9));
     // A mark has the bucket's version in the place of the deadline.
     for version in [5, 200] {
-        cell.prepare_mark::<Narrow>(contents.key, version, 7);
+        cell.prepare_mark::<Narrow>(contents.key, version, Head::plain(7));
         let mark = cell.state::<Narrow>();
         assert!(mark.is_mark() && !mark.is_lease());
         assert_eq!((cell.key(), cell.next()), (contents.key, 7));

@@ -1,0 +1,270 @@
+//! Rules 9, 10 and 12: a chain is frozen, copied into fresh cells, and freed.
+//!
+//! A resize copies from one array to another; `growth.rs` has the order of the steps. A *rebuild* does the same within
+//! one bucket, with `REBUILD` in place of `FROZEN`.
+
+use scopeguard::{ScopeGuard, guard};
+
+use super::array::{Array, Bucket};
+use super::bucket::{FROZEN, Head, REBUILD};
+use super::cell::{self, DEAD, Stamp};
+use super::layout::Layout;
+use super::local::{Local, Moved};
+use super::{BucketWord, Contents, Table, WALK_CHECK};
+use crate::sync::Arc;
+use crate::sync::failpoint::failpoint;
+
+impl<L: Layout> Table<L> {
+    /// Rule 9: no grant, renewal or end succeeds in this bucket after this returns.
+    #[inline(always)]
+    pub(super) fn freeze(&self, bucket: Bucket<'_>) -> BucketWord<L> {
+        let frozen = loop {
+            let word = bucket.load::<L>();
+            if !word.is_normal() && word.flag() != REBUILD {
+                break word;
+            }
+            let frozen = word.with_flag(FROZEN);
+            // Publishes: the chain is fixed. If a grant, a mark or a release comes first, this fails, and the
+            // next round freezes the new chain. If this comes first, theirs fails, and they help to move the
+            // bucket.
+            if bucket.change(word, frozen) {
+                break frozen;
+            }
+        };
+        if frozen.flag() == FROZEN {
+            self.freeze_states(bucket, frozen);
+        }
+        frozen
+    }
+
+    /// `HELD -> FROZEN`, `MARK -> FROZEN_MARK` and `SESSION -> FROZEN_SESSION` along the chain of `word`, for as
+    /// long as the bucket has that word.
+    #[inline(always)]
+    pub(super) fn freeze_states(&self, bucket: Bucket<'_>, word: BucketWord<L>) {
+        let mut at = word.cell();
+        while at != 0 {
+            let cell = self.cell(at);
+            let state = cell.state::<L>();
+            // Between the load of the state and its CAS: otherwise a cell that has been freed, and linked
+            // elsewhere, could be frozen there.
+            if bucket.load_in_order::<L>() != word {
+                return;
+            }
+            let frozen = match state.tag() {
+                _ if state.is_held() => state.frozen(),
+                cell::MARK => state.with_tag(cell::FROZEN_MARK),
+                cell::SESSION => state.with_tag(cell::FROZEN_SESSION),
+                _ => state,
+            };
+            // Publishes: the deadline is fixed. If a renewal or a kill comes first, this fails, and the state
+            // is read again. If this comes first, theirs fails, and they look for the copy.
+            if frozen == state || cell.change(state, frozen) {
+                at = cell.next();
+            }
+        }
+    }
+
+    /// Copies, in private, the frozen leases and marks of a chain. Those whose hash has the bit `split` go to the
+    /// second chain of copies. `change` may give the copy of a lease another content.
+    #[inline(always)]
+    pub(super) fn copy_chain(
+        &self,
+        (local, copies): &mut Copying<'_>,
+        bucket: Bucket<'_>,
+        word: BucketWord<L>,
+        split: u64,
+        change: impl Fn(&mut Contents),
+    ) {
+        let mut at = word.cell();
+        let mut steps = 0;
+        while at != 0 {
+            let source = self.cell(at);
+            let state = source.state::<L>();
+            // Killed cells are not copied: their ends are reported when the chain is freed (rule 6).
+            if state.is_frozen() || matches!(state.tag(), cell::FROZEN_MARK | cell::FROZEN_SESSION)
+            {
+                let copy = self.cell_for_copy(local);
+                let (cell, key) = (self.cell(copy), source.key());
+                let hash = self.hash(key);
+                let chain = &mut copies.chains[usize::from(hash & split != 0)];
+                if state.is_frozen() {
+                    let mut contents = source.contents_of(key, state);
+                    change(&mut contents);
+                    cell.prepare::<L>(&contents, *chain);
+                    local.moved.push(Moved {
+                        cell: copy,
+                        deadline: contents.deadline,
+                    });
+                } else if state.is_mark() {
+                    cell.prepare_mark::<L>(key, word.version(), *chain);
+                    copies.has_mark = true;
+                } else {
+                    let stamp = Stamp::new::<L>(state.deadline(source.era())).in_session();
+                    cell.fill(key, source.owner(), &stamp, *chain);
+                    cell.start::<L>(source.token(), &stamp);
+                }
+                // Rule M.
+                let head = Head::over(*chain, copy, hash);
+                *chain = if copies.has_mark {
+                    head.without_clear()
+                } else {
+                    head
+                };
+            }
+            at = source.next();
+            steps += 1;
+            if steps % WALK_CHECK == 0 && bucket.load::<L>() != word {
+                // Another thread has published its copies: these will be thrown away.
+                return;
+            }
+        }
+    }
+
+    /// Begins to make copies. Those that are not published are thrown away when the result is dropped: because another
+    /// thread was faster, or by a panic.
+    #[inline(always)]
+    pub(super) fn copying<'l>(
+        &self,
+        local: &'l mut Local,
+    ) -> ScopeGuard<Copying<'l>, impl FnOnce(Copying<'l>)> {
+        let copies = Copies {
+            chains: [Head::EMPTY; 2],
+            has_mark: false,
+        };
+        guard((local, copies), |(local, copies)| {
+            if copies.chains != [Head::EMPTY; 2] {
+                self.throw_away(local, copies.chains);
+            }
+        })
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn throw_away(&self, local: &mut Local, chains: [Head; 2]) {
+        // Each chain has its leases in the opposite order of `moved`, so one pass from the end finds them.
+        for chain in chains {
+            let (mut at, mut end) = (chain.cell(), local.moved.len());
+            while at != 0 {
+                let cell = self.cell(at);
+                if cell.state::<L>().is_lease() {
+                    let place = local.moved[..end].iter().rposition(|copy| copy.cell == at);
+                    end = place.expect("each copy of a lease is listed");
+                    local.moved.remove(end);
+                }
+                at = cell.next();
+            }
+            self.free_chain(local, chain.cell());
+        }
+    }
+
+    /// A cell for a copy (rule J). Grants leave half of the cells to copies, and only a few buckets are
+    /// copied at a time. So this fails only if the allocator does, which ends the process, as it does for
+    /// every collection of `std`.
+    #[inline]
+    fn cell_for_copy(&self, local: &mut Local) -> u32 {
+        local
+            .free
+            .pop()
+            .or_else(|| self.refill(local))
+            .unwrap_or_else(|| {
+                std::alloc::handle_alloc_error(std::alloc::Layout::new::<[u64; cell::CELL_WORDS]>())
+            })
+    }
+
+    /// Frees a chain that this thread alone may free, since its CAS has taken the chain out of use.
+    ///
+    /// The cells keep their lives. A handle that finds `DEAD` here does not take that for the end of its
+    /// lease, which may live on as a copy: it looks the lease up by key (rule D).
+    #[inline(always)]
+    pub(super) fn free_chain(&self, local: &mut Local, first: u32) {
+        let mut at = first;
+        while at != 0 {
+            let cell = self.cell(at);
+            let next = cell.next();
+            let state = cell.state::<L>();
+            if state.is_killed() {
+                self.report_once(local, at, state);
+            } else {
+                cell.set_state(state.with_tag(DEAD));
+            }
+            self.give_cell(local, at);
+            at = next;
+        }
+    }
+
+    /// Rule 12: copies the leases of a bucket in place. That drops its dead cells, and moves each lease to
+    /// the era of its deadline. False if that can't be done.
+    #[cold]
+    pub(crate) fn shed_dead(&self, local: &mut Local, hash: u64) -> bool {
+        let array = Arc::clone(&local.array);
+        let bucket = array.bucket(hash);
+        let word = bucket.load::<L>();
+        if word.version() + 1 >= 1 << L::VERSION_BITS {
+            // Rule H. No version is left for it: the move to a new array does the same.
+            return self.raise_base(local, array.base + word.version() + 1);
+        }
+        // Publishes: the chain is fixed, as by a freeze. Other threads that come here help with the copy.
+        if word.is_normal() && bucket.change(word, word.with_flag(REBUILD)) {
+            failpoint!("rebuild/begun");
+            self.rebuild(local, &array, array.index(hash));
+        }
+        true
+    }
+
+    /// Finishes a rebuild that has begun. Any number of threads may do it at once: the first one publishes
+    /// its copies and frees the old chain.
+    pub(super) fn rebuild(&self, local: &mut Local, array: &Arc<Array>, index: usize) {
+        let bucket = array.at(index);
+        let word = bucket.load::<L>();
+        if word.flag() != REBUILD {
+            return;
+        }
+        self.freeze_states(bucket, word);
+        let mut copies = self.copying(local);
+        self.copy_chain(&mut copies, bucket, word, 0, |_| ());
+        failpoint!("rebuild/copied");
+        let published = copies.1.publish(0, bucket, word, word.version() + 1);
+        drop(copies);
+        if published {
+            let old = guard(local, |local| self.free_chain(local, word.cell()));
+            failpoint!("rebuild/published");
+            drop(old);
+        }
+    }
+}
+
+/// What a thread has in hand while it makes copies.
+pub(super) type Copying<'l> = (&'l mut Local, Copies);
+
+/// Cells filled in private for one bucket or two. The copies of leases are at the end of `Local::moved` too. Marks and
+/// leases in sessions have no deadline, so the wheel is not told of them.
+#[derive(Debug)]
+pub(super) struct Copies {
+    chains: [Head; 2],
+    has_mark: bool,
+}
+
+impl Copies {
+    /// The first cell of the first chain.
+    pub(super) fn first(&self) -> u32 {
+        self.chains[0].cell()
+    }
+
+    /// Publishes one of the chains by one CAS from `from`. False if another thread has published its own.
+    #[inline(always)]
+    pub(super) fn publish<L: Layout>(
+        &mut self,
+        chain: usize,
+        bucket: Bucket<'_>,
+        from: BucketWord<L>,
+        version: u64,
+    ) -> bool {
+        // Publishes: the bucket is in use. Of all threads that have copied it, one wins, so each lease has one
+        // copy.
+        let won = bucket.change(from, BucketWord::new(version, self.chains[chain]));
+        if won {
+            self.chains[chain] = Head::EMPTY;
+        }
+        won
+    }
+}
