@@ -17,7 +17,7 @@ const BEGIN: &str = "<!-- versus: begin -->";
 const END: &str = "<!-- versus: end -->";
 
 /// Sections with a plot: their names begin with one of these.
-const PLOTTED: [&str; 4] = ["pair/shared/uniform", "held", "storm", "timers"];
+const PLOTTED: [&str; 4] = ["pair/shared/uniform/1k", "held", "storm", "timers"];
 
 /// All tables. `plot` may add a line above the table of a section.
 pub(super) fn text(
