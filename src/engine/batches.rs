@@ -41,7 +41,7 @@ impl<L: Layout> Engine<L> {
         let mut now = self.time.now();
         for (key, hash) in keys.iter().zip(hashes) {
             let plain = plain(*key);
-            let simple = match self.take_stamped(now, &plain) {
+            let simple = match self.take_stamped(now, plain.ttl) {
                 Some(mut state) => {
                     let answer = self.ask_chain(&mut state, *hash, &plain);
                     self.conclude(state, answer)
@@ -78,18 +78,6 @@ impl<L: Layout> Engine<L> {
         if self.release_fast(*now, (handle, cell), deadline, token) {
             return Ok(());
         }
-        self.release_in_chunk_slow(now, handle, key, token)
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn release_in_chunk_slow(
-        &self,
-        now: &mut u64,
-        handle: Handle,
-        key: Key,
-        token: u64,
-    ) -> Result<(), Ended> {
         let released = self.release_slow(handle, key, token, *now, false);
         *now = self.time.now();
         released

@@ -3,7 +3,7 @@
 //! They run in this order, until one gives an answer:
 //!
 //! 1. [`grant_fast`](Engine::grant_fast): the thread has a *stamp* for this TTL and this reading of the clock, which is
-//!    the deadline in all forms that a grant needs. If not, [`grant`](Engine::grant) reads the clock and makes one.
+//!    the deadline in all forms that a grant needs. If not, `restamp` reads the clock and makes one.
 //! 2. `grant_stamped`: the bucket of the key is empty, and one compare-and-swap grants the lease. Or the first lease in
 //!    the bucket is the key's, and the caller is refused.
 //! 3. `grant_chain`, or `grant_beside` for a lease that is not exclusive: the bucket has a few leases and no mark.
@@ -100,21 +100,22 @@ impl From<Denied> for AcquireError {
 }
 
 impl<L: Layout> Engine<L> {
-    /// Grants a lease in any mode that the table has room for, or says why not. Never waits. `None` if the thread has
-    /// no stamp for it: then the caller goes on with [`grant`](Self::grant).
+    /// Grants a lease in any mode that the table has room for, or says why not. Never waits. `None` if there is
+    /// no fast path for it: then the caller goes on with [`grant`](Self::grant).
     #[inline(always)]
     pub(crate) fn grant_fast(
         &self,
         plain: PlainRequest,
         mode: Mode,
     ) -> Option<Result<Located<'_>, AcquireError>> {
-        let hash = self.table.hash(plain.key);
-        let state = self.take_fast()?;
-        if !state.last.is_of(self.time.now_at_most(), plain.ttl) || plain.at_least > MAX_AT_LEAST {
-            thread_state::put_back(state);
+        if plain.at_least > MAX_AT_LEAST {
             return None;
         }
-        Some(self.grant_stamped(state, hash, plain, mode))
+        let mut state = self.take_fast()?;
+        if !state.last.is_of(self.time.now_at_most(), plain.ttl) {
+            state = self.restamp(state, plain.ttl)?;
+        }
+        Some(self.grant_stamped(state, self.table.hash(plain.key), plain, mode))
     }
 
     /// The same with its fallback.
@@ -131,17 +132,22 @@ impl<L: Layout> Engine<L> {
         }
     }
 
-    /// The same for the first grant of a tick, and for all grants with a clock that is not coarse.
+    /// Reads the clock, and makes a stamp: for the first grant of a tick, and for all grants with a clock that is not
+    /// coarse.
+    #[cold]
+    #[inline(never)]
+    fn restamp(&self, state: Box<ThreadState>, ttl: Duration) -> Option<Box<ThreadState>> {
+        // The clock may be the user's code.
+        thread_state::put_back(state);
+        self.take_stamped(self.time.now(), ttl)
+    }
+
+    /// Grants or refuses without the fast paths.
     #[cold]
     #[inline(never)]
     pub(crate) fn grant(&self, plain: &PlainRequest, mode: Mode) -> Result<Acquired, AcquireError> {
         let (now, hash) = (self.time.now(), self.table.hash(plain.key));
-        match self.take_stamped(now, plain) {
-            Some(state) => self
-                .grant_stamped(state, hash, *plain, mode)
-                .map(|located| located.0),
-            None => Ok(self.grant_slow(thread_state::take(self), (now, hash), plain, mode)?),
-        }
+        Ok(self.grant_slow(thread_state::take(self), (now, hash), plain, mode)?)
     }
 
     #[inline(always)]
@@ -150,12 +156,11 @@ impl<L: Layout> Engine<L> {
         (acquired, cell)
     }
 
-    /// Takes the thread's state, with a stamp for that request. `None` if there is no fast path for it.
+    /// Takes the thread's state, with a stamp for that TTL. `None` if there is no fast path for it.
     #[inline(always)]
-    pub(super) fn take_stamped(&self, now: u64, plain: &PlainRequest) -> Option<Box<ThreadState>> {
+    pub(super) fn take_stamped(&self, now: u64, ttl: Duration) -> Option<Box<ThreadState>> {
         let mut state = self.take_fast()?;
-        let stamped = state.last.is_of(now, plain.ttl) || self.stamp(&mut state, now, plain.ttl);
-        if stamped && plain.at_least <= MAX_AT_LEAST {
+        if state.last.is_of(now, ttl) || self.stamp(&mut state, now, ttl) {
             return Some(state);
         }
         thread_state::put_back(state);
@@ -164,8 +169,7 @@ impl<L: Layout> Engine<L> {
 
     /// Converts a TTL to a deadline, for this grant and for the next ones with the same TTL at the same
     /// reading of the clock. False if the TTL is not valid.
-    #[cold]
-    #[inline(never)]
+    #[inline]
     pub(super) fn stamp(&self, thread: &mut ThreadState, now: u64, ttl: Duration) -> bool {
         let deadline = self.time.deadline(now, ttl);
         if let Ok(deadline) = deadline {
@@ -312,7 +316,10 @@ impl<L: Layout> Engine<L> {
     /// the way, and the key has no queue yet.
     pub(crate) fn grant_or_wait(&self, plain: PlainRequest, mode: Mode) -> Result<Acquired, bool> {
         let (now, hash) = (self.time.now(), self.table.hash(plain.key));
-        let mut state = self.take_stamped(now, &plain).ok_or(false)?;
+        if plain.at_least > MAX_AT_LEAST {
+            return Err(false);
+        }
+        let mut state = self.take_stamped(now, plain.ttl).ok_or(false)?;
         let answer = if mode == Mode::Exclusive {
             let answer = self.ask_chain(&mut state, hash, &plain);
             self.conclude(state, answer)

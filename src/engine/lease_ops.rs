@@ -186,10 +186,11 @@ impl<L: Layout> Engine<L> {
         key: Key,
         token: u64,
     ) -> Result<(), Ended> {
-        if self.release_fast(self.time.now_at_most(), (handle, cell), deadline, token) {
+        let now = self.time.now_for(deadline);
+        if self.release_fast(now, (handle, cell), deadline, token) {
             return Ok(());
         }
-        self.release_by_clock(handle, deadline, key, token, false)
+        self.release_slow(handle, key, token, now, false)
     }
 
     /// The same for a guard that is dropped. If a panic drops it, its entry has ended uncleanly.
@@ -201,9 +202,10 @@ impl<L: Layout> Engine<L> {
         key: Key,
         token: u64,
     ) {
-        if !self.release_fast(self.time.now_at_most(), (handle, cell), deadline, token) {
+        let now = self.time.now_for(deadline);
+        if !self.release_fast(now, (handle, cell), deadline, token) {
             // An error says that the lease has expired, which is as good.
-            let _ = self.release_by_clock(handle, deadline, key, token, true);
+            let _ = self.release_slow(handle, key, token, now, true);
         }
     }
 
@@ -233,26 +235,9 @@ impl<L: Layout> Engine<L> {
         false
     }
 
-    /// Reads the clock, and releases. Tries the fast path again if that may have failed for want of a reading.
+    /// Releases a lease that has expired, is held by a session or a queue, or whose bucket has changed.
     #[cold]
     #[inline(never)]
-    fn release_by_clock(
-        &self,
-        handle: Handle,
-        deadline: u64,
-        key: Key,
-        token: u64,
-        dropped: bool,
-    ) -> Result<(), Ended> {
-        let (at_most, now) = (self.time.now_at_most(), self.time.now());
-        if at_most != now && self.release_fast(now, (handle, None), deadline, token) {
-            return Ok(());
-        }
-        self.release_slow(handle, key, token, now, dropped)
-    }
-
-    /// Releases a lease that has expired, is held by a session or a queue, or whose bucket has changed.
-    #[inline(always)]
     pub(super) fn release_slow(
         &self,
         handle: Handle,
@@ -261,6 +246,12 @@ impl<L: Layout> Engine<L> {
         now: u64,
         dropped: bool,
     ) -> Result<(), Ended> {
+        // Of a coarse clock, the caller may have a bound only: see `Timeline::now_for`.
+        let now = if self.time.is_coarse() {
+            self.time.now()
+        } else {
+            now
+        };
         if handle.is_in_session() && self.release_in_session(handle, (key, token), now) {
             return Ok(());
         }

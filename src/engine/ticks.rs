@@ -211,6 +211,18 @@ impl Timeline {
         self.ticking.at_most()
     }
 
+    /// A number that is before that tick if and only if the clock's reading is. It is that reading, unless the clock is
+    /// coarse and the tick is over a century ahead.
+    #[inline(always)]
+    pub(crate) fn now_for(&self, tick: u64) -> u64 {
+        let at_most = self.now_at_most();
+        if self.is_before(at_most, tick) {
+            at_most
+        } else {
+            self.now_slow()
+        }
+    }
+
     #[cold]
     #[inline(never)]
     fn now_slow(&self) -> u64 {

@@ -198,6 +198,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The lease, if it is in the very state that the handle saw it in.
+    #[inline(always)]
     pub(crate) fn unchanged_lease(&self, handle: Handle, key: Key, token: u64) -> Option<Contents> {
         let cell = self.unchanged(handle, key, token)?;
         Some(cell.contents(handle.state::<L>()))

@@ -279,7 +279,7 @@ fn a_table_that_is_full_of_what_is_over_grants() {
     let leases = fill(&engine);
     clock.advance(500 * MS);
     let plain = plain(leases, 500);
-    assert!(engine.grant(&plain, crate::Mode::Exclusive).is_ok());
+    assert!(engine.grant_in_mode(plain, crate::Mode::Exclusive).is_ok());
     assert_eq!(engine.totals().leases, 1);
 }
 

@@ -74,7 +74,7 @@ impl World {
             ttl,
             at_least: 0,
         };
-        self.engine.grant(&plain, crate::Mode::Exclusive)
+        Ok(self.engine.grant_in_mode(plain, crate::Mode::Exclusive)?.0)
     }
 
     /// Waits in the queue, or gives up after a while.
