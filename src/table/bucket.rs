@@ -25,11 +25,11 @@
 //! its key has no other lease.) The link of a new cell keeps the head that it covers, and its end puts that head back.
 //!
 //! Such an end would leave dead cells behind it linked, with no operation to free them. So a thread that leaves a dead
-//! cell in a chain takes `CLEAR` off the word by a CAS, and links never keep `CLEAR`. If that CAS comes first, the CAS of
-//! the end fails, and the end walks. If the end comes first, the killer loads the word again, and may find its cell in
-//! front. Races with a cell that is dying are tolerated: a thread that has seen the cell live may bring it to the front, or
-//! publish `CLEAR` over it, after its death. That cell stays until a grant reads it in front, or the bucket is copied.
-//! Such cells can't pile up: a grant passes only one cell unread.
+//! cell in a chain takes `CLEAR` off the word by a CAS, and links never keep `CLEAR`. If that CAS comes first, the CAS
+//! of the end fails, and the end walks. If the end comes first, the killer loads the word again, and may find its cell
+//! in front. Races with a cell that is dying are tolerated: a thread that has seen the cell live may bring it to the
+//! front, or publish `CLEAR` over it, after its death. That cell stays until a grant reads it in front, or the bucket
+//! is copied. Such cells can't pile up: a grant passes only one cell unread.
 //!
 //! A word never comes back within its array. The version rises at each grant, mark, rebuild and copy. In between, the
 //! first cell only moves down one chain, or loses its hint.

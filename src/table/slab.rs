@@ -1,10 +1,10 @@
 //! The slab: cells at addresses that never change, in chunks that double.
 //!
-//! The first chunk holds the cells below `FIRST`. Beyond it, chunk `k` holds those whose index has `k` for its
-//! highest bit. The allocator returns large blocks as zero pages that the system makes when
-//! they are written: so a chunk costs only what has been used of it. Cells start at cache lines because the
-//! chunk is cut there. Asking the allocator for that alignment would make it write the zeros. Only the first
-//! chunk does ask: it is small, and most programs need no other.
+//! The first chunk holds the cells below `FIRST`. Beyond it, chunk `k` holds those whose index has `k` for its highest
+//! bit. The allocator returns large blocks as zero pages that the system makes when they are written: so a chunk costs
+//! only what has been used of it. Cells start at cache lines because the chunk is cut there. Asking the allocator for
+//! that alignment would make it write the zeros. Only the first chunk does ask: it is small, and most programs need no
+//! other.
 //!
 //! # Why no cell is given back
 //!
