@@ -209,6 +209,12 @@ impl<L: Layout> Engine<L> {
                 {
                     continue;
                 }
+                // The same, and that lease has ended again. An earlier one of the owner would be in a queue.
+                Obstacle::Denied(Denied::Held { owner, .. })
+                    if enters && owner == request.plain.owner && stripe.get(key).is_none() =>
+                {
+                    continue;
+                }
                 Obstacle::Denied(denied) => {
                     if patience == Patience::None {
                         return Err(denied);

@@ -324,3 +324,21 @@ fn a_lease_that_was_released_by_token_is_not_upgraded() {
     });
     assert_eq!(locks.len(), 1);
 }
+
+/// The other thread's lease may come and go while the acquisition looks for one to enter.
+#[test]
+fn a_reentrant_acquisition_is_never_refused_by_a_passing_lease_of_its_owner() {
+    let locks = LockManager::new();
+    let ttl = Duration::from_secs(3600);
+    thread::scope(|scope| {
+        let entering = scope.spawn(|| {
+            for _ in 0..50_000 {
+                let entered = locks.acquire(1, 1, ttl).reentrant().try_now();
+                assert_eq!(entered.err(), None);
+            }
+        });
+        while !entering.is_finished() {
+            drop(locks.try_acquire(1, 1, ttl));
+        }
+    });
+}
