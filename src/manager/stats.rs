@@ -96,7 +96,7 @@ impl LockManager {
     /// Frees memory that this thread keeps: up to 64 free cells, and the buckets that it used last.
     ///
     /// Those buckets may belong to a table that was larger. After ten million leases, two idle
-    /// threads kept 320 MiB of them. Call this on threads that have used the manager and will not
+    /// threads kept 128 MiB of them. Call this on threads that have used the manager and will not
     /// do so for a while, such as the threads of a pool before they sleep (`on_thread_park` of
     /// tokio's runtimes).
     ///
