@@ -231,7 +231,7 @@ const TARGETS: &[Target] = &[
         AtLeast(0.8),
     )
     .of(PER_US),
-    target("held/1M/pair", COARSE, AtLeast(1.0)).stretch(1.3),
+    target("held/1M/pair", COARSE, AtLeast(1.3)),
     target("held/1M/refused", COARSE, AtLeast(1.0)),
     target("held/1M/renew by key", COARSE, AtLeast(1.0)),
     target("growth/1M", COARSE, AtLeast(0.5)),

@@ -26,7 +26,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The chain that stays when the first cell of `word` is unlinked, with the dead cells behind it. It begins with
-    /// a lease or a mark, or is empty. `None` if the bucket has changed meanwhile.
+    /// a lease or a mark, or is empty; a hint is trusted for that. `None` if the bucket has changed meanwhile.
     #[inline(always)]
     pub(super) fn first_kept(
         &self,

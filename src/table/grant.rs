@@ -21,7 +21,7 @@
 use scopeguard::{ScopeGuard, guard};
 
 use super::array::Bucket;
-use super::cell::{Cell, Contents, DEAD, EXCLUSIVE, KILLED_EXPIRED, Stamp, State};
+use super::cell::{Cell, Contents, DEAD, EXCLUSIVE, KILLED_EXPIRED, Stamp, State, has_room_for};
 use super::layout::Layout;
 use super::local::{Local, Moved};
 use super::{BucketWord, Handle, Head, MAX_TOKEN, Table, WALK_CHECK};
@@ -222,6 +222,7 @@ impl<L: Layout> Table<L> {
         walk: impl FnOnce(&Local, Bucket<'_>, BucketWord<L>) -> ShortWalk,
     ) -> ChainGrant<'_> {
         debug_assert!(!self.exact, "no short path leads here");
+        debug_assert!(has_room_for(ask.mode));
         let array = &*local.array;
         let bucket = array.bucket(ask.hash);
         let word = bucket.load::<L>();
@@ -388,6 +389,7 @@ impl<L: Layout> Table<L> {
             }
             let token = self.token(local, version, ask);
             let cell = self.cell(new);
+            debug_assert!(has_room_for(ask.mode));
             let state = cell.prepare::<L>(&ask.contents(token), keep);
             let hinted = Head::over(keep, new, ask.hash);
             // Rule M: the end of a lease in front of its key's mark has to find that mark.

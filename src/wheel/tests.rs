@@ -137,9 +137,9 @@ fn many_early_looks_leave_no_room_behind_once_they_are_over() {
     }
     let _ = wheel.advance_to(&memory, 1, |_, _| Some(100));
     assert_eq!(wheel.kept.lock()[0].early_entries(), CELLS as usize);
-    assert!(room() >= CELLS as usize, "all are in the heap");
+    assert!(room() >= CELLS as usize, "all are listed as early");
     let _ = wheel.advance_to(&memory, 100, |_, _| None);
-    // The heap is looked at when a cell is wanted early, as happens now and then.
+    // Those lists are looked at when a cell is wanted early, as happens now and then.
     let _ = lease(&wheel, &memory, 0, 200);
     let _ = wheel.advance_to(&memory, 101, |_, _| Some(200));
     assert!(room() <= 64, "room for {} is left", room());
