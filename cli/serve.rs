@@ -7,7 +7,8 @@
 //! commands.rs      what each command does
 //! scripts.rs       the scripts of lock clients
 //! store.rs         names, values and leases
-//! durable.rs       what outlives the process
+//! durable.rs       the files of the data directory
+//! recovery.rs      which locks a restart confirms, and the repair of a damaged directory
 //! cluster.rs       several servers that share the locks
 //! tls.rs           encrypted connections
 //! unix.rs          connections within the machine
@@ -21,6 +22,7 @@ mod connection;
 mod durable;
 mod metrics;
 mod options;
+mod recovery;
 mod resp;
 mod scripts;
 mod store;
@@ -36,7 +38,6 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use socket2::{SockRef, TcpKeepalive};
-use tenure::reservation::File;
 use tenure::{Builder, LockManager, SystemClock};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpListener;
@@ -46,12 +47,11 @@ use tokio_rustls::TlsAcceptor;
 
 use self::commands::{Client, Server, Shared};
 use self::connection::Connection;
-use self::durable::{Change, Directory, Found, Saved};
 use self::options::Log;
 pub(crate) use self::options::{Options, with_file};
 use self::resp::Replies;
 use self::scripts::Scripts;
-use self::store::{ENDLESS, Refused, Store};
+use self::store::ENDLESS;
 
 /// How often entries of locks that have expired are dropped. Whether a lock is there does not depend on it.
 const SWEEP: Duration = Duration::from_millis(100);
@@ -74,6 +74,9 @@ pub(crate) fn run(options: Options, out: &mut impl Write) -> io::Result<bool> {
             .json()
             .with_writer(io::stderr)
             .init(),
+    }
+    if options.repair.is_some() {
+        return recovery::repair(&options, out);
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(options.threads.into())
@@ -111,7 +114,7 @@ async fn serve(options: Options, out: &mut impl Write) -> io::Result<bool> {
     } else {
         options
     };
-    let (store, quiet) = open(&options)?;
+    let (store, quiet) = recovery::open(&options)?;
     let shared = Arc::new(Shared {
         scripts: Scripts::new(),
         options,
@@ -191,72 +194,6 @@ fn manager(options: &Options) -> Builder {
         .max_waiters(options.max_waiting)
 }
 
-/// The locks, and for how long none may be granted.
-fn open(options: &Options) -> io::Result<(Store, Duration)> {
-    let mut builder = manager(options);
-    let (mut directory, mut found) = (None, Found::default());
-    if !options.in_memory {
-        std::fs::create_dir_all(&options.data)?;
-        let tokens = File::open(options.data.join("tokens")).map_err(io::Error::other)?;
-        builder = builder.reservation(tokens);
-        let (opened, saved) = Directory::open(&options.data)?;
-        (directory, found) = (Some(opened), saved);
-    }
-    let locks = builder.build().map_err(io::Error::other)?;
-    let mut store = Store::new(locks, found.quiet);
-    // The files have all this already. They stay until the next snapshot.
-    restore(&store, &found)?;
-    if let Some(directory) = directory {
-        store.keep_in(directory);
-    }
-    Ok((store, found.quiet))
-}
-
-fn restore(store: &Store, found: &Found) -> io::Result<()> {
-    let failed = |refused| io::Error::other(commands::text_of(&refused));
-    for saved in &found.locks {
-        store.restore(saved).map_err(failed)?;
-    }
-    for change in &found.changes {
-        match change {
-            Change::Taken(saved) => {
-                let mut view = store.at_one(saved.db, &saved.name);
-                view.remove(&saved.name, Some(&saved.value))
-                    .map_err(failed)?;
-                drop(view);
-                let mut restored = store.restore(saved);
-                // This change came later, so the lock in its way has ended.
-                while matches!(restored, Err(Refused::Held)) {
-                    make_room(store, saved).map_err(failed)?;
-                    restored = store.restore(saved);
-                }
-                restored.map_err(failed)?;
-            }
-            Change::Gone { db, name, value } => {
-                let mut view = store.at_one(*db, name);
-                view.remove(name, Some(value)).map_err(failed)?;
-            }
-        }
-    }
-    Ok(())
-}
-
-/// Ends what is in the way of a later lock: those with a TTL, since no change tells of their ends, or all if there are
-/// none.
-fn make_room(store: &Store, saved: &Saved) -> Result<(), Refused> {
-    let mut view = store.at_one(saved.db, &saved.name);
-    let held = view.holders(&saved.name).unwrap_or_default();
-    let have_ttl = held.iter().filter(|held| held.ends().is_some());
-    let over: Vec<Vec<u8>> = have_ttl.map(|held| held.value().to_vec()).collect();
-    if over.is_empty() {
-        view.remove(&saved.name, None)?;
-    }
-    for value in over {
-        view.remove(&saved.name, Some(&value))?;
-    }
-    Ok(())
-}
-
 async fn accept(
     listener: &TcpListener,
     tls: Option<TlsAcceptor>,
@@ -306,12 +243,7 @@ async fn attend(
     });
     let connection = Connection {
         stream,
-        client: Client {
-            id: server.next.fetch_add(1, Ordering::Relaxed),
-            db: 0,
-            is_known: server.options.is_open(),
-            name: vec![],
-        },
+        client: Client::new(server),
         server: Arc::clone(server),
         input: vec![],
         replies: Replies::default(),

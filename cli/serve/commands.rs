@@ -73,6 +73,17 @@ pub(super) struct Client {
     pub(super) name: Vec<u8>,
 }
 
+impl Client {
+    pub(super) fn new(shared: &Shared) -> Self {
+        Self {
+            id: shared.next.fetch_add(1, Ordering::Relaxed),
+            db: 0,
+            is_known: shared.options.is_open(),
+            name: vec![],
+        }
+    }
+}
+
 /// What a connection has to do after a command.
 #[derive(Debug)]
 pub(super) enum Next {

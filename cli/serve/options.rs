@@ -39,6 +39,14 @@ pub(crate) struct Options {
     /// Keep nothing: tokens and locks are gone when the server ends
     #[arg(long, env = "TENURE_IN_MEMORY")]
     pub(super) in_memory: bool,
+    /// Repair a data directory whose files are damaged or missing, and exit. The next server grants no lock for this
+    /// time: give the longest TTL that clients use
+    #[arg(long, value_name = "LONGEST_TTL",
+          value_parser = |text: &str| text.parse().map(std::time::Duration::from_secs))]
+    pub(super) repair: Option<std::time::Duration>,
+    /// With --repair, if the file of tokens is lost: a number above every token that was granted
+    #[arg(long, value_name = "TOKEN", requires = "repair")]
+    pub(super) tokens_above: Option<u64>,
     /// Seconds between two snapshots of all locks
     #[arg(long, value_name = "SECONDS", env = "TENURE_SNAPSHOT_EVERY", default_value_t = 10,
           value_parser = clap::value_parser!(u64).range(1..))]

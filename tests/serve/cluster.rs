@@ -3,11 +3,8 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::servers::{Etcd, Postgres, unique};
 use super::{Client, Error, Nil, Reply, Server, text};
-use servers::{Etcd, Postgres, unique};
-
-#[path = "../common/servers.rs"]
-mod servers;
 
 const LOCKS: usize = 20;
 const SHARDS: usize = 4;

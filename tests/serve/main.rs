@@ -4,8 +4,15 @@
 mod cluster;
 mod killed;
 mod like_redis;
+mod options;
 #[cfg(feature = "quorum-servers")]
 mod quorum;
+#[cfg(feature = "cluster")]
+mod released_cluster;
+#[cfg(feature = "cluster")]
+#[path = "../common/servers.rs"]
+mod servers;
+mod signals;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};

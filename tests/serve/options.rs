@@ -1,0 +1,1 @@
+//! Options from flags, variables and the file.

@@ -1,0 +1,1 @@
+//! The records that a released cluster left in its store.
