@@ -4,7 +4,7 @@
 //! Most inputs are contents of the right shape with any values in them, some of them with bytes changed after
 //! that, under a checksum that was made of them.
 //!
-//! `cargo +nightly fuzz run checkpoint -- -max_total_time=60`
+//! `RUSTC_BOOTSTRAP=1 cargo fuzz run checkpoint -- -max_total_time=60`
 
 #![no_main]
 

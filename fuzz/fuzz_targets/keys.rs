@@ -1,7 +1,7 @@
 //! Any names as keys: equal names are equal keys, whatever type they come as; different ones that are exact
 //! are different keys; and a key is written, read and printed as it should be.
 //!
-//! `cargo +nightly fuzz run keys -- -max_total_time=60`
+//! `RUSTC_BOOTSTRAP=1 cargo fuzz run keys -- -max_total_time=60`
 
 #![no_main]
 

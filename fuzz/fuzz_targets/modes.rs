@@ -1,7 +1,7 @@
 //! Any sequence of operations on leases of all modes, in sessions and out of them, with acquisitions and
 //! upgrades that wait, side by side with the specification of the tests.
 //!
-//! `cargo +nightly fuzz run modes -- -max_total_time=60`
+//! `RUSTC_BOOTSTRAP=1 cargo fuzz run modes -- -max_total_time=60`
 
 #![no_main]
 

@@ -1,6 +1,6 @@
 //! Any sequence of operations on a manager, side by side with the sequential oracle of the tests.
 //!
-//! `cargo +nightly fuzz run operations -- -max_total_time=60`
+//! `RUSTC_BOOTSTRAP=1 cargo fuzz run operations -- -max_total_time=60`
 
 #![no_main]
 

@@ -2,7 +2,7 @@
 //! that apply the same commands at the same times give the same outcomes and checkpoints, which are those of
 //! the oracle of the tests as long as the times are any that it knows of.
 //!
-//! `cargo +nightly fuzz run replica -- -max_total_time=60`
+//! `RUSTC_BOOTSTRAP=1 cargo fuzz run replica -- -max_total_time=60`
 
 #![no_main]
 

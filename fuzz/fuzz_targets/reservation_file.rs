@@ -2,7 +2,7 @@
 //! opening, reserving and meddling: what is a mark is gone on from, and whatever else is `Corrupt` and stays as
 //! it is. Blocks never overlap, and each is above all before it.
 //!
-//! `cargo +nightly fuzz run reservation_file -- -max_total_time=60`
+//! `RUSTC_BOOTSTRAP=1 cargo fuzz run reservation_file -- -max_total_time=60`
 
 #![no_main]
 

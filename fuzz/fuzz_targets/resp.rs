@@ -1,6 +1,6 @@
 //! Any bytes from a client of `tenure serve`: a command is read when it is whole, and never before.
 //!
-//! `cargo +nightly fuzz run resp -- -max_total_time=60 -dict=fuzz/dictionaries/resp`
+//! `RUSTC_BOOTSTRAP=1 cargo fuzz run resp -- -max_total_time=60 -dict=fuzz/dictionaries/resp`
 
 #![no_main]
 

@@ -1,6 +1,6 @@
 //! Any sequence of registrations and turns of the timing wheel, against a sorted list.
 //!
-//! `cargo +nightly fuzz run wheel -- -max_total_time=60`
+//! `RUSTC_BOOTSTRAP=1 cargo fuzz run wheel -- -max_total_time=60`
 
 #![no_main]
 

@@ -20,19 +20,15 @@ if [ -z "${TENURE_CLIENTS_APART:-}" ]; then
     fi
     # Later builds may put another program in its place.
     cp "$TENURE_BIN" "$work/tenure"
-    command -v node >/dev/null || (apt-get update && apt-get install -y nodejs npm) >/dev/null
-    command -v ip >/dev/null || (apt-get update && apt-get install -y iproute2) >/dev/null
+    bash .ci/need ip node npm php-redis python3-venv ruby-redis
 
     unpack() { # directory archive
         rm -rf "$work/$1"
         mkdir "$work/$1"
         tar -xzf "$work"/$2 -C "$work/$1" --strip-components=1
     }
-    if [ ! -e "$work/python/bin/pytest" ]; then
-        python3 -m venv "$work/python" || {
-            (apt-get update && apt-get install -y python3-venv) >/dev/null
-            python3 -m venv "$work/python"
-        }
+    if [ ! -e "$work/redlock-py/tests" ]; then
+        python3 -m venv "$work/python"
         "$work/python/bin/pip" install --quiet redis==8.1.0 pytest pytest-asyncio
         "$work/python/bin/pip" download --quiet --no-deps --no-binary :all: --dest "$work" redis==8.1.0 redlock-py==1.0.8
         unpack redis-py 'redis-8.1.0.tar.gz'
@@ -75,9 +71,6 @@ END
     cp -r tests/clients/programs/* tests/clients/history "$work/programs"
     cp -r tests/clients/rslock "$work"
     cargo build --quiet --manifest-path "$work/rslock/Cargo.toml" --target-dir "$work/rslock"
-    if ! php -m 2>/dev/null | grep -q redis || ! ruby -e 'require "redis"' 2>/dev/null; then
-        (apt-get update && apt-get install -y --no-install-recommends php-cli php-redis ruby ruby-redis) >/dev/null
-    fi
     export TENURE_CLIENTS_APART="$work"
     apart=(unshare --net)
     [ "$(id -u)" = 0 ] || apart=(unshare --map-root-user --net)

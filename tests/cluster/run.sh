@@ -12,14 +12,5 @@ if [ -z "${TENURE_BIN:-}" ]; then
     cargo build --quiet --release --features cli,cluster --bin tenure
     TENURE_BIN="${CARGO_TARGET_DIR:-$PWD/target}/release/tenure"
 fi
-need() { # command package
-    command -v "$1" >/dev/null || (apt-get update && apt-get install -y "$2") >/dev/null
-}
-need ip iproute2
-need nft nftables
-need etcd etcd-server
-need redis-server redis-server
-need faketime faketime
-need vde_switch vde-switch
-need wirefilter vde-wirefilter
+bash .ci/need curl etcd faketime ip nft python3 redis-cli redis-server vde_switch wirefilter
 exec python3 tests/cluster/faults.py "$(realpath "$TENURE_BIN")" "$@"
