@@ -29,7 +29,7 @@ struct ToldHolder {
 }
 
 fn told() -> Told {
-    serde_json::from_value(json("manager.holders.json")).unwrap()
+    serde_json::from_value(json("format-1/manager.holders.json")).unwrap()
 }
 
 /// The token of the only lease of that key.
@@ -41,8 +41,8 @@ fn token_of(key: &str) -> FencingToken {
 
 fn both_forms() -> [Checkpoint; 2] {
     [
-        Checkpoint::from_bytes(&bytes("manager.checkpoint")).unwrap(),
-        serde_json::from_value(json("manager.json")).unwrap(),
+        Checkpoint::from_bytes(&bytes("format-1/manager.checkpoint")).unwrap(),
+        serde_json::from_value(json("format-1/manager.json")).unwrap(),
     ]
 }
 

@@ -20,7 +20,7 @@ fn a_reservation_in_etcd_goes_on_above_the_old_mark() {
         let mut client = Client::connect([server.endpoint()], None).await.unwrap();
         // The old holder died just now: its key is still there, until its lease ends.
         let lease = client.lease_grant(2, None).await.unwrap().id();
-        for (key, value) in json("etcd.json").as_object().unwrap() {
+        for (key, value) in json("format-1/etcd.json").as_object().unwrap() {
             let leader = key.ends_with("leader");
             let options = leader.then(|| PutOptions::new().with_lease(lease));
             client

@@ -1,11 +1,14 @@
-//! This version opens the stored data of the first release, and goes on from there.
+//! This version opens the stored data of each release, and goes on from there.
 //!
-//! The files are in `format-1`, beside the program that wrote them with that release. They are never written anew:
-//! the files of users don't change either. A later version may write other bytes, so no test compares them.
+//! The files are in `format-1` (commit 80aec5f) and `e1a60a7`, each beside the program that wrote them with that
+//! release. They are never written anew: the files of users don't change either. A later version may write other bytes,
+//! so no test compares them. `tests/serve` opens the files of the lock server.
 
 mod checkpoint;
+mod checkpoint_formats;
 #[cfg(feature = "etcd")]
 mod etcd;
+mod once;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(feature = "redis")]
@@ -24,7 +27,7 @@ use tempfile::TempDir;
 use tenure::FencingToken;
 
 fn path(name: &str) -> PathBuf {
-    [env!("CARGO_MANIFEST_DIR"), "tests/data/format-1", name]
+    [env!("CARGO_MANIFEST_DIR"), "tests/data", name]
         .iter()
         .collect()
 }
@@ -41,7 +44,8 @@ fn json(name: &str) -> Value {
 fn copies(names: &[&str]) -> TempDir {
     let directory = tempfile::tempdir().unwrap();
     for name in names {
-        fs::write(directory.path().join(name), bytes(name)).unwrap();
+        let copy = directory.path().join(path(name).file_name().unwrap());
+        fs::write(copy, bytes(name)).unwrap();
     }
     directory
 }

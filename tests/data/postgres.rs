@@ -10,24 +10,24 @@ use tokio_postgres::{Client, Config, NoTls};
 
 use crate::{bytes, servers, token};
 
-async fn connect(config: &Config) -> Client {
+pub(crate) async fn connect(config: &Config) -> Client {
     let (client, connection) = config.connect(NoTls).await.unwrap();
     tokio::spawn(connection);
     client
 }
 
 /// Loads the dump into a database of its own, and calls `test` with it.
-fn with_the_dump(test: impl FnOnce(&Runtime, &Config)) {
+pub(crate) fn with_the_dump(file: &str, test: impl FnOnce(&Runtime, &Config)) {
     let server = servers::Postgres::shared();
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .enable_all()
         .build()
         .unwrap();
     let all: Config = server.config().parse().unwrap();
-    let name = servers::unique("format_1");
+    let name = servers::unique("released");
     let mut config = all.clone();
     config.dbname(&name);
-    let dump = String::from_utf8(bytes("postgres.sql")).unwrap();
+    let dump = String::from_utf8(bytes(file)).unwrap();
     runtime.block_on(async {
         let create = format!("CREATE DATABASE {name}");
         connect(&all).await.batch_execute(&create).await.unwrap();
@@ -42,7 +42,7 @@ fn with_the_dump(test: impl FnOnce(&Runtime, &Config)) {
 
 #[test]
 fn a_reservation_in_postgresql_goes_on_above_the_old_mark() {
-    with_the_dump(|runtime, config| {
+    with_the_dump("format-1/postgres.sql", |runtime, config| {
         // As if the old holder had died just now.
         runtime.block_on(async {
             let end = "UPDATE tenure_reservations SET expires = clock_timestamp() + interval '2 s'";
@@ -61,7 +61,7 @@ fn a_reservation_in_postgresql_goes_on_above_the_old_mark() {
 
 #[test]
 fn fenced_rows_of_postgresql_are_read_and_their_triggers_hold() {
-    with_the_dump(|runtime, config| {
+    with_the_dump("format-1/postgres.sql", |runtime, config| {
         runtime.block_on(async {
             let client = connect(config).await;
             let late = postgres::write(&client, "account/7", token(33), &"110").await;

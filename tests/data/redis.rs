@@ -12,7 +12,7 @@ fn a_fenced_value_of_redis_is_read_and_refuses_stale_tokens() {
         .unwrap()
         .get_connection()
         .unwrap();
-    for (key, fields) in json("redis.json").as_object().unwrap() {
+    for (key, fields) in json("format-1/redis.json").as_object().unwrap() {
         for (field, value) in fields.as_object().unwrap() {
             let mut set = redis::cmd("HSET");
             set.arg(key).arg(field).arg(value.as_str().unwrap());

@@ -1,10 +1,11 @@
-//! A replica's log with every command and outcome, and its checkpoint from the middle of that log.
+//! Logs of replicas with every command and outcome, and checkpoints from the middle of those logs.
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tenure::replica::{Command, Outcome, Replica, ReplicaOptions};
 use tenure::{Checkpoint, HashSeed, Timestamp};
 
+use crate::checkpoint_formats::checkpoint;
 use crate::{bytes, json};
 
 #[derive(Debug, Deserialize)]
@@ -31,7 +32,12 @@ struct Rare {
 }
 
 fn log() -> Log {
-    serde_json::from_value(json("replica.log.json")).unwrap()
+    serde_json::from_value(json("format-1/replica.log.json")).unwrap()
+}
+
+/// The log with `LiftDelay`, the intention modes, and leases whose entries differ.
+fn later_log() -> Vec<Entry> {
+    serde_json::from_value(json("e1a60a7/replica.log.json")).unwrap()
 }
 
 fn from_postcard<T: DeserializeOwned>(hexadecimal: &str) -> T {
@@ -42,8 +48,8 @@ fn from_postcard<T: DeserializeOwned>(hexadecimal: &str) -> T {
 
 /// Applies the entries from one index on, and compares the outcomes with the old ones: else old and new replicas would
 /// part.
-fn apply(replica: &mut Replica, after: u64) {
-    for entry in log().entries.iter().filter(|entry| entry.index > after) {
+fn apply(replica: &mut Replica, log: &[Entry], after: u64) {
+    for entry in log.iter().filter(|entry| entry.index > after) {
         let outcome = replica
             .apply(&entry.command, entry.now, entry.index)
             .unwrap();
@@ -54,7 +60,7 @@ fn apply(replica: &mut Replica, after: u64) {
 #[test]
 fn both_forms_of_commands_and_outcomes_are_read() {
     let log = log();
-    for entry in &log.entries {
+    for entry in log.entries.iter().chain(&later_log()) {
         assert_eq!(
             from_postcard::<Command>(&entry.command_postcard),
             entry.command
@@ -75,15 +81,38 @@ fn the_old_log_has_the_old_outcomes() {
     let options = ReplicaOptions::new().max_leases(6);
     apply(
         &mut Replica::with_options(HashSeed::new(7), options).unwrap(),
+        &log().entries,
+        0,
+    );
+    apply(
+        &mut Replica::new(HashSeed::new(7)).unwrap(),
+        &later_log(),
         0,
     );
 }
 
 #[test]
 fn a_replica_goes_on_from_the_old_checkpoint() {
-    let binary = Checkpoint::from_bytes(&bytes("replica.checkpoint")).unwrap();
-    let text: Checkpoint = serde_json::from_value(json("replica.json")).unwrap();
+    let binary = Checkpoint::from_bytes(&bytes("format-1/replica.checkpoint")).unwrap();
+    let text: Checkpoint = serde_json::from_value(json("format-1/replica.json")).unwrap();
     assert_eq!(binary, text);
     assert_eq!(binary.last_applied(), Some(190));
-    apply(&mut Replica::from_checkpoint(&binary).unwrap(), 190);
+    apply(
+        &mut Replica::from_checkpoint(&binary).unwrap(),
+        &log().entries,
+        190,
+    );
+}
+
+#[test]
+fn a_replica_goes_on_from_checkpoints_of_formats_2_and_3() {
+    for (name, index) in [("replica-2", 60), ("replica-3", 90)] {
+        let checkpoint = checkpoint(name);
+        assert_eq!(checkpoint.last_applied(), Some(index));
+        apply(
+            &mut Replica::from_checkpoint(&checkpoint).unwrap(),
+            &later_log(),
+            index,
+        );
+    }
 }

@@ -15,7 +15,7 @@ use crate::{bytes, copies, token};
 
 #[test]
 fn a_reservation_hands_out_tokens_above_the_old_mark() {
-    let directory = copies(&["reservation", "reservation.lock"]);
+    let directory = copies(&["format-1/reservation", "format-1/reservation.lock"]);
     let path = directory.path().join("reservation");
     let block = File::open(&path).unwrap().reserve(NonZeroU64::MIN).unwrap();
     assert_eq!(block.first().get(), 1001);
@@ -32,7 +32,7 @@ fn a_reservation_hands_out_tokens_above_the_old_mark() {
 
 #[test]
 fn a_fenced_file_is_read_and_refuses_stale_tokens() {
-    let directory = copies(&["file", "file-without-a-value"]);
+    let directory = copies(&["format-1/file", "format-1/file-without-a-value"]);
     let path = directory.path().join("file");
     let stale = file::write(&path, token(33), b"110").unwrap_err();
     assert_eq!(stale.stale().unwrap().highest, token(34));
@@ -52,7 +52,10 @@ fn a_fenced_object_is_read_and_refuses_stale_tokens() {
         .unwrap();
     runtime.block_on(async {
         let (store, path) = (InMemory::new(), Path::from("account/7"));
-        store.put(&path, bytes("object").into()).await.unwrap();
+        store
+            .put(&path, bytes("format-1/object").into())
+            .await
+            .unwrap();
         let store: &dyn ObjectStore = &store;
         let stale = object::write(store, &path, token(33), b"110")
             .await
@@ -68,7 +71,7 @@ fn a_fenced_object_is_read_and_refuses_stale_tokens() {
 
 #[test]
 fn fenced_rows_of_sqlite_are_read_and_their_triggers_hold() {
-    let directory = copies(&["fenced.sqlite"]);
+    let directory = copies(&["format-1/fenced.sqlite"]);
     let database = rusqlite::Connection::open(directory.path().join("fenced.sqlite")).unwrap();
     let stale = sqlite::write(&database, "account/7", token(33), &"110").unwrap_err();
     assert_eq!(stale.stale().unwrap().highest, token(34));

@@ -1,4 +1,4 @@
-//! The command line takes all that it took in the first release, and its JSON has the same keys. Real time.
+//! The command line takes all that it took in any release, and its JSON has the same keys. Real time.
 
 use std::process::{Command, Output};
 
@@ -27,7 +27,7 @@ fn accepts(lines: &str) {
 }
 
 /// Runs a command that prints JSON, which must have these keys.
-fn tells(line: &str, keys: &str) {
+pub(crate) fn tells(line: &str, keys: &str) {
     let output = tenure(line);
     let report: Value = serde_json::from_slice(&output.stdout).unwrap_or_else(|error| {
         panic!(
@@ -80,6 +80,7 @@ fn stress_takes_its_options() {
         stress --threads 1 --seconds 1 --mode semaphore
         stress --threads 1 --seconds 1 --mode sessions
         stress --threads 1 --seconds 1 --mode multi
+        stress --threads 1 --seconds 1 --mode transactions
         stress --threads 1 --seconds 1 --mode mixed --async
         stress --spike --keys 10000 --introspection",
     );
@@ -110,7 +111,8 @@ fn reports_have_the_keys_that_programs_read() {
                    max_expiry_lag_ms mode p50_ns p999_ns p99_ns passed pause_ms pauses peak_leases refusals releases \
                    renewals resource resurrections revocations rss_bytes_per_lease_at_rest rss_bytes_per_lease_peak \
                    seconds sections seed stale_writes_rejected threads timer_lag_ms token_regressions ttl_ms \
-                   unaccounted_leases unexpected_errors unfenced violations waited_grants wakes_per_grant";
+                   unaccounted_leases unexpected_errors unfenced violations waited_grants wakes_per_grant \
+                   aborts commits deadlocks lost_locks";
     tells("stress --seconds 1 --threads 2 --json", counted);
     tells(
         "stress --seconds 2 --threads 1 --soak --json",

@@ -1,4 +1,4 @@
-//! The API tests and the command line of the first release, run against the current crate: see README.md.
+//! The API tests of the first release and the command line of each, run against the current crate: see README.md.
 
 // As it was then, also where there is something better now.
 #[allow(deprecated)]
@@ -6,3 +6,5 @@
 mod api;
 #[cfg(feature = "cli")]
 mod cli;
+#[cfg(feature = "serve")]
+mod serve;

@@ -1,1 +1,101 @@
-//! The records that a released cluster left in its store.
+//! A node takes over the records that a node of e1a60a7 left in etcd or PostgreSQL after SIGTERM. Real time.
+//!
+//! `tests/data/e1a60a7/write.rs` wrote them. They have the remaining time of each lock, so they do not age.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tokio::runtime::Runtime;
+
+use super::servers::{Etcd, Postgres};
+use super::{Array, Nil, Number, Server, Text, text};
+
+/// `tokens` has the name, value and last token of each lock.
+fn serves_the_old_locks(store: &str, tokens: &str) {
+    let directory = tempfile::tempdir().expect("a directory");
+    let options =
+        format!("--cluster orders --store {store} --shards 4 --term 30 --announce 127.0.0.1:7001");
+    let server = Server::start(directory.path(), &options.split(' ').collect::<Vec<_>>());
+    let mut client = server.client();
+    let began = Instant::now();
+    while !matches!(client.ask("CLUSTER INFO"), Text(info) if info.contains("cluster_state:ok")) {
+        assert!(began.elapsed().as_secs() < 120, "a shard is not served");
+        thread::sleep(Duration::from_millis(20));
+    }
+    assert!(matches!(client.ask("CLUSTER NODES"), Text(nodes) if nodes.contains("127.0.0.1:7001")));
+    assert!(matches!(client.ask("KEYS *"), Array(names) if names.len() == 11));
+    assert_eq!(client.ask("PTTL forever"), Number(-1));
+    assert!(matches!(client.ask("TTL lock-0"), Number(1_800..=3_600)));
+
+    // There is room for another reader, and for one more of three permits.
+    client.token("TENURE.LOCK shared c PX 600000 SHARED");
+    client.token("TENURE.LOCK permits c PX 600000 PERMITS 3");
+    assert_eq!(client.ask("TENURE.LOCK permits d PX 600000 PERMITS 3"), Nil);
+    assert_eq!(client.ask("TENURE.UNLOCK shared c"), Number(1));
+    assert_eq!(client.ask("TENURE.UNLOCK permits c"), Number(1));
+
+    let locks: Vec<(String, String, i64)> = serde_json::from_str(tokens).expect("JSON");
+    for (name, value, old) in locks.iter().filter(|(name, ..)| name != "released") {
+        assert_eq!(
+            client.ask(&format!("TENURE.LOCK {name} other PX 600000")),
+            Nil,
+            "{name}: I1"
+        );
+        let token = client.token(&format!("TENURE.TOKEN {name} {value}"));
+        assert!(token >= *old, "{name}: I2");
+        assert_eq!(
+            client.ask(&format!("TENURE.RENEW {name} {value} PX 600000")),
+            Number(1),
+            "{name}"
+        );
+        assert_eq!(
+            client.ask(&format!("TENURE.UNLOCK {name} {value}")),
+            Number(1),
+            "{name}"
+        );
+    }
+    for (name, _, old) in &locks {
+        let token = client.token(&format!("TENURE.LOCK {name} other PX 600000"));
+        assert!(token > *old, "{name}: I2");
+        assert_eq!(client.ask(&format!("GET {name}")), text("other"));
+    }
+}
+
+#[test]
+fn a_node_serves_the_locks_that_a_released_node_left_in_etcd() {
+    // One of its own: the keys have to keep their names.
+    let server = Etcd::start();
+    let records = include_str!("../data/e1a60a7/cluster-etcd.json");
+    let records: Vec<(String, Vec<u8>)> = serde_json::from_str(records).expect("JSON");
+    Runtime::new().expect("a runtime").block_on(async {
+        let client = etcd_client::Client::connect([server.endpoint()], None).await;
+        let mut client = client.expect("it runs").kv_client();
+        for (key, value) in records {
+            client.put(key, value, None).await.expect("it runs");
+        }
+    });
+    serves_the_old_locks(
+        &server.endpoint().replace("http://", "etcd://"),
+        include_str!("../data/e1a60a7/cluster-etcd.tokens.json"),
+    );
+}
+
+#[test]
+fn a_node_serves_the_locks_that_a_released_node_left_in_postgres() {
+    let server = Postgres::start();
+    let config: tokio_postgres::Config = server.config().parse().expect("an address");
+    Runtime::new().expect("a runtime").block_on(async {
+        let (client, connection) = config
+            .connect(tokio_postgres::NoTls)
+            .await
+            .expect("it runs");
+        tokio::spawn(connection);
+        let dump = include_str!("../data/e1a60a7/cluster-postgres.sql");
+        client.batch_execute(dump).await.expect("a valid dump");
+    });
+    let port = config.get_ports()[0];
+    serves_the_old_locks(
+        &format!("postgres://postgres@127.0.0.1:{port}/postgres"),
+        include_str!("../data/e1a60a7/cluster-postgres.tokens.json"),
+    );
+}

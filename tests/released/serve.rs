@@ -1,0 +1,129 @@
+//! `tenure serve` takes the flags and variables that it took in e1a60a7. Real time.
+
+use std::fs;
+use std::io::{BufRead, BufReader};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+/// Each flag that takes a value, its variable, and a value.
+const OPTIONS: [(&str, &str, &str); 18] = [
+    ("--config", "TENURE_CONFIG", "empty.toml"),
+    ("--listen", "TENURE_LISTEN", "127.0.0.1:0"),
+    ("--unix-socket", "TENURE_UNIX_SOCKET", "socket"),
+    ("--data", "TENURE_DATA", "locks"),
+    ("--snapshot-every", "TENURE_SNAPSHOT_EVERY", "60"),
+    ("--tls-cert", "TENURE_TLS_CERT", "cert.pem"),
+    ("--tls-key", "TENURE_TLS_KEY", "key.pem"),
+    ("--metrics", "TENURE_METRICS", "127.0.0.1:0"),
+    ("--log", "TENURE_LOG", "json"),
+    ("--password", "TENURE_PASSWORD", "secret"),
+    ("--user", "TENURE_USERS", "a:one,b:two"),
+    ("--threads", "TENURE_THREADS", "2"),
+    ("--databases", "TENURE_DATABASES", "3"),
+    ("--max-clients", "TENURE_MAX_CLIENTS", "100"),
+    ("--max-waiting", "TENURE_MAX_WAITING", "100"),
+    ("--max-argument", "TENURE_MAX_ARGUMENT", "4096"),
+    ("--idle-timeout", "TENURE_IDLE_TIMEOUT", "0"),
+    ("--token-suffix", "TENURE_TOKEN_SUFFIX", "/fence"),
+];
+
+/// Killed on drop.
+struct Server(Child);
+
+impl Drop for Server {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// Starts a server, and returns it with its address.
+fn serve(directory: &Path, flags: &str, variables: &[(&str, &str)]) -> (Server, String) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_tenure"));
+    command.arg("serve").args(flags.split_whitespace());
+    command
+        .envs(variables.iter().copied())
+        .current_dir(directory);
+    let mut server = Server(command.stdout(Stdio::piped()).spawn().unwrap());
+    let address = BufReader::new(server.0.stdout.as_mut().unwrap())
+        .lines()
+        .find_map(|line| Some(line.unwrap().strip_prefix("listening on ")?.to_owned()));
+    let address = address.unwrap_or_else(|| panic!("{command:?} has not started"));
+    (server, address)
+}
+
+/// Returns the output of `redis-cli`.
+fn ask(directory: &Path, arguments: &str) -> String {
+    let mut client = Command::new("redis-cli");
+    client.args(arguments.split(' ')).current_dir(directory);
+    let output = client.output().expect("redis-cli is installed");
+    String::from_utf8_lossy(&output.stdout).trim().to_owned()
+}
+
+fn serves_with_all_options(flags: &str, variables: &[(&str, &str)]) {
+    let directory = tempfile::tempdir().unwrap();
+    let directory = directory.path();
+    fs::write(directory.join("empty.toml"), "").unwrap();
+    let request =
+        "req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout key.pem -out cert.pem";
+    let made = Command::new("openssl")
+        .args(request.split(' '))
+        .current_dir(directory)
+        .output();
+    assert!(made.expect("openssl is installed").status.success());
+
+    let (_server, address) = serve(directory, flags, variables);
+    let (_, port) = address.rsplit_once(':').unwrap();
+    let ask = |arguments: &str| ask(directory, arguments);
+    let tls = format!("-p {port} --tls --cacert cert.pem");
+    assert_eq!(ask(&format!("{tls} -a secret SET lock mine")), "OK");
+    assert!(ask("-s socket GET lock").starts_with("NOAUTH"));
+    assert_eq!(ask("-s socket --user a --pass one GET lock"), "mine");
+    assert_eq!(ask("-s socket --user b --pass two GET lock"), "mine");
+    assert!(
+        ask("-s socket -a secret GET lock/fence")
+            .parse::<u64>()
+            .is_ok()
+    );
+    assert!(ask("-s socket -a secret SELECT 3").starts_with("ERR"));
+    assert!(directory.join("locks").is_dir());
+}
+
+#[test]
+fn serve_takes_its_flags() {
+    let flags = OPTIONS.map(|(flag, _, value)| format!("{flag} {value}"));
+    serves_with_all_options(&flags.join(" "), &[]);
+}
+
+#[test]
+fn serve_takes_its_variables() {
+    serves_with_all_options("", &OPTIONS.map(|(_, variable, value)| (variable, value)));
+}
+
+#[test]
+fn serve_stores_its_data_in_the_same_directory_unless_it_is_in_memory() {
+    for (flags, variable, stores) in [
+        ("", "true", false),
+        ("--in-memory", "false", false),
+        // A flag may be repeated.
+        ("--log json --log=text", "false", true),
+    ] {
+        let directory = tempfile::tempdir().unwrap();
+        let flags = format!("--listen 127.0.0.1:0 {flags}");
+        let _server = serve(directory.path(), &flags, &[("TENURE_IN_MEMORY", variable)]);
+        let data = directory.path().join("tenure-data");
+        assert_eq!(data.exists(), stores, "{flags}");
+    }
+}
+
+#[cfg(feature = "cli")]
+#[test]
+fn the_report_on_a_server_has_the_keys_that_programs_read() {
+    let directory = tempfile::tempdir().unwrap();
+    let (_server, address) = serve(directory.path(), "--listen 127.0.0.1:0 --in-memory", &[]);
+    crate::cli::tells(
+        &format!("stress --server {address} --threads 2 --keys 4 --seconds 1 --ttl 50ms --json"),
+        "errors grants keys late_releases longest_outage_ms lost_locks lost_updates passed pauses refusals \
+         rejected_writes releases renewals seconds server threads tokens ttl_ms violations",
+    );
+}
