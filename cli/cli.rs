@@ -3,9 +3,9 @@
 use std::ffi::OsString;
 
 use clap::error::ErrorKind;
-use clap::{CommandFactory, Parser, Subcommand};
+use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 
-use crate::{crash, demo, stress};
+use crate::{crash, demo, secrets, stress};
 
 /// Leases with fencing tokens: watch them work, or try to break them.
 #[derive(Debug, Parser)]
@@ -21,7 +21,7 @@ pub(crate) enum Command {
     Stress(stress::Args),
     Crash(crash::Args),
     #[cfg(feature = "serve")]
-    Serve(Box<crate::serve::Options>),
+    Serve(crate::serve::Flags),
     /// The process that `crash` kills.
     #[command(name = crash::CHILD, hide = true)]
     CrashChild(crash::Shard),
@@ -36,11 +36,17 @@ pub(crate) fn read<A>(arguments: impl IntoIterator<Item = A>) -> Result<Command,
 where
     A: Into<OsString> + Clone,
 {
-    let command = Cli::try_parse_from(arguments)?.command;
+    let arguments: Vec<OsString> = arguments.into_iter().map(Into::into).collect();
+    let matches = Cli::command()
+        .try_get_matches_from(&arguments)
+        .map_err(|error| secrets::redact_error(error, &arguments))?;
+    let command = Cli::from_arg_matches(&matches)?.command;
     let command = command.unwrap_or_else(|| Command::Demo(demo::Args::default()));
     let contradiction = match &command {
         Command::Demo(args) => args.contradiction(),
-        Command::Stress(args) => args.contradiction(),
+        Command::Stress(args) => args
+            .contradiction()
+            .or_else(|| password_in_address(&matches)),
         Command::Crash(args) => args.contradiction(),
         #[cfg(feature = "serve")]
         Command::Serve(_) => None,
@@ -50,4 +56,14 @@ where
         None => Ok(command),
         Some(wrong) => Err(Cli::command().error(ErrorKind::ValueValidation, wrong)),
     }
+}
+
+/// `stress` sends no password to a server, and would print one with the address in its report.
+fn password_in_address(matches: &ArgMatches) -> Option<String> {
+    let address = matches
+        .subcommand_matches("stress")?
+        .get_one::<String>("server")?;
+    let shown = secrets::redact(address);
+    (shown != *address)
+        .then(|| format!("--server {shown}: write HOST:PORT, without a user or a password"))
 }

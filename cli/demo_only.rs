@@ -52,10 +52,10 @@ pub(crate) fn run(
         Ok(Request::Help) => write!(out, "{HELP}\n{OTHER_COMMANDS}")?,
         Ok(Request::Version) => writeln!(out, "tenure {}", env!("CARGO_PKG_VERSION"))?,
         Err(argument) => {
-            anstream::eprintln!(
-                "error: unexpected argument '{}'\n\n{OTHER_COMMANDS}",
-                argument.display()
-            );
+            // The value of a flag, or the rest of a URL, may be a password.
+            let argument = argument.to_string_lossy();
+            let name = argument.split(['=', ':', ' ']).next().unwrap_or_default();
+            anstream::eprintln!("error: unexpected argument '{name}'\n\n{OTHER_COMMANDS}");
             process::exit(2);
         }
     }

@@ -10,6 +10,8 @@ mod crash;
 mod demo;
 #[cfg(not(any(feature = "cli", feature = "serve")))]
 mod demo_only;
+#[cfg(any(feature = "cli", feature = "serve"))]
+mod secrets;
 #[cfg(feature = "serve")]
 mod serve;
 #[cfg(all(feature = "serve", not(feature = "cli")))]
@@ -18,7 +20,7 @@ mod serve_cli;
 #[cfg(feature = "cli")]
 mod stress;
 
-use std::io;
+use std::io::{self, Write};
 use std::process::ExitCode;
 
 /// Counts the allocated bytes, which `stress --soak` and `stress --spike` judge. The resident set also shows the habits
@@ -34,7 +36,8 @@ fn main() -> ExitCode {
         // `tenure | head` is no error, but the verdict was not printed either.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::FAILURE,
         Err(error) => {
-            anstream::eprintln!("tenure: {error}");
+            // The terminal may be closed, and `eprintln!` would panic then.
+            let _ = writeln!(anstream::stderr(), "tenure: {error}");
             ExitCode::FAILURE
         }
     }
@@ -45,18 +48,14 @@ fn main() -> ExitCode {
 fn run() -> io::Result<bool> {
     use self::cli::Command;
 
-    #[cfg(feature = "serve")]
-    let arguments = serve::with_file(std::env::args_os().collect())?;
-    #[cfg(not(feature = "serve"))]
-    let arguments = std::env::args_os();
-    let command = cli::read(arguments).unwrap_or_else(|error| error.exit());
+    let command = cli::read(std::env::args_os()).unwrap_or_else(|error| error.exit());
 
     match command {
         Command::Demo(args) => demo::run(&args, &mut anstream::stdout().lock()),
         Command::Stress(args) => stress::run(&args, &mut anstream::stdout().lock()),
         Command::Crash(args) => crash::run(&args, &mut anstream::stdout().lock()),
         #[cfg(feature = "serve")]
-        Command::Serve(options) => serve::run(*options, &mut anstream::stdout()),
+        Command::Serve(flags) => serve::run(&flags, &mut anstream::stdout()),
         // The threads of the child write to the standard output themselves, so it is not locked here.
         Command::CrashChild(shard) => crash::run_child(&shard),
     }

@@ -12,7 +12,8 @@
 //! cluster.rs       several servers that share the locks
 //! tls.rs           encrypted connections
 //! unix.rs          connections within the machine
-//! metrics.rs       what Prometheus is told
+//! metrics.rs       Prometheus metrics
+//! signals.rs       the signals that shut the server down, and those that it ignores
 //! ```
 
 #[cfg(feature = "cluster")]
@@ -25,6 +26,7 @@ mod options;
 mod recovery;
 mod resp;
 mod scripts;
+mod signals;
 mod store;
 mod tls;
 #[cfg(unix)]
@@ -32,9 +34,9 @@ mod unix;
 
 use std::fmt::Display;
 use std::io::{self, Write};
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use socket2::{SockRef, TcpKeepalive};
@@ -47,8 +49,8 @@ use tokio_rustls::TlsAcceptor;
 
 use self::commands::{Client, Server, Shared};
 use self::connection::Connection;
-use self::options::Log;
-pub(crate) use self::options::{Options, with_file};
+pub(crate) use self::options::Flags;
+use self::options::{Log, Options};
 use self::resp::Replies;
 use self::scripts::Scripts;
 use self::store::ENDLESS;
@@ -62,47 +64,71 @@ const FAREWELL: Duration = Duration::from_secs(5);
 /// After so much silence, the system asks whether the client is still there.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 
-/// Serves until the process is told to end; then `Ok(true)`.
+/// Serves until a signal asks for a graceful shutdown; then `Ok(true)`. Invalid options end the process with exit code 2.
 ///
 /// # Errors
 ///
-/// The address can't be listened on, or the directory can't be read or written.
-pub(crate) fn run(options: Options, out: &mut impl Write) -> io::Result<bool> {
+/// The file of options can't be read, an address can't be listened on, or the directory can't be read or written.
+pub(crate) fn run(flags: &Flags, out: &mut impl Write) -> io::Result<bool> {
+    let options = match Options::read(flags, std::env::vars_os()) {
+        Ok(options) => options,
+        Err(error @ options::Error::File { .. }) => return Err(io::Error::other(error)),
+        Err(error) => clap::Error::raw(
+            clap::error::ErrorKind::ValueValidation,
+            format!("{error}\n"),
+        )
+        .exit(),
+    };
+    // The subscriber reports a failed write with `eprintln!`, which panics if standard error is closed.
+    let log = tracing_subscriber::fmt()
+        .with_writer(io::stderr)
+        .log_internal_errors(false);
     match options.log {
-        Log::Text => tracing_subscriber::fmt().with_writer(io::stderr).init(),
-        Log::Json => tracing_subscriber::fmt()
-            .json()
-            .with_writer(io::stderr)
-            .init(),
+        Log::Text => log.init(),
+        Log::Json => log.json().init(),
     }
-    if options.repair.is_some() {
-        return recovery::repair(&options, out);
+    for warning in &options.warnings {
+        tracing::warn!("{warning}");
     }
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(options.threads.into())
         .enable_all()
         .build()?;
-    runtime.block_on(serve(options, out))
+    // Before the directory is opened: a signal that killed the process during the recovery would count as a crash.
+    let shutdown = {
+        let _runtime = runtime.enter();
+        signals::listen()?
+    };
+    if options.repair.is_some() {
+        return recovery::repair(&options, out);
+    }
+    runtime.block_on(serve(options, shutdown, out))
 }
 
-async fn serve(options: Options, out: &mut impl Write) -> io::Result<bool> {
-    let listener = TcpListener::bind(options.listen).await.map_err(|error| {
+async fn bind(flag: &str, address: SocketAddr) -> io::Result<TcpListener> {
+    TcpListener::bind(address).await.map_err(|error| {
         io::Error::new(
             error.kind(),
-            format!("can't listen on {}: {error}", options.listen),
+            format!("{flag}: can't listen on {address}: {error}"),
         )
-    })?;
-    let address = listener.local_addr()?;
+    })
+}
+
+async fn serve(
+    options: Options,
+    shutdown: impl Future<Output = ()>,
+    out: &mut impl Write,
+) -> io::Result<bool> {
     let tls = tls::acceptor(&options)?;
+    let listener = bind("--listen", options.listen).await?;
+    let address = listener.local_addr()?;
     let metrics = match options.metrics {
-        Some(address) => Some(TcpListener::bind(address).await.map_err(|error| {
-            io::Error::new(error.kind(), format!("can't listen on {address}: {error}"))
-        })?),
+        Some(address) => Some(bind("--metrics", address).await?),
         None => None,
     };
 
     #[cfg(unix)]
-    let socket = options.unix_socket.as_deref().map(unix::bind).transpose()?;
+    let socket = unix::bind(&options)?;
 
     #[cfg(feature = "cluster")]
     let cluster = cluster::Cluster::join(&options, address)
@@ -128,16 +154,16 @@ async fn serve(options: Options, out: &mut impl Write) -> io::Result<bool> {
         cluster: cluster.clone(),
     });
     let server = Arc::new(Server::new(store, Arc::clone(&shared)));
+    // Standard output may be closed, which is no reason to stop.
     if !quiet.is_zero() {
-        writeln!(
+        let _ = writeln!(
             out,
             "the last process has crashed: no new locks for {quiet:?}, the longest time for which one may be out"
-        )?;
+        );
     }
-    let told_to_end = end_signal()?;
     // Programs that start a Redis wait for the second line.
-    writeln!(out, "listening on {address}\nReady to accept connections")?;
-    out.flush()?;
+    let _ = writeln!(out, "listening on {address}\nReady to accept connections");
+    let _ = out.flush();
     let (ends, ending) = watch::channel(false);
     let mut work = vec![tokio::spawn(tend(Arc::clone(&server)))];
     #[cfg(feature = "cluster")]
@@ -160,10 +186,9 @@ async fn serve(options: Options, out: &mut impl Write) -> io::Result<bool> {
 
     tokio::select! {
         () = accepted => {}
-        () = told_to_end => {}
+        () = shutdown => {}
     }
     drop(listener);
-    // Whoever has read the lines above may have gone.
     let _ = writeln!(out, "ending");
     #[cfg(feature = "cluster")]
     if let Some(cluster) = cluster {
@@ -281,31 +306,4 @@ async fn tend(server: Arc<Server>) {
             }
         }
     }
-}
-
-/// Listens for signals from now on. The future resolves when the process is told to end.
-fn end_signal() -> io::Result<impl Future<Output = ()>> {
-    #[cfg(unix)]
-    let mut signals = {
-        use tokio::signal::unix::{SignalKind, signal};
-        [SignalKind::terminate(), SignalKind::interrupt()].map(signal)
-    };
-    #[cfg(not(unix))]
-    let mut signals = [tokio::signal::windows::ctrl_c()];
-    for signal in &mut signals {
-        if let Err(error) = signal {
-            return Err(io::Error::new(error.kind(), error.to_string()));
-        }
-    }
-    Ok(async move {
-        let all = signals.iter_mut().flatten();
-        let mut all: Vec<_> = all.map(|signal| Box::pin(signal.recv())).collect();
-        std::future::poll_fn(|context| {
-            let told = all
-                .iter_mut()
-                .any(|it| it.as_mut().poll(context).is_ready());
-            if told { Poll::Ready(()) } else { Poll::Pending }
-        })
-        .await;
-    })
 }

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 
 use clap::{Parser, Subcommand};
 
-use crate::{demo, serve};
+use crate::{demo, secrets, serve};
 
 /// Leases with fencing tokens: watch them work, or serve them to Redis clients.
 #[derive(Debug, Parser)]
@@ -18,14 +18,16 @@ struct Cli {
 enum Command {
     /// Tell the story of the paused holder, live, without fencing and with it
     Demo,
-    Serve(Box<serve::Options>),
+    Serve(serve::Flags),
 }
 
 /// Runs the command that the arguments name; `Ok(true)` if it has ended as it should.
 pub(crate) fn run(out: &mut impl Write) -> io::Result<bool> {
-    let arguments = serve::with_file(std::env::args_os().collect())?;
-    match Cli::parse_from(arguments).command {
+    let arguments: Vec<_> = std::env::args_os().collect();
+    let cli = Cli::try_parse_from(&arguments)
+        .unwrap_or_else(|error| secrets::redact_error(error, &arguments).exit());
+    match cli.command {
         None | Some(Command::Demo) => demo::run(out),
-        Some(Command::Serve(options)) => serve::run(*options, out),
+        Some(Command::Serve(flags)) => serve::run(&flags, out),
     }
 }

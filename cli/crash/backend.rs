@@ -8,6 +8,7 @@ use tenure::LockManager;
 use tenure::reservation::{File, Postgres};
 
 use super::args::{Kind, Shard};
+use crate::secrets::parse_postgres;
 
 /// A server that has not answered by then counts as down.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -35,7 +36,7 @@ fn build(shard: &Shard) -> Result<LockManager, Box<dyn Error>> {
     let builder = match shard.reservation {
         Kind::File => builder.reservation(File::open(name)?),
         Kind::Postgres => builder.reservation(
-            Postgres::options(server.parse()?, on_server()?)
+            Postgres::options(parse_postgres(server)?, on_server()?)
                 .term(term)
                 .connect()?,
         ),

@@ -114,18 +114,11 @@ impl Cluster {
         let (Some(name), Some(store)) = (&options.cluster, &options.store) else {
             return Ok(None);
         };
-        let me = match &options.announce {
-            Some(address) => address.clone(),
-            None if listen.ip().is_unspecified() => {
-                return Err(io::Error::new(
-                    io::ErrorKind::InvalidInput,
-                    "a node of a cluster has to say where clients reach it: set --announce HOST:PORT",
-                ));
-            }
-            None => listen.to_string(),
-        };
-        let registry = Registry::new(store)?;
-        let shards = shards(&registry, name, options.shards.into()).await?;
+        let me = options.announced(listen)?;
+        let registry = Registry::new(store);
+        let shards = shards(&registry, name, options.shards.into())
+            .await
+            .map_err(|error| io::Error::other(format!("--store {store}: {error}")))?;
         Ok(Some(Self {
             registry,
             name: name.clone(),

@@ -1,4 +1,4 @@
-//! What Prometheus is told.
+//! Prometheus metrics. The port has no password and no TLS, so it shows counts only: no name, value or option.
 
 use std::fmt::Write;
 use std::io;
@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::commands::Server;
@@ -15,16 +16,23 @@ use super::commands::Server;
 /// No request for the metrics is longer.
 const REQUEST: usize = 8 * 1024;
 const PATIENCE: Duration = Duration::from_secs(5);
+/// Connections at the same time. More wait in the backlog, so they can't use up the descriptors that locks need.
+const CONNECTIONS: usize = 16;
 
 /// Answers every request with the metrics.
 pub(super) async fn serve(listener: TcpListener, server: Arc<Server>) {
-    loop {
+    if let Ok(address) = listener.local_addr() {
+        tracing::info!("metrics are at http://{address}/metrics");
+    }
+    let permits = Arc::new(Semaphore::new(CONNECTIONS));
+    while let Ok(permit) = Arc::clone(&permits).acquire_owned().await {
         match listener.accept().await {
             Ok((stream, _)) => {
                 let server = Arc::clone(&server);
                 tokio::spawn(async move {
                     // An error says that the other side has gone.
                     let _ = timeout(PATIENCE, answer(stream, &server)).await;
+                    drop(permit);
                 });
             }
             // No file descriptors, most likely.
@@ -40,7 +48,8 @@ async fn answer(mut stream: TcpStream, server: &Server) -> io::Result<()> {
             return Ok(());
         }
     }
-    let (status, body) = if request.starts_with(b"GET /metrics ") {
+    let after_path = request.strip_prefix(b"GET /metrics");
+    let (status, body) = if matches!(after_path, Some([b' ' | b'?', ..] | [b'/', b' ', ..])) {
         ("200 OK", text(server))
     } else {
         ("404 Not Found", "the metrics are at /metrics\n".to_owned())

@@ -5,7 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use tokio_rustls::TlsAcceptor;
-use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::pki_types::pem::{self, PemObject};
 use tokio_rustls::rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use tokio_rustls::rustls::{ServerConfig, crypto};
 
@@ -16,16 +16,24 @@ pub(super) fn acceptor(options: &Options) -> io::Result<Option<TlsAcceptor>> {
     let (Some(certificate), Some(key)) = (&options.tls_cert, &options.tls_key) else {
         return Ok(None);
     };
-    let wrong = |path: &Path, error: &dyn std::fmt::Display| {
+    let wrong = |flag: &str, path: &Path, error: &dyn std::fmt::Display| {
         io::Error::new(
             io::ErrorKind::InvalidData,
-            format!("{}: {error}", path.display()),
+            format!("{flag} {}: {error}", path.display()),
         )
     };
     let certificates = CertificateDer::pem_file_iter(certificate)
         .and_then(Iterator::collect::<Result<Vec<_>, _>>)
-        .map_err(|error| wrong(certificate, &error))?;
-    let private = PrivateKeyDer::from_pem_file(key).map_err(|error| wrong(key, &error))?;
+        .map_err(|error| wrong("--tls-cert", certificate, &cause(error, "certificate")))?;
+    if certificates.is_empty() {
+        return Err(wrong(
+            "--tls-cert",
+            certificate,
+            &cause(pem::Error::NoItemsFound, "certificate"),
+        ));
+    }
+    let private = PrivateKeyDer::from_pem_file(key)
+        .map_err(|error| wrong("--tls-key", key, &cause(error, "unencrypted private key")))?;
     #[expect(
         deprecated,
         reason = "the other provider takes a C compiler and minutes to build"
@@ -36,6 +44,19 @@ pub(super) fn acceptor(options: &Options) -> io::Result<Option<TlsAcceptor>> {
         .map_err(io::Error::other)?
         .with_no_client_auth()
         .with_single_cert(certificates, private)
-        .map_err(|error| wrong(certificate, &error))?;
+        .map_err(|error| {
+            let cause = format!("can't be used with --tls-key {}: {error}", key.display());
+            wrong("--tls-cert", certificate, &cause)
+        })?;
     Ok(Some(TlsAcceptor::from(Arc::new(config))))
+}
+
+/// The parser's own messages quote the line at fault, which is the whole key if its line breaks were lost.
+fn cause(error: pem::Error, expected: &str) -> String {
+    match error {
+        pem::Error::Io(error) => error.to_string(),
+        pem::Error::NoItemsFound => format!("the file has no {expected} in PEM"),
+        _ => "the file is not valid PEM: check that it is complete and has its line breaks"
+            .to_owned(),
+    }
 }

@@ -2,16 +2,21 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::FileTypeExt;
+use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use socket2::{Domain, SockAddr, Type};
 use tokio::net::UnixListener;
 use tokio::sync::watch;
 
 use super::commands::Server;
+use super::options::Options;
 use super::{SWEEP, attend};
+
+/// Connections that wait to be accepted. The system may allow fewer.
+const BACKLOG: i32 = 4096;
 
 /// The socket, whose file goes with it.
 pub(super) struct Socket {
@@ -25,20 +30,40 @@ impl Drop for Socket {
     }
 }
 
+/// The socket that the options name, if they name one.
+pub(super) fn bind(options: &Options) -> io::Result<Option<Socket>> {
+    let Some(path) = &options.unix_socket else {
+        return Ok(None);
+    };
+    listen(path, options.unix_socket_mode)
+        .map(Some)
+        .map_err(|error| {
+            let path = path.display();
+            io::Error::new(
+                error.kind(),
+                format!("--unix-socket: can't listen on {path}: {error}"),
+            )
+        })
+}
+
 /// Makes the socket. A process that was killed has left its own: that one is replaced.
-pub(super) fn bind(path: &Path) -> io::Result<Socket> {
+fn listen(path: &Path, mode: Option<u32>) -> io::Result<Socket> {
     let is_left = UnixStream::connect(path)
         .is_err_and(|error| error.kind() == io::ErrorKind::ConnectionRefused);
     let is_socket = || fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
     if is_left && is_socket() {
         fs::remove_file(path)?;
     }
-    let listener = UnixListener::bind(path).map_err(|error| {
-        let path = path.display();
-        io::Error::new(error.kind(), format!("can't listen on {path}: {error}"))
-    })?;
+    let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
+    socket.bind(&SockAddr::unix(path)?)?;
+    let umask_admits_group = fs::metadata(path)?.permissions().mode() & 0o020 != 0;
+    let mode = mode.unwrap_or(if umask_admits_group { 0o660 } else { 0o600 });
+    // Before `listen`, so that no client connects while the mode is wider.
+    fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
+    socket.listen(BACKLOG)?;
+    socket.set_nonblocking(true)?;
     Ok(Socket {
-        listener,
+        listener: UnixListener::from_std(socket.into())?,
         path: path.to_owned(),
     })
 }

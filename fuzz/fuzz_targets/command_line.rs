@@ -20,6 +20,8 @@ mod crash;
 #[allow(dead_code, reason = "no command is run")]
 #[path = "../../cli/demo/args.rs"]
 mod demo;
+#[path = "../../cli/secrets.rs"]
+mod secrets;
 #[allow(dead_code, reason = "no command is run")]
 #[path = "../../cli/stress/args.rs"]
 mod stress;

@@ -1,1 +1,512 @@
-//! Options from flags, variables and the file.
+//! Options from flags, variables and the file, as a running server shows them. Real time.
+//!
+//! `cli/serve/options/tests.rs` gives each option and each spelling in each of the three ways.
+
+use std::ffi::OsStr;
+use std::fs;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::net::TcpStream;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use super::{Error, Server, text};
+
+const SECRET: &str = "hunter2";
+
+/// A start of the server, in a directory of its own and on a free port.
+pub(super) struct Launch {
+    pub(super) command: Command,
+    directory: tempfile::TempDir,
+}
+
+impl Launch {
+    /// A shell runs `prelude`, and then becomes the server.
+    pub(super) fn after(prelude: &str) -> Self {
+        let directory = tempfile::tempdir().expect("a directory");
+        let mut command = Command::new("/bin/sh");
+        command
+            .args([
+                "-c",
+                &format!("{prelude}\nexec \"$@\""),
+                "sh",
+                env!("CARGO_BIN_EXE_tenure"),
+                "serve",
+            ])
+            .env_clear()
+            .env("TENURE_LISTEN", "127.0.0.1:0")
+            .env("HOME", directory.path().join("home"))
+            .current_dir(&directory)
+            .stdout(Stdio::piped())
+            .stderr(fs::File::create(directory.path().join("log")).expect("a file"));
+        Self { command, directory }
+    }
+
+    pub(super) fn flags(mut self, flags: &[&str]) -> Self {
+        self.command.args(flags);
+        self
+    }
+
+    fn variable(mut self, name: &str, value: impl AsRef<OsStr>) -> Self {
+        self.command.env(name, value);
+        self
+    }
+
+    fn file(self, content: impl AsRef<[u8]>) -> Self {
+        fs::write(self.path("tenure.toml"), content).expect("written");
+        self.flags(&["--config", "tenure.toml"])
+    }
+
+    pub(super) fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    pub(super) fn log(&self) -> String {
+        fs::read_to_string(self.path("log")).expect("text")
+    }
+
+    /// The server, or the exit code and the output of a process that did not listen.
+    fn run(&mut self) -> Result<Server, (Option<i32>, String)> {
+        let mut process = self.command.spawn().expect("a shell");
+        let mut lines = BufReader::new(process.stdout.take().expect("it is piped")).lines();
+        let mut output = String::new();
+        while let Some(Ok(line)) = lines.next() {
+            if let Some(address) = line.strip_prefix("listening on ") {
+                let address = address.parse().expect("an address");
+                thread::spawn(move || lines.for_each(drop));
+                return Ok(Server { process, address });
+            }
+            output += &line;
+        }
+        Err((
+            process.wait().expect("it has ended").code(),
+            output + &self.log(),
+        ))
+    }
+
+    pub(super) fn start(&mut self) -> Server {
+        self.run().unwrap_or_else(|(_, output)| panic!("{output}"))
+    }
+
+    /// The process exits with this code, says `expected`, and shows no secret.
+    fn exits(mut self, code: i32, expected: &str) {
+        let Err((found, output)) = self.run() else {
+            panic!("it has started, instead of saying {expected}");
+        };
+        assert!(!output.contains(SECRET), "{output}");
+        assert!(output.contains(expected), "{expected}: {output}");
+        assert_eq!(found, Some(code), "{output}");
+    }
+
+    /// The server asks for a password, and accepts the first credentials and not the second.
+    fn admits(mut self, accepted: &[&str], refused: &[&str]) {
+        let server = self.start();
+        assert!(matches!(server.client().ask("GET lock"), Error(why) if why.starts_with("NOAUTH")));
+        for credentials in accepted.iter().chain(refused) {
+            let reply = server.client().ask(&format!("AUTH {credentials}"));
+            assert_eq!(
+                reply == text("OK"),
+                accepted.contains(credentials),
+                "{credentials}"
+            );
+        }
+    }
+}
+
+pub(super) fn flags(flags: &[&str]) -> Launch {
+    Launch::after("").flags(flags)
+}
+
+fn variable(name: &str, value: impl AsRef<OsStr>) -> Launch {
+    flags(&[]).variable(name, value)
+}
+
+fn file(content: impl AsRef<[u8]>) -> Launch {
+    flags(&[]).file(content)
+}
+
+/// Polls until there is an answer.
+pub(super) fn eventually<T>(mut answer: impl FnMut() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        if let Some(answer) = answer() {
+            return answer;
+        }
+        assert!(
+            began.elapsed() < Duration::from_secs(60),
+            "it never happened"
+        );
+        thread::sleep(Duration::from_millis(5));
+    }
+}
+
+#[test]
+fn a_user_in_a_variable_exists() {
+    for name in ["TENURE_USER", "TENURE_USERS"] {
+        variable(name, "a:pw").admits(&["a pw"], &["pw"]);
+    }
+}
+
+#[test]
+fn users_come_from_the_first_place_that_has_any() {
+    for name in ["TENURE_USERS", "TENURE_USER"] {
+        let both = || file("user = ['a:1', 'd:4']").variable(name, "b:2");
+        both().admits(&["b 2"], &["a 1", "d 4"]);
+        both()
+            .flags(&["--user", "c:3"])
+            .admits(&["c 3"], &["a 1", "b 2"]);
+    }
+    file("user = 'a:1'\npassword = 'p'")
+        .flags(&["--user", "a:2"])
+        .admits(&["a 2", "p"], &["a 1"]);
+}
+
+#[test]
+fn a_comma_in_a_password_makes_no_second_user() {
+    file("user = ['a:x,y:z']").admits(&["a x,y:z"], &["a x", "y z"]);
+    flags(&["--user", "a:x,y"]).admits(&["a x,y"], &["a x"]);
+    variable("TENURE_USER", "a:hunter2,y:z").exits(2, "one user or several");
+}
+
+#[test]
+fn an_empty_password_stops_the_start() {
+    variable("TENURE_PASSWORD", "").exits(2, "TENURE_PASSWORD: the password is empty");
+    file("password = 'hunter2'")
+        .variable("TENURE_PASSWORD", "")
+        .exits(2, "empty");
+    file("password = ''").exits(2, "`password` in line 1");
+    flags(&["--password", " "]).exits(2, "empty");
+    flags(&["--user", "a:"]).exits(2, "the password is empty");
+    flags(&["--user", ":hunter2"]).exits(2, "the name is empty");
+    variable("TENURE_USER", "").exits(2, "TENURE_USER");
+}
+
+#[test]
+fn a_doubt_about_credentials_stops_the_start() {
+    for (content, expected) in [
+        ("user = []", "no user and no password"),
+        ("user = false", "no user and no password"),
+        ("password = false", "in quotes"),
+        ("password = []", "in quotes"),
+        ("password = 0x10", "in quotes"),
+        ("password = ['a', 'hunter2']", "one value"),
+        ("password = '${PASSWORD}'", "placeholder"),
+        ("pasword = 'hunter2'", "did you mean `password`"),
+        ("[server]\npassword = 'hunter2'", "no sections"),
+        ("config = 'passwords.toml'", "can't include"),
+        ("user = 'a:1'\nusers = 'b:2'", "the same option"),
+        ("user = ['a:1', 'a:hunter2']", "the same name"),
+        ("user = 'default:1'\npassword = 'hunter2'", "`default`"),
+        ("tls-key = 'key.pem'", "--tls-cert is required"),
+    ] {
+        file(content).exits(2, expected);
+    }
+    variable("TENURE_PASSWORD", "hunter2\n").exits(2, "line break");
+    variable("TENURE_PASSWORD", OsStr::from_bytes(b"hunter2\xff")).exits(2, "UTF-8");
+    variable("TENURE_USERS", "a:1, b:hunter2").exits(2, "user 2 of 2");
+    variable("TENURE_USERS", "a:1")
+        .variable("TENURE_USER", "b:2")
+        .exits(2, "the same option");
+    variable("TENURE_TLS_CERT", "cert.pem").exits(2, "--tls-key is required");
+    variable("TENURE_CONFIG", "").exits(2, "empty");
+}
+
+#[test]
+fn a_second_file_of_options_is_not_ignored() {
+    file("")
+        .flags(&["--config", "passwords.toml"])
+        .exits(2, "--config: give one value");
+}
+
+#[test]
+fn a_misspelt_variable_for_credentials_stops_the_start() {
+    let names = "TENURE_PASWORD TENURE_PASS TENURE_PASSWORD_FILE TENURE_REQUIREPASS tenure_password TENUR_PASSWORD \
+        TENURE__PASSWORD TENURE_USERNAME TENURE_UESR TENURE_AUTH TENURE_TLS TENURE_TSL_CERT TENURE_SSL_KEY \
+        TENURE_CONFIG_FILE TENURE_CLUSTR";
+    for name in names.split(' ') {
+        variable(name, SECRET).exits(2, name);
+    }
+}
+
+/// Each node would grant the same locks by itself.
+#[cfg(not(feature = "cluster"))]
+#[test]
+fn a_build_without_clusters_refuses_their_variables() {
+    variable("TENURE_CLUSTER", "name").exits(2, "without the feature `cluster`");
+}
+
+#[test]
+fn unrelated_variables_do_not_stop_the_start() {
+    let names = "TENURE_TEST_PASSWORD TENURE_BIN TENURE_CLUSTER_SECONDS TENURE_CLIENTS_APART TENURE_POSTGRES \
+        TENURE_SERVERS TENURE_PORT TENURE_SERVICE_HOST TENURE_SERVICE_PORT_TLS TENURE_PORT_7379_TCP_ADDR \
+        TENURE_TLS_PORT TENURE_AUTH_SERVICE_HOST TENURE_TLS_PORT_7379_TCP SECURE_PASSWORD TENURE_DATA_DIR";
+    let mut launch = variable("OTHER", OsStr::from_bytes(b"\xff"));
+    launch
+        .command
+        .envs(names.split(' ').map(|name| (name, "tcp://hunter2")));
+    assert_eq!(launch.start().client().ask("PING"), text("PONG"));
+    let log = launch.log();
+    assert!(log.contains("TENURE_DATA_DIR is ignored"), "{log}");
+    assert!(!log.contains("PORT") && !log.contains(SECRET), "{log}");
+}
+
+#[test]
+fn the_help_shows_no_secret() {
+    flags(&["--help"])
+        .variable("TENURE_STORE", "postgres://ann:hunter2@localhost/locks")
+        .variable("TENURE_TLS_KEY", SECRET)
+        .variable("TENURE_PASSWORD", SECRET)
+        .variable("TENURE_USER", "ann:hunter2")
+        .exits(0, "TENURE_PASSWORD");
+}
+
+#[test]
+fn an_error_in_the_file_names_its_line_and_shows_no_secret() {
+    for line in [
+        &b"password = \"hunter2"[..],
+        b"password = hunter2",
+        b"password: hunter2",
+        b"requirepass hunter2",
+        b"password = \"hunter2\\q\"",
+        b"password = 'hunter2\xe4'",
+        b"user = ['a:hunter2' 'b:c']",
+    ] {
+        file([b"threads = 1\n", line].concat()).exits(1, "tenure.toml: line 2");
+    }
+    file("user = 'hunter2'").exits(2, "NAME:PASSWORD");
+}
+
+#[test]
+fn an_error_in_the_flags_shows_no_secret() {
+    flags(&["--user", SECRET]).exits(2, "NAME:PASSWORD");
+    flags(&["--user", "ann", SECRET]).exits(2, "part of a password");
+    flags(&["--password", "--hunter2"]).exits(2, "part of a password");
+    flags(&["--password hunter2"]).exits(2, "'--password ***'");
+    flags(&["--password", SECRET, "--unknown"]).exits(2, "'--unknown'");
+    flags(&["--listen", "redis://:hunter2@localhost:0"]).exits(2, "redis://***@localhost:0");
+}
+
+#[test]
+fn an_error_about_tls_shows_no_key() {
+    let key = "-----BEGIN PRIVATE KEY----- hunter2 -----END PRIVATE KEY-----";
+    flags(&["--tls-cert", "/dev/null"])
+        .variable("TENURE_TLS_KEY", key)
+        .exits(2, "not its content");
+    let launch = flags(&["--tls-cert", "both.pem", "--tls-key", "both.pem"]);
+    fs::write(launch.path("both.pem"), key).expect("written");
+    launch.exits(1, "--tls-cert both.pem: the file is not valid PEM");
+}
+
+#[cfg(feature = "cluster")]
+#[test]
+fn an_error_about_the_store_shows_no_secret() {
+    // It never answers.
+    let store = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+    let at = store.local_addr().expect("it is bound");
+    for (url, code, expected) in [
+        (
+            format!("pg://ann:hunter2@{at}/locks"),
+            2,
+            "pg://***@127.0.0.1",
+        ),
+        (format!("etcd://ann:hunter2@{at}"), 2, "not supported"),
+        (format!("postgres://ann:a@hunter2@{at}"), 2, "%40"),
+        (
+            format!("postgres://{at}?password=a&hunter2=b"),
+            2,
+            "percent-encode",
+        ),
+        ("postgres://ann:hunter2/locks".to_owned(), 2, "port"),
+        ("user=ann password=a hunter2=b".to_owned(), 2, "quote"),
+        (
+            format!("postgres://ann:hunter2@{at}/locks"),
+            1,
+            "--store postgres://***@127.0.0.1",
+        ),
+    ] {
+        flags(&["--cluster", "name", "--store", &url]).exits(code, expected);
+    }
+}
+
+#[cfg(feature = "cli")]
+#[test]
+fn the_other_commands_show_no_secret() {
+    for line in [
+        "demo|--resource|postgres://ann:hunter2@localhost",
+        "demo|--resource|postgres|--postgres|user=ann|password=hunter2",
+        "demo|--resource|postgres|--postgres|password=a hunter2=b",
+        "crash|--reservation|postgres|--server|user=ann|password=hunter2",
+        "stress|--seconds|1|--json|--server|redis://:hunter2@one,redis://:hunter2@two",
+    ] {
+        let output = Command::new(env!("CARGO_BIN_EXE_tenure"))
+            .args(line.split('|'))
+            .output();
+        let output = output.expect("the program is there");
+        assert!(
+            !output.status.success() && !format!("{output:?}").contains(SECRET),
+            "{output:?}"
+        );
+    }
+}
+
+#[test]
+fn a_server_starts_with_ordinary_spellings() {
+    let mut launch = flags(&["--listen", "localhost:0", "--idle-timeout", "30m"])
+        .file("max-argument = '1k'")
+        .variable("TENURE_IN_MEMORY", "1");
+    let server = launch.start();
+    let longest = "a".repeat(1024);
+    assert_eq!(
+        server.client().ask(&format!("ECHO {longest}")),
+        text(&longest)
+    );
+    assert!(matches!(
+        server.client().ask(&format!("ECHO {longest}a")),
+        Error(_)
+    ));
+    assert!(!launch.path("tenure-data").exists());
+}
+
+#[test]
+fn a_tilde_is_the_home_directory_unless_a_directory_has_that_name() {
+    let mut launch = file("data = '~/locks'");
+    launch.start().end();
+    assert!(launch.path("home/locks/tokens").exists() && !launch.path("~").exists());
+    fs::rename(launch.path("home"), launch.path("~")).expect("renamed");
+    launch.start().end();
+    assert!(!launch.path("home").exists(), "I2: tokens would restart");
+}
+
+#[cfg(feature = "cluster")]
+#[test]
+fn a_host_is_announced_with_the_port_of_the_listener() {
+    use super::servers::{Etcd, unique};
+
+    let etcd = Etcd::shared();
+    let (name, store) = (
+        unique("announce"),
+        etcd.endpoint().replace("http:", "etcd:"),
+    );
+    let mut launch = flags(&[
+        "--cluster",
+        &name,
+        "--store",
+        &store,
+        "--shards=1",
+        "--announce=localhost",
+    ]);
+    let server = launch.start();
+    let nodes = format!("{:?}", server.client().ask("CLUSTER NODES"));
+    assert!(
+        nodes.contains(&format!(" localhost:{}@", server.address.port())),
+        "{nodes}"
+    );
+}
+
+#[cfg(feature = "cluster")]
+#[test]
+fn the_store_can_be_a_connection_string() {
+    use super::servers::{Postgres, unique};
+
+    let postgres = Postgres::shared();
+    let mut launch = flags(&[
+        "--cluster",
+        &unique("string"),
+        "--store",
+        &postgres.config(),
+        "--shards=1",
+    ]);
+    let server = launch.start();
+    eventually(|| (server.client().ask("SET lock mine PX 1000") == text("OK")).then_some(()));
+}
+
+#[test]
+fn the_socket_is_closed_to_other_users_unless_its_mode_is_given() {
+    for (umask, line, mode) in [
+        ("000", "", 0o660),
+        ("022", "", 0o600),
+        ("077", "unix-socket-mode = 0o666", 0o666),
+    ] {
+        let mut launch = Launch::after(&format!("umask {umask}"))
+            .file(line)
+            .flags(&["--unix-socket", "socket"]);
+        let _server = launch.start();
+        let socket = fs::metadata(launch.path("socket")).expect("it is there");
+        assert_eq!(socket.permissions().mode() & 0o777, mode, "{umask}");
+    }
+}
+
+#[test]
+fn connections_to_the_metrics_leave_descriptors_for_clients() {
+    let mut launch = Launch::after("ulimit -n 64").flags(&["--metrics", "127.0.0.1:0"]);
+    let server = launch.start();
+    let address = eventually(|| {
+        Some(
+            launch
+                .log()
+                .split_once("http://")?
+                .1
+                .split_once('/')?
+                .0
+                .to_owned(),
+        )
+    });
+    let connect = || TcpStream::connect(&address).expect("it listens");
+    let silent: Vec<_> = (0..100).map(|_| connect()).collect();
+    let mut clients: Vec<_> = (0..4).map(|_| server.client()).collect();
+    for client in &mut clients {
+        assert_eq!(client.ask("SET lock mine PX 60000"), text("OK"));
+    }
+    assert!(!launch.log().contains("no client can connect"));
+    drop(silent);
+    let (mut scraper, mut reply) = (connect(), String::new());
+    scraper
+        .write_all(b"GET /metrics?a=b HTTP/1.1\r\n\r\n")
+        .expect("it is connected");
+    scraper.read_to_string(&mut reply).expect("text");
+    assert!(
+        reply.starts_with("HTTP/1.1 200") && !reply.contains("mine"),
+        "{reply}"
+    );
+}
+
+#[test]
+fn a_released_file_of_options_is_read_also_as_windows_saves_it() {
+    let released = include_str!("options-e1a60a7.toml");
+    for content in [
+        released,
+        &format!("\u{feff}{}", released.replace('\n', "\r\n")),
+    ] {
+        let mut launch = file(content);
+        let server = launch.start();
+        let mut client = server.client();
+        for command in ["AUTH 1234", "SELECT 2", "SET lock mine PX 600000"] {
+            assert_eq!(client.ask(command), text("OK"));
+        }
+        assert!(matches!(client.ask("SELECT 3"), Error(_)));
+        let token = client.token("TENURE.TOKEN lock mine");
+        assert_eq!(client.ask("GET lock/fence"), text(&token.to_string()));
+        assert!(launch.path("locks/tokens").exists() && launch.path("socket").exists());
+        file(content).admits(
+            &["billing a-long-password", "reports with:colons"],
+            &["reports with"],
+        );
+    }
+}
+
+#[test]
+fn released_flags_and_variables_keep_their_meaning() {
+    variable("TENURE_USERS", "a:1,b:2").admits(&["a 1", "b 2"], &["a 2"]);
+    flags(&["--user", "a:1,b:2", "--user=c:3"]).admits(&["a 1", "b 2", "c 3"], &["a 2"]);
+    flags(&["--in-memory", "--password=a", "--in-memory", "--password=b"]).admits(&["b"], &["a"]);
+    file("user = []\npassword = 'p'").admits(&["p"], &["q"]);
+    if cfg!(target_os = "linux") {
+        let name = OsStr::from_bytes(b"caf\xe9");
+        let mut launch = variable("TENURE_DATA", name);
+        launch.start().end();
+        assert!(launch.path("").join(name).exists());
+    }
+}

@@ -10,6 +10,7 @@ use tokio_postgres::{Client, NoTls};
 
 use super::super::{KEY, OPENING_BALANCE};
 use super::{Access, Account, Answer, Failure, convert, failed};
+use crate::secrets::parse_postgres;
 
 const OPEN: &str = "INSERT INTO fenced_values (key, value, fence) VALUES ($1, $2, 0)";
 const PLAIN_READ: &str = "SELECT value FROM fenced_values WHERE key = $1";
@@ -84,12 +85,13 @@ struct Session {
 
 impl Session {
     fn begin(server: &str, schema: &str) -> Result<Self, Failure> {
+        let config = parse_postgres(server).map_err(|cause| format!("PostgreSQL: {cause}"))?;
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()?;
         let client = runtime
             .block_on(async {
-                let (client, connection) = tokio_postgres::connect(server, NoTls).await?;
+                let (client, connection) = config.connect(NoTls).await?;
                 tokio::spawn(connection);
                 let schema = format!("SET search_path = {schema}");
                 client.batch_execute(&schema).await?;

@@ -13,6 +13,8 @@ use tokio::time::timeout;
 use tokio_postgres::NoTls;
 use tokio_postgres::types::ToSql;
 
+use crate::serve::options::{Backend, StoreUrl};
+
 /// No answer takes longer, unless the server can't be reached.
 const PATIENCE: Duration = Duration::from_secs(2);
 
@@ -35,26 +37,18 @@ pub(super) enum Registry {
 }
 
 impl Registry {
-    /// `etcd://host:port,host:port`, or the address of a PostgreSQL database.
-    pub(super) fn new(url: &str) -> io::Result<Self> {
-        if let Some(servers) = url.strip_prefix("etcd://") {
-            let servers = servers.trim_end_matches('/').split(',');
-            return Ok(Self::Etcd {
-                servers: servers.map(|server| format!("http://{server}")).collect(),
+    /// Connects at the first request.
+    pub(super) fn new(url: &StoreUrl) -> Self {
+        match url.backend.clone() {
+            Backend::Etcd(servers) => Self::Etcd {
+                servers,
                 client: Mutex::default(),
-            });
-        }
-        if url.starts_with("postgres") {
-            let config = url.parse().map_err(io::Error::other)?;
-            return Ok(Self::Postgres {
-                config: Box::new(config),
+            },
+            Backend::Postgres(config) => Self::Postgres {
+                config,
                 client: Mutex::new(None),
-            });
+            },
         }
-        Err(io::Error::new(
-            io::ErrorKind::InvalidInput,
-            format!("--store {url}: write etcd://HOST:PORT or postgres://USER@HOST/DATABASE"),
-        ))
     }
 
     /// Builds the manager of a shard, whose authority other nodes see under the name `me`. Blocks.

@@ -1,0 +1,124 @@
+//! Users and passwords. No error quotes a value, or a name: that may be a password in the wrong place.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Deserializer, de};
+
+use super::{Error, values};
+use crate::secrets::HIDDEN;
+
+/// The user of clients that send a password alone.
+const DEFAULT: &str = "default";
+
+/// A password, which is not empty and is never printed.
+#[derive(Clone)]
+pub(super) struct Password(String);
+
+impl Password {
+    pub(super) fn is(&self, given: &[u8]) -> bool {
+        same(self.0.as_bytes(), given)
+    }
+}
+
+impl FromStr for Password {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        values::check_literal(text).map_err(|cause| format!("the password {cause}"))?;
+        Ok(Self(text.to_owned()))
+    }
+}
+
+impl fmt::Debug for Password {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(HIDDEN)
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(super) struct User {
+    name: String,
+    password: Password,
+}
+
+impl FromStr for User {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let (name, password) = text.split_once(':').ok_or("write NAME:PASSWORD")?;
+        values::check_literal(name).map_err(|cause| format!("the name {cause}"))?;
+        if name.trim() != name || name.starts_with(['[', '"', '\'']) || name.contains(',') {
+            return Err(
+                "write NAME:PASSWORD, without spaces, commas, quotes or brackets around the name"
+                    .to_owned(),
+            );
+        }
+        Ok(Self {
+            name: name.to_owned(),
+            password: password.parse()?,
+        })
+    }
+}
+
+pub(super) fn users<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<User>>, D::Error> {
+    let texts = Vec::<String>::deserialize(from)?;
+    let mut names = HashSet::new();
+    let mut parse = |text: &str| {
+        let user: User = text.parse()?;
+        if !names.insert(user.name.clone()) {
+            return Err("an earlier user has the same name: keep one of them".to_owned());
+        }
+        Ok(user)
+    };
+    let users = texts.iter().zip(1..).map(|(text, number)| {
+        parse(text).map_err(|cause| {
+            de::Error::custom(format!("user {number} of {}: {cause}", texts.len()))
+        })
+    });
+    users.collect::<Result<_, _>>().map(Some)
+}
+
+/// Whether the text has the form of several users with commas in between.
+pub(super) fn reads_as_list(text: &str) -> bool {
+    text.contains(',') && text.split(',').all(|part| part.contains(':'))
+}
+
+/// The name and the password of each user.
+pub(super) fn all<'a>(
+    password: Option<&'a Password>,
+    users: Option<&'a [User]>,
+) -> impl Iterator<Item = (&'a str, &'a Password)> {
+    let named = users
+        .into_iter()
+        .flatten()
+        .map(|user| (&*user.name, &user.password));
+    named.chain(password.map(|password| (DEFAULT, password)))
+}
+
+/// Refuses credentials that leave a doubt about which clients are served.
+pub(super) fn check(password: Option<&Password>, users: Option<&[User]>) -> Result<(), Error> {
+    match (password, users) {
+        (None, Some([])) => Err(Error::invalid(
+            "`user` in the file",
+            "there is no user and no password: add one, or remove the line to serve all clients",
+        )),
+        (Some(_), Some(users)) if users.iter().any(|user| user.name == DEFAULT) => {
+            Err(Error::invalid(
+                "--password",
+                "--user also gives a password to the user `default`: keep one of them",
+            ))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Takes as long for a wrong guess that begins well as for another.
+pub(super) fn same(known: &[u8], given: &[u8]) -> bool {
+    let differs = known
+        .iter()
+        .zip(given)
+        .fold(0, |differs, (one, other)| differs | one ^ other);
+    known.len() == given.len() && differs == 0
+}

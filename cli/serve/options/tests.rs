@@ -1,0 +1,326 @@
+//! Each option and each spelling, as a flag, as a variable and in the file. No server is started.
+
+use std::collections::BTreeSet;
+use std::fs;
+
+use clap::{Args, FromArgMatches};
+
+use super::*;
+
+/// In the order of precedence.
+#[derive(Clone, Copy, Debug)]
+enum Way {
+    Flag,
+    Variable,
+    File,
+}
+
+const WAYS: [Way; 3] = [Way::Flag, Way::Variable, Way::File];
+
+/// An option, a value, its field as `Debug` prints it, and another value.
+#[rustfmt::skip]
+const CASES: &[(&str, &str, &str, &str)] = &[
+    ("listen", "127.0.0.2:1", "listen: 127.0.0.2:1", "127.0.0.3:2"),
+    #[cfg(unix)] ("unix-socket", "one", r#"unix_socket: Some("one")"#, "two"),
+    #[cfg(unix)] ("unix-socket-mode", "660", "unix_socket_mode: Some(432)", "666"),
+    ("data", "one", r#"data: "one""#, "two"),
+    ("in-memory", "true", "in_memory: true", "false"),
+    ("snapshot-every", "7", "snapshot_every: 7", "8"),
+    #[cfg(feature = "cluster")] ("cluster", "007", r#"cluster: Some("007")"#, "two"),
+    #[cfg(feature = "cluster")] ("store", "etcd://one:1", "store: Some(etcd://one:1)", "etcd://two:2"),
+    #[cfg(feature = "cluster")] ("announce", "one:1", r#"announce: Some(Address { host: Named("one")"#, "two:2"),
+    #[cfg(feature = "cluster")] ("shards", "7", "shards: 7", "8"),
+    #[cfg(feature = "cluster")] ("term", "7", "term: 7", "8"),
+    ("tls-cert", "one", r#"tls_cert: Some("one")"#, "two"),
+    ("tls-key", "one", r#"tls_key: Some("one")"#, "two"),
+    ("metrics", "127.0.0.2:1", "metrics: Some(127.0.0.2:1)", "127.0.0.3:2"),
+    ("log", "json", "log: Json", "text"),
+    ("password", "007", "admits 007: true", "7"),
+    ("user", "ann:one", r#"users: Some([User { name: "ann", password: *** }])"#, "bob:two"),
+    ("threads", "7", "threads: 7", "8"),
+    ("databases", "7", "databases: 7", "8"),
+    ("max-clients", "7", "max_clients: 7", "8"),
+    ("max-waiting", "7", "max_waiting: 7", "8"),
+    ("max-argument", "7", "max_argument: 7", "8"),
+    ("idle-timeout", "7", "idle_timeout: 7", "8"),
+    ("token-suffix", "/t", r#"token_suffix: "/t""#, "/u"),
+];
+
+fn read(given: &[(Way, &str, &str)]) -> Result<Options, String> {
+    let (mut arguments, mut variables, mut lines) = (vec!["serve".to_owned()], vec![], vec![]);
+    for (way, name, value) in given {
+        let variable = format!("TENURE_{}", name.to_uppercase().replace('-', "_"));
+        let is_bare = value.parse::<bool>().is_ok()
+            || value
+                .parse::<i64>()
+                .is_ok_and(|it| it.to_string() == *value);
+        match way {
+            Way::Flag => arguments.push(format!("--{name}={value}")),
+            Way::Variable => variables.push((variable.into(), value.into())),
+            Way::File if is_bare => lines.push(format!("{name} = {value}")),
+            Way::File => lines.push(format!("{name} = {value:?}")),
+        }
+    }
+    let required = match given.first().map(|it| it.1) {
+        Some("tls-cert") => Some("--tls-key=key"),
+        Some("tls-key") => Some("--tls-cert=cert"),
+        Some("cluster") => Some("--store=etcd://store"),
+        Some("store") => Some("--cluster=name"),
+        _ => None,
+    };
+    arguments.extend(required.map(str::to_owned));
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    if !lines.is_empty() {
+        fs::write(&file, lines.join("\n")).expect("written");
+        variables.push(("TENURE_CONFIG".into(), file.path().into()));
+    }
+    let matches = Flags::augment_args(clap::Command::new("serve")).try_get_matches_from(arguments);
+    let flags =
+        Flags::from_arg_matches(&matches.map_err(|error| error.to_string())?).expect("any texts");
+    Options::read(&flags, variables).map_err(|error| error.to_string())
+}
+
+/// Whether the options have this field.
+fn gives(given: &[(Way, &str, &str)], field: &str) -> bool {
+    let options = read(given).unwrap_or_else(|error| panic!("{error}"));
+    let admits = !options.is_open() && options.admits(b"default", b"007");
+    format!("{options:?} admits 007: {admits},").contains(&format!(" {field},"))
+}
+
+#[test]
+fn every_option_has_a_case_and_a_variable_of_its_name() {
+    let declared = flags::declared();
+    let names: BTreeSet<_> = declared.iter().filter_map(clap::Arg::get_long).collect();
+    let tested_below = ["config", "repair", "tokens-above"];
+    assert_eq!(
+        names,
+        CASES
+            .iter()
+            .map(|case| case.0)
+            .chain(tested_below)
+            .collect()
+    );
+    for option in &declared {
+        let name = option
+            .get_long()
+            .expect("a flag")
+            .to_uppercase()
+            .replace('-', "_");
+        assert!(
+            option
+                .get_env()
+                .is_none_or(|it| *it == *format!("TENURE_{name}")),
+            "{name}"
+        );
+    }
+}
+
+#[test]
+fn each_option_can_be_given_in_each_of_the_three_ways() {
+    for &(name, value, field, _) in CASES {
+        assert!(!gives(&[], field), "{field} is the default");
+        for way in WAYS {
+            assert!(gives(&[(way, name, value)], field), "{name}: {way:?}");
+        }
+    }
+}
+
+#[test]
+fn a_flag_comes_before_a_variable_and_a_variable_before_the_file() {
+    for &(name, value, field, other) in CASES {
+        for (first, second) in [
+            (Way::Flag, Way::Variable),
+            (Way::Flag, Way::File),
+            (Way::Variable, Way::File),
+        ] {
+            let case = format!("{name}: {first:?}, {second:?}");
+            assert!(
+                gives(&[(first, name, value), (second, name, other)], field),
+                "{case}"
+            );
+            assert!(
+                !gives(&[(first, name, other), (second, name, value)], field),
+                "{case}"
+            );
+        }
+    }
+    assert!(gives(
+        &[(Way::Flag, "threads", "2"), (Way::Flag, "threads", "3")],
+        "threads: 3"
+    ));
+}
+
+#[test]
+fn the_file_of_the_flag_replaces_that_of_the_variable() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    fs::write(&file, "threads = 7").expect("written");
+    let given = [
+        (Way::Flag, "config", file.path().to_str().expect("text")),
+        (Way::File, "databases", "3"),
+    ];
+    assert!(gives(&given, "threads: 7, databases: 16"));
+}
+
+#[test]
+fn a_repair_is_asked_for_by_flags_only() {
+    let (repair, above) = (
+        (Way::Flag, "repair", "1h"),
+        (Way::Flag, "tokens-above", "9"),
+    );
+    assert!(gives(
+        &[repair, above],
+        "repair: Some(3600s), tokens_above: Some(9)"
+    ));
+    assert!(read(&[above]).expect_err("alone").contains("--repair"));
+    for way in [Way::Variable, Way::File] {
+        for name in ["repair", "tokens-above"] {
+            let error = read(&[(way, name, "9")]).expect_err(name);
+            assert!(error.contains(&format!("the flag --{name}")), "{error}");
+        }
+    }
+}
+
+#[test]
+fn ordinary_spellings_mean_the_same_in_all_three_ways() {
+    for (name, value, field) in [
+        ("listen", "localhost:1", "listen: 127.0.0.1:1"),
+        ("listen", "localhost", "listen: 127.0.0.1:7379"),
+        ("listen", "1", "listen: 127.0.0.1:1"),
+        ("listen", ":1", "listen: 0.0.0.0:1"),
+        ("listen", "*:1", "listen: 0.0.0.0:1"),
+        ("listen", "0.0.0.0", "listen: 0.0.0.0:7379"),
+        ("listen", "::", "listen: [::]:7379"),
+        ("listen", "::1", "listen: [::1]:7379"),
+        ("listen", "[::1]", "listen: [::1]:7379"),
+        ("listen", "[::1]:1", "listen: [::1]:1"),
+        ("listen", "::1:7401", "listen: [::1]:7401"),
+        ("listen", "[fe80::1%2]:1", "listen: [fe80::1%2]:1"),
+        ("listen", "redis://127.0.0.1:1/\r", "listen: 127.0.0.1:1"),
+        ("metrics", "localhost", "metrics: Some(127.0.0.1:9379)"),
+        ("idle-timeout", "30s", "idle_timeout: 30"),
+        ("idle-timeout", "30.0", "idle_timeout: 30"),
+        ("idle-timeout", "+30", "idle_timeout: 30"),
+        ("idle-timeout", "5M", "idle_timeout: 300"),
+        ("idle-timeout", "2 minutes", "idle_timeout: 120"),
+        ("idle-timeout", "1h30m", "idle_timeout: 5400"),
+        ("idle-timeout", "1.5h", "idle_timeout: 5400"),
+        ("idle-timeout", "2000ms", "idle_timeout: 2"),
+        (
+            "idle-timeout",
+            "18446744073709551615",
+            "idle_timeout: 3153600000",
+        ),
+        ("max-argument", "2k", "max_argument: 2048"),
+        ("max-argument", "2 KB", "max_argument: 2048"),
+        ("max-argument", "0.5MiB", "max_argument: 524288"),
+        ("max-clients", " 1_000\r", "max_clients: 1000"),
+        ("in-memory", "1", "in_memory: true"),
+        ("in-memory", "Yes", "in_memory: true"),
+        ("in-memory", "0", "in_memory: false"),
+        ("in-memory", "OFF", "in_memory: false"),
+        ("log", "JSON", "log: Json"),
+    ] {
+        for way in WAYS {
+            assert!(gives(&[(way, name, value)], field), "{value}: {way:?}");
+        }
+    }
+}
+
+#[test]
+fn an_error_gives_the_option_its_value_and_the_cause() {
+    for (name, value, cause) in [
+        ("listen", "", "HOST:PORT"),
+        ("listen", "0:7379", "HOST:PORT"),
+        ("listen", "localhost:70000", "65535"),
+        ("listen", "localhost:", "port"),
+        ("listen", "2001:db8::1:2", "brackets"),
+        ("listen", "rediss://localhost:1", "TLS"),
+        ("idle-timeout", "500ms", "whole number of seconds"),
+        ("idle-timeout", "-1", "30s"),
+        ("snapshot-every", "0", "1 or more"),
+        ("max-argument", "0", "above 0"),
+        ("max-argument", "65.536", "64k"),
+        ("max-clients", "0", "1 or more"),
+        ("threads", "70000", "65535"),
+        ("in-memory", "2", "true or false"),
+        ("data", "", "empty"),
+        ("data", "locks\r", "line break"),
+        ("data", "$HOME/locks", "plain path"),
+        ("data", "file:///locks", "plain path"),
+        #[cfg(feature = "cluster")]
+        ("cluster", "", "empty"),
+        #[cfg(feature = "cluster")]
+        ("cluster", "name\r", "line break"),
+        #[cfg(feature = "cluster")]
+        ("announce", "0.0.0.0:7379", "can't connect"),
+        #[cfg(feature = "cluster")]
+        ("store", "etcd://one:1/prefix", "etcd://HOST:PORT"),
+        #[cfg(feature = "cluster")]
+        ("store", "https://one:1", "TLS"),
+    ] {
+        for way in WAYS {
+            let error = read(&[(way, name, value)]).expect_err(value);
+            assert!(
+                error.to_lowercase().replace('_', "-").contains(name),
+                "{error}"
+            );
+            assert!(
+                error.contains(&format!("{value:?}")) && error.contains(cause),
+                "{error}"
+            );
+        }
+    }
+}
+
+#[test]
+fn a_port_for_other_machines_without_a_password_is_warned_of() {
+    let warnings = |given: &[_]| read(given).expect("valid").warnings.len();
+    let (listen, password) = ((Way::Flag, "listen", ":1"), (Way::Flag, "password", "x"));
+    assert_eq!((warnings(&[]), warnings(&[listen, password])), (0, 0));
+    assert_eq!(warnings(&[listen]), 1);
+    assert_eq!(warnings(&[(Way::Flag, "metrics", ":1"), password]), 1);
+}
+
+#[test]
+fn debug_prints_no_password() {
+    let options = read(&[
+        #[cfg(feature = "cluster")]
+        (Way::Flag, "store", "postgres://ann:hunter2@one/locks"),
+        (Way::Flag, "password", "hunter2"),
+        (Way::Flag, "user", "ann:hunter2"),
+    ]);
+    assert!(!format!("{:?}", options.expect("valid")).contains("hunter2"));
+}
+
+#[cfg(feature = "cluster")]
+#[test]
+fn an_announced_address_takes_what_it_lacks_from_the_listener() {
+    let listen = "127.0.0.1:7401".parse().expect("an address");
+    for (given, announced) in [
+        ("", "127.0.0.1:7401"),
+        ("node", "node:7401"),
+        ("redis://node:1", "node:1"),
+        (":1", "127.0.0.1:1"),
+        ("::1", "[::1]:7401"),
+        ("[::1]:1", "[::1]:1"),
+        ("::1:7402", "::1:7402"),
+    ] {
+        let options = read(&[(Way::Flag, "announce", given)]).expect(given);
+        assert_eq!(options.announced(listen).expect(given), announced);
+    }
+}
+
+#[cfg(feature = "cluster")]
+#[test]
+fn endpoints_of_etcd_are_read_in_their_usual_spellings() {
+    for given in [
+        "etcd://one,[::1]:2/",
+        "ETCD://one:2379, etcd://[::1]:2",
+        "http://one:2379,http://[::1]:2",
+    ] {
+        let Backend::Etcd(endpoints) = given.parse::<StoreUrl>().expect(given).backend else {
+            panic!("{given}");
+        };
+        assert_eq!(endpoints, ["http://one:2379", "http://[::1]:2"]);
+    }
+}
