@@ -5,6 +5,7 @@
 //! connection.rs    a client's commands, one after the other
 //! resp.rs          the protocol
 //! commands.rs      what each command does
+//! glob.rs          the patterns of `KEYS`
 //! scripts.rs       the scripts of lock clients
 //! store.rs         names, values and leases
 //! durable.rs       the files of the data directory
@@ -21,6 +22,7 @@ mod cluster;
 mod commands;
 mod connection;
 mod durable;
+mod glob;
 mod metrics;
 mod options;
 mod recovery;
@@ -142,6 +144,7 @@ async fn serve(
     };
     let (store, quiet) = recovery::open(&options)?;
     let shared = Arc::new(Shared {
+        gate: parking_lot::RwLock::default(),
         scripts: Scripts::new(),
         options,
         started: Instant::now(),
@@ -199,13 +202,15 @@ async fn serve(
     // Each connection answers what it is at, and goes.
     let _ = ends.send(true);
     drop(ending);
-    let all_gone = timeout(FAREWELL, ends.closed()).await.is_ok();
+    let _ = timeout(FAREWELL, ends.closed()).await;
+    // A client that does not read its replies may still be connected.
+    server.close();
     for work in work {
         work.abort();
         let _ = work.await;
     }
 
-    tokio::task::spawn_blocking(move || server.store.save(all_gone)).await??;
+    tokio::task::spawn_blocking(move || server.store.save(true)).await??;
     Ok(true)
 }
 

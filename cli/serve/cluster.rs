@@ -99,15 +99,6 @@ pub(super) struct Shard {
     opening: Mutex<String>,
 }
 
-/// Where a command belongs.
-pub(super) enum Place {
-    /// To any node.
-    Any,
-    Here(Arc<Server>),
-    /// The client is told so.
-    Elsewhere(String),
-}
-
 impl Cluster {
     /// Joins the cluster that the options name, if they name one. Serves no shard yet.
     pub(super) async fn join(options: &Options, listen: SocketAddr) -> io::Result<Option<Self>> {
@@ -167,18 +158,19 @@ impl Cluster {
         }
     }
 
-    /// The server for a name that stands in `slot`. The client has asked for one in the slot `asked`.
-    pub(super) fn place(&self, slot: usize, asked: usize) -> Place {
+    /// The server for a name that stands in `slot`. The client has asked for one in the slot `asked`. The error
+    /// tells the client where to go.
+    pub(super) fn place(&self, slot: usize, asked: usize) -> Result<Arc<Server>, String> {
         let number = self.shard_of(slot);
         let shard = &self.shards[number];
         if let Some(server) = shard.server.load_full() {
-            return Place::Here(server);
+            return Ok(server);
         }
         let members = self.members.read();
         let owner = members
             .iter()
             .find(|member| member.shards.contains(&number));
-        Place::Elsewhere(match owner {
+        Err(match owner {
             // The client must not remember it for a slot that is another one's.
             Some(owner) if slot != asked => format!("ASK {asked} {}", owner.address),
             Some(owner) => format!("MOVED {slot} {}", owner.address),
@@ -354,7 +346,8 @@ impl Cluster {
                 };
                 let locks = decode::<Vec<Saved>>(part);
                 saved.extend(locks.ok_or_else(|| {
-                    io::Error::other(format!("{name} in the store has no locks: remove it"))
+                    io::Error::other(format!("{name} in the store is damaged, and clients may hold its locks. Stop the clients that hold \
+                         locks without a TTL, wait for the longest TTL, and only then remove it"))
                 })?);
             }
         }

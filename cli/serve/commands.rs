@@ -1,22 +1,28 @@
 //! The commands.
 //!
 //! Each runs in one step ([`Store::at`]) and answers at once, but for `TENURE.LOCK … WAIT` and `BLPOP`, which return what the
-//! connection has to wait for. Errors have the texts that clients look for.
+//! connection has to wait for. Replies and errors are those of Redis 7.0.
 
 mod about;
+mod arguments;
 #[cfg(feature = "cluster")]
 mod cluster;
 mod lock;
 mod script;
 mod set;
+mod table;
+mod transaction;
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use tenure::{AcquireError, FencingToken, Mode, RenewError};
 
+use self::arguments::{is_flush_mode, milliseconds, seconds, token};
+use self::table::Command;
+use self::transaction::Transaction;
+use super::glob;
 use super::options::Options;
 use super::resp::Replies;
 use super::scripts::{self, Scripts};
@@ -27,6 +33,7 @@ const VERSION: &str = "7.0.0";
 
 const SYNTAX: &str = "ERR syntax error";
 const NO_INTEGER: &str = "ERR value is not an integer or out of range";
+pub(super) const CLOSED: &str = "TRYAGAIN the shard is moving, or the server is shutting down";
 pub(super) const WRONG_TYPE: &str =
     "WRONGTYPE Operation against a key holding the wrong kind of value";
 
@@ -35,14 +42,15 @@ pub(super) const WRONG_TYPE: &str =
 pub(super) struct Server {
     pub(super) store: Store,
     pub(super) shared: Arc<Shared>,
-    /// Held while a command runs. False if the shard is not served here any more.
-    #[cfg(feature = "cluster")]
-    is_open: parking_lot::RwLock<bool>,
+    /// False if these locks are not served here any more. Read and written under [`Shared::gate`].
+    is_open: AtomicBool,
 }
 
 /// What all connections share.
 #[derive(Debug)]
 pub(super) struct Shared {
+    /// Held shared while a command runs, and exclusively to run a transaction or to close a server.
+    pub(super) gate: parking_lot::RwLock<()>,
     pub(super) scripts: Scripts,
     pub(super) options: Options,
     pub(super) started: Instant,
@@ -71,6 +79,7 @@ pub(super) struct Client {
     pub(super) db: u32,
     pub(super) is_known: bool,
     pub(super) name: Vec<u8>,
+    transaction: Transaction,
 }
 
 impl Client {
@@ -80,6 +89,7 @@ impl Client {
             db: 0,
             is_known: shared.options.is_open(),
             name: vec![],
+            transaction: Transaction::default(),
         }
     }
 }
@@ -91,9 +101,9 @@ pub(super) enum Next {
     Go,
     Close,
     /// The client waits for a lock.
-    Wait(Wanted),
-    /// The client waits for a signal of that name, so long at the most.
-    Signal(Vec<u8>, Option<Duration>),
+    Wait(Arc<Server>, Wanted),
+    /// The client waits for a signal of one of the names, up to a timeout.
+    Signal(Arc<Server>, Vec<Vec<u8>>, Option<Duration>),
 }
 
 /// A lock that a client waits for.
@@ -154,82 +164,168 @@ impl Server {
         Self {
             store,
             shared,
-            #[cfg(feature = "cluster")]
-            is_open: parking_lot::RwLock::new(true),
+            is_open: AtomicBool::new(true),
         }
     }
 
-    /// Runs `work`, unless this is a shard that is not served here any more.
-    #[cfg(feature = "cluster")]
+    fn is_open(&self) -> bool {
+        self.is_open.load(Ordering::Relaxed)
+    }
+
+    /// Runs `work` between transactions, unless the server is closed. Calls must not be nested.
     pub(super) fn while_open<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
-        let is_open = self.is_open.read();
-        is_open.then(work)
+        let _shared = self.gate.read();
+        self.is_open().then(work)
+    }
+
+    /// Waits until all commands have ended. No other begins.
+    pub(super) fn close(&self) {
+        let _alone = self.gate.write();
+        self.is_open.store(false, Ordering::Relaxed);
+    }
+
+    /// The servers that have this node's locks: itself, or its open shards.
+    fn parts(self: &Arc<Self>) -> Vec<Arc<Self>> {
+        #[cfg(feature = "cluster")]
+        if let Some(cluster) = &self.cluster {
+            return cluster.here().filter(|shard| shard.is_open()).collect();
+        }
+        vec![Arc::clone(self)]
     }
 
     #[cfg(not(feature = "cluster"))]
     #[expect(
         clippy::unused_self,
         clippy::unnecessary_wraps,
-        reason = "a shard may be closed"
+        reason = "a cluster has shards"
     )]
-    pub(super) fn while_open<T>(&self, work: impl FnOnce() -> T) -> Option<T> {
-        Some(work())
+    fn route<'k>(&self, _: impl Iterator<Item = &'k [u8]>) -> Result<Option<Arc<Self>>, Failed> {
+        Ok(None)
     }
 
-    /// Runs a command, which has a name at least.
-    pub(super) fn run(&self, client: &mut Client, words: &[&[u8]], replies: &mut Replies) -> Next {
+    /// Answers a request of a client.
+    pub(super) fn run(
+        self: &Arc<Self>,
+        client: &mut Client,
+        words: &[&[u8]],
+        replies: &mut Replies,
+    ) -> Next {
+        let Some(name) = words.first() else {
+            return Next::Go;
+        };
         self.commands.fetch_add(1, Ordering::Relaxed);
+        self.admit(client, words, replies)
+            .unwrap_or_else(|Failed(text)| {
+                // A web page can make a browser send a request to this port. The lines of its body would be commands.
+                let is_host = name
+                    .get(..5)
+                    .is_some_and(|it| it.eq_ignore_ascii_case(b"Host:"));
+                if is_host || name.eq_ignore_ascii_case(b"POST") {
+                    tracing::warn!(
+                        client = client.id,
+                        "closed a connection that sent an HTTP request"
+                    );
+                    replies.bytes.clear();
+                    return Next::Close;
+                }
+                replies.error(&text);
+                Next::Go
+            })
+    }
+
+    /// Checks and routes a command, then queues or executes it.
+    fn admit(
+        self: &Arc<Self>,
+        client: &mut Client,
+        words: &[&[u8]],
+        replies: &mut Replies,
+    ) -> Done {
+        let (rest, transaction) = (&words[1..], &mut client.transaction);
+        let command = table::find(words).map_err(|failed| transaction.reject(words[0], failed))?;
+        if !client.is_known && !matches!(command.name, "AUTH" | "HELLO" | "QUIT" | "RESET") {
+            return Err(transaction.reject(words[0], "NOAUTH Authentication required.".into()));
+        }
+        let shard = self.route(command.keys(rest).iter().copied());
+        let shard = shard.map_err(|failed| transaction.reject(words[0], failed))?;
+        if transaction.defers(command) {
+            transaction.enqueue(command, rest)?;
+            replies.simple("QUEUED");
+            return Ok(Next::Go);
+        }
+        if command.name == "EXEC" {
+            return self.exec(client, replies).map(|()| Next::Go);
+        }
+        let server = shard.as_ref().unwrap_or(self);
+        let next = server.while_open(|| server.execute(client, command, rest, replies));
+        next.ok_or_else(|| CLOSED.into())
+    }
+
+    /// Runs a command and writes its reply, unless it has to wait. The caller holds the gate.
+    fn execute(
+        self: &Arc<Self>,
+        client: &mut Client,
+        command: &Command,
+        rest: &[&[u8]],
+        replies: &mut Replies,
+    ) -> Next {
         let before = replies.bytes.len();
-        match self.dispatch(client, words, replies) {
-            Ok(next) => next,
-            Err(Failed(text)) => {
+        self.dispatch(client, command, rest, replies)
+            .unwrap_or_else(|Failed(text)| {
                 replies.bytes.truncate(before);
                 replies.error(&text);
                 Next::Go
-            }
-        }
+            })
     }
 
-    fn dispatch(&self, client: &mut Client, words: &[&[u8]], replies: &mut Replies) -> Done {
-        let name = upper(words[0]);
-        let (command, rest) = (&*name, &words[1..]);
-        if !client.is_known && !matches!(command, b"AUTH" | b"HELLO" | b"QUIT" | b"RESET") {
-            return Err("NOAUTH Authentication required.".into());
-        }
-        let Some(range) = arguments(command) else {
-            return self.of_connection(client, command, rest, replies);
-        };
-        if !range.contains(&rest.len()) {
-            return Err(few(words[0]));
-        }
-        match command {
-            b"SET" => self.set(client, rest, replies)?,
-            b"EXPIRE" => {
-                let millis = integer(rest[1])?.saturating_mul(1000);
-                self.expire(client, rest, millis, replies)?;
+    fn dispatch(
+        self: &Arc<Self>,
+        client: &mut Client,
+        command: &Command,
+        rest: &[&[u8]],
+        replies: &mut Replies,
+    ) -> Done {
+        match command.name {
+            "SET" => self.set(client, rest, replies)?,
+            "EXPIRE" => self.expire(client, rest, (1000, "expire"), replies)?,
+            "PEXPIRE" => self.expire(client, rest, (1, "pexpire"), replies)?,
+            "EVAL" | "EVALSHA" => self.eval(client, command.name == "EVAL", rest, replies)?,
+            "SCRIPT" => self.script_command(rest, replies)?,
+            "TENURE.LOCK" => return self.lock(client, rest, replies),
+            "WATCH" => {
+                self.watch(client, rest)?;
+                replies.ok();
             }
-            b"PEXPIRE" => self.expire(client, rest, integer(rest[1])?, replies)?,
-            b"EVAL" | b"EVALSHA" => self.eval(client, command == b"EVAL", rest, replies)?,
-            b"SCRIPT" => self.script_command(rest, replies)?,
-            b"TENURE.LOCK" => return self.lock(client, rest, replies),
-            b"BLPOP" => return Ok(Next::Signal(rest[0].to_vec(), seconds(rest[1])?)),
-            b"KEYS" => {
-                let mut names = self.names(client.db);
-                names.retain(|name| matches(rest[0], name));
-                replies.array(names.len());
+            "BLPOP" => {
+                let names = command.keys(rest);
+                let timeout = seconds(rest[names.len()])?;
+                let mut view = self.view(client, names);
                 for name in names {
-                    replies.bulk(&name);
+                    if view.take_signal(name)? {
+                        reply_signal(name, replies);
+                        return Ok(Next::Go);
+                    }
                 }
+                let names = names.iter().map(|name| name.to_vec()).collect();
+                return Ok(Next::Signal(Arc::clone(self), names, timeout));
             }
-            b"DBSIZE" => replies.count(self.names(client.db).len()),
-            b"FLUSHDB" | b"FLUSHALL" => {
-                let db = (command == b"FLUSHDB").then_some(client.db);
-                self.store.clear(db)?;
-                #[cfg(feature = "cluster")]
-                for server in self.cluster.iter().flat_map(|cluster| cluster.here()) {
-                    server.while_open(|| server.store.clear(db)).transpose()?;
+            "KEYS" => {
+                let mut names = self.names(client.db);
+                names.retain(|name| glob::matches(rest[0], name));
+                replies.bulks(names.iter());
+            }
+            "DBSIZE" => replies.count(self.names(client.db).len()),
+            "FLUSHDB" | "FLUSHALL" => {
+                if !is_flush_mode(rest) {
+                    return Err(SYNTAX.into());
+                }
+                for part in self.parts() {
+                    part.store
+                        .clear((command.name == "FLUSHDB").then_some(client.db))?;
                 }
                 replies.ok();
+            }
+            name if command.keys(rest).is_empty() => {
+                return self.of_connection(client, name, rest, replies);
             }
             _ => self.of_names(client, command, rest, replies)?,
         }
@@ -240,16 +336,12 @@ impl Server {
     fn of_names(
         &self,
         client: &Client,
-        command: &[u8],
+        command: &Command,
         rest: &[&[u8]],
         replies: &mut Replies,
     ) -> Result<(), Failed> {
-        let takes_value = matches!(
-            command,
-            b"DELIFEQ" | b"DELEX" | b"SADD" | b"TENURE.UNLOCK" | b"TENURE.RENEW" | b"TENURE.TOKEN"
-        );
-        let names = if takes_value { &rest[..1] } else { rest };
-        let mut view = self.view(client, names);
+        let mut view = self.view(client, command.keys(rest));
+        let command = command.name.as_bytes();
         match command {
             b"GET" => self.get(&mut view, rest[0], replies)?,
             b"MGET" => {
@@ -291,17 +383,17 @@ impl Server {
                 });
             }
             b"TTL" | b"PTTL" => {
-                let left = self.left(&mut view, rest[0]);
+                let left = view.left(rest[0]);
                 replies.number(match left {
-                    Some(millis) if command == b"TTL" => (millis + 500) / 1000,
+                    Some(millis) if command == b"TTL" => millis.saturating_add(500) / 1000,
                     Some(millis) => millis,
                     None if view.exists(rest[0]) => -1,
                     None => -2,
                 });
             }
             b"PERSIST" => {
-                let has_ttl = self.left(&mut view, rest[0]).is_some();
-                let changed = has_ttl && set_ttl_of_all(&mut view, rest[0], None)?;
+                let has_ttl = view.left(rest[0]).is_some();
+                let changed = has_ttl && view.set_ttl_of_all(rest[0], None)?;
                 replies.number(i64::from(changed));
             }
             b"LLEN" => {
@@ -316,7 +408,7 @@ impl Server {
                 if !rest[2].eq_ignore_ascii_case(b"PX") {
                     return Err(SYNTAX.into());
                 }
-                let ttl = milliseconds(rest[3])?;
+                let ttl = milliseconds(rest[3], "tenure.renew")?;
                 let renewed = match rest[4..] {
                     [] => view.set_ttl(rest[0], rest[1], Some(ttl))?,
                     [first, token, second, least]
@@ -342,15 +434,11 @@ impl Server {
         Ok(())
     }
 
-    fn names(&self, db: u32) -> Vec<Box<[u8]>> {
-        #[cfg(feature = "cluster")]
-        if let Some(cluster) = &self.cluster {
-            return cluster
-                .here()
-                .flat_map(|server| server.store.names(db))
-                .collect();
-        }
-        self.store.names(db)
+    fn names(self: &Arc<Self>, db: u32) -> Vec<Box<[u8]>> {
+        self.parts()
+            .iter()
+            .flat_map(|part| part.store.names(db))
+            .collect()
     }
 
     fn view<'s>(&'s self, client: &Client, names: &'s [&'s [u8]]) -> View<'s> {
@@ -375,8 +463,15 @@ impl Server {
             .unwrap_or(name)
     }
 
-    fn get(&self, view: &mut View<'_>, name: &[u8], replies: &mut Replies) -> Result<(), Failed> {
+    /// The name that `GET name` reads. A real value comes before the token of another lock.
+    fn source_of<'n>(&self, view: &mut View<'_>, name: &'n [u8]) -> &'n [u8] {
         let lock = self.lock_of(name);
+        let is_token = lock.len() < name.len() && !view.exists(name) && view.holders(lock).is_ok();
+        if is_token { lock } else { name }
+    }
+
+    fn get(&self, view: &mut View<'_>, name: &[u8], replies: &mut Replies) -> Result<(), Failed> {
+        let lock = self.source_of(view, name);
         let first = view.first(lock)?;
         if lock.len() < name.len() {
             match first {
@@ -387,15 +482,6 @@ impl Server {
             replies.bulk_or_nil(first.map(Record::value));
         }
         Ok(())
-    }
-
-    /// How many milliseconds the lock lasts, rounded down. `None` if it has no TTL, or is not there.
-    fn left(&self, view: &mut View<'_>, name: &[u8]) -> Option<i64> {
-        let now = self.store.locks.now();
-        let held = view.holders(name).ok()?.iter().map(Record::ends);
-        let ends = held.max_by_key(|ends| (ends.is_none(), *ends))??;
-        let left = ends.saturating_duration_since(now).as_millis();
-        Some(i64::try_from(left).unwrap_or(i64::MAX))
     }
 
     pub(super) fn reply_granted(&self, token: FencingToken, replies: &mut Replies) {
@@ -415,157 +501,7 @@ fn unknown(text: &[u8]) -> Failed {
     ))
 }
 
-/// How many arguments a command about locks may have; `None` for all other commands.
-fn arguments(command: &[u8]) -> Option<RangeInclusive<usize>> {
-    Some(match command {
-        b"DBSIZE" => 0..=0,
-        b"FLUSHDB" | b"FLUSHALL" => 0..=1,
-        b"GET" | b"LLEN" | b"TYPE" | b"TTL" | b"PTTL" | b"PERSIST" | b"KEYS" => 1..=1,
-        b"DELEX" => 1..=3,
-        b"MGET" | b"DEL" | b"UNLINK" | b"EXISTS" | b"SCRIPT" => 1..=usize::MAX,
-        b"BLPOP" | b"DELIFEQ" | b"TENURE.UNLOCK" | b"TENURE.TOKEN" => 2..=2,
-        b"EXPIRE" | b"PEXPIRE" => 2..=3,
-        b"SET" => 2..=12,
-        b"SADD" | b"EVAL" | b"EVALSHA" => 2..=usize::MAX,
-        b"TENURE.RENEW" => 4..=8,
-        b"TENURE.LOCK" => 4..=9,
-        _ => return None,
-    })
-}
-
-/// A word that is a command or an option, in capital letters.
-#[derive(Clone, Copy)]
-struct Upper {
-    letters: [u8; 16],
-    length: usize,
-}
-
-/// A word that is too long for any of them is the empty one.
-fn upper(word: &[u8]) -> Upper {
-    let mut upper = Upper {
-        letters: [0; 16],
-        length: 0,
-    };
-    if let Some(letters) = upper.letters.get_mut(..word.len()) {
-        letters.copy_from_slice(word);
-        upper.letters.make_ascii_uppercase();
-        upper.length = word.len();
-    }
-    upper
-}
-
-impl std::ops::Deref for Upper {
-    type Target = [u8];
-
-    fn deref(&self) -> &[u8] {
-        &self.letters[..self.length]
-    }
-}
-
-fn few(command: &[u8]) -> Failed {
-    let name = String::from_utf8_lossy(command).to_lowercase();
-    Failed(format!(
-        "ERR wrong number of arguments for '{name}' command"
-    ))
-}
-
-/// Of all who have the lock. False if there is none.
-fn set_ttl_of_all(view: &mut View<'_>, name: &[u8], ttl: Option<Duration>) -> Result<bool, Failed> {
-    let held = view.holders(name)?.iter();
-    let values: Vec<Vec<u8>> = held.map(|held| held.value().to_vec()).collect();
-    let mut changed = false;
-    for value in values {
-        changed |= view.set_ttl(name, &value, ttl)?;
-    }
-    Ok(changed)
-}
-
-fn integer(word: &[u8]) -> Result<i64, Failed> {
-    // Most are short, and have no sign.
-    if matches!(word.len(), 1..=18) && word.iter().all(u8::is_ascii_digit) {
-        let add = |number, digit: &u8| number * 10 + i64::from(digit - b'0');
-        return Ok(word.iter().fold(0, add));
-    }
-    let text = std::str::from_utf8(word).ok();
-    let number = text.and_then(|text| text.parse().ok());
-    number.ok_or(NO_INTEGER.into())
-}
-
-/// For how long a client waits; `None` for as long as it takes.
-fn seconds(word: &[u8]) -> Result<Option<Duration>, Failed> {
-    let number = std::str::from_utf8(word)
-        .ok()
-        .and_then(|text| text.parse().ok());
-    let time = number.and_then(|number| Duration::try_from_secs_f64(number).ok());
-    let time = time.ok_or("ERR timeout is not a float or out of range")?;
-    Ok((!time.is_zero()).then_some(time))
-}
-
-fn token(word: &[u8]) -> Result<FencingToken, Failed> {
-    FencingToken::try_from(integer(word)?).map_err(|error| Failed(format!("ERR {error}")))
-}
-
-/// A TTL.
-fn milliseconds(word: &[u8]) -> Result<Duration, Failed> {
-    match u64::try_from(integer(word)?) {
-        Ok(millis) if millis > 0 => Ok(Duration::from_millis(millis)),
-        _ => Err("ERR invalid expire time".into()),
-    }
-}
-
-/// Whether a name is meant by a pattern with `*` and `?`. Takes time in the product of their lengths at most.
-fn matches(pattern: &[u8], name: &[u8]) -> bool {
-    let (mut at, mut of) = (0, 0);
-    // Where the last `*` stands, and what it has taken so far.
-    let mut star: Option<(usize, usize)> = None;
-    while of < name.len() {
-        match pattern.get(at) {
-            Some(b'*') => {
-                star = Some((at, of));
-                at += 1;
-            }
-            Some(&byte) if byte == b'?' || byte == name[of] => {
-                at += 1;
-                of += 1;
-            }
-            _ => match &mut star {
-                Some((place, taken)) => {
-                    *taken += 1;
-                    (at, of) = (*place + 1, *taken);
-                }
-                None => return false,
-            },
-        }
-    }
-    pattern[at..].iter().all(|&byte| byte == b'*')
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_pattern_means_what_it_says() {
-        for (pattern, name, meant) in [
-            ("*", "", true),
-            ("*", "a", true),
-            ("a*", "abc", true),
-            ("a*c", "abcbc", true),
-            ("a*d", "abc", false),
-            ("a?c", "abc", true),
-            ("a?c", "ac", false),
-            ("", "a", false),
-            ("*b*", "abc", true),
-            ("abc", "abc", true),
-            ("abc*", "ab", false),
-        ] {
-            assert_eq!(
-                matches(pattern.as_bytes(), name.as_bytes()),
-                meant,
-                "{pattern} {name}"
-            );
-        }
-        let long = "a".repeat(20_000);
-        assert!(!matches(b"*a*a*a*a*b", long.as_bytes()));
-    }
+/// The reply to `BLPOP`.
+pub(super) fn reply_signal(name: &[u8], replies: &mut Replies) {
+    replies.bulks([name, b"1"].iter());
 }

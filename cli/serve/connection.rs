@@ -6,6 +6,7 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::task::Poll;
 use std::time::Duration;
 
 use smallvec::SmallVec;
@@ -14,10 +15,8 @@ use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-#[cfg(feature = "cluster")]
-use super::cluster::Place;
-use super::commands::{Client, Next, Server, WRONG_TYPE, Wanted, text_of};
-use super::resp::{Limits, Parsed, Replies, parse};
+use super::commands::{CLOSED, Client, Next, Server, WRONG_TYPE, Wanted, reply_signal, text_of};
+use super::resp::{Limits, Parsed, Replies, parse, unquote};
 use super::store::{ENDLESS, WrongType};
 
 /// No command has more names and values than this.
@@ -90,34 +89,33 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
                     }
                     Ok(Parsed::Command(length)) => {
                         least = 1;
-                        let (server, next) = {
+                        unquote(&mut self.input[done..], &mut places);
+                        let next = {
                             let input = &self.input[done..];
                             let mut words = SmallVec::<[&[u8]; 8]>::new();
                             for place in &places {
                                 words.push(&input[place.clone()]);
                             }
-                            run(&self.server, &mut self.client, &words, &mut self.replies)
+                            self.server.run(&mut self.client, &words, &mut self.replies)
                         };
                         done += length;
                         match next {
                             Next::Go => {}
                             Next::Close => return self.send().await,
-                            Next::Wait(wanted) => {
+                            Next::Wait(server, wanted) => {
                                 self.input.drain(..done);
                                 done = 0;
                                 self.send().await?;
-                                let server = server.unwrap_or_else(|| Arc::clone(&self.server));
                                 if !self.wait(&server, &wanted, &mut ends).await? {
                                     return Ok(());
                                 }
                             }
-                            Next::Signal(name, patience) => {
+                            Next::Signal(server, names, patience) => {
                                 self.input.drain(..done);
                                 done = 0;
                                 self.send().await?;
-                                let server = server.unwrap_or_else(|| Arc::clone(&self.server));
                                 let patience = (patience, &mut ends);
-                                if !self.wait_for_signal(&server, &name, patience).await? {
+                                if !self.wait_for_signal(&server, &names, patience).await? {
                                     return Ok(());
                                 }
                             }
@@ -214,7 +212,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
     async fn wait_for_signal(
         &mut self,
         server: &Server,
-        name: &[u8],
+        names: &[Vec<u8>],
         (patience, ends): (Option<Duration>, &mut watch::Receiver<bool>),
     ) -> io::Result<bool> {
         if server.waiting.load(Ordering::Relaxed) >= server.options.max_waiting as u64 {
@@ -222,26 +220,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             return Ok(true);
         }
         let until = patience.and_then(|patience| Instant::now().checked_add(patience));
-        let awaited = server.while_open(|| server.store.await_signal(self.client.db, name));
-        let Some(awaited) = awaited else {
-            self.replies.error("TRYAGAIN the shard is moving");
+        let mut awaited = vec![];
+        for name in names {
+            match server.while_open(|| server.store.await_signal(self.client.db, name)) {
+                Some(Ok(Some(signal))) => {
+                    awaited.push(signal);
+                    continue;
+                }
+                Some(Ok(None)) => reply_signal(name, &mut self.replies),
+                Some(Err(WrongType)) => self.replies.error(WRONG_TYPE),
+                None => self.replies.error(CLOSED),
+            }
             return Ok(true);
-        };
-        let awaited = match awaited {
-            Ok(Some(awaited)) => self.wait_for(awaited.taken(), until, ends).await?,
-            Ok(None) => Waited::Done(()),
-            Err(WrongType) => {
-                self.replies.error(WRONG_TYPE);
-                return Ok(true);
-            }
-        };
-        match awaited {
-            Waited::Done(()) => {
-                self.replies.array(2);
-                self.replies.bulk(name);
-                self.replies.bulk(b"1");
-            }
-            Waited::TimedOut => self.replies.nil(),
+        }
+        let first = poll_fn(|context| {
+            let name = awaited.iter_mut().find_map(|signal| signal.poll(context));
+            name.map_or(Poll::Pending, Poll::Ready)
+        });
+        match self.wait_for(first, until, ends).await? {
+            Waited::Done(name) => reply_signal(name, &mut self.replies),
+            Waited::TimedOut => self.replies.nil_array(),
             Waited::Gone => return Ok(false),
         }
         Ok(true)
@@ -259,7 +257,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
         let _waits = scopeguard::guard((), |()| {
             server.waiting.fetch_sub(1, Ordering::Relaxed);
         });
-        let most = server.options.max_argument * 16;
+        let most = server.options.max_argument.saturating_mul(16);
         let patience = async {
             match until {
                 Some(until) => sleep_until(until).await,
@@ -282,33 +280,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<S> {
             }
         }
     }
-}
-
-/// Runs a command, if it has any words. Returns the server that it belongs to, if that is a shard's.
-fn run(
-    home: &Server,
-    client: &mut Client,
-    words: &[&[u8]],
-    replies: &mut Replies,
-) -> (Option<Arc<Server>>, Next) {
-    if words.is_empty() {
-        return (None, Next::Go);
-    }
-    #[cfg(feature = "cluster")]
-    if client.is_known {
-        match home.place(words) {
-            Place::Any => {}
-            Place::Here(server) => {
-                let next = server.run_if_open(client, words, replies);
-                return (Some(server), next);
-            }
-            Place::Elsewhere(text) => {
-                replies.error(&text);
-                return (None, Next::Go);
-            }
-        }
-    }
-    (None, home.run(client, words, replies))
 }
 
 /// How a client's wait ended.

@@ -1,85 +1,275 @@
-//! Recovery: the locks that a server takes over from its data directory.
+//! Recovery: the locks that a server takes over from its data directory, and the repair of a damaged one.
+//!
+//! | a saved lock | after a graceful shutdown | after a crash | after a repair of the snapshot or a journal |
+//! |---|---|---|---|
+//! | with a TTL | held | unconfirmed: it may have passed on since the snapshot | unconfirmed |
+//! | without a TTL | held | held: the journal has every change | unconfirmed |
+//! | unconfirmed | unconfirmed | unconfirmed | unconfirmed |
 
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::fs;
 use std::io::{self, Write};
+use std::mem::{discriminant, take};
+use std::path::Path;
 use std::time::Duration;
 
-use tenure::reservation::File;
+use tenure::FencingToken;
+use tenure::reservation::{File, ReservationError};
 
-use super::durable::{Change, Directory, Found, Saved};
+use super::durable::{
+    Change, Claim, Directory, Found, Locks, Lost, Saved, SavedMode, TOKENS, TOKENS_LOCK, reserved,
+};
 use super::options::Options;
 use super::store::{Refused, Store};
 use super::{commands, manager};
 
 /// The locks, and for how long none may be granted.
 pub(super) fn open(options: &Options) -> io::Result<(Store, Duration)> {
-    let mut builder = manager(options);
-    let (mut directory, mut found) = (None, Found::default());
-    if !options.in_memory {
-        std::fs::create_dir_all(&options.data)?;
-        let tokens = File::open(options.data.join("tokens")).map_err(io::Error::other)?;
-        builder = builder.reservation(tokens);
-        let (opened, saved) = Directory::open(&options.data)?;
-        (directory, found) = (Some(opened), saved);
+    if options.in_memory {
+        let locks = manager(options).build().map_err(io::Error::other)?;
+        return Ok((Store::new(locks, Duration::ZERO), Duration::ZERO));
     }
-    let locks = builder.build().map_err(io::Error::other)?;
+    let path = &options.data;
+    let claim = Claim::new(path)?;
+    let mut found = Found::read(path)?;
+    // Opening the tokens would replace a missing lock file, and the next start would find nothing wrong.
+    let tokens = if found.is_new || path.join(TOKENS_LOCK).exists() {
+        open_tokens(path, &mut found)?
+    } else {
+        if reserved(path)?.is_none() {
+            found.lose_tokens(path);
+        }
+        None
+    };
+    let Some(tokens) = tokens.filter(|_| found.damage.is_empty()) else {
+        return Err(refusal(path, &found));
+    };
+    let directory = Directory::open(claim, &found)?;
+    if found.is_new {
+        directory.save(Locks::default, Duration::ZERO, false)?;
+    }
+    let locks = manager(options)
+        .reservation(tokens)
+        .build()
+        .map_err(io::Error::other)?;
     let mut store = Store::new(locks, found.quiet);
-    // The files have all this already. They stay until the next snapshot.
-    restore(&store, &found)?;
-    if let Some(directory) = directory {
-        store.keep_in(directory);
-    }
+    restore(&store, recover(&mut found))
+        .map_err(|refused| io::Error::other(commands::text_of(&refused)))?;
+    store.keep_in(directory);
+    // Before any command: a final snapshot must not be found after a crash of this process.
+    store.save(false)?;
     Ok((store, found.quiet))
 }
 
-fn restore(store: &Store, found: &Found) -> io::Result<()> {
-    let failed = |refused| io::Error::other(commands::text_of(&refused));
-    for saved in &found.locks {
-        store.restore(saved).map_err(failed)?;
+/// `None` if the file is damaged or missing.
+fn open_tokens(path: &Path, found: &mut Found) -> io::Result<Option<File>> {
+    match File::options().create(found.is_new).open(path.join(TOKENS)) {
+        Err(ReservationError::Corrupt { .. }) => {
+            found.lose_tokens(path);
+            Ok(None)
+        }
+        opened => opened.map(Some).map_err(io::Error::other),
     }
-    for change in &found.changes {
+}
+
+/// Applies the journal to the snapshot, and sorts the locks by the table above.
+fn recover(found: &mut Found) -> Locks {
+    let is_whole = !found.has_lost(Lost::Locks);
+    let Locks { held, unconfirmed } = take(&mut found.locks);
+    let held = held
+        .into_iter()
+        .map(|lock| (is_whole && (found.is_final || lock.left.is_none()), lock));
+    // The locks of each name, and whether each is certain.
+    let mut names = HashMap::<_, Vec<(bool, Saved)>>::new();
+    for (is_certain, lock) in held.chain(unconfirmed.into_iter().map(|lock| (false, lock))) {
+        let locks = names
+            .entry((lock.db, lock.name.clone()))
+            .or_insert_with(|| Vec::with_capacity(1));
+        locks.push((is_certain, lock));
+    }
+    for change in take(&mut found.changes) {
         match change {
-            Change::Taken(saved) => {
-                let mut view = store.at_one(saved.db, &saved.name);
-                view.remove(&saved.name, Some(&saved.value))
-                    .map_err(failed)?;
-                drop(view);
-                let mut restored = store.restore(saved);
-                // This change came later, so the lock in its way has ended.
-                while matches!(restored, Err(Refused::Held)) {
-                    make_room(store, saved).map_err(failed)?;
-                    restored = store.restore(saved);
-                }
-                restored.map_err(failed)?;
+            Change::Taken(new) => {
+                let locks = names.entry((new.db, new.name.clone())).or_default();
+                let shares = |mode| {
+                    mode != SavedMode::Exclusive && discriminant(&mode) == discriminant(&new.mode)
+                };
+                locks.retain(|(_, old)| old.value != new.value && shares(old.mode));
+                locks.push((is_whole, new));
             }
             Change::Gone { db, name, value } => {
-                let mut view = store.at_one(*db, name);
-                view.remove(name, Some(value)).map_err(failed)?;
+                // The change may have given it a TTL, and the snapshot may have seen that already.
+                let locks = names.entry((db, name)).or_default();
+                locks.retain(|(_, old)| old.value != value || old.left.is_some());
             }
+        }
+    }
+    let mut locks = Locks::default();
+    for (is_certain, lock) in names.into_values().flatten() {
+        if is_certain {
+            locks.held.push(lock);
+        } else {
+            locks.unconfirmed.push(lock);
+        }
+    }
+    locks
+}
+
+fn restore(store: &Store, mut locks: Locks) -> Result<(), Refused> {
+    for lock in &locks.held {
+        store.restore(lock)?;
+    }
+    // There may be more of these than a semaphore has permits. The longest ones cover the others.
+    locks
+        .unconfirmed
+        .sort_by_key(|lock| Reverse(lock.left.unwrap_or(u64::MAX)));
+    for lock in &locks.unconfirmed {
+        match store.restore_unconfirmed(lock) {
+            Ok(()) | Err(Refused::Held) => {}
+            Err(refused) => return Err(refused),
         }
     }
     Ok(())
 }
 
-/// Ends what is in the way of a later lock: those with a TTL, since no change tells of their ends, or all if there are
-/// none.
-fn make_room(store: &Store, saved: &Saved) -> Result<(), Refused> {
-    let mut view = store.at_one(saved.db, &saved.name);
-    let held = view.holders(&saved.name).unwrap_or_default();
-    let have_ttl = held.iter().filter(|held| held.ends().is_some());
-    let over: Vec<Vec<u8>> = have_ttl.map(|held| held.value().to_vec()).collect();
-    if over.is_empty() {
-        view.remove(&saved.name, None)?;
+/// Says what is wrong with the directory, and how to go on safely.
+fn refusal(path: &Path, found: &Found) -> io::Error {
+    let mut lines =
+        vec!["the data directory is damaged, and clients may still hold its locks:".to_owned()];
+    lines.extend(
+        found
+            .damage
+            .iter()
+            .map(|damage| format!("  {}", damage.text)),
+    );
+    lines.push(
+        "Do not delete files or restore old copies: locks or tokens would be granted twice."
+            .to_owned(),
+    );
+    if found.has_lost(Lost::Locks) {
+        lines.push("Stop all clients that hold locks without a TTL.".to_owned());
     }
-    for value in over {
-        view.remove(&saved.name, Some(&value))?;
-    }
-    Ok(())
+    let (flag, token) = if found.has_lost(Lost::Tokens) {
+        (
+            " --tokens-above TOKEN",
+            "\nTOKEN must be above every token that was granted, also those that are not used yet: take the highest \
+             one that any client or resource has seen, and add 1000000000000.",
+        )
+    } else {
+        ("", "")
+    };
+    lines.push(format!(
+        "To repair it, run:\n  tenure serve --data {} --repair LONGEST_TTL{flag}\n\
+         LONGEST_TTL is the longest TTL that clients use, such as 30s or 1h. No lock is granted for that time.{token}",
+        path.display()
+    ));
+    io::Error::new(io::ErrorKind::InvalidData, lines.join("\n"))
 }
 
-/// Repairs the data directory.
-pub(super) fn repair(options: &Options, _out: &mut impl Write) -> io::Result<bool> {
-    let asked = (options.repair, options.tokens_above);
-    Err(io::Error::other(format!(
-        "no repair is possible: {asked:?}"
-    )))
+/// Rewrites the data directory from what can be read of it, and from the operator's bounds for the rest.
+///
+/// If it is interrupted, it can be run again. The waiting time is stored before the damaged snapshot is replaced.
+pub(super) fn repair(options: &Options, out: &mut impl Write) -> io::Result<bool> {
+    let path = &options.data;
+    let unused = || {
+        io::Error::other(format!(
+            "no server has used {}: check --data",
+            path.display()
+        ))
+    };
+    // With a bound for the tokens, a directory that is lost altogether can be replaced.
+    if !path.exists() && options.tokens_above.is_none() {
+        return Err(unused());
+    }
+    let claim = Claim::new(path)?;
+    let mut found = Found::read(path)?;
+    if found.is_new && !path.join(TOKENS_LOCK).exists() && options.tokens_above.is_none() {
+        return Err(unused());
+    }
+    let tokens = open_tokens(path, &mut found)?;
+    if found.has_lost(Lost::Tokens) && options.tokens_above.is_none() {
+        return Err(refusal(path, &found));
+    }
+    let above = options
+        .tokens_above
+        .map(|above| FencingToken::new(above.max(found.tokens)));
+    let above = above
+        .transpose()
+        .map_err(|error| io::Error::other(format!("--tokens-above: {error}")))?;
+
+    let longest = options.repair.unwrap_or_default();
+    // In a whole directory the purpose is to shorten the wait, after a client has asked for years by mistake.
+    found.quiet = if found.damage.is_empty() {
+        longest
+    } else {
+        longest.max(found.quiet)
+    };
+    let _tokens = match above {
+        Some(above) => Some(raise_tokens(path, tokens, above)?),
+        None => tokens,
+    };
+    let locks = recover(&mut found);
+    let mut report: Vec<_> = found
+        .damage
+        .iter()
+        .map(|damage| format!("repaired: {}", damage.text))
+        .collect();
+    report.extend(
+        locks
+            .unconfirmed
+            .iter()
+            .filter(|lock| lock.left.is_none())
+            .map(|lock| {
+                format!(
+                    "blocked until it is released or deleted: \"{}\" in database {}",
+                    lock.name.escape_ascii(),
+                    lock.db
+                )
+            }),
+    );
+    Directory::open(claim, &found)?.save(|| locks, found.quiet, true)?;
+    report.push(format!(
+        "Start the server now. It grants no lock for {:?}.",
+        found.quiet
+    ));
+    writeln!(out, "{}", report.join("\n"))?;
+    Ok(true)
+}
+
+/// Makes all later tokens higher than `above`. A file that could not be opened is replaced.
+fn raise_tokens(path: &Path, opened: Option<File>, above: FencingToken) -> io::Result<File> {
+    if opened.is_none() {
+        for file in [TOKENS, TOKENS_LOCK].map(|name| path.join(name)) {
+            if file.exists() {
+                fs::remove_file(file)?;
+            }
+        }
+    }
+    drop(opened);
+    File::options()
+        .above(above)
+        .open(path.join(TOKENS))
+        .map_err(io::Error::other)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_that_got_its_ttl_during_a_snapshot_is_not_forgotten() {
+        let (db, name, value) = (0, b"name".to_vec(), b"value".to_vec());
+        let lock = Saved {
+            db,
+            name: name.clone(),
+            value: value.clone(),
+            left: Some(60_000),
+            mode: SavedMode::Exclusive,
+        };
+        let mut found = Found::default();
+        found.locks.held.push(lock.clone());
+        found.changes.push(Change::Gone { db, name, value });
+        assert_eq!(recover(&mut found).unconfirmed, [lock]);
+    }
 }

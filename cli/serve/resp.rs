@@ -29,7 +29,9 @@ pub(super) enum Malformed {
     Arguments { most: usize },
     Argument { most: usize },
     Command { most: usize },
+    Count,
     Length,
+    Quotes,
     Expected { found: u8 },
     Line,
 }
@@ -41,7 +43,9 @@ impl fmt::Display for Malformed {
             Self::Arguments { most } => write!(f, "more than {most} arguments"),
             Self::Argument { most } => write!(f, "an argument of more than {most} bytes"),
             Self::Command { most } => write!(f, "a command of more than {most} bytes"),
-            Self::Length => f.write_str("invalid length"),
+            Self::Count => f.write_str("invalid multibulk length"),
+            Self::Length => f.write_str("invalid bulk length"),
+            Self::Quotes => f.write_str("unbalanced quotes in request"),
             Self::Expected { found } => {
                 write!(f, "expected '$', got '{}'", found.escape_ascii())
             }
@@ -55,7 +59,8 @@ const LINE: usize = 64 * 1024;
 /// A number with its sign.
 const DIGITS: usize = 20;
 
-/// Reads the first command of `input`, and puts the places of its arguments into the list.
+/// Reads the first command of `input`, and puts the places of its arguments into the list. Those of an inline
+/// command have yet to be [unquoted](unquote).
 pub(super) fn parse(
     input: &[u8],
     arguments: &mut Vec<Range<usize>>,
@@ -74,7 +79,7 @@ fn parse_array(
     arguments: &mut Vec<Range<usize>>,
     limits: Limits,
 ) -> Result<Parsed, Malformed> {
-    let Some((count, mut at)) = number(input, 1)? else {
+    let Some((count, mut at)) = number(input, 1).map_err(|_| Malformed::Count)? else {
         return Ok(Parsed::Incomplete(input.len() + 1));
     };
     // No arguments are no command, which is allowed.
@@ -122,7 +127,7 @@ fn number(input: &[u8], begin: usize) -> Result<Option<(i64, usize)>, Malformed>
     // Most have one or two digits.
     match *line {
         [one @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some((i64::from(one - b'0'), begin + 3))),
-        [ten @ b'0'..=b'9', one @ b'0'..=b'9', b'\r', b'\n', ..] => {
+        [ten @ b'1'..=b'9', one @ b'0'..=b'9', b'\r', b'\n', ..] => {
             let number = i64::from(ten - b'0') * 10 + i64::from(one - b'0');
             Ok(Some((number, begin + 4)))
         }
@@ -145,9 +150,18 @@ fn long_number(line: &[u8], begin: usize) -> Result<Option<(i64, usize)>, Malfor
         Some(_) => return Err(Malformed::Length),
         None => return Ok(None),
     }
-    let digits = std::str::from_utf8(&line[..end]).map_err(|_| Malformed::Length)?;
-    let number = digits.parse().map_err(|_| Malformed::Length)?;
+    let number = integer(&line[..end]).ok_or(Malformed::Length)?;
     Ok(Some((number, begin + end + 2)))
+}
+
+/// An integer in its one spelling: no plus sign, no leading zero, no space.
+pub(super) fn integer(word: &[u8]) -> Option<i64> {
+    match word {
+        [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] => {
+            str::from_utf8(word).ok()?.parse().ok()
+        }
+        _ => None,
+    }
 }
 
 /// A command that a person has typed: words, until the end of the line.
@@ -170,8 +184,12 @@ fn parse_line(
         let Some(begin) = word.map(|skipped| at + skipped) else {
             break;
         };
-        let length = input[begin..end].iter().position(is_space);
-        at = length.map_or(end, |length| begin + length);
+        let mut bytes = 0;
+        at = begin + inline_word(&input[begin..end], |_| bytes += 1)?;
+        if bytes > limits.argument {
+            let most = limits.argument;
+            return Err(Malformed::Argument { most });
+        }
         if arguments.len() == limits.arguments {
             let most = limits.arguments;
             return Err(Malformed::Arguments { most });
@@ -179,6 +197,53 @@ fn parse_line(
         arguments.push(begin..at);
     }
     Ok(Parsed::Command(end + 1))
+}
+
+/// Reads the word at the beginning of `line`, passes on the bytes that it stands for, and returns its length.
+fn inline_word(line: &[u8], mut put: impl FnMut(u8)) -> Result<usize, Malformed> {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16).unwrap_or(0) as u8;
+    let is_end = |rest: &[u8]| rest.first().is_none_or(u8::is_ascii_whitespace);
+    let (mut at, mut quote) = (0, None);
+    loop {
+        let (byte, length) = match (quote, &line[at..]) {
+            (None, rest) if is_end(rest) => return Ok(at),
+            (None, [open @ (b'"' | b'\''), ..]) => {
+                (at, quote) = (at + 1, Some(*open));
+                continue;
+            }
+            (Some(b'"'), [b'\\', b'x', high, low, ..])
+                if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
+            {
+                (digit(high) * 16 + digit(low), 4)
+            }
+            (Some(b'"'), [b'\\', escaped, ..]) => {
+                let known = b"nrtba".iter().position(|letter| letter == escaped);
+                (known.map_or(*escaped, |at| b"\n\r\t\x08\x07"[at]), 2)
+            }
+            (Some(b'\''), [b'\\', b'\'', ..]) => (b'\'', 2),
+            (Some(quote), [close, rest @ ..]) if *close == quote => {
+                return is_end(rest).then_some(at + 1).ok_or(Malformed::Quotes);
+            }
+            (_, [byte, ..]) => (*byte, 1),
+            (_, []) => return Err(Malformed::Quotes),
+        };
+        put(byte);
+        at += length;
+    }
+}
+
+/// Removes quotes and escapes from the arguments that [`parse`] has found, in place, if the command is an inline one.
+pub(super) fn unquote(command: &mut [u8], arguments: &mut [Range<usize>]) {
+    if command.starts_with(b"*") {
+        return;
+    }
+    for place in arguments {
+        let mut word = vec![];
+        // `parse` has checked it.
+        let _ = inline_word(&command[place.clone()], |byte| word.push(byte));
+        place.end = place.start + word.len();
+        command[place.clone()].copy_from_slice(&word);
+    }
 }
 
 /// Replies that have yet to be sent.
@@ -246,6 +311,29 @@ impl Replies {
     pub(super) fn nil(&mut self) {
         let nil: &[u8] = if self.is_3 { b"_\r\n" } else { b"$-1\r\n" };
         self.bytes.extend_from_slice(nil);
+    }
+
+    /// The nil of a command that answers with an array otherwise.
+    pub(super) fn nil_array(&mut self) {
+        let nil: &[u8] = if self.is_3 { b"_\r\n" } else { b"*-1\r\n" };
+        self.bytes.extend_from_slice(nil);
+    }
+
+    /// Text for people to read.
+    pub(super) fn verbatim(&mut self, text: &str) {
+        if self.is_3 {
+            self.bytes
+                .extend(format!("={}\r\ntxt:{text}\r\n", text.len() + 4).bytes());
+        } else {
+            self.text(text);
+        }
+    }
+
+    pub(super) fn bulks(&mut self, all: impl ExactSizeIterator<Item: AsRef<[u8]>>) {
+        self.array(all.len());
+        for bytes in all {
+            self.bulk(bytes.as_ref());
+        }
     }
 
     pub(super) fn bulk_or_nil(&mut self, bytes: Option<&[u8]>) {
@@ -330,8 +418,8 @@ mod tests {
             ("*1\r\n$-1\r\n", Malformed::Length),
             ("*1\r\n$x\r\n", Malformed::Length),
             ("*1\r\n$1\r\nab\r\n", Malformed::Length),
-            ("*99999999999999999999999", Malformed::Length),
-            ("*1\rx", Malformed::Length),
+            ("*99999999999999999999999", Malformed::Count),
+            ("*1\rx", Malformed::Count),
         ] {
             assert_eq!(read(input.as_bytes()), Err(wrong), "{input:?}");
             assert!(wrong.to_string().starts_with("ERR "));

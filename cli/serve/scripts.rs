@@ -22,12 +22,20 @@ pub(super) enum Does {
     DeleteAll,
     /// Sets the TTL of all keys if the client has all.
     Expire,
-    /// The same in seconds.
+    /// The same, but a TTL that is not positive changes nothing.
+    ExpireIfPositive,
+    /// The same by `SET`, so a TTL that is not positive is an error.
+    SetAgain,
+    /// `Expire` in seconds.
     ExpireSeconds,
     /// The same in seconds, and 0 is for no TTL.
     ExpireOrPersist,
-    /// Adds to the TTL if the client has the key, or sets it if `ARGV[3]` is not 0. Nothing if the key has no TTL.
+    /// Adds to the TTL if the client has the key. Nothing if the key has no TTL.
+    Add,
+    /// The same if `ARGV[3]` is 0; otherwise it sets the TTL.
     Extend,
+    /// The same, but a TTL that is not positive changes nothing.
+    ExtendIfPositive,
     /// Takes all keys if all are free.
     Take,
     /// The same, and no TTL if the argument is empty.
@@ -71,6 +79,8 @@ pub(super) enum Answer {
 /// The meaning of a script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meaning {
+    /// The number of keys that its text names. Further keys of a call are left alone.
+    pub(super) keys: usize,
     pub(super) does: Does,
     /// If it did so.
     pub(super) done: Answer,
@@ -81,7 +91,7 @@ pub(super) struct Meaning {
 }
 
 /// The SHA-1 sum of a text, in hexadecimal, as clients send it.
-type Sum = [u8; 40];
+pub(super) type Sum = [u8; 40];
 type Table = HashMap<Sum, Meaning, RandomState>;
 
 /// The known scripts by their sums.
@@ -149,7 +159,9 @@ fn words(text: &[u8]) -> Option<String> {
             if comment.starts_with('[') {
                 return None;
             }
-            rest = comment.split_once('\n').map_or("", |(_, next)| next);
+            rest = comment
+                .split_once(['\n', '\r'])
+                .map_or("", |(_, next)| next);
         } else if first == ';' {
             rest = &rest[1..];
         } else {
@@ -191,12 +203,20 @@ fn lines() -> impl Iterator<Item = &'static str> {
 fn read(line: &str) -> Option<(Sum, Meaning)> {
     let mut words = line.split(' ');
     let sum = from_hex(words.next()?.as_bytes())?;
+    let keys = match words.next()? {
+        "all" => usize::MAX,
+        number => number.parse().ok()?,
+    };
     let does = match words.next()? {
         "delete" => Does::Delete,
         "delete-all" => Does::DeleteAll,
         "expire" => Does::Expire,
         "expire-seconds" => Does::ExpireSeconds,
         "expire-or-persist" => Does::ExpireOrPersist,
+        "expire-if-positive" => Does::ExpireIfPositive,
+        "set-again" => Does::SetAgain,
+        "add" => Does::Add,
+        "extend-if-positive" => Does::ExtendIfPositive,
         "extend" => Does::Extend,
         "take" => Does::Take,
         "take-forever" => Does::TakeForever,
@@ -223,6 +243,7 @@ fn read(line: &str) -> Option<(Sum, Meaning)> {
         })
     };
     let meaning = Meaning {
+        keys,
         does,
         done: answer()?,
         other: answer()?,
@@ -266,6 +287,8 @@ mod tests {
             "'",
             "--[[ if redis",
             "é",
+            // A carriage return ends a comment.
+            "--\rdo return 0 end\nif redis.call('get',KEYS[1]) == ARGV[1] then return redis.call('del',KEYS[1]) end",
             // Others have the lock, or it is another's argument.
             r#"if redis.call("get",KEYS[1]) ~= ARGV[1] then return redis.call("del",KEYS[1]) else return 0 end"#,
             r#"if redis.call("get",KEYS[1]) == ARGV[2] then return redis.call("del",KEYS[1]) else return 0 end"#,

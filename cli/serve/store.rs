@@ -11,15 +11,20 @@
 //! store/record.rs      what stands under a name
 //! store/view.rs        what a command does with its names
 //! store/signals.rs     how clients of python-redis-lock wait
+//! store/watch.rs       watches and pins, for transactions
+//! store/unconfirmed.rs locks that may have been lost before a crash
 //! ```
 
 mod record;
 mod signals;
+mod unconfirmed;
 mod view;
+mod watch;
 
 use std::collections::{HashMap, VecDeque};
 use std::hash::BuildHasher;
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use foldhash::fast::RandomState;
@@ -29,10 +34,13 @@ use tenure::reservation::Authority;
 use tenure::{AcquireError, FencingToken, Key, LockManager, Mode, OwnerId, RenewError, Timestamp};
 use tokio::sync::oneshot;
 
-use super::durable::{Change, Directory, Saved};
+use super::durable::{Change, Directory, Locks, Saved, millis_up};
+use record::Entry;
 pub(super) use record::Record;
-use record::{Content, Entry};
+use unconfirmed::Unconfirmed;
 pub(super) use view::View;
+pub(super) use watch::Watch;
+use watch::Watches;
 
 const SHARDS: usize = 64;
 
@@ -80,8 +88,10 @@ pub(super) struct Store {
     /// Clients choose the names: which of them fall together must not be known to them.
     hasher: RandomState,
     directory: Option<Directory>,
+    watches: Arc<Watches>,
+    unconfirmed: Unconfirmed,
     /// Signals that nobody has taken at once, and when they end.
-    signals: Mutex<VecDeque<(Timestamp, Key)>>,
+    signals: Mutex<VecDeque<(Duration, Key)>>,
     /// Clients that wait for a signal.
     waiting: Mutex<HashMap<Key, VecDeque<oneshot::Sender<()>>>>,
     /// Until then, any lock may be out that the process before this one has granted.
@@ -102,6 +112,8 @@ impl Store {
             signals: Mutex::default(),
             waiting: Mutex::default(),
             directory: None,
+            watches: Arc::default(),
+            unconfirmed: Unconfirmed::default(),
             least: Duration::ZERO,
         }
     }
@@ -109,6 +121,16 @@ impl Store {
     /// From now on, locks outlive the process. Those that are there already are in the directory.
     pub(super) fn keep_in(&mut self, directory: Directory) {
         self.directory = Some(directory);
+    }
+
+    /// The time of the manager's clock. Not a [`Timestamp`], which ends after 584 years: clients may ask for more.
+    fn now(&self) -> Duration {
+        Duration::from_nanos(self.locks.now().as_nanos())
+    }
+
+    /// The time until a deadline, if there is one.
+    fn left(&self, ends: Option<Duration>) -> Option<Duration> {
+        ends.map(|ends| ends.saturating_sub(self.now()))
     }
 
     /// Whether it is too early for new locks.
@@ -171,7 +193,7 @@ impl Store {
         ttl: Duration,
     ) -> Result<Option<FencingToken>, Refused> {
         let mut view = self.at_one(db, name);
-        view.cover(Some(ttl))?;
+        self.cover(Some(ttl))?;
         // The time of the lock begins now.
         let (key, token) = (lease.key(), lease.token());
         let until = self.least_end(ttl);
@@ -179,7 +201,7 @@ impl Store {
             return Ok(None);
         };
         check(until, || end)?;
-        let ends = Some(self.locks.now().saturating_add(ttl));
+        let ends = Some(self.now() + ttl);
         view.insert(name, value, lease, ends);
         Ok(Some(token))
     }
@@ -196,6 +218,7 @@ impl Store {
             let hash = self.hash(lease.key);
             let mut shard = self.shards[Self::shard_of(hash)].lock();
             let is_meant = |lock: &Record| lock.token() == lease.token;
+            self.end_unconfirmed(lease.key, is_meant);
             let found = shard.find_entry(hash, |entry| {
                 let (db, name) = entry.name();
                 entry
@@ -219,61 +242,64 @@ impl Store {
 
     /// Has the leases of locks that last longer than `time` last as long as they do, or as long as a lease may.
     pub(super) fn renew_longer_than(&self, time: Duration) {
+        let renew = |key, lock: &Record| {
+            let left = self.left(lock.ends());
+            if left.is_none_or(|left| left > time) {
+                // If the lease is over, so is the lock.
+                let _ = self.locks.renew(key, lock.token(), lease_length(left));
+            }
+        };
+        self.for_each_lock(renew);
+        self.for_each_unconfirmed(renew);
+    }
+
+    fn for_each_lock(&self, mut visit: impl FnMut(Key, &Record)) {
         for shard in &self.shards {
             for entry in &*shard.lock() {
-                let far = self.locks.now().saturating_add(time);
-                let locks = entry.locks().unwrap_or_default().iter();
-                for lock in locks.filter(|lock| lock.ends().is_none_or(|ends| ends > far)) {
-                    // If the lease is over, so is the lock.
-                    let left = lock
-                        .ends()
-                        .map(|ends| ends.saturating_duration_since(self.locks.now()));
-                    let length = left.map_or(ENDLESS, |left| left.min(ENDLESS));
-                    let (db, name) = entry.name();
-                    let _ = self.locks.renew(self.key(db, name), lock.token(), length);
+                let (db, name) = entry.name();
+                for lock in entry.locks().unwrap_or_default() {
+                    visit(self.key(db, name), lock);
                 }
             }
         }
     }
 
-    /// Saves all locks. If the server `ends`, no lock may be taken any more.
-    pub(super) fn save(&self, ends: bool) -> io::Result<()> {
+    /// Saves all locks. If this snapshot `is_final`, no command may run any more.
+    pub(super) fn save(&self, is_final: bool) -> io::Result<()> {
+        let collect = || {
+            let mut unconfirmed = vec![];
+            self.for_each_unconfirmed(|key, lock| unconfirmed.extend(self.saved(key, lock)));
+            Locks {
+                held: self.collect(),
+                unconfirmed,
+            }
+        };
         match &self.directory {
-            Some(directory) => directory.save(|| self.collect(), self.quiet_for(), ends),
+            Some(directory) => directory.save(collect, self.quiet_for(), is_final),
             None => Ok(()),
         }
     }
 
     pub(super) fn collect(&self) -> Vec<Saved> {
         let mut saved = vec![];
-        for shard in &self.shards {
-            let shard = shard.lock();
-            let now = self.locks.now();
-            for entry in &*shard {
-                let (db, name) = entry.name();
-                let key = self.key(db, name);
-                let locks = entry.locks().unwrap_or_default().iter();
-                saved.extend(locks.filter(|lock| self.is_live(key, lock)).map(|lock| {
-                    Saved {
-                        left: lock
-                            .ends()
-                            .map(|ends| millis_up(ends.saturating_duration_since(now))),
-                        ..saved_of(lock)
-                    }
-                }));
-            }
-        }
+        self.for_each_lock(|key, lock| saved.extend(self.saved(key, lock)));
         saved
+    }
+
+    /// `None` if the lock is over.
+    fn saved(&self, key: Key, lock: &Record) -> Option<Saved> {
+        self.is_live(key, lock).then(|| Saved {
+            left: self.left(lock.ends()).map(millis_up),
+            ..saved_of(lock)
+        })
     }
 
     /// Takes a lock again that an earlier process has granted. It gets a new token.
     pub(super) fn restore(&self, saved: &Saved) -> Result<(), Refused> {
         let mut view = self.at_one(saved.db, &saved.name);
-        // A lock that was about to end is there for a moment.
-        let ttl = saved.left.map(|left| Duration::from_millis(left.max(1)));
         let owner = OwnerId(0);
         let mode = Mode::from(saved.mode);
-        view.grant(&saved.name, &saved.value, owner, ttl, mode)
+        view.grant(&saved.name, &saved.value, owner, saved.ttl(), mode)
             .map(drop)
     }
 
@@ -298,9 +324,9 @@ impl Store {
     /// Whether something stands under the entry's name.
     fn is_there(&self, entry: &Entry) -> bool {
         if let Entry::Rare(rare) = entry
-            && let Content::Signal(until) = &rare.content
+            && let Some(ends) = rare.ends
         {
-            return self.locks.now() < *until;
+            return self.now() < ends;
         }
         let (db, name) = entry.name();
         let key = self.key(db, name);
@@ -310,6 +336,11 @@ impl Store {
 
     /// Deletes everything in a database, or in all.
     pub(super) fn clear(&self, db: Option<u32>) -> Result<(), Refused> {
+        let mut unconfirmed = vec![];
+        self.for_each_unconfirmed(|key, _| unconfirmed.push(key));
+        for key in unconfirmed {
+            self.end_unconfirmed(key, |lock| db.is_none_or(|db| db == lock.text().db));
+        }
         for shard in &self.shards {
             let mut failed = Ok(());
             shard.lock().retain(|entry| {
@@ -352,6 +383,14 @@ impl Store {
         Ok(())
     }
 
+    /// Called before a lock is granted or prolonged, under the lock of its name's shard.
+    fn cover(&self, ttl: Option<Duration>) -> io::Result<()> {
+        match (&self.directory, ttl) {
+            (Some(directory), Some(ttl)) => directory.cover(ttl),
+            _ => Ok(()),
+        }
+    }
+
     fn note(&self, change: impl FnOnce() -> Change) -> io::Result<()> {
         match &self.directory {
             Some(directory) => directory.note(&change()),
@@ -389,7 +428,7 @@ fn gone(lock: &Record) -> Change {
     }
 }
 
-/// Rounded up, so that no lock ends early.
-fn millis_up(time: Duration) -> u64 {
-    u64::try_from(time.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+/// The TTL of the lease for a lock with that TTL.
+fn lease_length(ttl: Option<Duration>) -> Duration {
+    ttl.map_or(ENDLESS, |ttl| ttl.min(ENDLESS))
 }

@@ -10,7 +10,10 @@ use libfuzzer_sys::fuzz_target;
 #[path = "../../cli/serve/resp.rs"]
 mod resp;
 
-use resp::{Limits, Parsed, parse};
+#[path = "../../cli/serve/glob.rs"]
+mod glob;
+
+use resp::{Limits, Parsed, parse, unquote};
 
 const LIMITS: Limits = Limits {
     arguments: 16,
@@ -41,6 +44,15 @@ fuzz_target!(|data: &[u8]| {
                     matches!(part, Ok(Parsed::Incomplete(least)) if least >= length),
                     "{part:?}"
                 );
+                let mut command = rest[..length].to_vec();
+                unquote(&mut command, &mut places);
+                for word in places.iter().map(|place| &command[place.clone()]) {
+                    assert!(word.len() <= LIMITS.argument);
+                    // Any word is a pattern. With its bytes escaped, it matches itself.
+                    glob::matches(word, &command);
+                    let escaped: Vec<u8> = word.iter().flat_map(|&byte| [b'\\', byte]).collect();
+                    assert!(glob::matches(&escaped, word));
+                }
                 rest = &rest[length..];
             }
             Ok(Parsed::Incomplete(least)) => {

@@ -4,7 +4,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use super::servers::{Etcd, Postgres, unique};
-use super::{Client, Error, Nil, Reply, Server, text};
+use super::transactions::transact;
+use super::{Array, Client, Error, Nil, Number, Reply, Server, text};
 
 const LOCKS: usize = 20;
 const SHARDS: usize = 4;
@@ -125,4 +126,46 @@ fn locks_go_with_their_shards_in_etcd() {
         let left = runtime.block_on(client.get(name, None)).expect("it runs");
         assert_eq!(left.count(), 0, "the next opening removes them");
     }
+}
+
+#[test]
+fn a_transaction_has_one_slot_and_its_watch_ends_when_the_shard_moves() {
+    let (etcd, name) = (Etcd::shared(), unique("cluster"));
+    let store = etcd.endpoint().replace("http://", "etcd://");
+    let directory = tempfile::tempdir().expect("a directory");
+    let start = || {
+        Server::start(
+            directory.path(),
+            &["--cluster", &name, "--store", &store, "--shards", "2"],
+        )
+    };
+    let first = start();
+    let (mut client, mut other) = (first.client(), first.client());
+    // One in each shard.
+    let names = ["a", "b"];
+    for name in names {
+        assert_eq!(ask(&mut client, &format!("SET {name} mine")), text("OK"));
+    }
+    assert!(
+        matches!(transact(&mut client, &["DEL a", "DEL b"]), Error(why) if why.starts_with("CROSSSLOT"))
+    );
+    assert_eq!(
+        transact(&mut client, &["GET a", "DBSIZE"]),
+        Array(vec![text("mine"), Number(2)])
+    );
+
+    for name in names {
+        assert_eq!(client.ask(&format!("WATCH {name}")), text("OK"));
+    }
+    let second = start();
+    let began = Instant::now();
+    while second.client().ask("DBSIZE") != Number(1) {
+        assert!(began.elapsed() < Duration::from_secs(60), "no shard moves");
+        thread::sleep(Duration::from_millis(20));
+    }
+    second.end();
+    for name in names {
+        assert_eq!(ask(&mut other, &format!("GET {name}")), text("mine"));
+    }
+    assert_eq!(transact(&mut client, &["DEL a"]), Nil);
 }

@@ -7,12 +7,14 @@ mod like_redis;
 mod options;
 #[cfg(feature = "quorum-servers")]
 mod quorum;
+mod recovery;
 #[cfg(feature = "cluster")]
 mod released_cluster;
 #[cfg(feature = "cluster")]
 #[path = "../common/servers.rs"]
 mod servers;
 mod signals;
+mod transactions;
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{SocketAddr, TcpStream};
@@ -71,8 +73,8 @@ impl Client {
             b'+' => text(rest),
             b'-' => Error(rest.to_owned()),
             b':' => Number(number()),
+            b'$' | b'*' if number() < 0 => Nil,
             b'*' => Array((0..number()).map(|_| self.read()).collect()),
-            b'$' if number() < 0 => Nil,
             b'$' => {
                 let mut bytes = vec![0; usize::try_from(number()).expect("a length") + 2];
                 self.replies.read_exact(&mut bytes).expect("the rest");
@@ -177,6 +179,40 @@ fn a_lock_is_taken_kept_and_given_back_by_its_value() {
     });
 }
 
+/// By their sums: the scripts of redis-py 8.2, and those of redlock (npm) 5, which name all their keys.
+#[test]
+fn the_scripts_of_current_clients_renew_and_take_what_they_name() {
+    let (renew, extend) = (
+        "86adac77e1e4eac7090cbbe12386ad98a2b4124c",
+        "f335028e570b0f7f958d558097d9857b8dd9b09b",
+    );
+    let take = "96da70f7716f27d278a5218544df37fd8b0a5e4c";
+    with_server(&["--in-memory"], |server| {
+        let mut client = server.client();
+        assert_eq!(
+            client.ask(&format!("EVALSHA {take} 3 a b a mine 100000")),
+            Number(3)
+        );
+        for (script, arguments, seconds) in [
+            (renew, "200000", 200),
+            (renew, "0", 200),
+            (extend, "100000 0", 300),
+            (extend, "0 1", 300),
+            (extend, "500000 1", 500),
+        ] {
+            assert_eq!(
+                client.ask(&format!("EVALSHA {script} 2 a b mine {arguments}")),
+                Number(1)
+            );
+            assert!(
+                (seconds - 50..=seconds).contains(&client.token("TTL a")),
+                "{arguments}"
+            );
+            assert!(matches!(client.ask("TTL b"), Number(1..=100)));
+        }
+    });
+}
+
 /// A token rises with each holder, and stays with one who prolongs the lock.
 #[test]
 fn a_client_that_knows_of_tokens_can_ask_for_its_own() {
@@ -201,6 +237,40 @@ fn a_client_that_knows_of_tokens_can_ask_for_its_own() {
         }
         assert_eq!(client.ask("TENURE.TOKEN lock a"), Nil);
         assert_eq!(client.ask("MGET none none:token"), Array(vec![Nil, Nil]));
+    });
+}
+
+#[test]
+fn a_real_lock_comes_before_the_token_of_another() {
+    with_server(&["--in-memory"], |server| {
+        let mut client = server.client();
+        let token = client.token("TENURE.LOCK refresh:token mine PX 60000");
+        for other in ["DEL refresh", "SADD refresh member", "SET refresh other"] {
+            client.ask(other);
+            assert_eq!(client.ask("GET refresh:token"), text("mine"));
+            let both = Array(vec![text("mine"), text(&token.to_string())]);
+            assert_eq!(client.ask("MGET refresh:token refresh:token:token"), both);
+        }
+    });
+}
+
+#[test]
+fn the_body_of_an_http_request_is_not_executed() {
+    with_server(&["--in-memory"], |server| {
+        server.client().ask("SET lock mine");
+        for head in [
+            "POST / HTTP/1.0",
+            "PUT / HTTP/1.1\r\nHost: localhost",
+            "GET / HTTP/1.1\r\nhost:localhost",
+        ] {
+            let mut browser = server.client().replies.into_inner();
+            let request = format!("{head}\r\n\r\nFLUSHALL\r\nQUIT\r\n");
+            browser
+                .write_all(request.as_bytes())
+                .expect("it is connected");
+            assert_eq!(std::io::read_to_string(browser).expect("it is closed"), "");
+            assert_eq!(server.client().ask("GET lock"), text("mine"));
+        }
     });
 }
 

@@ -1,45 +1,11 @@
 //! What clients of a cluster ask: which node has which slots. And where a command belongs.
 
-use super::{Client, Done, Failed, Next, Server, few, upper};
-use crate::serve::cluster::{Cluster, Place, SLOTS};
-use crate::serve::resp::Replies;
+use std::sync::Arc;
 
-/// What clients have to know of commands to find their names: how many words, the first name, the last one and the
-/// step.
-const COMMANDS: [(&str, i64, [i64; 3]); 32] = [
-    ("get", 2, [1, 1, 1]),
-    ("set", -3, [1, 1, 1]),
-    ("mget", -2, [1, -1, 1]),
-    ("del", -2, [1, -1, 1]),
-    ("unlink", -2, [1, -1, 1]),
-    ("exists", -2, [1, -1, 1]),
-    ("delex", -2, [1, 1, 1]),
-    ("delifeq", 3, [1, 1, 1]),
-    ("type", 2, [1, 1, 1]),
-    ("expire", -3, [1, 1, 1]),
-    ("pexpire", -3, [1, 1, 1]),
-    ("ttl", 2, [1, 1, 1]),
-    ("pttl", 2, [1, 1, 1]),
-    ("persist", 2, [1, 1, 1]),
-    ("llen", 2, [1, 1, 1]),
-    ("sadd", -3, [1, 1, 1]),
-    ("blpop", -3, [1, -2, 1]),
-    ("tenure.lock", -5, [1, 1, 1]),
-    ("tenure.renew", -5, [1, 1, 1]),
-    ("tenure.unlock", 3, [1, 1, 1]),
-    ("tenure.token", 3, [1, 1, 1]),
-    ("eval", -3, [0, 0, 0]),
-    ("evalsha", -3, [0, 0, 0]),
-    ("script", -2, [0, 0, 0]),
-    ("keys", 2, [0, 0, 0]),
-    ("dbsize", 1, [0, 0, 0]),
-    ("flushdb", -1, [0, 0, 0]),
-    ("flushall", -1, [0, 0, 0]),
-    ("ping", -1, [0, 0, 0]),
-    ("info", -1, [0, 0, 0]),
-    ("client", -2, [0, 0, 0]),
-    ("cluster", -2, [0, 0, 0]),
-];
+use super::arguments::upper;
+use super::{Failed, Server};
+use crate::serve::cluster::{Cluster, SLOTS};
+use crate::serve::resp::Replies;
 
 /// The slot of a name, as all clients compute it. Of a name with `{…}`, only that part counts.
 fn slot(name: &[u8]) -> usize {
@@ -63,115 +29,46 @@ fn slot(name: &[u8]) -> usize {
 }
 
 impl Server {
-    /// The server of the shard that a command is about, if this is a cluster.
-    pub(in crate::serve) fn place(&self, words: &[&[u8]]) -> Place {
+    /// The server of the shard that has these keys. `None` if there are none, or this is no cluster.
+    pub(super) fn route<'k>(
+        &self,
+        keys: impl Iterator<Item = &'k [u8]>,
+    ) -> Result<Option<Arc<Self>>, Failed> {
         let Some(cluster) = &self.cluster else {
-            return Place::Any;
+            return Ok(None);
         };
-        let mut slots = names(words)
-            .iter()
-            .map(|name| (slot(self.lock_of(name)), slot(name)));
+        let mut slots = keys.map(|name| (slot(self.lock_of(name)), slot(name)));
         let Some((of_lock, asked)) = slots.next() else {
-            return Place::Any;
+            return Ok(None);
         };
         if slots.any(|(other, _)| other != of_lock) {
-            let text = "CROSSSLOT Keys in request don't hash to the same slot";
-            return Place::Elsewhere(text.to_owned());
+            return Err("CROSSSLOT Keys in request don't hash to the same slot".into());
         }
-        cluster.place(of_lock, asked)
-    }
-
-    /// Runs a command, if the shard is still served here.
-    pub(in crate::serve) fn run_if_open(
-        &self,
-        client: &mut Client,
-        words: &[&[u8]],
-        replies: &mut Replies,
-    ) -> Next {
-        let is_open = self.is_open.read();
-        if *is_open {
-            return self.run(client, words, replies);
-        }
-        replies.error("TRYAGAIN the shard is moving");
-        Next::Go
-    }
-
-    /// Waits until all commands have ended. No other begins.
-    pub(in crate::serve) fn close(&self) {
-        *self.is_open.write() = false;
-    }
-
-    /// `COMMAND`: clients of a cluster find out from it which words are names.
-    pub(super) fn list_commands(replies: &mut Replies) {
-        replies.array(COMMANDS.len());
-        for (name, words, names) in COMMANDS {
-            replies.array(6);
-            replies.text(name);
-            replies.number(words);
-            replies.array(1);
-            let is_script = matches!(name, "eval" | "evalsha");
-            replies.simple(if is_script { "movablekeys" } else { "fast" });
-            for place in names {
-                replies.number(place);
-            }
-        }
-    }
-
-    /// `CLUSTER SLOTS`, `SHARDS`, `NODES`, `INFO`, `MYID`, `KEYSLOT name`.
-    pub(super) fn cluster_command(&self, rest: &[&[u8]], replies: &mut Replies) -> Done {
-        let Some(cluster) = &self.cluster else {
-            return Err("ERR This instance has cluster support disabled".into());
-        };
-        let name = rest.first().map(|name| upper(name));
-        match (name.as_deref(), rest.get(1..).unwrap_or_default()) {
-            (Some(b"SLOTS"), []) => slots(cluster, replies),
-            (Some(b"SHARDS"), []) => shards(cluster, replies),
-            (Some(b"NODES"), []) => replies.text(&nodes(cluster)),
-            (Some(b"MYID"), []) => replies.text(&id(&cluster.me)),
-            (Some(b"KEYSLOT"), [name]) => replies.count(slot(name)),
-            (Some(b"INFO"), []) => {
-                let members = cluster.members();
-                let served: usize = ranges(cluster)
-                    .iter()
-                    .map(|(_, (first, last))| last + 1 - first)
-                    .sum();
-                let state = if served == SLOTS { "ok" } else { "fail" };
-                let size = members.iter().filter(|it| !it.shards.is_empty()).count();
-                replies.text(&format!(
-                    "cluster_enabled:1\r\ncluster_state:{state}\r\ncluster_slots_assigned:{served}\r\ncluster_slots_ok:{served}\r\ncluster_known_nodes:{}\r\ncluster_size:{size}\r\n",
-                    members.len()
-                ));
-            }
-            (None, _) => return Err(few(b"cluster")),
-            _ => return Err(Failed(
-                "ERR unknown subcommand. Try CLUSTER SLOTS, SHARDS, NODES, INFO, MYID or KEYSLOT."
-                    .to_owned(),
-            )),
-        }
-        Ok(Next::Go)
+        cluster.place(of_lock, asked).map(Some).map_err(Failed)
     }
 }
 
-/// The words of a command that are names of locks.
-fn names<'w, 'a>(words: &'w [&'a [u8]]) -> &'w [&'a [u8]] {
-    let command = upper(words[0]);
-    let command = std::str::from_utf8(&command)
-        .unwrap_or_default()
-        .to_ascii_lowercase();
-    let rest = &words[1..];
-    if matches!(&*command, "eval" | "evalsha") {
-        let count = rest
-            .get(1)
-            .and_then(|count| std::str::from_utf8(count).ok()?.parse().ok());
-        return rest
-            .get(2..)
-            .and_then(|rest| rest.get(..count?))
-            .unwrap_or_default();
-    }
-    match COMMANDS.iter().find(|(name, ..)| *name == command) {
-        Some((_, _, [1, -1, _])) => rest,
-        Some((_, _, [1, ..])) => rest.get(..1).unwrap_or_default(),
-        _ => &[],
+/// `CLUSTER SLOTS`, `SHARDS`, `NODES`, `MYID`, `KEYSLOT name` and `INFO`.
+pub(super) fn command(cluster: &Cluster, rest: &[&[u8]], replies: &mut Replies) {
+    match &*upper(rest[0]) {
+        b"SLOTS" => slots(cluster, replies),
+        b"SHARDS" => shards(cluster, replies),
+        b"NODES" => replies.verbatim(&nodes(cluster)),
+        b"MYID" => replies.text(&id(&cluster.me)),
+        b"KEYSLOT" => replies.count(slot(rest[1])),
+        _ => {
+            let members = cluster.members();
+            let served: usize = ranges(cluster)
+                .iter()
+                .map(|(_, (first, last))| last + 1 - first)
+                .sum();
+            let state = if served == SLOTS { "ok" } else { "fail" };
+            let size = members.iter().filter(|it| !it.shards.is_empty()).count();
+            replies.verbatim(&format!(
+                    "cluster_enabled:1\r\ncluster_state:{state}\r\ncluster_slots_assigned:{served}\r\ncluster_slots_ok:{served}\r\ncluster_known_nodes:{}\r\ncluster_size:{size}\r\n",
+                    members.len()
+                ));
+        }
     }
 }
 
@@ -295,23 +192,6 @@ mod tests {
             // `slot` of the part alone, which has no braces that count.
             let other = [part, ""].concat();
             assert_eq!(slot(name.as_bytes()), slot(other.as_bytes()), "{name}");
-        }
-    }
-
-    #[test]
-    fn names_are_found_among_the_words() {
-        for (command, found) in [
-            ("SET a b NX", "a"),
-            ("del a b", "a b"),
-            ("EVAL text 2 a b c", "a b"),
-            ("EVAL text 9 a", ""),
-            ("TENURE.LOCK a v PX 1", "a"),
-            ("PING a", ""),
-            ("BLPOP a 1", "a"),
-            ("GET", ""),
-        ] {
-            let words: Vec<&[u8]> = command.split(' ').map(str::as_bytes).collect();
-            assert_eq!(names(&words).join(&b' '), found.as_bytes(), "{command}");
         }
     }
 }

@@ -1,31 +1,36 @@
 //! `TENURE.LOCK`: a lock with its token, for clients that can wait.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use tenure::{Mode, OwnerId};
 
-use super::{
-    Client, Done, Failed, NO_INTEGER, Next, SYNTAX, Server, Wanted, integer, milliseconds, upper,
-};
+use super::arguments::{integer, milliseconds, upper};
+use super::{Client, Done, NO_INTEGER, Next, SYNTAX, Server, Wanted};
 use crate::serve::resp::Replies;
 use crate::serve::store::Refused;
 
 impl Server {
     /// `TENURE.LOCK name value PX ms [WAIT ms] [SHARED | PERMITS n]`: the token, or nil.
-    pub(super) fn lock(&self, client: &Client, rest: &[&[u8]], replies: &mut Replies) -> Done {
+    pub(super) fn lock(
+        self: &Arc<Self>,
+        client: &Client,
+        rest: &[&[u8]],
+        replies: &mut Replies,
+    ) -> Done {
         let (name, value) = (rest[0], rest[1]);
         let (mut ttl, mut patience, mut mode) = (None, None, Mode::Exclusive);
         let mut words = rest[2..].iter();
         while let Some(word) = words.next() {
-            let mut number = || words.next().copied().ok_or(Failed::from(SYNTAX));
+            let mut number = || words.next().copied().ok_or(SYNTAX);
             match &*upper(word) {
-                b"PX" => ttl = Some(milliseconds(number()?)?),
+                b"PX" => ttl = Some(milliseconds(number()?, "tenure.lock")?),
                 b"WAIT" => {
                     let millis = u64::try_from(integer(number()?)?).map_err(|_| NO_INTEGER)?;
                     patience = Some(Duration::from_millis(millis));
                 }
-                b"SHARED" => mode = Mode::Shared,
-                b"PERMITS" => {
+                b"SHARED" if !matches!(mode, Mode::Permit { .. }) => mode = Mode::Shared,
+                b"PERMITS" if mode != Mode::Shared => {
                     let of = u32::try_from(integer(number()?)?).map_err(|_| NO_INTEGER)?;
                     mode = Mode::Permit { of };
                 }
@@ -34,10 +39,9 @@ impl Server {
         }
         let ttl = ttl.ok_or(SYNTAX)?;
         let mut view = self.view(client, &rest[..1]);
-        // An answer may have been lost. But after a crash, a lock with a TTL may have passed on since the snapshot.
-        let is_quiet = self.store.is_quiet();
+        // An answer may have been lost.
         let mut held = view.holders(name)?.iter();
-        let mine = held.find(|held| held.value() == value && !(is_quiet && held.ends().is_some()));
+        let mine = held.find(|held| held.value() == value);
         if let Some((token, has)) = mine.map(|held| (held.token(), held.mode())) {
             if has != mode && has != Mode::Exclusive {
                 return Err("ERR the client shares this lock: release it first".into());
@@ -47,7 +51,7 @@ impl Server {
                 return Ok(Next::Go);
             }
         }
-        if !is_quiet {
+        if !self.store.is_quiet() {
             let owner = OwnerId(client.id);
             match view.grant(name, value, owner, Some(ttl), mode) {
                 Ok(token) => {
@@ -63,12 +67,15 @@ impl Server {
             return Ok(Next::Go);
         }
         let (name, value) = (name.to_vec(), value.to_vec());
-        Ok(Next::Wait(Wanted {
-            name,
-            value,
-            ttl,
-            mode,
-            patience,
-        }))
+        Ok(Next::Wait(
+            Arc::clone(self),
+            Wanted {
+                name,
+                value,
+                ttl,
+                mode,
+                patience,
+            },
+        ))
     }
 }

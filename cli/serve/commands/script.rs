@@ -1,37 +1,58 @@
 //! What the scripts of lock clients do (`scripts.rs`).
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tenure::{Mode, OwnerId};
 
-use super::{Client, Failed, SYNTAX, Server, integer, milliseconds, unknown, upper};
+use super::arguments::{
+    integer, invalid_expiry, is_flush_mode, milliseconds, positive, to_millis, upper,
+};
+use super::{Client, Failed, Server, unknown};
 use crate::serve::resp::Replies;
 use crate::serve::scripts::{self, Answer, Does, Meaning};
 use crate::serve::store::{Record, Refused, View};
 
+const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+
 impl Server {
     /// `EVAL text keys key… argument…`, or `EVALSHA` with the sum of the text.
     pub(super) fn eval(
-        &self,
+        self: &Arc<Self>,
         client: &Client,
         is_text: bool,
         rest: &[&[u8]],
         replies: &mut Replies,
     ) -> Result<(), Failed> {
+        if !is_text && rest[0].len() != size_of::<scripts::Sum>() {
+            return Err(NO_SCRIPT.into());
+        }
+        let count = usize::try_from(integer(rest[1])?)
+            .map_err(|_| "ERR Number of keys can't be negative")?;
+        let parts = rest[2..].split_at_checked(count);
+        let (keys, arguments) =
+            parts.ok_or("ERR Number of keys can't be greater than number of args")?;
         let meaning = if is_text {
             self.scripts
                 .of_text(rest[0])
-                .ok_or_else(|| unknown(rest[0]))
+                .ok_or_else(|| unknown(rest[0]))?
         } else {
-            let known = self.scripts.of_sum(rest[0]);
-            known.ok_or("NOSCRIPT No matching script. Please use EVAL.".into())
-        }?;
-        let keys = usize::try_from(integer(rest[1])?).ok();
-        let keys = keys.filter(|&keys| keys <= rest.len() - 2);
-        let keys = keys.ok_or("ERR Number of keys can't be greater than number of args")?;
-        let (keys, arguments) = rest[2..].split_at(keys);
-        self.script(client, meaning, keys, arguments, replies)
+            self.scripts.of_sum(rest[0]).ok_or(NO_SCRIPT)?
+        };
+        if meaning.does == Does::ResetAll {
+            // Not one step, unlike the others: locks that are taken meanwhile may stay.
+            let gone = self.parts().into_iter().map(|part| part.reset_all(client));
+            replies.count(gone.sum::<Result<_, _>>()?);
+            return Ok(());
+        }
+        self.script(
+            client,
+            meaning,
+            &keys[..count.min(meaning.keys)],
+            arguments,
+            replies,
+        )
     }
 
     fn script(
@@ -42,9 +63,6 @@ impl Server {
         arguments: &[&[u8]],
         replies: &mut Replies,
     ) -> Result<(), Failed> {
-        if meaning.does == Does::ResetAll {
-            return self.reset_all(client, replies);
-        }
         let Some(&key) = keys.first() else {
             return Err("ERR this script has at least one key".into());
         };
@@ -52,7 +70,7 @@ impl Server {
         if meaning.does == Does::Values {
             replies.array(2);
             replies.bulk_or_nil(view.first(key)?.map(Record::value));
-            let left = self.left(&mut view, key);
+            let left = view.left(key);
             let none = if view.exists(key) { -1 } else { -2 };
             replies.number(left.unwrap_or(none));
             return Ok(());
@@ -60,66 +78,76 @@ impl Server {
         let Some(&value) = arguments.first() else {
             return Err("ERR this script has at least one argument".into());
         };
-        let outcome = match meaning.does {
-            Does::Delete | Does::DeleteAll => delete(&mut view, meaning.does, keys, value)?,
-            Does::Expire | Does::ExpireSeconds | Does::ExpireOrPersist => {
-                let number = integer(argument(arguments, 1)?)?;
-                match holder(&mut view, keys, value)? {
-                    Outcome::Done(_) => expire(&mut view, meaning.does, keys, value, number)?,
+        let outcome =
+            match meaning.does {
+                Does::Delete | Does::DeleteAll => delete(&mut view, meaning.does, keys, value)?,
+                Does::Expire
+                | Does::ExpireIfPositive
+                | Does::ExpireSeconds
+                | Does::ExpireOrPersist
+                | Does::SetAgain => match holder(&mut view, keys, value)? {
+                    Outcome::Done(_) => expire(
+                        &mut view,
+                        meaning.does,
+                        keys,
+                        value,
+                        integer(argument(arguments, 1)?)?,
+                    )?,
                     outcome => outcome,
-                }
-            }
-            Does::Extend => {
-                let ttl = milliseconds(argument(arguments, 1)?)?;
-                let adds = arguments.get(2).is_none_or(|how| **how == *b"0");
-                let held = view.first(key)?.filter(|held| held.value() == value);
-                match held.and_then(Record::ends) {
-                    Some(ends) => {
-                        let left = ends.saturating_duration_since(self.store.locks.now());
-                        let ttl = if adds { left + ttl } else { ttl };
-                        renew_all(&mut view, keys, value, Some(ttl))?
+                },
+                Does::Add | Does::Extend | Does::ExtendIfPositive => {
+                    match (holder(&mut view, keys, value)?, view.left(key)) {
+                        (Outcome::Done(_), Some(left)) => {
+                            let adds = meaning.does == Does::Add
+                                || arguments.get(2).is_some_and(|how| **how == *b"0");
+                            let millis = integer(argument(arguments, 1)?)?
+                                .saturating_add(if adds { left } else { 0 });
+                            expire(&mut view, meaning.does, keys, value, millis)?
+                        }
+                        _ => Outcome::Other,
                     }
-                    None => Outcome::Other,
                 }
-            }
-            Does::Ttl | Does::TtlSeconds => match holder(&mut view, keys, value)? {
-                Outcome::Done(_) => {
-                    let left = keys.iter().filter_map(|key| self.left(&mut view, key));
-                    // Without a TTL, one kind of clients reads 0, and the other -1.
-                    let (unit, none) = match meaning.does {
-                        Does::Ttl => (1, 0),
-                        _ => (1000, -1),
-                    };
-                    Outcome::Done(left.min().map_or(none, |left| (left + unit / 2) / unit))
-                }
-                outcome => outcome,
-            },
-            Does::Unlock | Does::Reset => {
-                let signal = keys.get(1).ok_or("ERR this script has two keys")?;
-                let lasts = milliseconds(argument(arguments, 1)?)?;
-                let value = (meaning.does == Does::Unlock).then_some(value);
-                let gone = view.remove(key, value)?;
-                if gone > 0 || value.is_none() {
-                    view.signal(signal, lasts);
-                }
-                match gone {
-                    0 => Outcome::Other,
-                    _ => Outcome::done(&keys[..1]),
-                }
-            }
-            Does::Renew => {
-                let held = view.first(key)?.filter(|held| held.value() == value);
-                match held.map(Record::ends) {
-                    Some(Some(_)) => {
-                        let number = integer(argument(arguments, 1)?)?;
-                        expire(&mut view, Does::ExpireSeconds, &keys[..1], value, number)?
+                Does::Ttl | Does::TtlSeconds => match holder(&mut view, keys, value)? {
+                    Outcome::Done(_) => {
+                        let left = keys.iter().filter_map(|key| view.left(key));
+                        // Without a TTL, one kind of clients reads 0, and the other -1.
+                        let (unit, none) = match meaning.does {
+                            Does::Ttl => (1, 0),
+                            _ => (1000, -1),
+                        };
+                        Outcome::Done(
+                            left.min()
+                                .map_or(none, |left| left.saturating_add(unit / 2) / unit),
+                        )
                     }
-                    Some(None) => Outcome::Other,
-                    None => Outcome::Free,
+                    outcome => outcome,
+                },
+                Does::Unlock | Does::Reset => {
+                    let signal = keys.get(1).ok_or("ERR this script has two keys")?;
+                    let lasts = milliseconds(argument(arguments, 1)?, "pexpire")?;
+                    let value = (meaning.does == Does::Unlock).then_some(value);
+                    let gone = view.remove(key, value)?;
+                    if gone > 0 || value.is_none() {
+                        view.signal(signal, lasts);
+                    }
+                    match gone {
+                        0 => Outcome::Other,
+                        _ => Outcome::done(&keys[..1]),
+                    }
                 }
-            }
-            _ => self.take(client, &mut view, meaning.does, keys, arguments)?,
-        };
+                Does::Renew => {
+                    let held = view.first(key)?.filter(|held| held.value() == value);
+                    match held.map(Record::ends) {
+                        Some(Some(_)) => {
+                            let number = integer(argument(arguments, 1)?)?;
+                            expire(&mut view, Does::ExpireSeconds, &keys[..1], value, number)?
+                        }
+                        Some(None) => Outcome::Other,
+                        None => Outcome::Free,
+                    }
+                }
+                _ => self.take(client, &mut view, meaning.does, keys, arguments)?,
+            };
         let (answer, count) = match outcome {
             Outcome::Done(count) => (meaning.done, count),
             Outcome::Other => (meaning.other, 0),
@@ -136,21 +164,7 @@ impl Server {
         Ok(())
     }
 
-    /// Not one step, unlike the others: locks that are taken meanwhile may stay.
-    fn reset_all(&self, client: &Client, replies: &mut Replies) -> Result<(), Failed> {
-        let gone = self.reset_own(client)?;
-        #[cfg(feature = "cluster")]
-        let mut gone = gone;
-        #[cfg(feature = "cluster")]
-        for server in self.cluster.iter().flat_map(|cluster| cluster.here()) {
-            let reset = server.while_open(|| server.reset_own(client));
-            gone += reset.transpose()?.unwrap_or(0);
-        }
-        replies.count(gone);
-        Ok(())
-    }
-
-    fn reset_own(&self, client: &Client) -> Result<usize, Failed> {
+    fn reset_all(&self, client: &Client) -> Result<usize, Failed> {
         let mut gone = 0;
         for name in self.store.names(client.db) {
             if let Some(rest) = name.strip_prefix(b"lock:") {
@@ -178,23 +192,19 @@ impl Server {
         let value = arguments[0];
         let ttl = match (does, argument(arguments, 1)?) {
             (Does::TakeForever, []) => None,
-            (Does::Obtain, _) => Some(milliseconds(argument(arguments, 2)?)?),
-            (_, millis) => Some(milliseconds(millis)?),
+            (Does::Obtain, _) => Some(milliseconds(argument(arguments, 2)?, "set")?),
+            (_, millis) => Some(milliseconds(millis, "set")?),
         };
         let owner = OwnerId(client.id);
-        let mine = match does {
-            Does::Take | Does::TakeForever => None,
-            Does::Obtain => {
-                let length = usize::try_from(integer(arguments[1])?).unwrap_or(usize::MAX);
-                Some(value.get(..length).unwrap_or(value))
-            }
-            _ => Some(value),
+        // A lock is the client's if so many bytes of the values are equal.
+        let compared = match does {
+            Does::Take | Does::TakeForever => 0,
+            Does::Obtain => usize::try_from(integer(arguments[1])?).unwrap_or(0),
+            _ => usize::MAX,
         };
-        // After a crash, a lock may have passed on since the snapshot.
-        if let Some(mine) = mine.filter(|_| !self.store.is_quiet()) {
-            let is_whole = mine.len() == value.len();
+        if compared > 0 {
             let all_mine = all(view, keys, |held| {
-                held == value || !is_whole && held.starts_with(mine)
+                held.iter().take(compared).eq(value.iter().take(compared))
             })?;
             if all_mine {
                 for key in keys {
@@ -236,8 +246,10 @@ impl Server {
                 }
             }
             // They are known for good.
-            (b"FLUSH", _) => replies.ok(),
-            _ => return Err(SYNTAX.into()),
+            (b"FLUSH", mode) if is_flush_mode(mode) => replies.ok(),
+            (b"FLUSH", _) => return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into()),
+            // `KILL`.
+            _ => return Err("NOTBUSY No scripts in execution right now.".into()),
         }
         Ok(())
     }
@@ -262,7 +274,7 @@ impl Outcome {
 
 fn argument<'a>(arguments: &[&'a [u8]], number: usize) -> Result<&'a [u8], Failed> {
     let found = arguments.get(number).copied();
-    found.ok_or("ERR this script has more arguments".into())
+    found.ok_or_else(|| "ERR this script has more arguments".into())
 }
 
 /// Whether all keys are locked with a value that `is_mine`.
@@ -312,9 +324,8 @@ fn delete(
     }
     let mut gone = 0;
     for key in keys {
-        if all(view, &[*key], |held| held == value)? {
-            gone += i64::from(view.remove(key, Some(value))? > 0);
-        }
+        view.first(key)?;
+        gone += i64::from(view.remove(key, Some(value))? > 0);
     }
     Ok(match (gone, before) {
         (0, Outcome::Done(_)) => Outcome::Free,
@@ -331,13 +342,15 @@ fn expire(
     value: &[u8],
     number: i64,
 ) -> Result<Outcome, Failed> {
-    let unit = if does == Does::Expire { 1 } else { 1000 };
-    match u64::try_from(number) {
-        Ok(number) if number > 0 => {
-            let ttl = Duration::from_millis(number.saturating_mul(unit));
-            renew_all(view, keys, value, Some(ttl))
-        }
-        _ if does == Does::ExpireOrPersist => renew_all(view, keys, value, None),
+    let unit = match does {
+        Does::ExpireSeconds | Does::ExpireOrPersist => (1000, "expire"),
+        Does::SetAgain => (1, "set"),
+        _ => (1, "pexpire"),
+    };
+    match (positive(to_millis(number, unit)?), does) {
+        (ttl @ Some(_), _) | (ttl, Does::ExpireOrPersist) => renew_all(view, keys, value, ttl),
+        (_, Does::ExpireIfPositive | Does::ExtendIfPositive) => Ok(Outcome::done(keys)),
+        (_, Does::SetAgain) => Err(invalid_expiry("set")),
         _ => delete(view, Does::DeleteAll, keys, value),
     }
 }
@@ -368,11 +381,14 @@ fn take_all(
         return Ok(false);
     }
     for (at, key) in keys.iter().enumerate() {
-        if let Err(refused) = view.grant(key, value, owner, ttl, Mode::Exclusive) {
+        // A key may be named twice.
+        if !keys[..at].contains(key)
+            && let Err(refused) = view.grant(key, value, owner, ttl, Mode::Exclusive)
+        {
             for key in &keys[..at] {
                 view.remove(key, Some(value))?;
             }
-            // Twice the same key, or one that a waiting client has just been granted.
+            // A waiting client has just been granted the key, or it has an unconfirmed lock.
             return match refused {
                 Refused::Held => Ok(false),
                 refused => Err(refused.into()),

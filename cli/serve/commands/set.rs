@@ -1,11 +1,12 @@
-//! `SET` with its options, and `PEXPIRE`.
+//! `SET` with its options, `EXPIRE` and `PEXPIRE`.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tenure::{FencingToken, Mode, OwnerId};
 
-use super::{Client, Failed, QUIET, SYNTAX, Server, WRONG_TYPE, integer, set_ttl_of_all, upper};
+use super::arguments::{integer, invalid_expiry, positive, to_millis, unix_millis, upper};
+use super::{Client, Failed, QUIET, SYNTAX, Server, WRONG_TYPE};
 use crate::serve::resp::Replies;
 use crate::serve::store::{Refused, WrongType};
 
@@ -21,7 +22,7 @@ impl Server {
         let mut view = self.view(client, &rest[..1]);
         let owner = OwnerId(client.id);
         let mut old = None;
-        let is_set = if asked.if_free && !asked.get {
+        let is_set = if asked.if_free && !asked.get && asked.ttl != Some(Duration::ZERO) {
             // What most clients send. While it is quiet, the lock may be held.
             !self.store.is_quiet()
                 && is_granted(view.grant(name, value, owner, asked.ttl, Mode::Exclusive))?
@@ -35,33 +36,39 @@ impl Server {
             if asked.get {
                 old = before.map(|held| held.value().to_vec());
             }
-            let ttl = match before {
-                Some(held) if asked.keeps_ttl => {
-                    let now = self.store.locks.now();
-                    held.ends().map(|ends| ends.saturating_duration_since(now))
-                }
-                _ => asked.ttl,
-            };
-            // Who writes the value again that is there, keeps the lock and its token.
+            // A client that writes the present value again keeps the lock and its token.
             let is_mine = held.len() == 1 && before.is_some_and(|held| held.value() == value);
             let is_unmet = asked.if_free && exists
                 || asked.if_there && !exists
                 || asked
                     .if_value
                     .is_some_and(|value| before.is_none_or(|held| held.value() != value));
+            let ttl = if asked.keeps_ttl {
+                view.left(name)
+                    .map(|left| positive(left).unwrap_or_default())
+            } else {
+                asked.ttl
+            };
+            // From here on a refusal is an error: nil would tell a client that has sent `GET` that it has the lock.
             if is_unmet {
                 false
-            } else if !exists && self.store.is_quiet() {
-                if !asked.if_free {
-                    return Err(QUIET.into());
-                }
-                false
-            } else if is_mine && view.set_ttl(name, value, ttl)? {
+            } else if is_mine && asked.keeps_ttl {
+                view.touch(name);
+                true
+            } else if !exists && self.store.is_in_doubt(view.key(name)) {
+                return Err(QUIET.into());
+            } else if ttl == Some(Duration::ZERO) {
+                view.remove(name, None)?;
+                view.touch(name);
                 true
             } else if asked.if_free {
-                is_granted(view.grant(name, value, owner, ttl, Mode::Exclusive))?
+                view.grant(name, value, owner, ttl, Mode::Exclusive)?;
+                true
             } else {
-                is_granted(view.replace(name, value, owner, ttl))?
+                if !(is_mine && view.set_ttl(name, value, ttl)?) {
+                    view.replace(name, value, owner, ttl)?;
+                }
+                true
             }
         };
         self.granted.fetch_add(u64::from(is_set), Ordering::Relaxed);
@@ -77,26 +84,41 @@ impl Server {
         &self,
         client: &Client,
         rest: &[&[u8]],
-        millis: i64,
+        unit: (i64, &str),
         replies: &mut Replies,
     ) -> Result<(), Failed> {
-        let mut view = self.view(client, &rest[..1]);
-        let left = self.left(&mut view, rest[0]);
-        let is_met = match rest.get(2).map(|how| upper(how)).as_deref() {
-            None => true,
-            Some(b"NX") => left.is_none(),
-            Some(b"XX") => left.is_some(),
-            Some(b"GT") => left.is_some_and(|left| millis > left),
-            Some(b"LT") => left.is_none_or(|left| millis < left),
-            Some(_) => return Err("ERR Unsupported option".into()),
-        };
-        let changed = is_met
-            && view.exists(rest[0])
-            && match u64::try_from(millis) {
-                Ok(millis) if millis > 0 => {
-                    set_ttl_of_all(&mut view, rest[0], Some(Duration::from_millis(millis)))?
+        let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
+        for word in &rest[2..] {
+            match &*upper(word) {
+                b"NX" => nx = true,
+                b"XX" => xx = true,
+                b"GT" => gt = true,
+                b"LT" => lt = true,
+                _ => {
+                    let word = String::from_utf8_lossy(word);
+                    return Err(Failed(format!("ERR Unsupported option {word}")));
                 }
-                _ => view.remove(rest[0], None)? > 0,
+            }
+        }
+        if nx && (xx || gt || lt) {
+            return Err(
+                "ERR NX and XX, GT or LT options at the same time are not compatible".into(),
+            );
+        }
+        if gt && lt {
+            return Err("ERR GT and LT options at the same time are not compatible".into());
+        }
+        let millis = to_millis(integer(rest[1])?, unit)?;
+        let mut view = self.view(client, &rest[..1]);
+        let is_unmet = match view.left(rest[0]) {
+            Some(left) => nx || gt && millis <= left || lt && millis >= left,
+            None => xx || gt,
+        };
+        let changed = !is_unmet
+            && view.exists(rest[0])
+            && match positive(millis) {
+                None => view.remove(rest[0], None)? > 0,
+                ttl => view.set_ttl_of_all(rest[0], ttl)?,
             };
         replies.number(i64::from(changed));
         Ok(())
@@ -119,6 +141,7 @@ fn is_granted(granted: Result<FencingToken, Refused>) -> Result<bool, Refused> {
 )]
 #[derive(Default)]
 struct Asked<'w> {
+    /// Zero if the deadline has passed.
     ttl: Option<Duration>,
     keeps_ttl: bool,
     if_free: bool,
@@ -130,57 +153,42 @@ struct Asked<'w> {
 impl<'w> Asked<'w> {
     fn read(words: &[&'w [u8]]) -> Result<Self, Failed> {
         let mut asked = Self::default();
-        let mut words = words.iter();
+        // The option and its number. The number is read last: a syntax error comes first.
+        let mut expiry: Option<(&[u8], &[u8])> = None;
+        let mut words = words.iter().copied();
         while let Some(word) = words.next() {
-            let mut next = || words.next().copied().ok_or(Failed::from(SYNTAX));
-            let bad = "ERR invalid expire time in 'set' command";
-            let ttl = |number: i64, unit: u64| match u64::try_from(number) {
-                Ok(number) if number > 0 => Ok(Duration::from_millis(number.saturating_mul(unit))),
-                _ => Err(Failed::from(bad)),
-            };
-            let since_1970 = || {
-                let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-                now.map_or(0, |now| i64::try_from(now.as_millis()).unwrap_or(i64::MAX))
-            };
-            let new = match &*upper(word) {
-                b"NX" => {
-                    asked.if_free = true;
-                    continue;
+            match &*upper(word) {
+                b"NX" => asked.if_free = true,
+                b"XX" => asked.if_there = true,
+                b"GET" => asked.get = true,
+                b"KEEPTTL" => asked.keeps_ttl = true,
+                b"IFEQ" => asked.if_value = Some(words.next().ok_or(SYNTAX)?),
+                b"EX" | b"PX" | b"EXAT" | b"PXAT"
+                    if expiry.is_none_or(|(option, _)| option.eq_ignore_ascii_case(word)) =>
+                {
+                    expiry = Some((word, words.next().ok_or(SYNTAX)?));
                 }
-                b"XX" => {
-                    asked.if_there = true;
-                    continue;
-                }
-                b"GET" => {
-                    asked.get = true;
-                    continue;
-                }
-                b"KEEPTTL" => {
-                    asked.keeps_ttl = true;
-                    continue;
-                }
-                b"IFEQ" => {
-                    asked.if_value = Some(next()?);
-                    continue;
-                }
-                b"EX" => ttl(integer(next()?)?, 1000)?,
-                b"PX" => ttl(integer(next()?)?, 1)?,
-                b"EXAT" => {
-                    let millis = integer(next()?)?.saturating_mul(1000);
-                    ttl(millis.saturating_sub(since_1970()), 1)?
-                }
-                b"PXAT" => ttl(integer(next()?)?.saturating_sub(since_1970()), 1)?,
                 _ => return Err(SYNTAX.into()),
-            };
-            if asked.ttl.replace(new).is_some() {
-                return Err(SYNTAX.into());
             }
         }
         let conditions = [asked.if_free, asked.if_there, asked.if_value.is_some()];
         if conditions.into_iter().filter(|it| *it).count() > 1
-            || asked.keeps_ttl && asked.ttl.is_some()
+            || asked.keeps_ttl && expiry.is_some()
         {
             return Err(SYNTAX.into());
+        }
+        if let Some((option, number)) = expiry {
+            let option = upper(option);
+            let millis = integer(number)?.checked_mul(if option[0] == b'E' { 1000 } else { 1 });
+            let millis = millis
+                .filter(|millis| *millis > 0)
+                .ok_or_else(|| invalid_expiry("set"))?;
+            let left = if option.ends_with(b"AT") {
+                millis - unix_millis()
+            } else {
+                to_millis(millis, (1, "set"))?
+            };
+            asked.ttl = Some(positive(left).unwrap_or_default());
         }
         Ok(asked)
     }

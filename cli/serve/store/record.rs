@@ -2,15 +2,18 @@
 //!
 //! ```text
 //! token    8 bytes
-//! ends     8 bytes, in nanoseconds of the manager's clock; all bits are set if the lock has no TTL
+//! ends     8 bytes, in milliseconds of the manager's clock, rounded up; all bits are set if the lock has no TTL
 //! database, mode, length of the name: in groups of 7 bits, the lowest first; the highest bit says that more follow
 //! name
 //! value
 //! ```
 
 use std::collections::BTreeSet;
+use std::time::Duration;
 
-use tenure::{FencingToken, Mode, Timestamp};
+use tenure::{FencingToken, Mode};
+
+use crate::serve::durable::millis_up;
 
 /// What stands under a name.
 #[derive(Debug)]
@@ -28,6 +31,8 @@ pub(super) struct Rare {
     pub(super) db: u32,
     pub(super) name: Box<[u8]>,
     pub(super) content: Content,
+    /// The deadline of a set or a signal. Locks have their own.
+    pub(super) ends: Option<Duration>,
 }
 
 #[derive(Debug)]
@@ -36,8 +41,8 @@ pub(super) enum Content {
     Locks(Vec<Record>),
     /// Clients test their errors with it: no lock can be taken under this name.
     Set(BTreeSet<Box<[u8]>>),
-    /// Stands until then, or until a client takes it.
-    Signal(Timestamp),
+    /// Stands until its deadline, or until a client takes it.
+    Signal,
 }
 
 impl Entry {
@@ -57,7 +62,7 @@ impl Entry {
             Self::Lock(lock) => Some(std::slice::from_ref(lock)),
             Self::Rare(rare) => match &rare.content {
                 Content::Locks(locks) => Some(locks),
-                Content::Set(_) | Content::Signal(_) => None,
+                Content::Set(_) | Content::Signal => None,
             },
         }
     }
@@ -67,7 +72,7 @@ impl Entry {
             Self::Lock(lock) => Some(std::slice::from_mut(lock)),
             Self::Rare(rare) => match &mut rare.content {
                 Content::Locks(locks) => Some(locks),
-                Content::Set(_) | Content::Signal(_) => None,
+                Content::Set(_) | Content::Signal => None,
             },
         }
     }
@@ -85,6 +90,7 @@ impl Entry {
             db,
             name: name.into(),
             content: Content::Locks(vec![]),
+            ends: None,
         };
         if let Self::Lock(first) = std::mem::replace(self, Self::Rare(Box::new(rare))) {
             self.share(first);
@@ -101,7 +107,7 @@ impl Entry {
                     locks.retain(is_kept);
                     !locks.is_empty()
                 }
-                Content::Set(_) | Content::Signal(_) => true,
+                Content::Set(_) | Content::Signal => true,
             },
         }
     }
@@ -126,7 +132,7 @@ const REST: usize = 16;
 const HEAD: usize = REST + 3 * 10;
 
 impl Record {
-    pub(super) fn new(text: Text<'_>, token: FencingToken, ends: Option<Timestamp>) -> Self {
+    pub(super) fn new(text: Text<'_>, token: FencingToken, ends: Option<Duration>) -> Self {
         let mode = match text.mode {
             Mode::Shared => 1,
             // There is at least one.
@@ -163,14 +169,14 @@ impl Record {
         FencingToken::new(self.eight(TOKEN)).expect("it was one")
     }
 
-    /// `None` if it has no TTL.
-    pub(in crate::serve) fn ends(&self) -> Option<Timestamp> {
-        let ends = Timestamp::from_nanos(self.eight(ENDS));
-        (ends != Timestamp::MAX).then_some(ends)
+    /// The deadline, on the scale of [`Store::now`](super::Store::now). `None` if it has no TTL.
+    pub(in crate::serve) fn ends(&self) -> Option<Duration> {
+        let ends = self.eight(ENDS);
+        (ends != u64::MAX).then(|| Duration::from_millis(ends))
     }
 
-    pub(super) fn set_ends(&mut self, ends: Option<Timestamp>) {
-        let ends = ends.unwrap_or(Timestamp::MAX).as_nanos();
+    pub(super) fn set_ends(&mut self, ends: Option<Duration>) {
+        let ends = ends.map_or(u64::MAX, |ends| millis_up(ends).min(u64::MAX - 1));
         self.0[ENDS..REST].copy_from_slice(&ends.to_le_bytes());
     }
 
@@ -244,10 +250,10 @@ mod tests {
             };
             let text = Text { db, mode, name: &name, value: &value };
             let token = FencingToken::new(token >> 1).unwrap_or(FencingToken::MIN);
-            let ends = ends.filter(|ends| *ends != u64::MAX).map(Timestamp::from_nanos);
+            let ends = ends.filter(|ends| *ends != u64::MAX).map(Duration::from_millis);
             let mut record = Record::new(text, token, ends);
             prop_assert_eq!((record.text(), record.token(), record.ends()), (text, token, ends));
-            let later = Some(Timestamp::from_nanos(later.min(u64::MAX - 1)));
+            let later = Some(Duration::from_millis(later.min(u64::MAX - 1)));
             record.set_ends(later);
             prop_assert_eq!((record.text(), record.token(), record.ends()), (text, token, later));
         }

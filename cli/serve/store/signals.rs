@@ -5,9 +5,11 @@
 //! is missed.
 
 use std::collections::VecDeque;
+use std::pin::Pin;
+use std::task::Context;
 use std::time::Duration;
 
-use tenure::{Key, Timestamp};
+use tenure::Key;
 use tokio::sync::oneshot;
 
 use super::record::{Content, Entry};
@@ -30,11 +32,14 @@ pub(in crate::serve) struct Awaited<'s> {
     signal: oneshot::Receiver<()>,
 }
 
-impl Awaited<'_> {
-    /// Resolves when the signal is there, which is the caller's then.
-    pub(in crate::serve) async fn taken(mut self) {
+impl<'s> Awaited<'s> {
+    /// The name, if the signal is there. It is the caller's then, and must not be polled again.
+    pub(in crate::serve) fn poll(&mut self, context: &mut Context<'_>) -> Option<&'s [u8]> {
         // The sender stays in the queue until it is used.
-        let _ = (&mut self.signal).await;
+        Pin::new(&mut self.signal)
+            .poll(context)
+            .is_ready()
+            .then_some(self.name)
     }
 }
 
@@ -64,7 +69,7 @@ impl Store {
     /// Drops signals that nobody has taken in time. To be called now and then.
     pub(super) fn forget_signals(&self) {
         loop {
-            let now = self.locks.now();
+            let now = self.now();
             let next = {
                 let mut left = self.signals.lock();
                 let is_over = left.front().is_some_and(|(until, _)| *until <= now);
@@ -94,11 +99,10 @@ impl Store {
         name: &'s [u8],
     ) -> Result<Option<Awaited<'s>>, WrongType> {
         let mut view = self.at_one(db, name);
-        if view.signals(name)? > 0 {
-            view.take(name);
+        if view.take_signal(name)? {
             return Ok(None);
         }
-        let key = view.find(name).0.named.key;
+        let key = view.key(name);
         let (sender, signal) = oneshot::channel();
         self.waiting
             .lock()
@@ -118,8 +122,8 @@ impl Store {
 impl View<'_> {
     /// Gives a signal to the client that has waited longest, or leaves it for so long.
     pub(in crate::serve) fn signal(&mut self, name: &[u8], lasts: Duration) {
-        let key = self.find(name).0.named.key;
-        let store = self.find(name).0.store;
+        let (store, key) = (self.store, self.key(name));
+        store.watches.touch(key);
         let mut waiting = store.waiting.lock();
         let queue = waiting.get_mut(&key);
         let is_taken = queue.is_some_and(|queue: &mut VecDeque<oneshot::Sender<()>>| {
@@ -129,16 +133,18 @@ impl View<'_> {
         if is_taken {
             return;
         }
-        let until = store.locks.now().saturating_add(lasts.min(LONGEST));
+        let until = store.now().saturating_add(lasts.min(LONGEST));
         if let Some(entry) = self.entry(name) {
-            match signal_of(entry) {
-                Some(stands) => *stands = until,
+            match entry {
+                Entry::Rare(rare) if matches!(rare.content, Content::Signal) => {
+                    rare.ends = Some(until);
+                }
                 // The name is a lock's.
-                None => return,
+                _ => return,
             }
         } else {
             let (place, shard) = self.find(name);
-            place.put_rare(shard, Content::Signal(until));
+            place.put_rare(shard, Content::Signal, Some(until));
         }
         store.signals.lock().push_back((until, key));
     }
@@ -152,26 +158,12 @@ impl View<'_> {
         }
     }
 
-    fn take(&mut self, name: &[u8]) {
-        let (place, shard) = self.find(name);
-        let found = shard.find_entry(place.named.hash, |entry| place.is_of(entry));
-        if let Ok(found) = found {
-            found.remove();
-        }
-    }
-}
-
-/// Until when the signal stands, if the entry is one.
-fn signal_of(entry: &mut Entry) -> Option<&mut Timestamp> {
-    match entry {
-        Entry::Rare(rare) => match &mut rare.content {
-            Content::Signal(until) => Some(until),
-            Content::Locks(_) | Content::Set(_) => None,
-        },
-        Entry::Lock(_) => None,
+    /// False if there is none.
+    pub(in crate::serve) fn take_signal(&mut self, name: &[u8]) -> Result<bool, WrongType> {
+        Ok(self.signals(name)? > 0 && matches!(self.remove(name, None), Ok(1)))
     }
 }
 
 fn is_signal(entry: &Entry) -> bool {
-    matches!(entry, Entry::Rare(rare) if matches!(rare.content, Content::Signal(_)))
+    matches!(entry, Entry::Rare(rare) if matches!(rare.content, Content::Signal))
 }

@@ -6,16 +6,16 @@ use std::time::Duration;
 use hashbrown::hash_table::Entry as Slot;
 use parking_lot::MutexGuard;
 use smallvec::SmallVec;
-use tenure::{FencingToken, Key, Mode, OwnerId, RenewError, Timestamp};
+use tenure::{FencingToken, Key, Mode, OwnerId, RenewError};
 
 use super::record::{Content, Entry, Record, Text};
-use super::{ENDLESS, Refused, Shard, Store, WrongType, check, gone, saved_of};
-use crate::serve::durable::{Change, Saved};
+use super::{ENDLESS, Refused, Shard, Store, WrongType, check, gone, lease_length, saved_of};
+use crate::serve::durable::{Change, Saved, millis_up};
 
 /// The part of the store that one command works with. It is locked until the command has ended.
 #[derive(Debug)]
 pub(in crate::serve) struct View<'s> {
-    store: &'s Store,
+    pub(super) store: &'s Store,
     db: u32,
     shards: SmallVec<[(usize, MutexGuard<'s, Shard>); 1]>,
     names: SmallVec<[Named<'s>; 1]>,
@@ -97,6 +97,11 @@ impl<'s> View<'s> {
         (place, shard)
     }
 
+    /// What the manager knows the name by.
+    pub(in crate::serve) fn key(&mut self, name: &[u8]) -> Key {
+        self.find(name).0.named.key
+    }
+
     /// Those who have the lock; none if it is free.
     pub(in crate::serve) fn holders(&mut self, name: &[u8]) -> Result<&[Record], WrongType> {
         match self.entry(name) {
@@ -130,12 +135,17 @@ impl<'s> View<'s> {
         self.entry(name).is_some()
     }
 
-    /// Called before a lock is granted or prolonged.
-    pub(super) fn cover(&self, ttl: Option<Duration>) -> io::Result<()> {
-        match (&self.store.directory, ttl) {
-            (Some(directory), Some(ttl)) => directory.cover(ttl),
-            _ => Ok(()),
-        }
+    /// How many milliseconds the name's value lasts, rounded down. `None` if it has no TTL, or is not there.
+    pub(in crate::serve) fn left(&mut self, name: &[u8]) -> Option<i64> {
+        let ends = match &*self.entry(name)? {
+            Entry::Rare(rare) if rare.ends.is_some() => rare.ends,
+            entry => entry
+                .locks()?
+                .iter()
+                .map(Record::ends)
+                .max_by_key(|ends| (ends.is_none(), *ends))?,
+        };
+        Some(i64::try_from(self.store.left(ends)?.as_millis()).unwrap_or(i64::MAX))
     }
 
     /// Grants a lock, to a client that does not wait.
@@ -147,7 +157,7 @@ impl<'s> View<'s> {
         ttl: Option<Duration>,
         mode: Mode,
     ) -> Result<FencingToken, Refused> {
-        self.cover(ttl)?;
+        self.store.cover(ttl)?;
         let (place, shard) = self.find(name);
         let slot = place.slot(shard);
         if let Slot::Occupied(found) = &slot
@@ -157,7 +167,7 @@ impl<'s> View<'s> {
             return Err(Refused::Held);
         }
         let (locks, key) = (&place.store.locks, place.named.key);
-        let length = ttl.map_or(ENDLESS, |ttl| ttl.min(ENDLESS));
+        let length = lease_length(ttl);
         let until = place.store.least_end(length);
         let lease = if mode == Mode::Exclusive {
             locks.try_acquire(key, owner, length)?
@@ -169,7 +179,7 @@ impl<'s> View<'s> {
         if ttl.is_none() {
             place.store.note(|| taken(place.db, name, value, mode))?;
         }
-        let ends = ttl.map(|ttl| locks.now().saturating_add(ttl));
+        let ends = ttl.map(|ttl| place.store.now() + ttl);
         let token = lease.detach();
         place.put(slot, value, (token, mode), ends);
         Ok(token)
@@ -181,7 +191,7 @@ impl<'s> View<'s> {
         name: &[u8],
         value: &[u8],
         lease: tenure::Lease<'_>,
-        ends: Option<Timestamp>,
+        ends: Option<Duration>,
     ) {
         let (place, shard) = self.find(name);
         let mode = lease.mode();
@@ -196,8 +206,8 @@ impl<'s> View<'s> {
         owner: OwnerId,
         ttl: Option<Duration>,
     ) -> Result<FencingToken, Refused> {
-        self.cover(ttl)?;
-        let length = ttl.map_or(ENDLESS, |ttl| ttl.min(ENDLESS));
+        self.store.cover(ttl)?;
+        let length = lease_length(ttl);
         self.store.check_authority(length)?;
         let (place, shard) = self.find(name);
         let store = place.store;
@@ -216,7 +226,7 @@ impl<'s> View<'s> {
                 return Err(error.into());
             }
         };
-        let ends = ttl.map(|ttl| store.locks.now().saturating_add(ttl));
+        let ends = ttl.map(|ttl| store.now() + ttl);
         let token = lease.detach();
         place.put(place.slot(shard), value, (token, Mode::Exclusive), ends);
         Ok(token)
@@ -247,6 +257,9 @@ impl<'s> View<'s> {
         value: Option<&[u8]>,
     ) -> Result<usize, Refused> {
         let (place, shard) = self.find(name);
+        let is_meant = |lock: &Record| value.is_none_or(|value| value == lock.value());
+        // These are not counted: the client would take that as proof that it has held the lock until now.
+        place.store.end_unconfirmed(place.named.key, is_meant);
         let found = shard.find_entry(place.named.hash, |entry| place.is_of(entry));
         let Ok(mut found) = found else {
             return Ok(0);
@@ -262,7 +275,7 @@ impl<'s> View<'s> {
         place.store.note_gone(locks, value)?;
         let mut count = 0;
         let is_left = found.get_mut().retain(|lock| {
-            let is_meant = value.is_none_or(|value| value == lock.value());
+            let is_meant = is_meant(lock);
             if is_meant && place.store.release(place.named.key, lock) {
                 count += 1;
             }
@@ -283,22 +296,22 @@ impl<'s> View<'s> {
         ttl: Option<Duration>,
     ) -> Result<bool, Refused> {
         let store = self.store;
-        self.cover(ttl)?;
-        let key = self.find(name).0.named.key;
+        let key = self.key(name);
         let locks = self.entry(name).and_then(Entry::locks_mut);
         let mut locks = locks.unwrap_or_default().iter_mut();
         let Some(lock) = locks.find(|lock| lock.value() == value) else {
             return Ok(false);
         };
+        store.cover(ttl)?;
         let was = lock.ends();
-        let ends = ttl.map(|ttl| store.locks.now().saturating_add(ttl));
-        match (was, ends) {
-            (Some(_), None) => store.note(|| Change::Taken(saved_of(lock)))?,
-            (None, Some(_)) => store.note(|| gone(lock))?,
-            _ => {}
+        let ends = ttl.map(|ttl| store.now() + ttl);
+        // The journal must not show a lock that can expire: its end is noted before the change, its beginning after.
+        if was.is_none() && ends.is_some() {
+            store.note(|| gone(lock))?;
         }
-        let length = ttl.map_or(ENDLESS, |ttl| ttl.min(ENDLESS));
-        let is_longer = was.is_some_and(|was| ends.is_none_or(|ends| ends >= was));
+        let length = lease_length(ttl);
+        let is_longer =
+            was.is_some_and(|was| ends.is_none_or(|ends| millis_up(ends) >= millis_up(was)));
         let least = store.least_end(length);
         let changed = if is_longer {
             store.locks.renew(key, lock.token(), length)
@@ -306,14 +319,57 @@ impl<'s> View<'s> {
             store.locks.set_ttl(key, lock.token(), length)
         };
         let Ok(end) = changed else {
-            if ends.is_none() {
-                store.note(|| gone(lock))?;
-            }
             return Ok(false);
         };
         check(least, || end)?;
+        if was.is_some()
+            && ends.is_none()
+            && let Err(error) = store.note(|| Change::Taken(saved_of(lock)))
+        {
+            self.fit_leases(name);
+            return Err(error.into());
+        }
         lock.set_ends(ends);
+        store.watches.touch(key);
         Ok(true)
+    }
+
+    /// The same for all holders, or for a value that is no lock. False if the name is free.
+    pub(in crate::serve) fn set_ttl_of_all(
+        &mut self,
+        name: &[u8],
+        ttl: Option<Duration>,
+    ) -> Result<bool, Refused> {
+        let Ok(held) = self.holders(name) else {
+            let ends = ttl.map(|ttl| self.store.now() + ttl);
+            if let Some(Entry::Rare(rare)) = self.entry(name) {
+                rare.ends = ends;
+            }
+            self.touch(name);
+            return Ok(true);
+        };
+        let values: Vec<Vec<u8>> = held.iter().map(|held| held.value().to_vec()).collect();
+        let mut changed = false;
+        for value in values {
+            changed |= self.set_ttl(name, &value, ttl)?;
+        }
+        Ok(changed)
+    }
+
+    /// Makes leases that were prolonged end at the deadlines of their locks again.
+    pub(super) fn fit_leases(&mut self, name: &[u8]) {
+        let (store, key) = (self.store, self.key(name));
+        for lock in self.holders(name).unwrap_or_default() {
+            match store.left(lock.ends()) {
+                None => {}
+                Some(Duration::ZERO) => _ = store.release(key, lock),
+                // If the lease is over, so is the lock.
+                Some(left) => _ = store.locks.set_ttl(key, lock.token(), left.min(ENDLESS)),
+            }
+        }
+        // Drops the records of those that were released.
+        self.find(name).0.named.is_swept = false;
+        self.entry(name);
     }
 
     /// Renews the lock of the client with that value, if it has the first of the `tokens`. All later ones are above the
@@ -325,12 +381,12 @@ impl<'s> View<'s> {
         (token, least): (FencingToken, FencingToken),
         ttl: Duration,
     ) -> Result<bool, Refused> {
-        self.cover(Some(ttl))?;
         let mut locks = self.holders(name).unwrap_or_default().iter();
         if !locks.any(|lock| lock.value() == value && lock.token() == token) {
             return Ok(false);
         }
-        let key = self.find(name).0.named.key;
+        let key = self.key(name);
+        self.store.cover(Some(ttl))?;
         let length = ttl.min(ENDLESS);
         let raised = self.store.locks.renew_at_least(key, token, length, least);
         match raised {
@@ -348,7 +404,7 @@ impl<'s> View<'s> {
     ) -> Result<usize, WrongType> {
         if self.entry(name).is_none() {
             let (place, shard) = self.find(name);
-            place.put_rare(shard, Content::Set([].into()));
+            place.put_rare(shard, Content::Set([].into()), None);
         }
         match self.entry(name) {
             Some(Entry::Rare(rare)) => match &mut rare.content {
@@ -356,7 +412,11 @@ impl<'s> View<'s> {
                     let new = members
                         .iter()
                         .filter(|member| set.insert((**member).into()));
-                    Ok(new.count())
+                    let new = new.count();
+                    if new > 0 {
+                        self.touch(name);
+                    }
+                    Ok(new)
                 }
                 _ => Err(WrongType),
             },
@@ -407,7 +467,7 @@ impl Place<'_, '_> {
         slot: Slot<'_, Entry>,
         value: &[u8],
         (token, mode): (FencingToken, Mode),
-        ends: Option<Timestamp>,
+        ends: Option<Duration>,
     ) {
         let text = Text {
             db: self.db,
@@ -416,6 +476,7 @@ impl Place<'_, '_> {
             value,
         };
         let lock = Record::new(text, token, ends);
+        self.store.watches.touch(self.named.key);
         match slot {
             Slot::Vacant(slot) => {
                 slot.insert(Entry::Lock(lock));
@@ -432,11 +493,12 @@ impl Place<'_, '_> {
     }
 
     /// Puts something else there, where nothing is.
-    pub(super) fn put_rare(&self, shard: &mut Shard, content: Content) {
+    pub(super) fn put_rare(&self, shard: &mut Shard, content: Content, ends: Option<Duration>) {
         let rare = super::record::Rare {
             db: self.db,
             name: self.named.name.into(),
             content,
+            ends,
         };
         let rehash = |entry: &Entry| self.store.hash_of(entry);
         shard.insert_unique(self.named.hash, Entry::Rare(Box::new(rare)), rehash);

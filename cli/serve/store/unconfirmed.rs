@@ -1,0 +1,87 @@
+//! Unconfirmed locks: a client held them before a crash, and may or may not hold them still.
+//!
+//! Such a lock has a lease, which keeps other clients out, but no entry. So no command finds its value or its token, and
+//! none can renew it. It ends at its deadline, or when it is released or deleted.
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use parking_lot::Mutex;
+use tenure::{Key, OwnerId};
+
+use super::record::{Record, Text};
+use super::{Refused, Store, lease_length};
+use crate::serve::durable::Saved;
+
+/// The unconfirmed locks of a store. All are added before the first client connects.
+#[derive(Debug, Default)]
+pub(super) struct Unconfirmed {
+    /// False once the map is empty: commands skip its mutex then.
+    has_any: AtomicBool,
+    locks: Mutex<HashMap<Key, Vec<Record>>>,
+}
+
+impl Store {
+    /// Keeps other clients from the name of that lock for the time that it had left.
+    pub(in crate::serve) fn restore_unconfirmed(&self, saved: &Saved) -> Result<(), Refused> {
+        let text = Text {
+            db: saved.db,
+            mode: saved.mode.into(),
+            name: &saved.name,
+            value: &saved.value,
+        };
+        let (key, ttl) = (self.key(text.db, text.name), saved.ttl());
+        let acquire = self.locks.acquire(key, OwnerId(0), lease_length(ttl));
+        let token = acquire.mode(text.mode).try_now()?.detach();
+        let lock = Record::new(text, token, ttl.map(|ttl| self.now() + ttl));
+        self.unconfirmed
+            .locks
+            .lock()
+            .entry(key)
+            .or_default()
+            .push(lock);
+        self.unconfirmed.has_any.store(true, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Whether a client may hold the name by a grant from before a crash.
+    pub(in crate::serve) fn is_in_doubt(&self, key: Key) -> bool {
+        self.is_quiet() || self.end_unconfirmed(key, |lock| !self.is_live(key, lock))
+    }
+
+    /// Ends some unconfirmed locks of a name. True if others are left.
+    pub(super) fn end_unconfirmed(&self, key: Key, is_meant: impl Fn(&Record) -> bool) -> bool {
+        if !self.unconfirmed.has_any.load(Ordering::Relaxed) {
+            return false;
+        }
+        let mut all = self.unconfirmed.locks.lock();
+        let Some(locks) = all.get_mut(&key) else {
+            return false;
+        };
+        for lock in locks.extract_if(.., |lock| is_meant(lock)) {
+            self.release(key, &lock);
+        }
+        if !locks.is_empty() {
+            return true;
+        }
+        all.remove(&key);
+        if all.is_empty() {
+            all.shrink_to_fit();
+            self.unconfirmed.has_any.store(false, Ordering::Relaxed);
+        }
+        false
+    }
+
+    pub(super) fn for_each_unconfirmed(&self, mut visit: impl FnMut(Key, &Record)) {
+        for (key, locks) in &*self.unconfirmed.locks.lock() {
+            for lock in locks {
+                visit(*key, lock);
+            }
+        }
+    }
+
+    /// The number of names with unconfirmed locks.
+    pub(in crate::serve) fn unconfirmed_names(&self) -> usize {
+        self.unconfirmed.locks.lock().len()
+    }
+}
