@@ -287,7 +287,7 @@ impl Options {
         let mut layers = vec![Layer::defaults(&declared)?, variables, flags];
         let mut options: Self = layer::merge(&declared, &layers)?;
         if let Some(path) = &options.config {
-            layers.insert(1, file::layer(&declared, path)?);
+            layers.insert(1, file::layer(&declared, path, &mut warnings)?);
             options = layer::merge(&declared, &layers)?;
         }
         options.check()?;
@@ -314,6 +314,15 @@ impl Options {
             ("--cluster", self.cluster.is_some()),
             ("--store", self.store.is_some()),
         )?;
+        let uses_data = !self.in_memory;
+        #[cfg(feature = "cluster")]
+        let uses_data = uses_data && self.cluster.is_none();
+        if self.repair.is_some() && !uses_data {
+            return Err(Error::invalid(
+                "--repair",
+                "with --in-memory or --cluster there is no data directory",
+            ));
+        }
         credentials::check(self.password.as_ref(), self.users.as_deref())
     }
 

@@ -2,6 +2,7 @@
 
 use std::fs;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
@@ -63,7 +64,7 @@ fn listen(path: &Path, mode: Option<u32>) -> io::Result<Socket> {
     socket.listen(BACKLOG)?;
     socket.set_nonblocking(true)?;
     Ok(Socket {
-        listener: UnixListener::from_std(socket.into())?,
+        listener: UnixListener::from_std(OwnedFd::from(socket).into())?,
         path: path.to_owned(),
     })
 }

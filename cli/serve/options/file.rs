@@ -4,13 +4,18 @@ use std::fs;
 use std::path::Path;
 
 use clap::Arg;
+use serde::Deserialize;
 use toml::Spanned;
-use toml::de::{DeTable, DeValue};
+use toml::de::{DeTable, DeValue, ValueDeserializer};
 
 use super::Error;
 use super::layer::{Layer, advice, find, is_list, is_secret, refuse_action, value_name};
 
-pub(super) fn layer(declared: &[Arg], path: &Path) -> Result<Layer, Error> {
+pub(super) fn layer(
+    declared: &[Arg],
+    path: &Path,
+    warnings: &mut Vec<String>,
+) -> Result<Layer, Error> {
     let unreadable = |cause| Error::File {
         path: path.to_owned(),
         cause,
@@ -31,6 +36,12 @@ pub(super) fn layer(declared: &[Arg], path: &Path) -> Result<Layer, Error> {
         let line = line(error.span().map_or(0, |span| span.start));
         unreadable(format!("line {line}: not valid TOML: {}", error.message()))
     })?;
+    if table.get_ref().is_empty() {
+        warnings.push(format!(
+            "--config {}: the file sets no option",
+            path.display()
+        ));
+    }
     let mut layer = Layer::default();
     for (key, value) in table.get_ref() {
         let name = key.get_ref();
@@ -86,8 +97,8 @@ fn text(option: &Arg, value: &Spanned<DeValue<'_>>, source: &str) -> Result<Stri
         (DeValue::Boolean(_), "BOOLEAN")
         | (DeValue::Integer(_), "MODE")
         | (DeValue::Float(_), "DURATION" | "NUMBER" | "SIZE") => Ok(written.to_owned()),
-        (DeValue::Integer(number), _) => {
-            let number = i128::from_str_radix(number.as_str(), number.radix());
+        (DeValue::Integer(_), _) => {
+            let number = ValueDeserializer::parse(written).and_then(i64::deserialize);
             let decimal = number.map_err(|_| expected())?.to_string();
             // The password `0x10` is not `16`.
             if is_secret(option) && decimal != written {

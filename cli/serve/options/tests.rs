@@ -171,6 +171,8 @@ fn a_repair_is_asked_for_by_flags_only() {
         &[repair, above],
         "repair: Some(3600s), tokens_above: Some(9)"
     ));
+    let in_memory = read(&[repair, (Way::File, "in-memory", "true")]);
+    assert!(in_memory.expect_err("no directory").contains("--in-memory"));
     assert!(read(&[above]).expect_err("alone").contains("--repair"));
     for way in [Way::Variable, Way::File] {
         for name in ["repair", "tokens-above"] {
@@ -279,6 +281,20 @@ fn a_port_for_other_machines_without_a_password_is_warned_of() {
     assert_eq!((warnings(&[]), warnings(&[listen, password])), (0, 0));
     assert_eq!(warnings(&[listen]), 1);
     assert_eq!(warnings(&[(Way::Flag, "metrics", ":1"), password]), 1);
+}
+
+/// A template that has failed leaves such a file.
+#[test]
+fn an_empty_file_is_warned_of() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let options = read(&[(Way::Flag, "config", file.path().to_str().expect("text"))]);
+    assert!(
+        options
+            .expect("valid")
+            .warnings
+            .concat()
+            .contains("sets no option")
+    );
 }
 
 #[test]
