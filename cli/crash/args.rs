@@ -104,6 +104,16 @@ impl Args {
     /// The error of options that are valid by themselves and not together.
     pub(crate) fn contradiction(&self) -> Option<String> {
         let kind = self.shard.reservation;
+        // The client would not send them, and its errors quote the address.
+        if kind == Kind::Etcd
+            && self
+                .shard
+                .server
+                .as_ref()
+                .is_some_and(|it| it.contains('@'))
+        {
+            return Some("--server: a user and a password for etcd are not supported".to_owned());
+        }
         if kind == Kind::Etcd && !cfg!(feature = "etcd") {
             return Some(
                 "--reservation etcd: this program was built without etcd; build it with \

@@ -339,7 +339,8 @@ fn the_other_commands_show_no_secret() {
         "demo|--resource|postgres|--postgres|user=ann|password=hunter2",
         "demo|--resource|postgres|--postgres|password=a hunter2=b",
         "crash|--reservation|postgres|--server|user=ann|password=hunter2",
-        "stress|--seconds|1|--json|--server|redis://:hunter2@one,redis://:hunter2@two",
+        "crash|--reservation|etcd|--server|http://ann:hunter2@127.0.0.1:0",
+        "stress|--seconds|1|--json|--server|redis://:hunter2@127.0.0.1:0,127.0.0.1:0",
     ] {
         let output = Command::new(env!("CARGO_BIN_EXE_tenure"))
             .args(line.split('|'))
