@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use tenure::{AcquireError, FencingToken, Mode, RenewError};
 
-use self::arguments::{is_flush_mode, milliseconds, seconds, token};
+use self::arguments::{is_flush_mode, lock_ttl, seconds, token};
 use self::table::Command;
 use self::transaction::Transaction;
 use super::glob;
@@ -285,6 +285,7 @@ impl Server {
         replies: &mut Replies,
     ) -> Done {
         match command.name {
+            _ if command.is_asked_for_help(rest) => command.help(replies),
             "SET" => self.set(client, rest, replies)?,
             "EXPIRE" => self.expire(client, rest, (1000, "expire"), replies)?,
             "PEXPIRE" => self.expire(client, rest, (1, "pexpire"), replies)?,
@@ -352,13 +353,7 @@ impl Server {
                     }
                 }
             }
-            b"DEL" | b"UNLINK" => {
-                let mut gone = 0;
-                for name in rest {
-                    gone += i64::from(view.remove(name, None)? > 0);
-                }
-                replies.number(gone);
-            }
+            b"DEL" | b"UNLINK" => replies.number(view.remove_all(rest, None)?),
             b"DELIFEQ" | b"TENURE.UNLOCK" => {
                 let gone = view.remove(rest[0], Some(rest[1]))?;
                 replies.count(gone);
@@ -408,7 +403,7 @@ impl Server {
                 if !rest[2].eq_ignore_ascii_case(b"PX") {
                     return Err(SYNTAX.into());
                 }
-                let ttl = milliseconds(rest[3], "tenure.renew")?;
+                let ttl = lock_ttl(rest[3])?;
                 let renewed = match rest[4..] {
                     [] => view.set_ttl(rest[0], rest[1], Some(ttl))?,
                     [first, token, second, least]

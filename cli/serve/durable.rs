@@ -18,9 +18,10 @@
 
 mod format;
 mod found;
+mod journal;
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Seek, SeekFrom, Write};
+use std::io::{self, Write};
 #[cfg(unix)]
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -29,11 +30,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-pub(super) use self::format::{Change, Locks, Saved, SavedMode};
-use self::format::{HEADER, Manifest, Snapshot, encode_as, frame, header};
 #[cfg(feature = "cluster")]
-pub(super) use self::format::{decode, encode};
+pub(super) use self::format::decode;
+pub(super) use self::format::{Change, Locks, Saved, SavedMode};
+use self::format::{Manifest, Snapshot, encode_as};
 pub(super) use self::found::{Found, Lost, reserved};
+use self::journal::Journal;
 
 pub(super) const TOKENS: &str = "tokens";
 pub(super) const TOKENS_LOCK: &str = "tokens.lock";
@@ -85,27 +87,20 @@ pub(super) struct Directory {
     manifest: Mutex<Manifest>,
     /// Locked while a snapshot is made. True after the final one, which a late periodic one must not replace.
     saving: Mutex<bool>,
-}
-
-#[derive(Debug)]
-struct Journal {
-    file: File,
-    synced: u64,
+    /// Locked while a transaction runs. Journals change, and snapshots are stored, only between transactions.
+    transaction: Mutex<()>,
 }
 
 impl Directory {
     /// Goes on from what was found. The caller has opened the tokens, and [saves](Self::save) before anything changes.
-    pub(super) fn open(claim: Claim, found: &Found) -> io::Result<Self> {
+    pub(super) fn open(claim: Claim, found: &Found) -> Self {
         #[cfg(unix)]
         for file in [TOKENS, TOKENS_LOCK].map(|name| claim.path.join(name)) {
-            match fs::set_permissions(&file, fs::Permissions::from_mode(PRIVATE)) {
-                // A volume may belong to another user, and tokens are no secret.
-                Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {}
-                result => result.map_err(about(&file))?,
-            }
+            // It may belong to another user, or be about to be repaired. Tokens are no secret.
+            let _ = fs::set_permissions(file, fs::Permissions::from_mode(PRIVATE));
         }
         let longest = millis_up(found.quiet);
-        Ok(Self {
+        Self {
             claim,
             journal: Mutex::new(None),
             longest: AtomicU64::new(longest),
@@ -115,7 +110,8 @@ impl Directory {
                 journal: found.journal,
             }),
             saving: Mutex::new(false),
-        })
+            transaction: Mutex::new(()),
+        }
     }
 
     /// Called before a lock is granted for so long, or prolonged to it.
@@ -135,6 +131,13 @@ impl Directory {
         Ok(())
     }
 
+    /// Writes the manifest, which shows that the directory is not a new one.
+    pub(super) fn write_manifest(&self) -> io::Result<()> {
+        let mut manifest = self.manifest.lock();
+        let longest = manifest.longest;
+        self.write_longest(&mut manifest, longest)
+    }
+
     fn write_longest(&self, manifest: &mut Manifest, longest: u64) -> io::Result<()> {
         let new = Manifest {
             longest,
@@ -146,12 +149,23 @@ impl Directory {
         Ok(())
     }
 
-    /// Called when a lock without a TTL has changed, before the client is told.
-    pub(super) fn note(&self, change: &Change) -> io::Result<()> {
-        let frame = frame(change)?;
+    /// Called when locks without a TTL change, before the client is told.
+    pub(super) fn note(&self, changes: Vec<Change>) -> io::Result<()> {
         match &mut *self.journal.lock() {
-            Some(journal) => journal.append(&frame),
+            Some(journal) => journal.append(changes),
             None => Err(io::Error::other("the directory has no snapshot yet")),
+        }
+    }
+
+    /// Runs commands whose changes are stored together. No other command may run meanwhile.
+    pub(super) fn atomically(&self, commands: impl FnOnce()) {
+        let _running = self.transaction.lock();
+        self.journal.lock().iter_mut().for_each(Journal::begin);
+        commands();
+        if let Err(error) = self.journal.lock().iter_mut().try_for_each(Journal::commit) {
+            // The changes can't be undone, and no client has seen them yet.
+            tracing::error!(%error, "a transaction can't be stored, so the server stops: check the disk");
+            std::process::exit(1);
         }
     }
 
@@ -172,21 +186,21 @@ impl Directory {
         // A lock that is granted from now on may be missed below.
         self.since.store(millis_up(quiet), Ordering::SeqCst);
         let number = self.manifest.lock().journal.saturating_add(1);
-        let synced = HEADER as u64;
-        let file = replace(&journal_path(path, number), &header(synced)?)?;
+        let journal = Journal::create(&journal_path(path, number))?;
+        self.manifest.lock().journal = number;
+        self.write_manifest()?;
         {
-            let mut manifest = self.manifest.lock();
-            manifest.journal = number;
-            let longest = manifest.longest;
-            self.write_longest(&mut manifest, longest)?;
+            let _idle = self.transaction.lock();
+            *self.journal.lock() = Some(journal);
         }
-        *self.journal.lock() = Some(Journal { file, synced });
         let snapshot = Snapshot {
             journal: number,
             tokens: reserved(path)?.unwrap_or(0),
             is_final,
             locks: collect(),
         };
+        // It may have half of a transaction. The journal has the whole of it after this.
+        drop(self.transaction.lock());
         replace(&path.join(SNAPSHOT), &encode_as(2, &snapshot)?)?;
         for old in found::journals(path)?
             .into_iter()
@@ -205,26 +219,10 @@ impl Directory {
     }
 }
 
-impl Journal {
-    fn append(&mut self, frame: &[u8]) -> io::Result<()> {
-        if let Err(error) = self
-            .write_at(self.synced, frame)
-            .and_then(|()| self.file.sync_data())
-        {
-            // The client gets an error, so the change must not be found.
-            self.file.set_len(self.synced)?;
-            return Err(error);
-        }
-        self.synced += frame.len() as u64;
-        // After the sync, so that it never promises more than the disk has. A header that is behind does no harm.
-        let _ = self.write_at(0, &header(self.synced)?);
-        Ok(())
-    }
-
-    fn write_at(&mut self, offset: u64, bytes: &[u8]) -> io::Result<()> {
-        self.file.seek(SeekFrom::Start(offset))?;
-        self.file.write_all(bytes)
-    }
+/// A record of format 1, which the nodes of a cluster leave in the store.
+#[cfg(feature = "cluster")]
+pub(super) fn encode(value: &impl serde::Serialize) -> io::Result<Vec<u8>> {
+    encode_as(1, value)
 }
 
 fn journal_path(path: &Path, number: u64) -> PathBuf {
@@ -250,7 +248,10 @@ fn replace(path: &Path, bytes: &[u8]) -> io::Result<File> {
             sync_directory(path.parent().unwrap_or(Path::new(".")))?;
             Ok(file)
         });
-    written.map_err(about(path))
+    // Half a file would keep a full disk full.
+    written
+        .inspect_err(|_| _ = fs::remove_file(&new))
+        .map_err(about(path))
 }
 
 fn sync_directory(path: &Path) -> io::Result<()> {
@@ -296,7 +297,7 @@ mod tests {
     fn open(path: &Path) -> (Directory, Found) {
         let (claim, found) = (Claim::new(path).expect("it is free"), read(path));
         tenure::reservation::File::open(path.join(TOKENS)).expect("it is free");
-        let directory = Directory::open(claim, &found).expect("it can be written");
+        let directory = Directory::open(claim, &found);
         if found.is_new {
             directory
                 .save(Locks::default, Duration::ZERO, false)
@@ -317,7 +318,7 @@ mod tests {
             value: vec![1],
         };
         first
-            .note(&Change::Taken(lock("before", None)))
+            .note(vec![Change::Taken(lock("before", None))])
             .expect("noted");
         first
             .save(
@@ -329,8 +330,10 @@ mod tests {
                 false,
             )
             .expect("saved");
-        first.note(&Change::Taken(lock("b", None))).expect("noted");
-        first.note(&gone).expect("noted");
+        first
+            .note(vec![Change::Taken(lock("b", None))])
+            .expect("noted");
+        first.note(vec![gone.clone()]).expect("noted");
         first.cover(Duration::from_secs(1)).expect("noted");
         drop(first);
         for _ in 0..2 {
@@ -353,6 +356,20 @@ mod tests {
         let found = read(&path);
         assert_eq!((found.locks.held.len(), found.changes.len()), (0, 0));
         assert_eq!(found.quiet, Duration::ZERO);
+    }
+
+    #[test]
+    fn a_crash_leaves_all_changes_of_a_transaction_or_none() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let (open, _) = open(directory.path());
+        let changes = ["a", "b"].map(|name| Change::Taken(lock(name, None)));
+        open.atomically(|| {
+            for change in &changes {
+                open.note(vec![change.clone()]).expect("noted");
+                assert_eq!(read(directory.path()).changes, []);
+            }
+        });
+        assert_eq!(read(directory.path()).changes, changes);
     }
 
     /// A snapshot lowers the longest TTL to that of locks which it may have missed.

@@ -6,7 +6,6 @@
 //! | without a TTL | held | held: the journal has every change | unconfirmed |
 //! | unconfirmed | unconfirmed | unconfirmed | unconfirmed |
 
-use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::fs;
 use std::io::{self, Write};
@@ -23,6 +22,9 @@ use super::durable::{
 use super::options::Options;
 use super::store::{Refused, Store};
 use super::{commands, manager};
+
+/// A repair can't be undone, so it leaves half of all tokens.
+const HIGHEST_BOUND: u64 = 1 << 62;
 
 /// The locks, and for how long none may be granted.
 pub(super) fn open(options: &Options) -> io::Result<(Store, Duration)> {
@@ -45,7 +47,7 @@ pub(super) fn open(options: &Options) -> io::Result<(Store, Duration)> {
     let Some(tokens) = tokens.filter(|_| found.damage.is_empty()) else {
         return Err(refusal(path, &found));
     };
-    let directory = Directory::open(claim, &found)?;
+    let directory = Directory::open(claim, &found);
     if found.is_new {
         directory.save(Locks::default, Duration::ZERO, false)?;
     }
@@ -54,7 +56,7 @@ pub(super) fn open(options: &Options) -> io::Result<(Store, Duration)> {
         .build()
         .map_err(io::Error::other)?;
     let mut store = Store::new(locks, found.quiet);
-    restore(&store, recover(&mut found))
+    restore(&store, &recover(&mut found))
         .map_err(|refused| io::Error::other(commands::text_of(&refused)))?;
     store.keep_in(directory);
     // Before any command: a final snapshot must not be found after a crash of this process.
@@ -116,16 +118,13 @@ fn recover(found: &mut Found) -> Locks {
     locks
 }
 
-fn restore(store: &Store, mut locks: Locks) -> Result<(), Refused> {
+fn restore(store: &Store, locks: &Locks) -> Result<(), Refused> {
     for lock in &locks.held {
         store.restore(lock)?;
     }
-    // There may be more of these than a semaphore has permits. The longest ones cover the others.
-    locks
-        .unconfirmed
-        .sort_by_key(|lock| Reverse(lock.left.unwrap_or(u64::MAX)));
     for lock in &locks.unconfirmed {
         match store.restore_unconfirmed(lock) {
+            // If the snapshot has both, it was released before the one in its way was granted.
             Ok(()) | Err(Refused::Held) => {}
             Err(refused) => return Err(refused),
         }
@@ -169,7 +168,7 @@ fn refusal(path: &Path, found: &Found) -> io::Error {
 
 /// Rewrites the data directory from what can be read of it, and from the operator's bounds for the rest.
 ///
-/// If it is interrupted, it can be run again. The waiting time is stored before the damaged snapshot is replaced.
+/// If it is interrupted, it can be run again. The waiting time is stored before any damaged file is replaced.
 pub(super) fn repair(options: &Options, out: &mut impl Write) -> io::Result<bool> {
     let path = &options.data;
     let unused = || {
@@ -191,6 +190,11 @@ pub(super) fn repair(options: &Options, out: &mut impl Write) -> io::Result<bool
     if found.has_lost(Lost::Tokens) && options.tokens_above.is_none() {
         return Err(refusal(path, &found));
     }
+    if options.tokens_above > Some(HIGHEST_BOUND) {
+        return Err(io::Error::other(format!(
+            "--tokens-above: too few tokens would be left: give {HIGHEST_BOUND} at most"
+        )));
+    }
     let above = options
         .tokens_above
         .map(|above| FencingToken::new(above.max(found.tokens)));
@@ -198,13 +202,15 @@ pub(super) fn repair(options: &Options, out: &mut impl Write) -> io::Result<bool
         .transpose()
         .map_err(|error| io::Error::other(format!("--tokens-above: {error}")))?;
 
-    let longest = options.repair.unwrap_or_default();
+    let (longest, recorded) = (options.repair.unwrap_or_default(), found.quiet);
     // In a whole directory the purpose is to shorten the wait, after a client has asked for years by mistake.
     found.quiet = if found.damage.is_empty() {
         longest
     } else {
         longest.max(found.quiet)
     };
+    let directory = Directory::open(claim, &found);
+    directory.write_manifest()?;
     let _tokens = match above {
         Some(above) => Some(raise_tokens(path, tokens, above)?),
         None => tokens,
@@ -228,7 +234,10 @@ pub(super) fn repair(options: &Options, out: &mut impl Write) -> io::Result<bool
                 )
             }),
     );
-    Directory::open(claim, &found)?.save(|| locks, found.quiet, true)?;
+    directory.save(|| locks, found.quiet, true)?;
+    if found.quiet < recorded {
+        report.push(format!("The wait was {recorded:?}. Stop all clients that may hold a lock for more than {longest:?}."));
+    }
     report.push(format!(
         "Start the server now. It grants no lock for {:?}.",
         found.quiet

@@ -43,6 +43,8 @@ pub(super) use watch::Watch;
 use watch::Watches;
 
 const SHARDS: usize = 64;
+/// The most that a manager accepts.
+const MAX_PERMITS: u32 = (1 << 30) - 1;
 
 /// A lock without a TTL has a lease of this length, which is renewed in time.
 pub(super) const ENDLESS: Duration = Duration::from_secs(360 * 24 * 3600);
@@ -202,7 +204,8 @@ impl Store {
         };
         check(until, || end)?;
         let ends = Some(self.now() + ttl);
-        view.insert(name, value, lease, ends);
+        let mode = lease.mode();
+        view.insert(name, value, (lease.detach(), mode), ends);
         Ok(Some(token))
     }
 
@@ -296,11 +299,29 @@ impl Store {
 
     /// Takes a lock again that an earlier process has granted. It gets a new token.
     pub(super) fn restore(&self, saved: &Saved) -> Result<(), Refused> {
-        let mut view = self.at_one(saved.db, &saved.name);
-        let owner = OwnerId(0);
-        let mode = Mode::from(saved.mode);
-        view.grant(&saved.name, &saved.value, owner, saved.ttl(), mode)
-            .map(drop)
+        let lease = self.lease_for(saved)?;
+        let ends = saved.ttl().map(|ttl| self.now() + ttl);
+        self.at_one(saved.db, &saved.name).insert(
+            &saved.name,
+            &saved.value,
+            (lease, saved.mode.into()),
+            ends,
+        );
+        Ok(())
+    }
+
+    fn lease_for(&self, saved: &Saved) -> Result<FencingToken, Refused> {
+        // Clients may differ in the number of permits. Checked again, and in another order, some would be refused.
+        let mode = match saved.mode.into() {
+            Mode::Permit { .. } => Mode::Permit { of: MAX_PERMITS },
+            mode => mode,
+        };
+        let acquire = self.locks.acquire(
+            self.key(saved.db, &saved.name),
+            OwnerId(0),
+            lease_length(saved.ttl()),
+        );
+        Ok(acquire.mode(mode).try_now()?.detach())
     }
 
     fn is_live(&self, key: Key, lock: &Record) -> bool {
@@ -336,30 +357,31 @@ impl Store {
 
     /// Deletes everything in a database, or in all.
     pub(super) fn clear(&self, db: Option<u32>) -> Result<(), Refused> {
-        let mut unconfirmed = vec![];
-        self.for_each_unconfirmed(|key, _| unconfirmed.push(key));
-        for key in unconfirmed {
-            self.end_unconfirmed(key, |lock| db.is_none_or(|db| db == lock.text().db));
+        // In the order in which every command locks them.
+        let mut shards: Vec<_> = self.shards.iter().map(Mutex::lock).collect();
+        let is_meant = |of: u32| db.is_none_or(|db| db == of);
+        let (mut changes, mut unconfirmed) = (vec![], vec![]);
+        self.for_each_unconfirmed(|key, lock| {
+            if is_meant(lock.text().db) {
+                changes.extend(ends_of(std::slice::from_ref(lock), None));
+                unconfirmed.push(key);
+            }
+        });
+        let entries = shards.iter().flat_map(|shard| shard.iter());
+        for entry in entries.filter(|entry| is_meant(entry.name().0)) {
+            changes.extend(ends_of(entry.locks().unwrap_or_default(), None));
         }
-        for shard in &self.shards {
-            let mut failed = Ok(());
-            shard.lock().retain(|entry| {
-                let (of, name) = entry.name();
-                if failed.is_err() || db.is_some_and(|db| db != of) {
-                    return true;
+        self.note_all(|| changes)?;
+        for key in unconfirmed {
+            self.end_unconfirmed(key, |_| true);
+        }
+        for shard in &mut shards {
+            for entry in shard.extract_if(|entry| is_meant(entry.name().0)) {
+                let (db, name) = entry.name();
+                for lock in entry.locks().unwrap_or_default() {
+                    self.release(self.key(db, name), lock);
                 }
-                let locks = entry.locks().unwrap_or_default();
-                failed = self.note_gone(locks, None);
-                if failed.is_err() {
-                    return true;
-                }
-                let key = self.key(of, name);
-                for lock in locks {
-                    self.release(key, lock);
-                }
-                false
-            });
-            failed?;
+            }
         }
         Ok(())
     }
@@ -367,20 +389,6 @@ impl Store {
     /// False if it was over already.
     fn release(&self, key: Key, lock: &Record) -> bool {
         self.locks.release(key, lock.token()).is_ok()
-    }
-
-    /// Notes that the locks without a TTL end, of the client with that value or of all. To be called before they do: if it
-    /// fails, nothing has happened.
-    fn note_gone(&self, locks: &[Record], value: Option<&[u8]>) -> io::Result<()> {
-        let meant = |lock: &&Record| value.is_none_or(|value| value == lock.value());
-        for lock in locks
-            .iter()
-            .filter(|lock| lock.ends().is_none())
-            .filter(meant)
-        {
-            self.note(|| gone(lock))?;
-        }
-        Ok(())
     }
 
     /// Called before a lock is granted or prolonged, under the lock of its name's shard.
@@ -392,11 +400,36 @@ impl Store {
     }
 
     fn note(&self, change: impl FnOnce() -> Change) -> io::Result<()> {
-        match &self.directory {
-            Some(directory) => directory.note(&change()),
-            None => Ok(()),
+        self.note_all(|| vec![change()])
+    }
+
+    /// To be called before the changes are made: if it fails, nothing has happened.
+    fn note_all(&self, changes: impl FnOnce() -> Vec<Change>) -> io::Result<()> {
+        match self
+            .directory
+            .as_ref()
+            .map(|directory| (directory, changes()))
+        {
+            Some((directory, changes)) if !changes.is_empty() => directory.note(changes),
+            _ => Ok(()),
         }
     }
+
+    /// Runs commands of which a crash leaves all changes or none. No other command may run meanwhile.
+    pub(super) fn atomically(&self, commands: impl FnOnce()) {
+        match &self.directory {
+            Some(directory) => directory.atomically(commands),
+            None => commands(),
+        }
+    }
+}
+
+/// The changes that end the locks without a TTL, of the client with that value or of all.
+fn ends_of(locks: &[Record], value: Option<&[u8]>) -> impl Iterator<Item = Change> {
+    let is_meant = move |lock: &&Record| {
+        lock.ends().is_none() && value.is_none_or(|value| value == lock.value())
+    };
+    locks.iter().filter(is_meant).map(gone)
 }
 
 /// Refuses a lease that ends too early.

@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 
 use tempfile::TempDir;
 
+use super::transactions::transact;
 use super::{Array, Client, Error, Nil, Number, Server, text};
 
 /// The script with which redis-py renews a lock.
@@ -96,6 +97,8 @@ fn assert_unconfirmed(client: &mut Client, name: &str) {
             "{command}"
         );
     }
+    client.ask(&format!("WATCH {name}"));
+    assert!(matches!(transact(client, &["PING"]), Error(why) if why.starts_with("LOADING")));
     for options in ["", " GET", " NX GET"] {
         let reply = client.ask(&format!("SET {name} a PX 100{options}"));
         assert!(
@@ -190,9 +193,9 @@ fn one_bad_bit_in_the_journal_stops_the_start_and_the_repair_keeps_the_other_loc
             .expect("its record")
     });
     let why = run(data.path(), &[]).expect_err("it is damaged");
-    // The header, and ten records of 26 bytes.
+    // The header, and ten records of 27 bytes.
     assert!(
-        why.contains(&format!("{} is damaged at offset 277\n", journal.display())),
+        why.contains(&format!("{} is damaged at offset 287\n", journal.display())),
         "{why}"
     );
     assert!(
@@ -208,7 +211,11 @@ fn one_bad_bit_in_the_journal_stops_the_start_and_the_repair_keeps_the_other_loc
     }
     assert_unconfirmed(&mut client, "lock11");
     client.ask("DEL lock11");
-    assert_eq!(client.ask("SET lock11 b NX"), text("OK"));
+    server.kill();
+    let server = Server::start(data.path(), &[]);
+    server
+        .client()
+        .token("TENURE.LOCK lock11 b PX 100 WAIT 20000");
 }
 
 #[test]
@@ -370,5 +377,70 @@ fn a_missing_file_of_a_released_server_stops_the_start() {
             why.contains(&format!("/{} is missing", name_of(&file))),
             "{why}"
         );
+    }
+}
+
+#[test]
+fn a_repair_does_not_take_a_missing_file_for_a_graceful_shutdown() {
+    let data = released("terminated");
+    fs::remove_file(data.path().join("longest")).expect("removed");
+    run(data.path(), &["--repair", "1h"]).expect("as advised");
+    assert_unconfirmed(&mut Server::start(data.path(), &[]).client(), "hour");
+}
+
+#[test]
+fn holders_that_differ_in_the_number_of_permits_all_survive_a_restart() {
+    let data = tempfile::tempdir().expect("a directory");
+    let server = Server::start(data.path(), &[]);
+    for holder in ["a PX 500000 PERMITS 1", "b PX 600000 PERMITS 2"] {
+        server.client().token(&format!("TENURE.LOCK pool {holder}"));
+    }
+    server.end();
+    Server::start(data.path(), &[]).kill();
+    let server = Server::start(data.path(), &[]);
+    let mut client = server.client();
+    assert_eq!(client.ask("TENURE.LOCK pool c PX 600000 PERMITS 2"), Nil);
+    client.token("TENURE.LOCK pool c PX 600000 PERMITS 3");
+    server.end();
+    // The last holder is restored first.
+    let server = Server::start(data.path(), &[]);
+    assert_eq!(
+        server.client().ask("TENURE.LOCK pool d PX 100 PERMITS 3"),
+        Nil
+    );
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_command_that_can_not_be_stored_has_no_effect() {
+    use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
+    let data = tempfile::tempdir().expect("a directory");
+    let server = Server::start(data.path(), &["--snapshot-every", "3600"]);
+    let mut client = server.client();
+    for number in 0..20 {
+        client.ask(&format!("SET short{number} a PX 600000"));
+    }
+    client.ask("SET endless a");
+    let full = Rlimit {
+        current: Some(0),
+        maximum: Some(0),
+    };
+    prlimit(
+        Some(Pid::from_child(&server.process)),
+        Resource::Fsize,
+        full,
+    )
+    .expect("it is a child");
+    let is_refused = |reply: &_| matches!(reply, Error(why) if why.starts_with("MISCONF"));
+    for command in [
+        "DEL short0 endless",
+        "FLUSHALL",
+        "SET new a",
+        "PERSIST short0",
+    ] {
+        assert!(is_refused(&client.ask(command)), "{command}");
+        assert!(matches!(transact(&mut client, &[command]), Array(all) if is_refused(&all[0])));
+        assert_eq!(client.ask("DBSIZE"), Number(21), "{command}");
     }
 }

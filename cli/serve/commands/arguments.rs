@@ -72,7 +72,7 @@ pub(super) fn seconds(word: &[u8]) -> Result<Option<Duration>, Failed> {
 }
 
 pub(super) fn token(word: &[u8]) -> Result<FencingToken, Failed> {
-    FencingToken::try_from(integer(word)?).map_err(|error| Failed(format!("ERR {error}")))
+    FencingToken::try_from(lenient_integer(word)?).map_err(|error| Failed(format!("ERR {error}")))
 }
 
 pub(super) fn invalid_expiry(command: &str) -> Failed {
@@ -102,4 +102,17 @@ pub(super) fn positive(millis: i64) -> Option<Duration> {
 /// A TTL that has to be positive.
 pub(super) fn milliseconds(word: &[u8], command: &str) -> Result<Duration, Failed> {
     positive(to_millis(integer(word)?, (1, command))?).ok_or_else(|| invalid_expiry(command))
+}
+
+/// The TTL of a `TENURE` command, which has no upper limit.
+pub(super) fn lock_ttl(word: &[u8]) -> Result<Duration, Failed> {
+    positive(lenient_integer(word)?).ok_or_else(|| "ERR invalid expire time".into())
+}
+
+/// A number of a `TENURE` command, which may have a plus sign or leading zeros.
+pub(super) fn lenient_integer(word: &[u8]) -> Result<i64, Failed> {
+    str::from_utf8(word)
+        .ok()
+        .and_then(|text| text.parse().ok())
+        .ok_or_else(|| NO_INTEGER.into())
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tenure::{Mode, OwnerId};
 
-use super::arguments::{integer, milliseconds, upper};
+use super::arguments::{lenient_integer, lock_ttl, upper};
 use super::{Client, Done, NO_INTEGER, Next, SYNTAX, Server, Wanted};
 use crate::serve::resp::Replies;
 use crate::serve::store::Refused;
@@ -24,14 +24,15 @@ impl Server {
         while let Some(word) = words.next() {
             let mut number = || words.next().copied().ok_or(SYNTAX);
             match &*upper(word) {
-                b"PX" => ttl = Some(milliseconds(number()?, "tenure.lock")?),
+                b"PX" => ttl = Some(lock_ttl(number()?)?),
                 b"WAIT" => {
-                    let millis = u64::try_from(integer(number()?)?).map_err(|_| NO_INTEGER)?;
+                    let millis =
+                        u64::try_from(lenient_integer(number()?)?).map_err(|_| NO_INTEGER)?;
                     patience = Some(Duration::from_millis(millis));
                 }
                 b"SHARED" if !matches!(mode, Mode::Permit { .. }) => mode = Mode::Shared,
                 b"PERMITS" if mode != Mode::Shared => {
-                    let of = u32::try_from(integer(number()?)?).map_err(|_| NO_INTEGER)?;
+                    let of = u32::try_from(lenient_integer(number()?)?).map_err(|_| NO_INTEGER)?;
                     mode = Mode::Permit { of };
                 }
                 _ => return Err(SYNTAX.into()),

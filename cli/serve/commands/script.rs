@@ -322,11 +322,10 @@ fn delete(
     if does == Does::DeleteAll && !matches!(before, Outcome::Done(_)) {
         return Ok(before);
     }
-    let mut gone = 0;
     for key in keys {
         view.first(key)?;
-        gone += i64::from(view.remove(key, Some(value))? > 0);
     }
+    let gone = view.remove_all(keys, Some(value))?;
     Ok(match (gone, before) {
         (0, Outcome::Done(_)) => Outcome::Free,
         (0, before) => before,

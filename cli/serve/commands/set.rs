@@ -55,7 +55,7 @@ impl Server {
             } else if is_mine && asked.keeps_ttl {
                 view.touch(name);
                 true
-            } else if !exists && self.store.is_in_doubt(view.key(name)) {
+            } else if view.is_in_doubt(name) {
                 return Err(QUIET.into());
             } else if ttl == Some(Duration::ZERO) {
                 view.remove(name, None)?;

@@ -130,6 +130,7 @@ pub(super) fn find(words: &[&[u8]]) -> Result<&'static Command, Failed> {
         {
             Some((_, arity)) if fits(*arity) => {}
             Some((subcommand, _)) => return Err(few(&format!("{name}|{subcommand}"))),
+            None if command.is_asked_for_help(&words[1..]) => {}
             None => {
                 let word = excerpt(word, EXCERPT);
                 return Err(Failed(format!(
@@ -172,6 +173,19 @@ impl Command {
                 keys.unwrap_or_default()
             }
         }
+    }
+
+    pub(super) fn is_asked_for_help(&self, rest: &[&[u8]]) -> bool {
+        matches!(rest, [word] if word.eq_ignore_ascii_case(b"HELP"))
+            && !subcommands(self.name).is_empty()
+    }
+
+    pub(super) fn help(&self, replies: &mut Replies) {
+        replies.bulks(
+            subcommands(self.name)
+                .iter()
+                .map(|(word, _)| format!("{} {word}", self.name)),
+        );
     }
 
     /// The ten fields of Redis 7.

@@ -6,19 +6,20 @@
 //! | open | checked and queued | runs the queue, unless a watched key has changed |
 //! | aborted: a command was rejected | checked and dropped | is an error |
 //!
-//! Two things make `EXEC` one step:
+//! Three things make `EXEC` one step:
 //!
 //! - It holds [`Shared::gate`](super::Shared::gate) exclusively. Every other command, and every grant to a waiter, holds
 //!   it shared.
 //! - It pins the locks that it watches or names, so that none expires between the check and a command. Clients take a
 //!   successful `EXEC` as proof that their `PEXPIRE` has renewed the lock.
+//! - Its changes are one frame of the journal.
 
 use std::collections::HashMap;
 use std::mem::take;
 use std::sync::{Arc, Weak};
 
 use super::table::Command;
-use super::{CLOSED, Client, Failed, Next, Server};
+use super::{CLOSED, Client, Failed, Next, QUIET, Server};
 use crate::serve::resp::Replies;
 use crate::serve::store::Watch;
 
@@ -169,21 +170,35 @@ impl Server {
         let mut pins: Vec<_> = keys.map(|name| server.store.pin(client.db, name)).collect();
         for (server, (db, name), watch) in &watches {
             pins.push(server.store.pin(*db, name));
-            if server.store.at_one(*db, name).has_changed(name, watch) {
+            let mut view = server.store.at_one(*db, name);
+            if view.has_changed(name, watch) {
                 replies.nil_array();
                 return Ok(());
             }
-        }
-        replies.array(transaction.queue.len());
-        for (command, rest) in &transaction.queue {
-            let rest: Vec<&[u8]> = rest.iter().map(Vec::as_slice).collect();
-            // A command that would wait times out at once.
-            match server.execute(client, command, &rest, replies) {
-                Next::Wait(..) => replies.nil(),
-                Next::Signal(..) => replies.nil_array(),
-                Next::Go | Next::Close => {}
+            // The client has seen a free name, and takes a successful `EXEC` as proof of that.
+            if view.is_in_doubt(name) {
+                return Err(QUIET.into());
             }
         }
+        replies.array(transaction.queue.len());
+        server.store.atomically(|| {
+            for (command, rest) in &transaction.queue {
+                let words: Vec<&[u8]> = rest.iter().map(Vec::as_slice).collect();
+                // A command that would wait times out at once.
+                match server.execute(client, command, &words, replies) {
+                    Next::Wait(..) => replies.nil(),
+                    Next::Signal(..) => replies.nil_array(),
+                    Next::Go | Next::Close => {}
+                }
+                // It may have granted or shortened a lock.
+                pins.extend(
+                    command
+                        .keys(rest)
+                        .iter()
+                        .map(|name| server.store.pin(client.db, name)),
+                );
+            }
+        });
         Ok(())
     }
 }

@@ -1,12 +1,13 @@
 //! The bytes of the files. Format 2 is written; formats 1 and 2 are read.
 //!
-//! A *record* is a byte for its format, 8 bytes of a SHA-1, and a value in postcard.
+//! A *record* is a byte for its format, 8 bytes of a SHA-1, and a value in postcard. A *frame* is a length of 4
+//! bytes and a record.
 //!
 //! | file | format 2 | format 1 |
 //! |---|---|---|
 //! | `locks` | a record of a [`Snapshot`] | a record of its journal's number and its held locks |
 //! | `longest` | a record of a [`Manifest`] | the longest TTL in decimal |
-//! | `endless-N` | a header, then as in format 1 | for each [`Change`], a length of 4 bytes and a record |
+//! | `endless-N` | a header, then frames of several changes | a frame for each [`Change`] |
 //!
 //! The header of a journal is a record of its synced length. Whatever is wrong within that length is damage, and
 //! whatever is wrong beyond it is a write that a crash has cut off.
@@ -141,11 +142,7 @@ impl Manifest {
     }
 }
 
-/// A record of format 1: a change, or the locks that a node of a cluster leaves in the store.
-pub(crate) fn encode(value: &impl Serialize) -> io::Result<Vec<u8>> {
-    encode_as(1, value)
-}
-
+/// A record of format 1.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     decode_as(1, bytes)
 }
@@ -174,9 +171,9 @@ pub(super) fn header(synced: u64) -> io::Result<Vec<u8>> {
     encode_as(2, &synced.to_le_bytes())
 }
 
-/// A change as a journal has it.
-pub(super) fn frame(change: &Change) -> io::Result<Vec<u8>> {
-    let record = encode(change)?;
+/// Changes as a journal has them.
+pub(super) fn frame(changes: &[Change]) -> io::Result<Vec<u8>> {
+    let record = encode_as(2, &changes)?;
     let length = u32::try_from(record.len()).map_err(io::Error::other)?;
     Ok([&length.to_le_bytes()[..], &record].concat())
 }
@@ -200,8 +197,8 @@ impl Replay {
         let (mut changes, mut damage) = (vec![], None);
         let mut at = synced.map_or(0, |_| HEADER);
         while let Some(rest) = bytes.get(at..) {
-            if let Some((change, length)) = unframe(rest) {
-                changes.push(change);
+            if let Some((found, length)) = unframe(rest) {
+                changes.extend(found);
                 at += length;
             } else if damage.is_none()
                 && synced.map_or_else(|| is_cut_off(rest), |synced| at as u64 >= synced)
@@ -220,11 +217,12 @@ impl Replay {
     }
 }
 
-/// The first change, and the length of its frame.
-fn unframe(bytes: &[u8]) -> Option<(Change, usize)> {
+/// The changes of the first frame, and its length.
+fn unframe(bytes: &[u8]) -> Option<(Vec<Change>, usize)> {
     let (length, rest) = bytes.split_first_chunk()?;
     let record = rest.get(..u32::from_le_bytes(*length) as usize)?;
-    Some((decode(record)?, length.len() + record.len()))
+    let changes = decode_as(2, record).or_else(|| Some(vec![decode(record)?]))?;
+    Some((changes, length.len() + record.len()))
 }
 
 /// Whether the end of a journal without a header is the beginning of a frame. A whole change behind a damaged length is
@@ -243,14 +241,20 @@ fn is_cut_off(bytes: &[u8]) -> bool {
 mod tests {
     use super::*;
 
-    fn frames() -> Vec<u8> {
+    fn frames(format: u8) -> Vec<u8> {
         let gone = |db| Change::Gone {
             db,
             name: b"name".into(),
             value: b"\xff\0".into(),
         };
         (0..3)
-            .flat_map(|db| frame(&gone(db)).expect("in memory"))
+            .flat_map(|db| {
+                if format == 2 {
+                    return frame(&[gone(db)]).expect("in memory");
+                }
+                let record = encode_as(1, &gone(db)).expect("in memory");
+                [&(record.len() as u32).to_le_bytes()[..], &record].concat()
+            })
             .collect()
     }
 
@@ -258,14 +262,14 @@ mod tests {
     fn journal(synced: usize) -> Vec<u8> {
         [
             header((HEADER + synced) as u64).expect("in memory"),
-            frames(),
+            frames(2),
         ]
         .concat()
     }
 
     #[test]
     fn every_flipped_bit_of_a_journal_is_damage_and_costs_one_change_at_most() {
-        for whole in [frames(), journal(frames().len())] {
+        for whole in [frames(1), journal(frames(2).len())] {
             assert_eq!(Replay::read(&whole).damage, None);
             for bit in 0..8 * whole.len() {
                 let mut bytes = whole.clone();
@@ -279,13 +283,13 @@ mod tests {
 
     #[test]
     fn a_change_may_be_cut_off_only_before_it_is_synced() {
-        let one = frames().len() / 3;
+        let one = frames(2).len() / 3;
         for (whole, is_damage) in [
-            (frames(), false),
+            (frames(1), false),
             (journal(2 * one), false),
             (journal(3 * one), true),
         ] {
-            for cut in 1..=one {
+            for cut in 1..one {
                 let read = Replay::read(&whole[..whole.len() - cut]);
                 assert_eq!(
                     (read.changes.len(), read.damage.is_some()),

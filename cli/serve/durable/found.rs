@@ -124,7 +124,8 @@ impl Found {
         // Format 1 does not say how its server has ended. But it shows that no lock was granted after the snapshot, so
         // none of these can have had another holder.
         let is_unchanged = of_format_1 == 1 && manifest.longest == 0 && found.changes.is_empty();
-        found.is_final = snapshot.is_final || format == 1 && is_unchanged;
+        found.is_final =
+            snapshot.is_final || format == 1 && is_unchanged && found.damage.is_empty();
         found.quiet = Duration::from_millis(manifest.longest);
         (found.locks, found.tokens) = (snapshot.locks, snapshot.tokens);
         Ok(found)

@@ -7,11 +7,11 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use parking_lot::Mutex;
-use tenure::{Key, OwnerId};
+use tenure::Key;
 
 use super::record::{Record, Text};
-use super::{Refused, Store, lease_length};
-use crate::serve::durable::Saved;
+use super::{Refused, Store, ends_of};
+use crate::serve::durable::{Change, Saved};
 
 /// The unconfirmed locks of a store. All are added before the first client connects.
 #[derive(Debug, Default)]
@@ -31,8 +31,7 @@ impl Store {
             value: &saved.value,
         };
         let (key, ttl) = (self.key(text.db, text.name), saved.ttl());
-        let acquire = self.locks.acquire(key, OwnerId(0), lease_length(ttl));
-        let token = acquire.mode(text.mode).try_now()?.detach();
+        let token = self.lease_for(saved)?;
         let lock = Record::new(text, token, ttl.map(|ttl| self.now() + ttl));
         self.unconfirmed
             .locks
@@ -45,8 +44,22 @@ impl Store {
     }
 
     /// Whether a client may hold the name by a grant from before a crash.
-    pub(in crate::serve) fn is_in_doubt(&self, key: Key) -> bool {
+    pub(super) fn is_in_doubt(&self, key: Key) -> bool {
         self.is_quiet() || self.end_unconfirmed(key, |lock| !self.is_live(key, lock))
+    }
+
+    /// Adds the changes that end the unconfirmed locks of a name.
+    pub(super) fn unconfirmed_ends(
+        &self,
+        key: Key,
+        value: Option<&[u8]>,
+        changes: &mut Vec<Change>,
+    ) {
+        if self.unconfirmed.has_any.load(Ordering::Relaxed)
+            && let Some(locks) = self.unconfirmed.locks.lock().get(&key)
+        {
+            changes.extend(ends_of(locks, value));
+        }
     }
 
     /// Ends some unconfirmed locks of a name. True if others are left.

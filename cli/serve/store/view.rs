@@ -9,7 +9,9 @@ use smallvec::SmallVec;
 use tenure::{FencingToken, Key, Mode, OwnerId, RenewError};
 
 use super::record::{Content, Entry, Record, Text};
-use super::{ENDLESS, Refused, Shard, Store, WrongType, check, gone, lease_length, saved_of};
+use super::{
+    ENDLESS, Refused, Shard, Store, WrongType, check, ends_of, gone, lease_length, saved_of,
+};
 use crate::serve::durable::{Change, Saved, millis_up};
 
 /// The part of the store that one command works with. It is locked until the command has ended.
@@ -135,6 +137,11 @@ impl<'s> View<'s> {
         self.entry(name).is_some()
     }
 
+    /// Whether the name shows no lock, although a client may hold it by a grant from before a crash.
+    pub(in crate::serve) fn is_in_doubt(&mut self, name: &[u8]) -> bool {
+        self.holders(name).unwrap_or_default().is_empty() && self.store.is_in_doubt(self.key(name))
+    }
+
     /// How many milliseconds the name's value lasts, rounded down. `None` if it has no TTL, or is not there.
     pub(in crate::serve) fn left(&mut self, name: &[u8]) -> Option<i64> {
         let ends = match &*self.entry(name)? {
@@ -190,12 +197,11 @@ impl<'s> View<'s> {
         &mut self,
         name: &[u8],
         value: &[u8],
-        lease: tenure::Lease<'_>,
+        lease: (FencingToken, Mode),
         ends: Option<Duration>,
     ) {
         let (place, shard) = self.find(name);
-        let mode = lease.mode();
-        place.put(place.slot(shard), value, (lease.detach(), mode), ends);
+        place.put(place.slot(shard), value, lease, ends);
     }
 
     /// Grants a lock, and ends those of all who have it.
@@ -217,7 +223,7 @@ impl<'s> View<'s> {
             store.note(|| taken(place.db, name, value, Mode::Exclusive))?;
         } else {
             let old = old.and_then(Entry::locks).unwrap_or_default();
-            store.note_gone(old, None)?;
+            store.note_all(|| ends_of(old, None).collect())?;
         }
         let lease = match store.locks.replace(place.named.key, owner, length) {
             Ok(lease) => lease,
@@ -256,23 +262,57 @@ impl<'s> View<'s> {
         name: &[u8],
         value: Option<&[u8]>,
     ) -> Result<usize, Refused> {
+        self.note_ends(&[name], value)?;
+        Ok(self.remove_noted(name, value))
+    }
+
+    /// The same for all these names, or after an error for none. The number of names that have lost a holder.
+    pub(in crate::serve) fn remove_all(
+        &mut self,
+        names: &[&[u8]],
+        value: Option<&[u8]>,
+    ) -> Result<i64, Refused> {
+        self.note_ends(names, value)?;
+        Ok(names
+            .iter()
+            .map(|name| i64::from(self.remove_noted(name, value) > 0))
+            .sum())
+    }
+
+    fn note_ends(&mut self, names: &[&[u8]], value: Option<&[u8]>) -> io::Result<()> {
+        let store = self.store;
+        store.note_all(|| {
+            let mut changes = vec![];
+            for name in names {
+                let (place, shard) = self.find(name);
+                let entry = shard.find(place.named.hash, |entry| place.is_of(entry));
+                changes.extend(ends_of(
+                    entry.and_then(Entry::locks).unwrap_or_default(),
+                    value,
+                ));
+                store.unconfirmed_ends(place.named.key, value, &mut changes);
+            }
+            changes
+        })
+    }
+
+    fn remove_noted(&mut self, name: &[u8], value: Option<&[u8]>) -> usize {
         let (place, shard) = self.find(name);
         let is_meant = |lock: &Record| value.is_none_or(|value| value == lock.value());
         // These are not counted: the client would take that as proof that it has held the lock until now.
         place.store.end_unconfirmed(place.named.key, is_meant);
         let found = shard.find_entry(place.named.hash, |entry| place.is_of(entry));
         let Ok(mut found) = found else {
-            return Ok(0);
+            return 0;
         };
-        let Some(locks) = found.get().locks() else {
+        if found.get().locks().is_none() {
             // The others have no value of a client's.
             let is_gone = value.is_none() && place.store.is_there(found.get());
             if is_gone {
                 found.remove();
             }
-            return Ok(usize::from(is_gone));
-        };
-        place.store.note_gone(locks, value)?;
+            return usize::from(is_gone);
+        }
         let mut count = 0;
         let is_left = found.get_mut().retain(|lock| {
             let is_meant = is_meant(lock);
@@ -284,7 +324,7 @@ impl<'s> View<'s> {
         if !is_left {
             found.remove();
         }
-        Ok(count)
+        count
     }
 
     /// Makes the lock of the client with that value last for exactly `ttl` from now, or without a TTL. False if it has
