@@ -66,21 +66,22 @@ impl Watch {
 struct Standing(Option<Leader>);
 
 impl Standing {
-    fn term(self) -> Option<FencingToken> {
-        self.0.map(|leader| leader.token)
+    /// A transfer changes the owner, and keeps the token.
+    fn term(self) -> Option<(FencingToken, OwnerId)> {
+        self.0.map(|leader| (leader.token, leader.owner))
     }
 }
 
 /// Follows the leader of an election, made by [`Election::observe`].
 ///
 /// An observer returns the newest leader, not each one: a leader between two looks may be skipped.
-/// The tokens that it returns only rise. After the last change, it returns the leader since then.
+/// The tokens that it returns never fall. After the last change, it returns the leader since then.
 ///
 /// | change | reported |
 /// |---|---|
 /// | a campaign, a resignation, or [`Election::depose`] | at once |
 /// | the leader's lease expires | within a tick of the deadline, provided that the driver thread is scheduled, or [`advance`](crate::LockManager::advance) is called |
-/// | a lease on the key is granted, released or revoked without the election | within a second |
+/// | a lease on the key is granted, transferred, released or revoked without the election | within a second |
 ///
 /// # Examples
 ///

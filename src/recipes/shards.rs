@@ -40,7 +40,7 @@ use std::time::Duration;
 
 use super::derived;
 use crate::{
-    AcquireError, FencingToken, Holder, Key, LockManager, Lost, Mode, OwnerId, Session,
+    AcquireError, FencingToken, Holder, Key, LockManager, Loss, Lost, Mode, OwnerId, Session,
     SessionError, Timestamp, ToKey,
 };
 
@@ -322,25 +322,41 @@ impl Member {
     /// Returns `true` if the membership is in force.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        self.session.is_live()
+        let (key, token) = self.slot_lease();
+        self.session.is_live() && self.pool.locks.validate(key, token).is_ok()
+    }
+
+    /// The lease on the member's slot. If it is revoked, the other members no longer count this one.
+    fn slot_lease(&self) -> (Key, FencingToken) {
+        let (token, number) = self.slot;
+        (self.pool.derived("slot", number), token)
     }
 
     /// Returns a future that resolves when the membership is over, to the way in which it ended.
     pub fn lost(&self) -> Lost {
-        self.session.lost()
+        let (key, token) = self.slot_lease();
+        let slot = self.pool.locks.lost(key, token);
+        if self.session.is_live() && slot.now() != Some(Loss::Unwatched) {
+            slot
+        } else {
+            self.session.lost()
+        }
     }
 
     /// Makes the membership and the ownership of all its shards last for the TTL from now, and
     /// returns the deadline.
     ///
     /// Call it at least three times in a TTL, from the loop that does the work. If another thread
-    /// calls it, a worker that hangs keeps its shards. Costs one compare-and-swap, whatever the
-    /// number of shards.
+    /// calls it, a worker that hangs keeps its shards. Costs one look-up and one compare-and-swap,
+    /// whatever the number of shards.
     ///
     /// # Errors
     ///
     /// [`SessionError::Over`] if the membership is over. Stop using all shards, and join again.
     pub fn keep_alive(&self) -> Result<Timestamp, SessionError> {
+        if !self.is_live() {
+            return Err(SessionError::Over);
+        }
         self.session.keep_alive()
     }
 

@@ -379,3 +379,15 @@ fn observers_miss_no_change_while_they_begin_to_watch() {
         }
     });
 }
+
+#[test]
+fn an_observer_reports_a_leadership_that_was_transferred() {
+    let (locks, _clock) = manual();
+    let election = Election::new(&locks, "leader");
+    let leader = election.campaign(1, ms(5_000)).try_now().unwrap();
+    let mut observer = election.observe();
+    observer.wait().unwrap();
+    locks.transfer(election.key(), leader.token(), 2).unwrap();
+    let seen = observer.wait_timeout(ms(0)).unwrap();
+    assert_eq!(seen.map(|leader| leader.owner.0), Some(2));
+}

@@ -1,13 +1,19 @@
 //! The recipes, most of them on the manual clock.
 
 mod election;
+#[allow(dead_code, reason = "other tests use more of it")]
+#[path = "../reservations/ledger.rs"]
+mod ledger;
 mod once;
+mod once_fingerprints;
 mod quorum;
+mod quorum_faults;
 mod shards;
 mod shards_model;
 mod shards_pools;
 mod shards_restarts;
 mod shards_versions;
+mod terms;
 
 use std::future::Future;
 use std::pin::Pin;
@@ -94,4 +100,17 @@ impl<F: Future> Task<F> {
     fn wakes(&self) -> usize {
         self.wakes.0.load(Ordering::SeqCst)
     }
+}
+
+/// Takes that long on the manager's clock. The test has to poll it: it wakes no task.
+async fn work(locks: &LockManager, time: Duration) {
+    let end = locks.now().saturating_add(time);
+    std::future::poll_fn(|_| {
+        if locks.now() < end {
+            Poll::Pending
+        } else {
+            Poll::Ready(())
+        }
+    })
+    .await;
 }

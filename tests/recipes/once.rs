@@ -9,6 +9,8 @@ use rusqlite::Connection;
 use tenure::recipes::{Once, OnceError, once};
 use tenure::{LockManager, ManualClock};
 
+use crate::{Task, manual, work};
+
 const TTL: Duration = Duration::from_secs(10);
 
 type Outcome<T> = Result<T, OnceError<&'static str>>;
@@ -182,4 +184,101 @@ fn a_database_keeps_outcome_and_changes_together() {
         .query_row("SELECT count(*) FROM paid", [], |row| row.get(0))
         .unwrap();
     assert_eq!(paid, 20, "a failure leaves nothing behind");
+}
+
+#[test]
+fn no_run_begins_after_a_success_that_took_longer_than_the_ttl() {
+    let (locks, clock) = manual();
+    let once = Once::new(&locks, "pay", TTL);
+    let runs = AtomicU32::new(0);
+    let call = |_| {
+        Task::pending(once.run_async("order", async |_| {
+            let run = runs.fetch_add(1, Ordering::Relaxed);
+            work(&locks, TTL + TTL / 10).await;
+            Ok::<_, ()>(run)
+        }))
+    };
+    let mut callers: Vec<_> = (0..20).map(call).collect();
+    let mut outcomes = vec![];
+    while !callers.is_empty() {
+        clock.advance(TTL / 20);
+        locks.advance();
+        callers.retain_mut(|caller| caller.poll().map(|it| outcomes.push(it)).is_none());
+    }
+    assert_eq!(
+        runs.load(Ordering::Relaxed),
+        2,
+        "the second began before the first was done"
+    );
+    assert_eq!(outcomes, vec![Ok(0); 20]);
+}
+
+#[test]
+fn a_late_success_is_kept_if_the_later_run_fails() {
+    let (locks, clock) = manual();
+    let once = Once::new(&locks, "pay", TTL);
+    let late: Outcome<u32> = once.run("order", |_| {
+        clock.advance(2 * TTL);
+        assert!(once.run("order", |_| Err("declined")).is_err());
+        Ok(1)
+    });
+    assert!(matches!(late, Err(OnceError::Overtaken { .. })));
+    assert_eq!(once.run("order", |_| Ok::<_, ()>(3)), Ok(1));
+}
+
+#[test]
+fn a_caller_that_is_polled_late_has_the_whole_ttl() {
+    let (locks, clock) = manual();
+    let once = Once::new(&locks, "pay", TTL);
+    let hangs = std::future::pending::<Result<Duration, ()>>;
+    let first = Task::pending(once.run_async("order", async |_| hangs().await));
+    let mut second =
+        Task::pending(once.run_async("order", async |lease| Ok::<_, ()>(lease.remaining())));
+    drop(first);
+    clock.advance(TTL / 2);
+    assert!(second.poll().unwrap().unwrap() >= TTL);
+}
+
+#[test]
+fn a_rollback_that_the_operation_ignores_leaves_neither_changes_nor_outcome() {
+    const PAY: &str = r#"INSERT INTO "pa""id" VALUES (1)"#;
+    const CONFLICT: &str = "INSERT INTO seen VALUES (1)";
+    for steps in [
+        &[PAY, CONFLICT][..],
+        &[CONFLICT, PAY],
+        &[PAY, CONFLICT, "BEGIN", PAY],
+        &[CONFLICT, "UPDATE seen SET id = 2", "DELETE FROM seen"],
+    ] {
+        let mut database = Connection::open_in_memory().unwrap();
+        database.execute_batch(once::sqlite::CREATE_TABLE).unwrap();
+        let shop = r#"CREATE TABLE "pa""id" (amount); CREATE TABLE seen (id UNIQUE ON CONFLICT ROLLBACK);
+            CREATE VIEW ids AS SELECT id FROM seen; CREATE VIRTUAL TABLE notes USING fts5(note);
+            INSERT INTO seen VALUES (1)"#;
+        database.execute_batch(shop).unwrap();
+        let once = Once::new(&manual().0, "pay", TTL);
+        let mut run = |steps: &[&str]| {
+            let done = once.run_in_sqlite(&mut database, "order", |transaction, _| {
+                for step in steps {
+                    let _ = transaction.execute(step, []);
+                }
+                Ok::<_, rusqlite::Error>(7)
+            });
+            let count = |of: &str| -> i64 {
+                let count = format!("SELECT count(*) FROM {of}");
+                database.query_row(&count, [], |row| row.get(0)).unwrap()
+            };
+            assert_eq!(count("seen WHERE id = 1"), 1);
+            assert_eq!(
+                count("sqlite_temp_schema"),
+                0,
+                "the connection is as it was"
+            );
+            (done.ok(), count(r#""pa""id""#), count("once_outcomes"))
+        };
+        assert_eq!(run(steps), (None, 0, 0), "{steps:?}");
+        assert_eq!(
+            run(&["SAVEPOINT s", PAY, "ROLLBACK TO s", PAY]),
+            (Some(7), 1, 1)
+        );
+    }
 }

@@ -15,7 +15,7 @@ use tenure::{FencingToken, HashSeed, LockManager, ManualClock};
 const TTL: Duration = Duration::from_secs(60);
 
 /// With one seed, so that their tokens agree.
-fn managers(count: usize) -> Vec<LockManager> {
+pub(crate) fn managers(count: usize) -> Vec<LockManager> {
     let build = |_| {
         let builder = LockManager::builder().clock(ManualClock::new());
         builder.hash_seed(HashSeed::new(5)).build()

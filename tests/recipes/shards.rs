@@ -409,3 +409,19 @@ fn a_membership_that_ends_during_a_rebalance_forgets_no_shard() {
     }
     assert!(answers.iter().all(|&count| count > 0), "{answers:?}");
 }
+
+/// An operator evicts a worker by revoking all its leases.
+#[test]
+fn a_member_whose_leases_were_revoked_is_over() {
+    let (locks, _clock) = manual();
+    let pool = ShardPool::new(&locks, "orders", 2);
+    let mut member = pool.join(1, ms(5_000)).unwrap();
+    member.rebalance().unwrap();
+    let lost = member.lost();
+    for lease in locks.iter().collect::<Vec<_>>() {
+        locks.revoke(lease.key).unwrap();
+    }
+    assert!(!member.is_live());
+    assert_eq!(member.keep_alive(), Err(tenure::SessionError::Over));
+    assert!(lost.now().is_some());
+}

@@ -3,10 +3,12 @@
 //! [`Once`] has the outcomes in memory. [`postgres`] and [`sqlite`] keep them in a table, in the transaction of the
 //! operation itself.
 
+mod outcomes;
 pub mod postgres;
 pub mod sqlite;
+#[cfg(feature = "sqlite")]
+mod sqlite_guard;
 
-use std::collections::{BTreeSet, HashMap};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,8 +16,9 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
+use self::outcomes::{Outcomes, Run};
 use crate::engine::block_on::block_on;
-use crate::{Acquire, AcquireError, FencingToken, Key, Lease, LockManager, OwnerId, Timestamp};
+use crate::{Acquire, AcquireError, FencingToken, Key, Lease, LockManager, OwnerId};
 
 /// How long outcomes are known, if the user says nothing else.
 const KEPT: Duration = Duration::from_secs(24 * 3600);
@@ -23,10 +26,17 @@ const KEPT: Duration = Duration::from_secs(24 * 3600);
 /// The owners of the leases are numbered from here on.
 const OWNERS: u64 = 1 << 63;
 
+/// How often a caller waits for a new lease, if its lease expires while another process has the database's lock. After
+/// that it goes on, since the database keeps other callers out, and the TTL may be too short for any attempt.
+#[cfg(any(feature = "postgres", feature = "sqlite"))]
+const NEW_TURNS: u32 = 3;
+
+type Fingerprint = Arc<[u8]>;
+
 /// Runs an operation once for each idempotency key, and gives its outcome to all callers.
 ///
 /// The first caller with a key runs its operation, and holds a lease meanwhile. The others wait, and get the same
-/// outcome. So does whoever calls later: a client that sends its request again because the answer was lost is not
+/// outcome. So does a later caller: a client that sends its request again because the answer was lost is not
 /// charged twice.
 ///
 /// | the operation | what happens |
@@ -37,7 +47,13 @@ const OWNERS: u64 = 1 << 63;
 ///
 /// In the last case two operations may be under way. So pass the token of the lease along with each write, to a
 /// resource that rejects lower ones ([`Fenced`](crate::Fenced)). Or [renew](Lease::renew) the lease while the operation
-/// runs.
+/// runs, each time a third of the [remaining](Lease::remaining) time has passed.
+///
+/// No operation begins after one has succeeded, however late. If a later one is under way and succeeds within its
+/// lease, all callers get that one's outcome, since its writes have the higher token. Otherwise the late success
+/// counts.
+///
+/// If the manager's authority has a term that is shorter than the TTL, the manager renews the lease up to the TTL.
 ///
 /// An outcome that should not be tried again, such as a card that was declined, is a success for this purpose: let `T`
 /// say so.
@@ -74,6 +90,7 @@ pub struct Once<T> {
     name: Arc<str>,
     ttl: Duration,
     kept: Duration,
+    fingerprint: Option<Fingerprint>,
     outcomes: Arc<Mutex<Outcomes<T>>>,
 }
 
@@ -84,6 +101,7 @@ impl<T> Clone for Once<T> {
             name: Arc::clone(&self.name),
             ttl: self.ttl,
             kept: self.kept,
+            fingerprint: self.fingerprint.clone(),
             outcomes: Arc::clone(&self.outcomes),
         }
     }
@@ -99,23 +117,6 @@ impl<T> fmt::Debug for Once<T> {
     }
 }
 
-/// What is known of the keys. A fenced resource itself: an operation whose lease was followed by another one can't
-/// store its outcome.
-struct Outcomes<T> {
-    keys: HashMap<Key, State<T>>,
-    /// When outcomes are forgotten.
-    ends: BTreeSet<(Timestamp, Key)>,
-}
-
-enum State<T> {
-    /// The operation of that lease runs.
-    Begun(FencingToken),
-    Done {
-        outcome: T,
-        until: Timestamp,
-    },
-}
-
 /// Why there is no outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -125,10 +126,18 @@ pub enum OnceError<E> {
     /// The lease that keeps other callers out could not be acquired.
     Acquire(AcquireError),
     /// The operation took longer than its lease. Another caller has begun anew meanwhile, and has failed.
+    ///
+    /// That run may have overwritten a part of this one's writes. This one's outcome is kept, so the next call returns
+    /// it and runs nothing.
     Overtaken {
         /// The token of the lease that was over.
         token: FencingToken,
     },
+    /// The key was used for a request with another [fingerprint](Once::with_fingerprint).
+    KeyReused,
+    /// The operation has returned `Ok`, but its transaction had been rolled back. Nothing is kept, so the next call
+    /// runs it again.
+    RolledBack,
 }
 
 impl<E: fmt::Display> fmt::Display for OnceError<E> {
@@ -143,6 +152,13 @@ impl<E: fmt::Display> fmt::Display for OnceError<E> {
                 "the lease of token {token} was over before the operation was done, and another caller has begun anew: look \
                  at what is stored, and call again with a longer TTL"
             ),
+            Self::KeyReused => f.write_str(
+                "the idempotency key was used for another request: give each request a key of its own",
+            ),
+            Self::RolledBack => f.write_str(
+                "the transaction was rolled back while the operation went on: let the operation return the errors of \
+                 its statements, and call again",
+            ),
         }
     }
 }
@@ -152,7 +168,7 @@ impl<E: std::error::Error + 'static> std::error::Error for OnceError<E> {
         match self {
             Self::Failed(error) => Some(error),
             Self::Acquire(error) => Some(error),
-            Self::Overtaken { .. } => None,
+            Self::Overtaken { .. } | Self::KeyReused | Self::RolledBack => None,
         }
     }
 }
@@ -164,16 +180,13 @@ impl<T> Once<T> {
     /// same.
     #[must_use]
     pub fn new(locks: &LockManager, name: impl Into<Arc<str>>, ttl: Duration) -> Self {
-        let outcomes = Outcomes {
-            keys: HashMap::new(),
-            ends: BTreeSet::new(),
-        };
         Self {
             locks: locks.clone(),
             name: name.into(),
             ttl,
             kept: KEPT,
-            outcomes: Arc::new(Mutex::new(outcomes)),
+            fingerprint: None,
+            outcomes: Arc::new(Mutex::new(Outcomes::new())),
         }
     }
 
@@ -184,6 +197,54 @@ impl<T> Once<T> {
     pub fn keep_for(mut self, time: Duration) -> Self {
         self.kept = time;
         self
+    }
+
+    /// Returns a handle for one request, which refuses the outcome of another request with the same key.
+    ///
+    /// The fingerprint is stored with the outcome, byte for byte: take a digest of a request that is long or secret. A
+    /// call fails with [`KeyReused`](OnceError::KeyReused) if it and the outcome both have a fingerprint, and these
+    /// differ. A table needs the column `fingerprint`; see [`postgres`] and [`sqlite`].
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::LockManager;
+    /// use tenure::recipes::{Once, OnceError};
+    ///
+    /// let payments = Once::new(&LockManager::new(), "payments", Duration::from_secs(30));
+    /// let pay = |request: &str| payments.with_fingerprint(request).run("order 42", |_| Ok::<_, ()>("paid"));
+    /// assert_eq!(pay("100 EUR"), Ok("paid"));
+    /// assert_eq!(pay("900 EUR"), Err(OnceError::KeyReused));
+    /// ```
+    #[must_use]
+    pub fn with_fingerprint(&self, fingerprint: impl AsRef<[u8]>) -> Self {
+        Self {
+            fingerprint: Some(fingerprint.as_ref().into()),
+            ..self.clone()
+        }
+    }
+
+    /// Refuses what belongs to a request with another fingerprint.
+    fn check<E>(&self, stored: Option<&[u8]>) -> Result<(), OnceError<E>> {
+        match (self.fingerprint.as_deref(), stored) {
+            (Some(own), Some(stored)) if own != stored => Err(OnceError::KeyReused),
+            _ => Ok(()),
+        }
+    }
+
+    /// Gives an operation that is about to begin its whole TTL.
+    ///
+    /// If a term cuts the lease short, returns a second entry of it, which the manager renews. (With `auto_renew` on
+    /// the lease itself, the operation could not renew it beyond the TTL.)
+    fn prolong(&self, lease: &Lease<'_>) -> Option<Lease<'_>> {
+        let wanted = self.locks.now().saturating_add(self.ttl);
+        if lease.renew(self.ttl).ok()? >= wanted {
+            return None;
+        }
+        let entry = self.locks.acquire(lease.key(), lease.owner(), self.ttl);
+        let entry = entry.reentrant().auto_renew(self.ttl).try_now().ok()?;
+        (entry.token() == lease.token()).then_some(entry)
     }
 
     fn key(&self, key: &str) -> Key {
@@ -200,10 +261,10 @@ impl<T> Once<T> {
 }
 
 impl<T: Clone> Once<T> {
-    /// Returns the outcome of that key, if the operation has run.
+    /// Returns the outcome of that key, if the operation has run, and not with another fingerprint.
     #[must_use]
     pub fn outcome(&self, key: &str) -> Option<T> {
-        self.known(self.key(key))
+        self.known::<()>(self.key(key))?.ok()
     }
 
     /// Runs the operation, or waits for the caller that runs it, and returns the outcome. Blocks the thread.
@@ -249,109 +310,29 @@ impl<T: Clone> Once<T> {
     ) -> Result<T, OnceError<E>> {
         let key = self.key(key);
         if let Some(outcome) = self.known(key) {
-            return Ok(outcome);
+            return outcome;
         }
         let turn = async || {
             let turn = self.turn(key);
             let lease = if blocks { turn.wait() } else { turn.await };
             lease.map_err(OnceError::Acquire)
         };
-        let lease = turn().await?;
-        let begun = match self.begin(key, lease.token()) {
-            Ok(begun) => begun,
-            Err(outcome) => return Ok(outcome),
+        let (lease, _prolonged, run) = loop {
+            let lease = turn().await?;
+            let prolonged = self.prolong(&lease);
+            if let Some(run) = Run::begin(self, key, lease.token())? {
+                break (lease, prolonged, run);
+            }
+            if let Some(outcome) = self.known(key) {
+                return outcome;
+            }
         };
         let outcome = operation(&lease).await.map_err(OnceError::Failed)?;
-        if let Some(outcome) = self.finish(&begun, outcome) {
-            return Ok(outcome);
+        if let Some(outcome) = run.finish(outcome) {
+            return outcome;
         }
-        // A later caller has begun anew: its outcome counts.
-        let token = lease.token();
-        drop(lease);
-        drop(turn().await?);
-        self.known(key).ok_or(OnceError::Overtaken { token })
-    }
-
-    fn known(&self, key: Key) -> Option<T> {
-        let now = self.locks.now();
-        match self.outcomes.lock().keys.get(&key) {
-            Some(State::Done { outcome, until }) if now < *until => Some(outcome.clone()),
-            _ => None,
-        }
-    }
-
-    /// Notes that the operation of that lease begins; or returns the outcome, if it is known by now.
-    fn begin(&self, key: Key, token: FencingToken) -> Result<Begun<'_, T>, T> {
-        let now = self.locks.now();
-        let mut outcomes = self.outcomes.lock();
-        outcomes.forget(now);
-        if let Some(State::Done { outcome, until }) = outcomes.keys.get(&key)
-            && now < *until
-        {
-            return Err(outcome.clone());
-        }
-        // A lower token may come late: its lease was over before this one was granted.
-        if !matches!(outcomes.keys.get(&key), Some(State::Begun(other)) if *other > token) {
-            outcomes.keys.insert(key, State::Begun(token));
-        }
-        Ok(Begun {
-            outcomes: &self.outcomes,
-            key,
-            token,
-        })
-    }
-
-    /// Keeps the outcome, unless a later lease has begun the operation anew. Then it is that one's outcome that counts.
-    fn finish(&self, begun: &Begun<'_, T>, outcome: T) -> Option<T> {
-        let key = begun.key;
-        let mut outcomes = self.outcomes.lock();
-        if outcomes.is_begun(key, begun.token) {
-            let until = self.locks.now().saturating_add(self.kept);
-            outcomes.ends.insert((until, key));
-            let done = State::Done {
-                outcome: outcome.clone(),
-                until,
-            };
-            outcomes.keys.insert(key, done);
-            return Some(outcome);
-        }
-        match outcomes.keys.get(&key) {
-            Some(State::Done { outcome, .. }) => Some(outcome.clone()),
-            _ => None,
-        }
-    }
-}
-
-/// An operation that runs. If it does not finish, it is forgotten with this.
-struct Begun<'o, T> {
-    outcomes: &'o Mutex<Outcomes<T>>,
-    key: Key,
-    token: FencingToken,
-}
-
-impl<T> Drop for Begun<'_, T> {
-    fn drop(&mut self) {
-        let mut outcomes = self.outcomes.lock();
-        if outcomes.is_begun(self.key, self.token) {
-            outcomes.keys.remove(&self.key);
-        }
-    }
-}
-
-impl<T> Outcomes<T> {
-    fn is_begun(&self, key: Key, token: FencingToken) -> bool {
-        matches!(self.keys.get(&key), Some(State::Begun(begun)) if *begun == token)
-    }
-
-    /// Forgets what was kept for long enough.
-    fn forget(&mut self, now: Timestamp) {
-        while let Some(&(until, key)) = self.ends.first()
-            && until <= now
-        {
-            self.ends.pop_first();
-            if matches!(self.keys.get(&key), Some(State::Done { until: of, .. }) if *of == until) {
-                self.keys.remove(&key);
-            }
-        }
+        // A later run is under way. If this caller can't wait for it, its own success counts.
+        let _turn = turn().await;
+        run.conclude()
     }
 }

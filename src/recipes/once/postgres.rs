@@ -4,15 +4,19 @@
 //! transaction. A process with another lock manager, or with none, that begins the same operation waits for that row,
 //! and finds the outcome in it.
 //!
+//! A row means that the operation is done, also if its outcome is `NULL`. Only calls with a
+//! [fingerprint](super::Once::with_fingerprint) use the column `fingerprint`. [`ADD_FINGERPRINT`] adds it to a table
+//! that lacks it.
+//!
 //! To forget outcomes, delete rows: `DELETE FROM once_outcomes WHERE at < now() - interval '30 days'`.
 
 #[cfg(feature = "postgres")]
 use tokio_postgres::types::{FromSqlOwned, ToSql};
 #[cfg(feature = "postgres")]
-use tokio_postgres::{Client, Error, GenericClient, IsolationLevel, Transaction};
+use tokio_postgres::{Client, Error, IsolationLevel, Row, Transaction};
 
 #[cfg(feature = "postgres")]
-use super::{Once, OnceError};
+use super::{NEW_TURNS, Once, OnceError};
 #[cfg(feature = "postgres")]
 use crate::Lease;
 
@@ -24,8 +28,13 @@ CREATE TABLE IF NOT EXISTS once_outcomes (
     token   bigint      NOT NULL,
     outcome text,
     at      timestamptz NOT NULL DEFAULT now(),
+    fingerprint bytea,
     PRIMARY KEY (name, key)
 )";
+
+/// Adds the column `fingerprint`, unless the table has it. Its rows stay, and match every fingerprint.
+pub const ADD_FINGERPRINT: &str =
+    "ALTER TABLE once_outcomes ADD COLUMN IF NOT EXISTS fingerprint bytea";
 
 /// Begins an operation: `$1` the name of the `Once`, `$2` the key, `$3` the fencing token. Changes no row if it was
 /// done.
@@ -42,12 +51,25 @@ INSERT INTO once_outcomes (name, key, token, outcome) VALUES ($1, $2, $3, $4)
 ON CONFLICT (name, key) DO UPDATE SET outcome = EXCLUDED.outcome";
 
 #[cfg(feature = "postgres")]
+const BEGIN_WITH_FINGERPRINT: &str = "\
+INSERT INTO once_outcomes (name, key, token, fingerprint) VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING";
+
+#[cfg(feature = "postgres")]
+const FIND_WITH_FINGERPRINT: &str =
+    "SELECT outcome, fingerprint FROM once_outcomes WHERE name = $1 AND key = $2";
+
+/// Like [`FINISH`], but changes no row if a rollback has removed the row of [`BEGIN`].
+#[cfg(feature = "postgres")]
+const FINISH_IF_BEGUN: &str = "\
+UPDATE once_outcomes SET outcome = $4 WHERE name = $1 AND key = $2 AND token = $3";
+
+#[cfg(feature = "postgres")]
 impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
     /// Runs the operation in a transaction that also keeps its outcome, in the table [`CREATE_TABLE`]. Needs the
     /// feature `postgres`.
     ///
     /// What the operation changes in that transaction is done once, also if the process crashes or the lease expires.
-    /// For what it does elsewhere, pass the token of the lease along.
+    /// For what it does elsewhere, pass the token of the lease along. It must not send `COMMIT` or `ROLLBACK`.
     ///
     /// Callers of this manager wait without a transaction. The transaction is at the level `READ COMMITTED`. Costs two
     /// round trips if the operation is done, and nine more than the operation if not; about half of them prepare the
@@ -56,7 +78,7 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
     /// # Errors
     ///
     /// [`Failed`](OnceError::Failed) with the error of the operation or the database. If it is that of the `COMMIT`,
-    /// the operation may be done; the next call finds out.
+    /// the operation may be done; the next call finds out. See [`OnceError`] for the others.
     ///
     /// # Examples
     ///
@@ -85,34 +107,67 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
         operation: impl AsyncFnOnce(&Transaction<'_>, &Lease<'_>) -> Result<T, E>,
     ) -> Result<T, OnceError<E>> {
         let failed = |error: Error| OnceError::Failed(E::from(error));
-        if let Some(outcome) = self.find_in(client, key).await.map_err(failed)? {
-            return Ok(outcome);
-        }
-        let lease = self.turn(self.key(key)).await.map_err(OnceError::Acquire)?;
-        // At a higher level, the outcome of another process could not be read in the same transaction.
-        let transaction = client
-            .build_transaction()
-            .isolation_level(IsolationLevel::ReadCommitted);
-        let transaction = transaction.start().await.map_err(failed)?;
-        let (name, token) = (&*self.name, lease.token().as_i64());
-        let begun = transaction.execute(BEGIN, &[&name, &key, &token]).await;
-        if begun.map_err(failed)? == 0
-            && let Some(outcome) = self.find_in(&transaction, key).await.map_err(failed)?
-        {
-            return Ok(outcome);
-        }
-        let outcome = operation(&transaction, &lease).await;
-        let outcome = outcome.map_err(OnceError::Failed)?;
-        let kept = transaction
-            .execute(FINISH, &[&name, &key, &token, &outcome])
+        let name = &*self.name;
+        let found = client
+            .query_opt(self.find_statement(), &[&name, &key])
             .await;
-        kept.map_err(failed)?;
-        transaction.commit().await.map_err(failed)?;
-        Ok(outcome)
+        if let Some(row) = found.map_err(failed)? {
+            return self.outcome_of(&row);
+        }
+        let mut new_turns = 0..NEW_TURNS;
+        loop {
+            let lease = self.turn(self.key(key)).await.map_err(OnceError::Acquire)?;
+            // At a higher level, the outcome of another process could not be read in the same transaction.
+            let transaction = client
+                .build_transaction()
+                .isolation_level(IsolationLevel::ReadCommitted);
+            let transaction = transaction.start().await.map_err(failed)?;
+            let token = lease.token().as_i64();
+            let begun = match self.fingerprint.as_deref() {
+                Some(own) => {
+                    transaction
+                        .execute(BEGIN_WITH_FINGERPRINT, &[&name, &key, &token, &own])
+                        .await
+                }
+                None => transaction.execute(BEGIN, &[&name, &key, &token]).await,
+            };
+            if begun.map_err(failed)? == 0 {
+                // If the row was deleted just now, this fails: the operation must not run without a row of its own.
+                let row = transaction
+                    .query_one(self.find_statement(), &[&name, &key])
+                    .await;
+                return self.outcome_of(&row.map_err(failed)?);
+            }
+            let _prolonged = self.prolong(&lease);
+            if !lease.is_live() && new_turns.next().is_some() {
+                continue;
+            }
+            let outcome = operation(&transaction, &lease).await;
+            let outcome = outcome.map_err(OnceError::Failed)?;
+            let kept = transaction
+                .execute(FINISH_IF_BEGUN, &[&name, &key, &token, &outcome])
+                .await;
+            if kept.map_err(failed)? == 0 {
+                return Err(OnceError::RolledBack);
+            }
+            transaction.commit().await.map_err(failed)?;
+            return Ok(outcome);
+        }
     }
 
-    async fn find_in(&self, client: &impl GenericClient, key: &str) -> Result<Option<T>, Error> {
-        let row = client.query_opt(FIND, &[&&*self.name, &key]).await?;
-        row.map_or(Ok(None), |row| row.try_get(0))
+    fn find_statement(&self) -> &'static str {
+        if self.fingerprint.is_some() {
+            FIND_WITH_FINGERPRINT
+        } else {
+            FIND
+        }
+    }
+
+    fn outcome_of<E: From<Error>>(&self, row: &Row) -> Result<T, OnceError<E>> {
+        let failed = |error: Error| OnceError::Failed(E::from(error));
+        if self.fingerprint.is_some() {
+            self.check(row.try_get(1).map_err(failed)?)?;
+        }
+        row.try_get(0).map_err(failed)
     }
 }

@@ -3,17 +3,20 @@
 //! The table is format 1, which all later versions use. SQLite has one writer at a time, so no other process runs the
 //! same operation meanwhile. Set a busy timeout, or it fails at once: `PRAGMA busy_timeout = 5000`.
 //!
+//! Only calls with a [fingerprint](super::Once::with_fingerprint) use the column `fingerprint`. The function
+//! `add_fingerprint` adds it to a table that lacks it.
+//!
 //! To forget outcomes, delete rows: `DELETE FROM once_outcomes WHERE at < unixepoch() - 30 * 86400`.
 
 #[cfg(feature = "sqlite")]
 use rusqlite::types::FromSql;
 #[cfg(feature = "sqlite")]
-use rusqlite::{
-    Connection, Error, OptionalExtension, ToSql, Transaction, TransactionBehavior, params,
-};
+use rusqlite::{Connection, Error, ToSql, Transaction, params};
 
 #[cfg(feature = "sqlite")]
-use super::{Once, OnceError};
+use super::sqlite_guard::RollbackGuard;
+#[cfg(feature = "sqlite")]
+use super::{NEW_TURNS, Once, OnceError};
 #[cfg(feature = "sqlite")]
 use crate::Lease;
 
@@ -25,6 +28,7 @@ CREATE TABLE IF NOT EXISTS once_outcomes (
     token   INTEGER NOT NULL,
     outcome,
     at      INTEGER NOT NULL DEFAULT (unixepoch()),
+    fingerprint BLOB,
     PRIMARY KEY (name, key)
 )";
 
@@ -37,6 +41,29 @@ pub const FINISH: &str =
     "INSERT INTO once_outcomes (name, key, token, outcome) VALUES (?1, ?2, ?3, ?4)";
 
 #[cfg(feature = "sqlite")]
+const FIND_WITH_FINGERPRINT: &str =
+    "SELECT outcome, fingerprint FROM once_outcomes WHERE name = ?1 AND key = ?2";
+
+#[cfg(feature = "sqlite")]
+const FINISH_WITH_FINGERPRINT: &str = "\
+INSERT INTO once_outcomes (name, key, token, outcome, fingerprint) VALUES (?1, ?2, ?3, ?4, ?5)";
+
+/// Adds the column `fingerprint`, unless the table has it. Its rows stay, and match every fingerprint. Needs the
+/// feature `sqlite`.
+///
+/// # Errors
+///
+/// Those of SQLite, as when there is no table.
+#[cfg(feature = "sqlite")]
+pub fn add_fingerprint(connection: &Connection) -> Result<(), Error> {
+    // SQLite has no `ADD COLUMN IF NOT EXISTS`. A check beforehand would race with other processes.
+    match connection.execute_batch("ALTER TABLE once_outcomes ADD COLUMN fingerprint BLOB") {
+        Err(_) if connection.prepare(FIND_WITH_FINGERPRINT).is_ok() => Ok(()),
+        added => added,
+    }
+}
+
+#[cfg(feature = "sqlite")]
 impl<T: FromSql + ToSql> Once<T> {
     /// Runs the operation in a transaction that also keeps its outcome, in the table [`CREATE_TABLE`]. Needs the
     /// feature `sqlite`.
@@ -46,9 +73,14 @@ impl<T: FromSql + ToSql> Once<T> {
     ///
     /// Callers of this manager wait without a transaction. Blocks the thread.
     ///
+    /// Some errors, such as those of `ON CONFLICT ROLLBACK`, end the whole transaction. If the operation goes on after
+    /// one, its further writes to ordinary tables fail; those to virtual tables and to the schema don't. For this, a
+    /// call that runs the operation creates three temporary triggers for each table, and drops them again: its cost
+    /// grows with the number of tables. The operation must not send `COMMIT`.
+    ///
     /// # Errors
     ///
-    /// [`Failed`](OnceError::Failed) with the error of the operation or of SQLite.
+    /// [`Failed`](OnceError::Failed) with the error of the operation or of SQLite. See [`OnceError`] for the others.
     ///
     /// # Examples
     ///
@@ -78,27 +110,64 @@ impl<T: FromSql + ToSql> Once<T> {
         operation: impl FnOnce(&Transaction<'_>, &Lease<'_>) -> Result<T, E>,
     ) -> Result<T, OnceError<E>> {
         let failed = |error: Error| OnceError::Failed(E::from(error));
-        let find = |connection: &Connection| {
-            let mut statement = connection.prepare_cached(FIND)?;
-            let found = statement.query_row(params![&*self.name, key], |row| row.get(0));
-            found.optional()
+        if let Some(outcome) = self.find(connection, key)? {
+            return Ok(outcome);
+        }
+        let mut new_turns = 0..NEW_TURNS;
+        loop {
+            let lease = self.turn(self.key(key)).wait();
+            let lease = lease.map_err(OnceError::Acquire)?;
+            if let Some(outcome) = self.find(connection, key)? {
+                return Ok(outcome);
+            }
+            let guard = RollbackGuard::new(connection).map_err(failed)?;
+            let transaction = guard.begin().map_err(failed)?;
+            // Another process may have been first.
+            if let Some(outcome) = self.find(&transaction, key)? {
+                return Ok(outcome);
+            }
+            let _prolonged = self.prolong(&lease);
+            if !lease.is_live() && new_turns.next().is_some() {
+                continue;
+            }
+            let outcome = operation(&transaction, &lease).map_err(OnceError::Failed)?;
+            if guard.was_rolled_back().map_err(failed)? {
+                return Err(OnceError::RolledBack);
+            }
+            let (name, token) = (&*self.name, lease.token().as_i64());
+            let kept = match self.fingerprint.as_deref() {
+                Some(own) => transaction.execute(
+                    FINISH_WITH_FINGERPRINT,
+                    params![name, key, token, outcome, own],
+                ),
+                None => transaction.execute(FINISH, params![name, key, token, outcome]),
+            };
+            kept.map_err(failed)?;
+            transaction.commit().map_err(failed)?;
+            return Ok(outcome);
+        }
+    }
+
+    fn find<E: From<Error>>(
+        &self,
+        connection: &Connection,
+        key: &str,
+    ) -> Result<Option<T>, OnceError<E>> {
+        let failed = |error: Error| OnceError::Failed(E::from(error));
+        let find = if self.fingerprint.is_some() {
+            FIND_WITH_FINGERPRINT
+        } else {
+            FIND
         };
-        if let Some(outcome) = find(connection).map_err(failed)? {
-            return Ok(outcome);
+        let mut statement = connection.prepare_cached(find).map_err(failed)?;
+        let mut rows = statement.query(params![&*self.name, key]).map_err(failed)?;
+        let Some(row) = rows.next().map_err(failed)? else {
+            return Ok(None);
+        };
+        if self.fingerprint.is_some() {
+            let stored: Option<Vec<u8>> = row.get(1).map_err(failed)?;
+            self.check(stored.as_deref())?;
         }
-        let lease = self.turn(self.key(key)).wait();
-        let lease = lease.map_err(OnceError::Acquire)?;
-        // It writes at the end in any case, and must not have read what another process changes until then.
-        let transaction = connection.transaction_with_behavior(TransactionBehavior::Immediate);
-        let transaction = transaction.map_err(failed)?;
-        if let Some(outcome) = find(&transaction).map_err(failed)? {
-            return Ok(outcome);
-        }
-        let outcome = operation(&transaction, &lease).map_err(OnceError::Failed)?;
-        let token = lease.token().as_i64();
-        let kept = transaction.execute(FINISH, params![&*self.name, key, token, outcome]);
-        kept.map_err(failed)?;
-        transaction.commit().map_err(failed)?;
-        Ok(outcome)
+        row.get(0).map(Some).map_err(failed)
     }
 }

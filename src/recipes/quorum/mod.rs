@@ -10,6 +10,8 @@
 //!    while the lease lives that it has answered with.
 //! 3. The client has the lock when M nodes have answered T, or have raised their counter to it.
 //!
+//! The lock lasts while M of the leases do. `lease.rs` describes its renewal.
+//!
 //! # Why the tokens rise
 //!
 //! When client A has the lock with the token T, the counters of M nodes are T or higher. A client B that begins later
@@ -27,18 +29,25 @@
 //! A node that has lost its counter (a new disk, a manager without a reservation that was restarted) must stay out. To
 //! copy the counters of the others is not enough: an acquisition may be between its two steps.
 
+mod error;
+mod lease;
 mod node;
+mod round;
 #[cfg(feature = "quorum-servers")]
 mod server;
 
 use std::fmt;
-use std::future::{Future, poll_fn};
+use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+pub use self::error::QuorumError;
+use self::error::failures;
+pub use self::lease::QuorumLease;
 pub use self::node::{Claim, Node, NodeError};
+use self::round::{Answers, Grant, Timer, deadline, grace, granted};
 #[cfg(feature = "quorum-servers")]
 pub use self::server::Server;
 use crate::engine::block_on::block_on;
@@ -67,6 +76,12 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_
 /// - For speed, the same [`hash_seed`](crate::Builder::hash_seed) in all managers. Their tokens then agree, and an
 ///   acquisition takes one round trip instead of two.
 ///
+/// # Nodes that hang
+///
+/// Once a majority has answered, a call waits for the other nodes for a twentieth of the TTL, and half a second at
+/// most. For these timeouts, a quorum and its clones share one thread. It starts when a node first fails to answer at
+/// once.
+///
 /// # Examples
 ///
 /// ```
@@ -92,12 +107,14 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_
 #[derive(Debug)]
 pub struct Quorum<N> {
     nodes: Arc<[N]>,
+    timer: Arc<Timer>,
 }
 
 impl<N> Clone for Quorum<N> {
     fn clone(&self) -> Self {
         Self {
             nodes: Arc::clone(&self.nodes),
+            timer: Arc::clone(&self.timer),
         }
     }
 }
@@ -111,7 +128,7 @@ pub struct Asking<'a, T>(Pin<Box<dyn Future<Output = T> + Send + 'a>>);
 impl<T> Asking<'_, T> {
     /// Blocks the thread until the answer is there.
     ///
-    /// For nodes behind a network, use it where their clients may block; in a task, await it.
+    /// In a task, await it instead: the thread may be the one that drives the connections to the nodes.
     #[expect(clippy::must_use_candidate, reason = "a release has no answer")]
     pub fn wait(mut self) -> T {
         loop {
@@ -138,9 +155,12 @@ impl<T> fmt::Debug for Asking<'_, T> {
 
 impl<N: Node> Quorum<N> {
     /// A quorum of these nodes. Take an odd number: an even one tolerates no more failures than one less.
+    ///
+    /// A node that is named twice has one vote. Its second entry counts as a node that has failed.
     pub fn new(nodes: impl IntoIterator<Item = N>) -> Self {
         Self {
             nodes: nodes.into_iter().collect(),
+            timer: Arc::default(),
         }
     }
 
@@ -152,9 +172,8 @@ impl<N: Node> Quorum<N> {
 
     /// Asks all nodes once for the lock of that name.
     ///
-    /// Takes one round trip if the tokens of a majority agree, and two otherwise. It doesn't wait for the other nodes:
-    /// the first [renewal](QuorumLease::renew) brings them in, and from then on the lock outlives the loss of a
-    /// minority.
+    /// Takes one round trip if the tokens of a majority agree, and two otherwise. It doesn't wait for the other nodes.
+    /// Nodes may grant less than `ttl`, so go by the lock's [`deadline`](QuorumLease::deadline).
     ///
     /// # Errors
     ///
@@ -164,8 +183,7 @@ impl<N: Node> Quorum<N> {
         name: impl Into<Vec<u8>>,
         ttl: Duration,
     ) -> Asking<'_, Result<QuorumLease<N>, QuorumError>> {
-        let claim = Claim::new(name.into(), ttl);
-        Asking(Box::pin(self.claim(claim)))
+        Asking(Box::pin(self.claim(name.into(), ttl)))
     }
 
     /// Asks for the lock until it is granted, with random pauses: clients that ask again at the same moment would share
@@ -215,304 +233,118 @@ impl<N: Node> Quorum<N> {
         }
     }
 
-    async fn claim(&self, claim: Claim) -> Result<QuorumLease<N>, QuorumError> {
-        let majority = self.majority();
-        let began = Instant::now();
-        let asked = self.nodes.iter().map(|node| Some(node.acquire(&claim)));
-        let answers = ask(asked, |answers| {
-            let granted = answers.iter().flatten().filter(|it| it.is_ok()).count();
-            granted >= majority || answers.len() - refused(answers) < majority
-        })
-        .await;
-
-        let taken = match self.agree(&claim, &answers).await {
-            Ok((token, held)) => {
-                let lease = QuorumLease {
-                    until: began + claim.safe_ttl(),
-                    quorum: self.clone(),
-                    claim: claim.clone(),
-                    token,
-                    held,
-                };
-                if lease.is_live() {
-                    return Ok(lease);
-                }
-                Err(QuorumError::TooSlow)
-            }
-            Err(error) => Err(error),
-        };
-        self.release(&claim).await;
-        taken
+    /// Each node, with its own copy of the claim.
+    fn each(&self, claim: &Claim) -> impl Iterator<Item = (&N, Claim)> {
+        self.nodes
+            .iter()
+            .zip((0..).map(|number| claim.for_node(number)))
     }
 
-    /// The second step: chooses the token, and has the nodes raise their counters to it. Returns it with the tokens of
-    /// the nodes that have confirmed it.
-    async fn agree(
+    async fn claim(&self, name: Vec<u8>, ttl: Duration) -> Result<QuorumLease<N>, QuorumError> {
+        let majority = self.majority();
+        let mut spare_nodes = self.nodes.len().saturating_sub(majority);
+        loop {
+            let (claim, began) = (Claim::new(name.clone(), ttl), Instant::now());
+            let end = began + claim.safe_ttl();
+            let mut answers = self.request(&claim, began, end).await;
+            let failed_before = failures(&answers).count();
+            let error = match self.agree(&claim, &mut answers).await {
+                Some(token) => match QuorumLease::new(self, &claim, token, &answers) {
+                    Some(lease) => return Ok(lease),
+                    None => QuorumError::TooSlow,
+                },
+                None => match QuorumError::of(&answers, majority) {
+                    QuorumError::Held { .. }
+                        if Instant::now() >= end && !is_contended(&answers) =>
+                    {
+                        QuorumError::TooSlow
+                    }
+                    error => error,
+                },
+            };
+            self.release(&claim, end).await;
+            // If a node has failed between the two steps, one whose answer was not awaited can take its place.
+            if failures(&answers).count() == failed_before || spare_nodes == 0 {
+                return Err(error);
+            }
+            spare_nodes -= 1;
+        }
+    }
+
+    /// The first step: asks all nodes for the lock.
+    async fn request(
         &self,
         claim: &Claim,
-        answers: &Answers<FencingToken>,
-    ) -> Result<(FencingToken, Vec<Option<FencingToken>>), QuorumError> {
+        began: Instant,
+        end: Instant,
+    ) -> Vec<Option<Result<Grant, NodeError>>> {
         let majority = self.majority();
-        let granted = |answer: &Option<Result<FencingToken, NodeError>>| match answer {
-            Some(Ok(token)) => Some(*token),
-            _ => None,
+        let requests = self.each(claim).map(|(node, claim)| async move {
+            let token = self.timer.retry(end, || node.acquire(&claim)).await?;
+            Ok(Grant::new(token, &claim, began))
+        });
+        let timeout = |answers: &Answers<Grant>| {
+            let (grants, answered) = (granted(answers).count(), answers.iter().flatten().count());
+            if grants >= majority || grants + (answers.len() - answered) < majority {
+                return Some(Duration::ZERO);
+            }
+            // A split vote must not wait for a node that hangs: its leases keep the other clients out.
+            (answered - failures(answers).count() >= majority).then(|| grace(end))
         };
-        let tokens: Vec<Option<FencingToken>> = answers.iter().map(granted).collect();
-        let (common, times) = most_common(answers);
-        let highest = tokens.iter().flatten().max();
-        let (Some(&highest), false) = (highest, tokens.iter().flatten().count() < majority) else {
-            return Err(QuorumError::of(answers, majority));
-        };
-        if let (Some(common), true) = (common, times >= majority) {
-            // The others have granted another token. It doesn't count, since it had no part in the choice.
-            let held = tokens.iter().map(|token| token.filter(|it| *it == common));
-            return Ok((common, held.collect()));
+        self.timer.round(requests.collect(), end, timeout).await
+    }
+
+    /// The second step: chooses the token, and has the nodes raise their counters to it. Returns it if a majority has
+    /// confirmed it. A refusal replaces the node's answer to the first step.
+    async fn agree(&self, claim: &Claim, answers: &mut Answers<Grant>) -> Option<FencingToken> {
+        let majority = self.majority();
+        let end = deadline(answers, majority)?;
+        let tokens: Vec<FencingToken> = granted(answers).map(|grant| grant.token).collect();
+        let is_common =
+            |token: &&FencingToken| tokens.iter().filter(|it| it == token).count() >= majority;
+        if let Some(common) = tokens.iter().find(is_common) {
+            return Some(*common);
         }
 
-        let lower = |token: &Option<FencingToken>| token.filter(|it| *it < highest);
-        let raised = self.nodes.iter().zip(&tokens).map(|(node, token)| {
-            let token = lower(token)?;
-            Some(node.renew(claim, token, highest))
-        });
-        let agree = tokens.iter().flatten().filter(|it| **it == highest).count();
-        let is_enough = |confirmed: &Answers<()>| {
-            agree + confirmed.iter().flatten().filter(|it| it.is_ok()).count() >= majority
-        };
-        let confirmed = ask(raised, is_enough).await;
-        if !is_enough(&confirmed) {
-            let both = confirmed.into_iter().zip(answers);
-            let both = both.map(|(confirmed, answer)| {
-                let refused = answer.as_ref().and_then(|it| it.as_ref().err());
-                confirmed.or_else(|| refused.map(|error| Err(error.clone())))
-            });
-            return Err(QuorumError::of(&both.collect(), majority));
-        }
-        let held = tokens.iter().zip(&confirmed).map(|(token, confirmed)| {
-            let confirms = *token == Some(highest) || matches!(confirmed, Some(Ok(())));
-            token.filter(|_| confirms)
-        });
-        Ok((highest, held.collect()))
-    }
-
-    async fn release(&self, claim: &Claim) {
-        let released = self.nodes.iter().map(|node| {
-            let released = node.release(claim);
-            Some(async {
-                released.await;
-                Ok(())
-            })
-        });
-        ask(released, |_| false).await;
-    }
-}
-
-/// A lock that a majority of nodes has granted.
-///
-/// Dropping it does not release it: the nodes then keep it until its TTL is over. Call [`release`](Self::release).
-#[must_use = "the nodes keep the lock until it is released, or its TTL is over"]
-#[derive(Debug)]
-pub struct QuorumLease<N> {
-    quorum: Quorum<N>,
-    claim: Claim,
-    token: FencingToken,
-    /// The leases of the nodes that have confirmed the token.
-    held: Vec<Option<FencingToken>>,
-    until: Instant,
-}
-
-impl<N: Node> QuorumLease<N> {
-    /// The fencing token: higher than that of every lease that was granted before this one was asked for.
-    #[must_use]
-    pub fn token(&self) -> FencingToken {
-        self.token
-    }
-
-    /// The time until which the lock lasts if it isn't renewed. It is a little less than the TTL, as the nodes' clocks
-    /// may be faster.
-    #[must_use]
-    pub fn deadline(&self) -> Instant {
-        self.until
-    }
-
-    /// Whether the deadline has not passed. While the machine is suspended, this clock stands still. To protect a
-    /// resource, let it check the [`token`](Self::token).
-    #[must_use]
-    pub fn is_live(&self) -> bool {
-        Instant::now() < self.until
-    }
-
-    /// Makes the lock last for its TTL from now. Its token stays.
-    ///
-    /// It then asks the nodes that had no part in it so far, so that it outlives the loss of others. So it waits for
-    /// all answers.
-    ///
-    /// # Errors
-    ///
-    /// [`Lost`](QuorumError::Lost) if the lock is over, and [`Unavailable`](QuorumError::Unavailable) if too few nodes
-    /// have answered. It then lasts until its [`deadline`](Self::deadline), and may be renewed until then.
-    pub fn renew(&mut self) -> Asking<'_, Result<(), QuorumError>> {
-        Asking(Box::pin(async move {
-            let began = Instant::now();
-            let (claim, token) = (&self.claim, self.token);
-            let nodes = || self.quorum.nodes.iter().zip(&self.held);
-            let renewed = nodes().map(|(node, held)| Some(node.renew(claim, (*held)?, token)));
-            let renewed = ask(renewed, |_| false).await;
-
-            let majority = self.quorum.majority();
-            let go_on = renewed.iter().flatten().filter(|it| it.is_ok()).count();
-            if go_on < majority {
-                let failed = renewed
-                    .into_iter()
-                    .flatten()
-                    .filter_map(|answer| match answer {
-                        Err(NodeError::Failed(reason)) => Some(reason),
-                        Err(NodeError::NotYet) => Some("a node can't do it yet".to_owned()),
-                        _ => None,
-                    });
-                let failed: Vec<String> = failed.collect();
-                let may_last = go_on + failed.len() >= majority;
-                let reason = failed.into_iter().next().filter(|_| may_last);
-                return Err(
-                    reason.map_or(QuorumError::Lost, |reason| QuorumError::Unavailable {
-                        majority,
-                        reason,
-                    }),
-                );
+        let highest = tokens.into_iter().max()?;
+        let nodes = self.each(claim).zip(answers.iter_mut());
+        let requests = nodes.map(|((node, claim), answer)| async move {
+            let Some(Ok(Grant { token, .. })) = *answer else {
+                return Err(NodeError::Over);
+            };
+            if token == highest {
+                return Ok(());
             }
-            self.until = self.until.max(began + claim.safe_ttl());
+            let raised = self
+                .timer
+                .retry(end, || node.renew(&claim, token, highest))
+                .await;
+            raised.inspect_err(|error| *answer = Some(Err(error.clone())))
+        });
+        let is_enough = |confirmed: &Answers<()>| granted(confirmed).count() >= majority;
+        let timeout = |confirmed: &Answers<()>| is_enough(confirmed).then_some(Duration::ZERO);
+        let confirmed = self.timer.round(requests.collect(), end, timeout).await;
+        is_enough(&confirmed).then_some(highest)
+    }
 
-            // Only now: a lease that is new doesn't show that no other client has had the lock.
-            let joined = nodes().zip(&renewed).map(|((node, _), renewed)| {
-                let is_part = matches!(renewed, Some(Ok(())));
-                (!is_part).then_some(async move {
-                    let own = node.acquire(claim).await?;
-                    node.renew(claim, own, token).await.map(|()| own)
-                })
-            });
-            let joined = ask(joined, |_| false).await;
-            for ((held, renewed), joined) in self.held.iter_mut().zip(renewed).zip(joined) {
-                match joined {
-                    Some(Ok(own)) => *held = Some(own),
-                    _ if renewed == Some(Err(NodeError::Over)) => *held = None,
-                    _ => {}
-                }
-            }
+    /// Waits for a majority until `end`, and briefly in any case.
+    async fn release(&self, claim: &Claim, end: Instant) {
+        let now = Instant::now();
+        let grace = grace(now + claim.safe_ttl());
+        let end = end.max(now + grace);
+        let requests = self.each(claim).map(|(node, claim)| async move {
+            node.release(&claim).await;
             Ok(())
-        }))
-    }
-
-    /// Has all nodes release the lock.
-    pub fn release<'a>(self) -> Asking<'a, ()>
-    where
-        N: 'a,
-    {
-        Asking(Box::pin(async move {
-            self.quorum.release(&self.claim).await;
-        }))
+        });
+        let timeout =
+            |done: &Answers<()>| (granted(done).count() >= self.majority()).then_some(grace);
+        self.timer.round(requests.collect(), end, timeout).await;
     }
 }
 
-/// Why a majority has not granted or renewed a lock.
-#[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum QuorumError {
-    /// Another client has the lock, several ask for it at the same time and none has a majority, or some nodes need a
-    /// moment.
-    Held {
-        /// How many nodes had to grant it.
-        majority: usize,
-    },
-    /// Too few nodes work.
-    Unavailable {
-        /// How many have to.
-        majority: usize,
-        /// What one of them has answered.
-        reason: String,
-    },
-    /// The nodes took so long that the lock was over again.
-    TooSlow,
-    /// The lock is over: another client may have had it since.
-    Lost,
-}
-
-impl QuorumError {
-    fn of<T>(answers: &Answers<T>, majority: usize) -> Self {
-        let failed = |answer: &Option<Result<T, NodeError>>| match answer {
-            Some(Err(NodeError::Failed(reason))) => Some(reason.clone()),
-            _ => None,
-        };
-        let reasons: Vec<String> = answers.iter().filter_map(failed).collect();
-        // With the others alone, there would have been a majority.
-        let would_do = answers.len() - reasons.len() >= majority;
-        match reasons.into_iter().next() {
-            Some(reason) if !would_do => Self::Unavailable { majority, reason },
-            _ => Self::Held { majority },
-        }
-    }
-}
-
-impl fmt::Display for QuorumError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            Self::Held { majority } => write!(
-                f,
-                "another client has the lock on some of the {majority} nodes that have to grant it: try again after a \
-                 random pause"
-            ),
-            Self::Unavailable { majority, reason } => write!(
-                f,
-                "fewer than {majority} nodes work, which the lock needs: {reason}"
-            ),
-            Self::Lost => f.write_str(
-                "the lock is over: stop writing under its token, and acquire it again",
-            ),
-            Self::TooSlow => f.write_str(
-                "the nodes have answered after the lock was over: ask for a longer TTL, or shorten the clients' timeouts",
-            ),
-        }
-    }
-}
-
-impl std::error::Error for QuorumError {}
-
-/// What each node has answered so far.
-type Answers<T> = Vec<Option<Result<T, NodeError>>>;
-
-/// The token that most nodes have answered, and how many did.
-fn most_common(answers: &Answers<FencingToken>) -> (Option<FencingToken>, usize) {
-    let tokens = || answers.iter().flatten().flatten();
-    let count = |token: &FencingToken| tokens().filter(|it| *it == token).count();
-    let most = tokens().max_by_key(|token| count(token));
-    (most.copied(), most.map_or(0, count))
-}
-
-/// How many nodes have refused.
-fn refused<T>(answers: &Answers<T>) -> usize {
-    answers.iter().flatten().filter(|it| it.is_err()).count()
-}
-
-/// Waits for the nodes' answers all at once, until all are there or `is_enough`. `None` is a node that is not asked.
-async fn ask<T, F: Future<Output = Result<T, NodeError>>>(
-    nodes: impl Iterator<Item = Option<F>>,
-    is_enough: impl Fn(&Answers<T>) -> bool,
-) -> Answers<T> {
-    let mut asked: Vec<Option<Pin<Box<F>>>> = nodes.map(|node| node.map(Box::pin)).collect();
-    let mut answers: Answers<T> = asked.iter().map(|_| None).collect();
-    poll_fn(|context| {
-        for (asked, answer) in asked.iter_mut().zip(&mut answers) {
-            if let Some(future) = asked
-                && let Poll::Ready(ready) = future.as_mut().poll(context)
-            {
-                (*asked, *answer) = (None, Some(ready));
-            }
-        }
-        let all = asked.iter().all(Option::is_none);
-        if all || is_enough(&answers) {
-            Poll::Ready(())
-        } else {
-            Poll::Pending
-        }
-    })
-    .await;
+/// Whether a node has refused because of another claim.
+fn is_contended(answers: &Answers<Grant>) -> bool {
     answers
+        .iter()
+        .any(|it| matches!(it, Some(Err(NodeError::Held))))
 }

@@ -2,24 +2,67 @@
 
 use std::future::{Future, ready};
 use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, SystemTime};
 
 use crate::{AcquireError, FencingToken, LockManager, OwnerId, RenewError};
 
-/// A client's claim to a lock, the same at all nodes.
-#[derive(Clone, Debug, PartialEq, Eq)]
+/// The longest time, in nanoseconds, for which a client relies on a grant: ten years, which any `Instant` can add.
+const LONGEST: u64 = 10 * 365 * 24 * 3600 * 1_000_000_000;
+
+/// The bits of a claim's id that differ from node to node.
+const NODE_BITS: u64 = 0x3FF;
+
+/// A client's claim to a lock at one node.
+#[derive(Clone, Debug)]
 pub struct Claim {
     name: Vec<u8>,
     id: u64,
     ttl: Duration,
+    /// The nanoseconds that the node has granted. They travel in the claim, so that they pass through a [`Node`] that
+    /// only forwards its calls.
+    granted: Arc<AtomicU64>,
 }
+
+impl PartialEq for Claim {
+    fn eq(&self, other: &Self) -> bool {
+        (&self.name, self.id, self.ttl) == (&other.name, other.id, other.ttl)
+    }
+}
+
+impl Eq for Claim {}
 
 impl Claim {
     pub(super) fn new(name: Vec<u8>, ttl: Duration) -> Self {
         // A process that was forked has its parent's secrets, but another id.
         let process = (std::process::id(), SystemTime::now());
         let id = RandomState::new().hash_one(process);
-        Self { name, id, ttl }
+        Self::with_id(name, id, ttl)
+    }
+
+    fn with_id(name: Vec<u8>, id: u64, ttl: Duration) -> Self {
+        let granted = Arc::new(AtomicU64::new(LONGEST));
+        Self {
+            name,
+            id,
+            ttl,
+            granted,
+        }
+    }
+
+    /// The claim for one round at the node of that number. A node that is named twice sees two ids, and grants one.
+    pub(super) fn for_node(&self, number: u64) -> Self {
+        Self::with_id(self.name.clone(), self.id ^ number, self.ttl)
+    }
+
+    /// The answer of a node at which another id has the lock.
+    pub(super) fn refusal(&self, holder: u64) -> NodeError {
+        if (1..=NODE_BITS).contains(&(holder ^ self.id)) {
+            NodeError::Failed("a node is named twice: give the quorum independent nodes".to_owned())
+        } else {
+            NodeError::Held
+        }
     }
 
     /// The name of the lock.
@@ -28,22 +71,32 @@ impl Claim {
         &self.name
     }
 
-    /// A random number, which no other claim has.
+    /// A random number, which no other claim has. It differs from node to node.
     #[must_use]
     pub fn id(&self) -> u64 {
         self.id
     }
 
-    /// How long each node keeps the lock.
+    /// How long the node is asked to keep the lock.
     #[must_use]
     pub fn ttl(&self) -> Duration {
         self.ttl
     }
 
-    /// How long the client may rely on it: 1 % and 2 ms less, for clocks that run at different speeds.
+    /// Reports that the node keeps the lock only for `granted`, counted from the arrival of the request.
+    ///
+    /// A [`Node`] that grants or renews for less than the [TTL](Self::ttl) must call this before it answers, on the
+    /// claim that it was given or on a clone. The implementation for [`LockManager`] does.
+    pub fn shorten_to(&self, granted: Duration) {
+        let nanos = u64::try_from(granted.as_nanos()).unwrap_or(u64::MAX);
+        // The node's answer orders this before the load in `safe_ttl`.
+        self.granted.fetch_min(nanos, Ordering::Relaxed);
+    }
+
+    /// How long the client may rely on it: 1 % and 2 ms less than granted, for clocks that run at different speeds.
     pub(super) fn safe_ttl(&self) -> Duration {
-        let spare = self.ttl / 100 + Duration::from_millis(2);
-        self.ttl.saturating_sub(spare)
+        let granted = Duration::from_nanos(self.granted.load(Ordering::Relaxed)).min(self.ttl);
+        granted.saturating_sub(granted / 100 + Duration::from_millis(2))
     }
 }
 
@@ -64,7 +117,8 @@ pub enum NodeError {
 /// A node of a [`Quorum`](super::Quorum): a lock manager that knows nothing of the others.
 ///
 /// Implement it for a client of your own server. The answer of a node that can't be reached has to come too, as
-/// [`NodeError::Failed`]: give the client a timeout that is short beside the TTLs.
+/// [`NodeError::Failed`]: give the client a timeout that is short beside the TTLs. A node that grants less than the
+/// TTL has to [report it](Claim::shorten_to).
 pub trait Node: Send + Sync {
     /// Grants the lock, or prolongs it if this claim has it already. Returns the token of that lease.
     fn acquire(
@@ -81,6 +135,15 @@ pub trait Node: Send + Sync {
         at_least: FencingToken,
     ) -> impl Future<Output = Result<(), NodeError>> + Send;
 
+    /// Returns the token of the claim's lease, or [`NodeError::Over`] if it has none. Never grants the lock.
+    ///
+    /// A renewal asks this if the node's answer to the acquisition was late, or if a restart may have changed the
+    /// token. The default finds nothing. That is safe, but a lock may then be lost when a node restarts.
+    fn find(&self, claim: &Claim) -> impl Future<Output = Result<FencingToken, NodeError>> + Send {
+        let _ = claim;
+        ready(Err(NodeError::Over))
+    }
+
     /// Ends the lease of the claim, if there is one.
     fn release(&self, claim: &Claim) -> impl Future<Output = ()> + Send;
 }
@@ -91,22 +154,28 @@ impl Node for LockManager {
         &self,
         claim: &Claim,
     ) -> impl Future<Output = Result<FencingToken, NodeError>> + Send {
-        let owner = OwnerId(claim.id);
+        let (owner, arrived) = (OwnerId(claim.id), self.now());
         let granted = match self.try_acquire(&*claim.name, owner, claim.ttl) {
-            Ok(lease) => Ok(lease.detach()),
+            Ok(lease) => Ok((lease.deadline(), lease.detach())),
             Err(AcquireError::Held {
                 owner: holder,
                 token,
                 ..
             }) if holder == owner => {
                 let renewed = self.renew(&*claim.name, token, claim.ttl);
-                renewed.map(|_| token).map_err(|_| NodeError::Over)
+                renewed
+                    .map(|deadline| (deadline, token))
+                    .map_err(|_| NodeError::Over)
             }
-            Err(AcquireError::Held { .. } | AcquireError::Delayed { .. }) => Err(NodeError::Held),
+            Err(AcquireError::Held { owner, .. }) => Err(claim.refusal(owner.0)),
+            Err(AcquireError::Delayed { .. }) => Err(NodeError::Held),
             Err(AcquireError::TokensNotReserved { .. }) => Err(NodeError::NotYet),
             Err(error) => Err(NodeError::Failed(error.to_string())),
         };
-        ready(granted)
+        ready(granted.map(|(deadline, token)| {
+            claim.shorten_to(deadline.saturating_duration_since(arrived));
+            token
+        }))
     }
 
     fn renew(
@@ -115,20 +184,33 @@ impl Node for LockManager {
         token: FencingToken,
         at_least: FencingToken,
     ) -> impl Future<Output = Result<(), NodeError>> + Send {
+        if token_of(self, claim) != Some(token) {
+            return ready(Err(NodeError::Over));
+        }
+        let arrived = self.now();
         let renewed = self.renew_at_least(&*claim.name, token, claim.ttl, at_least);
-        ready(renewed.map(drop).map_err(|error| match error {
+        let renewed = renewed.map(|end| claim.shorten_to(end.saturating_duration_since(arrived)));
+        ready(renewed.map_err(|error| match error {
             RenewError::Expired { .. } | RenewError::NeverGranted { .. } => NodeError::Over,
             RenewError::TokensNotReserved { .. } => NodeError::NotYet,
             error => NodeError::Failed(error.to_string()),
         }))
     }
 
+    fn find(&self, claim: &Claim) -> impl Future<Output = Result<FencingToken, NodeError>> + Send {
+        ready(token_of(self, claim).ok_or(NodeError::Over))
+    }
+
     fn release(&self, claim: &Claim) -> impl Future<Output = ()> + Send {
-        let holder = self.holder(&*claim.name);
-        if let Some(holder) = holder.filter(|holder| holder.owner == OwnerId(claim.id)) {
+        if let Some(token) = token_of(self, claim) {
             // It may have ended just now.
-            let _ = self.release(&*claim.name, holder.token);
+            let _ = self.release(&*claim.name, token);
         }
         ready(())
     }
+}
+
+fn token_of(locks: &LockManager, claim: &Claim) -> Option<FencingToken> {
+    let holder = locks.holder(&*claim.name)?;
+    (holder.owner == OwnerId(claim.id)).then_some(holder.token)
 }

@@ -1,18 +1,27 @@
 //! A lock server as a node of a quorum.
 
-use std::fmt;
+use std::future::{Future, poll_fn};
+use std::pin::pin;
+use std::{fmt, io, mem};
 
+use parking_lot::Mutex;
 use redis::aio::ConnectionLike;
 use redis::{Cmd, FromRedisValue, RedisError};
+use tokio::runtime::{Builder, Handle};
 
 use super::{Claim, Node, NodeError};
 use crate::FencingToken;
+use crate::sync::process::Process;
 
 /// A [lock server](crate::manual::server) as a node of a [`Quorum`](super::Quorum), through a connection that can be
 /// cloned.
 ///
 /// Give the connection timeouts that are short beside the TTLs of the locks, and no retries. A plain Redis won't do: it
-/// has no tokens.
+/// has no tokens. A request that meets a broken connection is sent once more, so take a connection that reconnects.
+///
+/// Threads outside Tokio can [wait](super::Asking::wait) for it, or await it with another executor. The runtime in
+/// which a connection was opened has to keep running meanwhile: a `current_thread` runtime does not, outside its
+/// `block_on`.
 ///
 /// # Examples
 ///
@@ -48,7 +57,16 @@ impl<C: ConnectionLike + Clone + Send + Sync> Server<C> {
     }
 
     async fn ask<T: FromRedisValue>(&self, command: &Cmd) -> Result<T, NodeError> {
-        let answer = command.query_async(&mut self.0.clone()).await;
+        let mut connection = self.0.clone();
+        let answer = in_tokio(async {
+            match command.query_async(&mut connection).await {
+                // A connection reconnects only after a request has failed. All these commands are idempotent.
+                Err(error) if error.is_io_error() || error.is_unrecoverable_error() => {}
+                answer => return answer,
+            }
+            command.query_async(&mut connection).await
+        })
+        .await;
         answer.map_err(|error: RedisError| match error.code() {
             Some("TRYAGAIN") => NodeError::NotYet,
             _ => NodeError::Failed(error.to_string()),
@@ -60,6 +78,44 @@ impl<C> fmt::Debug for Server<C> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Server").finish_non_exhaustive()
     }
+}
+
+/// Polls the request inside a Tokio runtime, which the Redis client needs for its sockets and timeouts.
+async fn in_tokio<T>(
+    request: impl Future<Output = Result<T, RedisError>>,
+) -> Result<T, RedisError> {
+    let mut request = pin!(request);
+    poll_fn(|context| {
+        let runtime = Handle::try_current().or_else(|_| fallback_runtime())?;
+        let _inside = runtime.enter();
+        request.as_mut().poll(context)
+    })
+    .await
+}
+
+/// The runtime for callers that have none. A forked child gets its own.
+fn fallback_runtime() -> io::Result<Handle> {
+    static RUNTIME: Mutex<Option<(Process, Handle)>> = Mutex::new(None);
+    let mut known = RUNTIME.lock();
+    if let Some((process, handle)) = &*known
+        && process.is_this()
+    {
+        return Ok(handle.clone());
+    }
+    let runtime = Builder::new_multi_thread()
+        .worker_threads(1)
+        .thread_name("tenure-quorum")
+        .enable_all()
+        .build()?;
+    let handle = runtime.handle().clone();
+    // Connections that were opened in it may live as long as the process.
+    mem::forget(runtime);
+    *known = Some((Process::this(), handle.clone()));
+    Ok(handle)
+}
+
+fn to_token(number: u64) -> Result<FencingToken, NodeError> {
+    FencingToken::new(number).map_err(|error| NodeError::Failed(error.to_string()))
 }
 
 fn command(name: &str, claim: &Claim) -> Cmd {
@@ -79,9 +135,17 @@ fn with_ttl(name: &str, claim: &Claim) -> Cmd {
 
 impl<C: ConnectionLike + Clone + Send + Sync> Node for Server<C> {
     async fn acquire(&self, claim: &Claim) -> Result<FencingToken, NodeError> {
-        let token: Option<u64> = self.ask(&with_ttl("TENURE.LOCK", claim)).await?;
-        let token = token.ok_or(NodeError::Held)?;
-        FencingToken::new(token).map_err(|error| NodeError::Failed(error.to_string()))
+        if let Some(token) = self.ask(&with_ttl("TENURE.LOCK", claim)).await? {
+            return to_token(token);
+        }
+        // The value of a lock that is no quorum's need not be a number.
+        let holder = self.ask(redis::cmd("GET").arg(claim.name())).await;
+        Err(holder.map_or(NodeError::Held, |holder| claim.refusal(holder)))
+    }
+
+    async fn find(&self, claim: &Claim) -> Result<FencingToken, NodeError> {
+        let token: Option<u64> = self.ask(&command("TENURE.TOKEN", claim)).await?;
+        to_token(token.ok_or(NodeError::Over)?)
     }
 
     async fn renew(

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Verifies the protocols of clusters: quorum.pml is that of recipes::Quorum, hand_over.pml that of a shard that moves. Then
+# Verifies the protocols of clusters: quorum*.pml are those of recipes::Quorum, hand_over.pml that of a shard that moves. Then
 # breaks one step at a time: each of those has to fail. One PASS or FAIL line for each; exits nonzero on any surprise.
 # Needs spin and gcc. With FULL=1, also the runs that take minutes. ONLY=regex selects by name.
 set -uo pipefail
@@ -56,6 +56,14 @@ if [ -n "${FULL:-}" ]; then
     check holds resource -DCL=2 -DACQ=2 -DK=5 -DTOKS=6 -DINIT=1 -DSYM -DRES
     check holds two_acquisitions_each -DCL=2 -DACQ=2 -DK=6 -DINIT=2 -DSYM -DFAST
 fi
+
+model=quorum_renewal
+check holds renewal
+check holds renewal_after_revocations -DREVOKE
+check fails M_renewal_for_the_requested_ttl -DREQUESTED
+check fails M_renewal_after_the_deadline -DLATE
+check fails M_renewal_with_any_witness -DREVOKE -DANY_WITNESS
+check fails M_renewal_finds_its_own_new_lease -DREVOKE -DFORGET_OUT
 
 model=hand_over
 check holds shard_moves -DN=2 -DOPENINGS=4

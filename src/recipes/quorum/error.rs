@@ -1,0 +1,82 @@
+//! The errors of a quorum.
+
+use std::fmt;
+
+use super::NodeError;
+use super::round::Answers;
+
+/// Why a majority has not granted or renewed a lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum QuorumError {
+    /// Another client has the lock, several ask for it at the same time and none has a majority, or some nodes need a
+    /// moment.
+    Held {
+        /// How many nodes had to grant it.
+        majority: usize,
+    },
+    /// Too few nodes work.
+    Unavailable {
+        /// How many have to.
+        majority: usize,
+        /// What one of them has answered.
+        reason: String,
+    },
+    /// The nodes took so long that the lock was over again.
+    TooSlow,
+    /// The lock is over: another client may have had it since.
+    Lost,
+}
+
+impl QuorumError {
+    /// Why an acquisition with these answers has failed.
+    pub(super) fn of<T>(answers: &Answers<T>, majority: usize) -> Self {
+        if answers.len() - failures(answers).count() >= majority {
+            Self::Held { majority }
+        } else {
+            Self::unavailable(answers, majority)
+        }
+    }
+
+    pub(super) fn unavailable<T>(answers: &Answers<T>, majority: usize) -> Self {
+        let otherwise = if answers.is_empty() {
+            "the quorum has no nodes"
+        } else {
+            "a node can't do it yet"
+        };
+        let reason = failures(answers).next().unwrap_or(otherwise).to_owned();
+        Self::Unavailable { majority, reason }
+    }
+}
+
+/// The reasons of the nodes that have failed.
+pub(super) fn failures<T>(answers: &Answers<T>) -> impl Iterator<Item = &str> {
+    answers.iter().filter_map(|answer| match answer {
+        Some(Err(NodeError::Failed(reason))) => Some(reason.as_str()),
+        _ => None,
+    })
+}
+
+impl fmt::Display for QuorumError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Held { majority } => write!(
+                f,
+                "another client has the lock on some of the {majority} nodes that have to grant it: try again after a \
+                 random pause"
+            ),
+            Self::Unavailable { majority, reason } => write!(
+                f,
+                "fewer than {majority} nodes work, which the lock needs: {reason}"
+            ),
+            Self::Lost => f.write_str(
+                "the lock is over: stop writing under its token, and acquire it again",
+            ),
+            Self::TooSlow => f.write_str(
+                "the nodes have answered after the lock was over: ask for a longer TTL, or shorten the clients' timeouts",
+            ),
+        }
+    }
+}
+
+impl std::error::Error for QuorumError {}

@@ -1,0 +1,233 @@
+//! A lock that a quorum has granted, and its renewal.
+//!
+//! A renewal asks each node to prolong its lease, or to grant a new one. It succeeds under two conditions.
+//!
+//! 1. **A majority answers before the deadline.** Until the deadline, the old majority keeps other clients out, even if
+//!    some of its nodes are down. From then on, the new majority does.
+//! 2. **A majority are witnesses** that no other client has had the lock. This notices leases that were revoked.
+//!    Another holder would have needed one of the witnesses.
+//!
+//! | [`Part`] | the request | the node is a witness | becomes |
+//! |---|---|---|---|
+//! | `Member` | `renew` | if it renews, or is silent while its lease should last | `Unknown` if the lease is over |
+//! | `Unknown` | `find`, then `renew` | if it renews | `Out` if it has no lease |
+//! | `Out` | `acquire` | if its token is not above the lock's: a later holder would have raised it | |
+//!
+//! Only a renewal that succeeds makes members of the nodes that have answered it. Renewals raise no counter, since a
+//! majority has the token for ever. `tests/model/clusters/quorum_renewal.pml` checks both conditions.
+
+use std::time::Instant;
+
+use super::round::{Answers, Grant, Timer, deadline, grace};
+use super::{Asking, Claim, Node, NodeError, Quorum, QuorumError};
+use crate::FencingToken;
+
+/// A lock that a majority of nodes has granted.
+///
+/// Dropping it does not release it: the nodes then keep it until its TTL is over. Call [`release`](Self::release).
+#[must_use = "the nodes keep the lock until it is released, or its TTL is over"]
+#[derive(Debug)]
+pub struct QuorumLease<N> {
+    quorum: Quorum<N>,
+    claim: Claim,
+    token: FencingToken,
+    /// One for each node.
+    parts: Vec<Part>,
+    until: Instant,
+}
+
+impl<N: Node> QuorumLease<N> {
+    /// The lock that these answers grant; `None` if it is over already.
+    pub(super) fn new(
+        quorum: &Quorum<N>,
+        claim: &Claim,
+        token: FencingToken,
+        answers: &Answers<Grant>,
+    ) -> Option<Self> {
+        let parts = answers.iter().map(|answer| match answer {
+            Some(Ok(grant)) => Part::Member(*grant),
+            _ => Part::Unknown,
+        });
+        let lease = Self {
+            quorum: quorum.clone(),
+            claim: claim.clone(),
+            token,
+            parts: parts.collect(),
+            until: deadline(answers, quorum.majority())?,
+        };
+        lease.is_live().then_some(lease)
+    }
+
+    /// The fencing token: higher than that of every lease that was granted before this one was asked for.
+    #[must_use]
+    pub fn token(&self) -> FencingToken {
+        self.token
+    }
+
+    /// The time until which the lock lasts if it isn't renewed.
+    ///
+    /// It is a little earlier than a majority has promised, as the nodes' clocks may be faster. Managers whose
+    /// authority has a term may promise much less than the TTL.
+    #[must_use]
+    pub fn deadline(&self) -> Instant {
+        self.until
+    }
+
+    /// Whether the deadline has not passed, and no renewal has found the lock lost.
+    ///
+    /// While the machine is suspended, this clock stands still. To protect a resource, let it check the
+    /// [`token`](Self::token).
+    #[must_use]
+    pub fn is_live(&self) -> bool {
+        Instant::now() < self.until
+    }
+
+    /// Asks all nodes to keep the lock for its TTL from now. Its token stays.
+    ///
+    /// Call it when a third of the time to the [`deadline`](Self::deadline) has passed. Nodes that had no part in the
+    /// lock take the place of those that have failed. It waits for a majority until the deadline, and for the other
+    /// nodes [briefly](Quorum#nodes-that-hang).
+    ///
+    /// # Errors
+    ///
+    /// - [`Lost`](QuorumError::Lost) if the deadline has passed, or another client may have had the lock. The nodes
+    ///   have released the rest of it.
+    /// - [`Unavailable`](QuorumError::Unavailable) if too few nodes work. The lock lasts until its deadline, and may be
+    ///   renewed until then.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. The deadline is not extended then.
+    pub fn renew(&mut self) -> Asking<'_, Result<(), QuorumError>> {
+        Asking(Box::pin(async move {
+            let renewed = self.extend().await;
+            if renewed == Err(QuorumError::Lost) {
+                self.until = self.until.min(Instant::now());
+                // The holder has to learn of the loss soon, even if nodes hang.
+                self.quorum.release(&self.claim, self.until).await;
+            }
+            renewed
+        }))
+    }
+
+    async fn extend(&mut self) -> Result<(), QuorumError> {
+        if !self.is_live() {
+            return Err(QuorumError::Lost);
+        }
+        let majority = self.quorum.majority();
+        let renewal = Renewal {
+            timer: &self.quorum.timer,
+            token: self.token,
+            began: Instant::now(),
+            until: self.until,
+        };
+        let nodes = self.quorum.each(&self.claim).zip(&mut self.parts);
+        let requests = nodes.map(|((node, claim), part)| renewal.ask(node, claim, part));
+        let timeout = |answers: &Answers<Grant>| deadline(answers, majority).map(grace);
+        let answers = renewal
+            .timer
+            .round(requests.collect(), self.until, timeout)
+            .await;
+
+        let grants = || answers.iter().map(|it| it.as_ref()?.as_ref().ok().copied());
+        let parts = self.parts.iter().zip(grants());
+        if parts
+            .filter(|(part, grant)| renewal.is_witness(**part, *grant))
+            .count()
+            < majority
+        {
+            return Err(QuorumError::Lost);
+        }
+        let until = deadline(&answers, majority);
+        if let Some(until) = until {
+            self.until = self.until.max(until);
+            for (part, grant) in self.parts.iter_mut().zip(grants()) {
+                *part = grant.map_or(*part, Part::Member);
+            }
+        }
+        match until {
+            _ if !self.is_live() => Err(QuorumError::Lost),
+            None => Err(QuorumError::unavailable(&answers, majority)),
+            Some(_) => Ok(()),
+        }
+    }
+
+    /// Has all nodes release the lock. Waits for a majority, and for the other nodes [briefly](Quorum#nodes-that-hang).
+    pub fn release<'a>(self) -> Asking<'a, ()>
+    where
+        N: 'a,
+    {
+        Asking(Box::pin(async move {
+            let end = Instant::now() + self.claim.safe_ttl();
+            self.quorum.release(&self.claim, end).await;
+        }))
+    }
+}
+
+/// What the client knows of its lease at one node.
+#[derive(Clone, Copy, Debug)]
+enum Part {
+    Member(Grant),
+    /// The node may have a lease whose token the client doesn't know: its answer was late, or it has restarted.
+    Unknown,
+    /// The node has been without a lease of this claim.
+    Out,
+}
+
+/// What the requests of one renewal have in common.
+struct Renewal<'t> {
+    timer: &'t Timer,
+    token: FencingToken,
+    began: Instant,
+    until: Instant,
+}
+
+impl Renewal<'_> {
+    /// Prolongs the node's lease or acquires a new one, and returns its token. `part` is right at each `await`, since
+    /// the future may be dropped there.
+    async fn prolong(
+        &self,
+        node: &impl Node,
+        claim: &Claim,
+        part: &mut Part,
+    ) -> Result<FencingToken, NodeError> {
+        loop {
+            let (found, next) = match *part {
+                Part::Member(grant) => (Ok(grant.token), Part::Unknown),
+                Part::Unknown => (node.find(claim).await, Part::Out),
+                Part::Out => return self.timer.retry(self.until, || node.acquire(claim)).await,
+            };
+            let renewed = async {
+                let own = found?;
+                let renew = || node.renew(claim, own, own.min(self.token));
+                self.timer.retry(self.until, renew).await.map(|()| own)
+            };
+            match renewed.await {
+                Err(NodeError::Over | NodeError::Held) => *part = next,
+                answer => return answer,
+            }
+        }
+    }
+
+    async fn ask(
+        &self,
+        node: &impl Node,
+        claim: Claim,
+        part: &mut Part,
+    ) -> Result<Grant, NodeError> {
+        let own = self.prolong(node, &claim, part).await?;
+        if Instant::now() >= self.until {
+            return Err(NodeError::Over);
+        }
+        Ok(Grant::new(own, &claim, self.began))
+    }
+
+    fn is_witness(&self, part: Part, answer: Option<Grant>) -> bool {
+        match (part, answer) {
+            (Part::Member(_) | Part::Unknown, Some(_)) => true,
+            (Part::Member(old), None) => self.began < old.until,
+            (Part::Out, Some(new)) => new.token <= self.token,
+            (Part::Unknown | Part::Out, None) => false,
+        }
+    }
+}
