@@ -29,13 +29,13 @@ if [ -z "${TENURE_CLIENTS_APART:-}" ]; then
     }
     if [ ! -e "$work/redlock-py/tests" ]; then
         python3 -m venv "$work/python"
-        "$work/python/bin/pip" install --quiet redis==8.1.0 pytest pytest-asyncio
+        "$work/python/bin/pip" install --quiet redis==8.1.0 'pytest==9.*' 'pytest-asyncio==1.*'
         "$work/python/bin/pip" download --quiet --no-deps --no-binary :all: --dest "$work" redis==8.1.0 redlock-py==1.0.8
         unpack redis-py 'redis-8.1.0.tar.gz'
         unpack redlock-py 'redlock*py-1.0.8.tar.gz'
     fi
     if [ ! -e "$work/redis-lock/pytest.ini" ]; then
-        "$work/python/bin/pip" install --quiet process-tests gevent eventlet pytest-xdist
+        "$work/python/bin/pip" install --quiet 'process-tests==3.*' 'gevent==26.*' 'eventlet==0.41.*' 'pytest-xdist==3.*'
         "$work/python/bin/pip" download --quiet --no-deps --no-binary :all: --dest "$work" python-redis-lock==4.0.1
         unpack redis-lock 'python*redis*lock-4.0.1.tar.gz'
         # Its tests start servers of their own, by this name.
