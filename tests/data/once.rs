@@ -45,6 +45,7 @@ fn old_outcomes_in_postgresql_are_returned_and_new_ones_are_stored() {
             runtime.block_on(paid).unwrap()
         };
         assert_eq!(pay("text", "receipt 2").unwrap(), "receipt 1");
+        assert_eq!(pay("none", "receipt 2"), None, "a row means done");
         assert_eq!(pay("new", "receipt 2").unwrap(), "receipt 2");
         assert_eq!(pay("new", "receipt 3").unwrap(), "receipt 2");
     });
