@@ -89,17 +89,18 @@ pub enum AcquireError {
     /// The holder of the key waits, directly or through others, for a key that this owner holds.
     /// The acquisition has left the queue. [Transactions](crate::Transaction) always look for
     /// deadlocks among themselves, other acquisitions only with
-    /// [`deadlock_detection`](crate::Builder::deadlock_detection). Two deadlocks are always found: a
-    /// [`reentrant`](crate::Acquire::reentrant) acquisition that would wait for a lease of its own
-    /// owner, and two holders of a key whose upgrades exclude each other.
+    /// [`deadlock_detection`](crate::Builder::deadlock_detection). Three deadlocks are always found: a
+    /// [`reentrant`](crate::Acquire::reentrant) acquisition or an
+    /// [`acquire_all`](crate::LockManager::acquire_all) that would wait for a lease of its own owner,
+    /// and two holders of a key whose upgrades exclude each other.
     Deadlock {
         /// The owners that wait for each other.
         cycle: Box<Cycle>,
     },
     /// The session of the acquisition is over. Open another one.
     SessionOver,
-    /// The lease that was to be upgraded or locked again is over, or that of a range ended while its
-    /// transaction waited. Acquire the key again.
+    /// The lease that was to be upgraded is over, or the transaction has lost one of its locks.
+    /// Acquire the key again, or begin the transaction again.
     Lapsed {
         /// The token of that lease.
         token: FencingToken,
@@ -150,8 +151,8 @@ pub enum SessionError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum TransactionError {
-    /// A lock was over: its deadline passed, or it was revoked. Another owner may have changed the
-    /// key since.
+    /// A lock was over: its deadline passed, or it was revoked or transferred. Another owner may have
+    /// changed the key since.
     Lost {
         /// The key of the lock.
         key: Key,
@@ -219,6 +220,13 @@ pub enum RenewError {
         wanted: FencingToken,
         /// How far tokens may be raised at once.
         most: u64,
+    },
+    /// The lease stands for a range of a [`Space`](crate::Space). A range ends with its transaction,
+    /// so it can't be [transferred](crate::LockManager::transfer).
+    #[non_exhaustive]
+    OfRange {
+        /// The token that was passed.
+        token: FencingToken,
     },
 }
 
@@ -377,8 +385,8 @@ impl fmt::Display for AcquireError {
             }
             Self::Lapsed { token } => write!(
                 f,
-                "the lease of token {token} is over, so it can't be upgraded or locked again: acquire \
-                 the key again"
+                "the lease of token {token} is over, so it can't be upgraded, and its transaction gets \
+                 no more locks: acquire the key again, or begin the transaction again"
             ),
             Self::Permits { of } => write!(
                 f,
@@ -461,6 +469,11 @@ impl fmt::Display for RenewError {
             Self::TokensNotReserved { wanted } => write!(
                 f,
                 "token {wanted} is not reserved yet: try again soon, when the next block is there"
+            ),
+            Self::OfRange { token } => write!(
+                f,
+                "the lease of token {token} stands for a range, which ends with its transaction: \
+                 lock the range again in a transaction of the new owner"
             ),
             Self::RaiseTooFar { wanted, most } => write!(
                 f,

@@ -8,6 +8,9 @@
 //! at the edge that was just added. So the acquisition that closes a cycle finds it, and finds the shortest
 //! one.
 //!
+//! A transfer, a replacement or an upgrade adds edges without a new waiter. They all lead to the lease's owner, so the
+//! search is repeated from the waiters of that owner.
+//!
 //! A waiter behind others in a queue waits for all that those wait for. So each queue is searched once, from
 //! the place of the last of its waiters that the search comes to.
 //!
@@ -27,7 +30,7 @@ use super::thread_state::ThreadState;
 use super::{Engine, Entered};
 use crate::engine::metrics;
 use crate::error::{AcquireError, Cycle};
-use crate::queue::{Request, Waiter};
+use crate::queue::{PlainRequest, Request, Waiter};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::{self, postpone};
 use crate::sync::{Arc, Mutex};
@@ -64,8 +67,9 @@ impl WaitGraph {
             self.clear();
         }
         let waiters = self.by_owner.entry(waiter.request.plain.owner).or_default();
-        waiters.retain(|waiter| waiter.strong_count() > 0);
-        waiters.push(Arc::downgrade(waiter));
+        let new = Arc::downgrade(waiter);
+        waiters.retain(|other| other.strong_count() > 0 && !other.ptr_eq(&new));
+        waiters.push(new);
     }
 
     /// Drops the waiters that have ended.
@@ -105,7 +109,12 @@ impl Detector {
 
     /// The place of the waiter that gives way. The first one has closed the cycle.
     fn choose(&self, cycle: &[Arc<Waiter>]) -> usize {
-        let begun = |waiter: &Waiter| waiter.request.work.map_or(waiter.since, |work| work.begun);
+        let begun = |waiter: &Waiter| {
+            waiter
+                .request
+                .work
+                .map_or(waiter.number(), |work| work.begun)
+        };
         let locks = |waiter: &Waiter| waiter.request.work.map_or(0, |work| work.locks);
         let all = || cycle.iter().enumerate();
         let chosen = match self.victim {
@@ -282,29 +291,74 @@ impl<L: Layout> Engine<L> {
         AcquireError::Deadlock { cycle }
     }
 
-    /// Takes a waiter out of its queue again if it would wait for ever.
-    pub(super) fn stay_unless_deadlocked(&self, waiter: Arc<Waiter>) -> Result<Entered, Denied> {
-        let cycle = loop {
-            let Some(found) = self.find_cycle(&waiter) else {
-                return Ok(Entered::Waiting(waiter));
-            };
+    /// The same error if the owner has any lease on the key.
+    pub(crate) fn refuse_own(&self, plain: PlainRequest) -> Result<(), AcquireError> {
+        let now = self.time.now();
+        let holders = self.all_live(plain.key, now);
+        if holders.iter().all(|it| it.contents.owner != plain.owner) {
+            return Ok(());
+        }
+        Err(self.with(now, |thread| {
+            self.own_deadlock(thread, &Request::plain(plain))
+        }))
+    }
+
+    /// The place of a new transaction in the order of age. Clock readings can be equal, so it is a number. The shared
+    /// counter is left alone if age does not matter.
+    #[inline]
+    pub(crate) fn transaction_number(&self) -> u64 {
+        match self.detector.victim {
+            Victim::Requester => 0,
+            Victim::Youngest | Victim::FewestLocks => self.queues.take_number(),
+        }
+    }
+
+    /// Breaks the cycles through an owner that has got a lease ahead of the key's waiters. The caller holds no lock.
+    pub(super) fn break_cycles_of(&self, owner: u64) {
+        if self.queues.waiting() == 0 {
+            return;
+        }
+        let waiters = self.detector.waits.lock().of(owner);
+        for waiter in &waiters {
+            if let Some(cycle) = self.fail_other_victims(waiter) {
+                self.fail_victim(waiter, &cycle);
+            }
+        }
+        wake::discard(waiters);
+    }
+
+    /// Breaks the cycles through a waiter, until there is none or the waiter is the victim. Returns that cycle.
+    fn fail_other_victims(&self, waiter: &Arc<Waiter>) -> Option<Cycle> {
+        loop {
+            let found = self.find_cycle(waiter)?;
             let victim = self.detector.choose(&found);
             let mut waits = waits_of(&found);
             waits.rotate_left(victim);
-            let cycle = Box::new(Cycle { waits });
+            let cycle = Cycle { waits };
             if victim == 0 {
                 wake::discard(found);
-                break cycle;
+                return Some(cycle);
             }
-            // Another one gives way. This one may have closed more than one cycle.
-            let error = AcquireError::Deadlock {
-                cycle: cycle.clone(),
-            };
-            if self.leave_queue(&found[victim], Some(error)) {
-                self.detector.keep(&cycle);
-                metrics::tell(vec![self.metrics.deadlock(&cycle)]);
-            }
+            self.fail_victim(&found[victim], &cycle);
             wake::discard(found);
+        }
+    }
+
+    /// Answers a waiter with `Deadlock`, unless it has left its queue meanwhile.
+    fn fail_victim(&self, victim: &Arc<Waiter>, cycle: &Cycle) {
+        let error = AcquireError::Deadlock {
+            cycle: Box::new(cycle.clone()),
+        };
+        if self.leave_queue(victim, Some(error)) {
+            self.detector.keep(cycle);
+            metrics::tell(vec![self.metrics.deadlock(cycle)]);
+        }
+    }
+
+    /// Takes a waiter out of its queue again if it would wait for ever.
+    pub(super) fn stay_unless_deadlocked(&self, waiter: Arc<Waiter>) -> Result<Entered, Denied> {
+        let Some(cycle) = self.fail_other_victims(&waiter).map(Box::new) else {
+            return Ok(Entered::Waiting(waiter));
         };
         self.leave_queue(&waiter, None);
         match waiter.take() {
@@ -332,7 +386,10 @@ impl<L: Layout> Engine<L> {
             let queue = stripe.get(key)?;
             let mine = |other: &Arc<Waiter>| Arc::ptr_eq(other, waiter);
             let place = queue.waiters().position(mine)?;
-            let upgraded = waiter.request.upgrade;
+            let upgraded = waiter
+                .request
+                .upgrade
+                .map(|token| queue.holders.current(token));
             if let Some(held) = upgraded.and_then(|token| queue.holders.get(token)) {
                 mode = mode.join(held.mode);
             }
@@ -377,7 +434,6 @@ mod tests {
 
     use super::*;
     use crate::engine::thread_state;
-    use crate::queue::PlainRequest;
     use crate::queue::Request;
     use crate::{Acquire, LockManager, ManualClock};
 

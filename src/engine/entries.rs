@@ -10,7 +10,7 @@ use super::thread_state::ThreadState;
 use crate::error::AcquireError;
 use crate::events::EventKind;
 use crate::queue::{Acquired, AutoRenewal, Entry, Holder, KeyQueue, LeaveOutcome, Request};
-use crate::table::{Handle, Layout, Local, Name};
+use crate::table::{BY_TOKEN, Handle, Layout, Local, Name};
 use crate::types::{Key, Loss, Mode};
 
 /// The least length of a lease that the manager renews, in ticks: one tick for each third.
@@ -133,16 +133,22 @@ impl<L: Layout> Engine<L> {
         dropped: bool,
     ) -> LeaveOutcome {
         let tick = thread.now;
-        let left = self.change_holder(thread, queue, (name.key, name.token), false, |holder| {
+        // A former token may go with the entry.
+        let token = queue.holders.current(name.token);
+        let left = self.change_holder(thread, queue, (name.key, token), false, |holder| {
             if dropped && std::thread::panicking() {
                 let after = |tick, length| self.time.after(tick, length);
                 holder.fail(name.entry, tick, after);
             }
-            holder.leave(name.entry, tick)
+            let entry = match name.entry {
+                BY_TOKEN => holder.entry_of(name.token, tick),
+                entry => Some(entry),
+            };
+            entry.map_or(LeaveOutcome::Lapsed, |entry| holder.leave(entry, tick))
         });
         let left = left.unwrap_or(LeaveOutcome::Lapsed);
         if left == LeaveOutcome::Last {
-            self.end_holder(thread, queue, name.key, name.token, Loss::Released);
+            self.end_holder(thread, queue, name.key, token, Loss::Released);
         }
         left
     }
@@ -154,11 +160,12 @@ impl<L: Layout> Engine<L> {
             self.with_holder(thread, name, |engine, thread, queue| {
                 let tick = thread.now;
                 let cancel = |holder: &mut Holder| holder.cancel(name.entry, tick);
-                let lease = (name.key, name.token);
+                let token = queue.holders.current(name.token);
+                let lease = (name.key, token);
                 if engine.change_holder(thread, queue, lease, false, cancel)
                     == Some(LeaveOutcome::Last)
                 {
-                    engine.end_holder(thread, queue, name.key, name.token, Loss::Released);
+                    engine.end_holder(thread, queue, name.key, token, Loss::Released);
                 }
             });
         });
@@ -174,27 +181,28 @@ impl<L: Layout> Engine<L> {
         });
     }
 
-    /// Whether that entry of a live lease has not lapsed.
-    pub(crate) fn entry_lasts(&self, name: &Name) -> bool {
-        let now = self.time.tick_of(self.time.now());
+    /// The deadline of that entry of a lease that a queue holds, whatever the other entries ask for.
+    pub(crate) fn entry_deadline(&self, name: &Name) -> Option<u64> {
         let mut stripe = self.queues.lock(name.hash);
-        let queue = stripe.get(name.key);
-        let holder = queue.and_then(|queue| queue.holders.get(name.token));
-        holder.is_some_and(|holder| holder.lasts(name.entry, now))
+        stripe
+            .get(name.key)?
+            .holders
+            .get(name.token)?
+            .entry_deadline(name.entry)
     }
 
     /// Makes the guard's entry ask for that mode, if the lease covers it now. Then the lease keeps it when the
-    /// other entries are left. False if the lease does not cover it.
-    pub(crate) fn keep_mode(&self, name: &Name, mode: Mode) -> bool {
+    /// other entries are left. Returns the token under which the lease has that mode; `None` if it does not cover it.
+    pub(crate) fn keep_mode(&self, name: &Name, mode: Mode) -> Option<u64> {
         self.with(self.time.now(), |thread| {
-            let kept = self.with_holder(thread, name, |_, thread, queue| {
+            self.with_holder(thread, name, |_, thread, queue| {
                 let tick = thread.now;
                 queue.holders.change(name.token, |holder| {
-                    holder.mode.covers(mode)
-                        && holder.set_mode(name.entry, tick, |own| own.join(mode))
-                })
-            });
-            kept.flatten().unwrap_or(false)
+                    let kept = holder.mode.covers(mode)
+                        && holder.set_mode(name.entry, tick, |own| own.join(mode));
+                    kept.then(|| holder.update_token(name.entry))
+                })?
+            })?
         })
     }
 }

@@ -6,7 +6,7 @@
 use super::Engine;
 use super::restore::nanos;
 use super::thread_state::{self, ThreadState};
-use crate::queue::Holder;
+use crate::queue::{Holder, LeaveOutcome};
 use crate::sync::hint::unlikely;
 use crate::table::{
     Cell, Contents, Ended, FEW, FIRST_ENTRY, Found, Handle, Layout, Name, Table, Unrenewed, Wanted,
@@ -211,7 +211,7 @@ impl<L: Layout> Engine<L> {
 
     /// Releases if that is simple, at a time that is not after `now`. If this returns false, nothing has happened.
     #[inline(always)]
-    pub(super) fn release_fast(
+    pub(crate) fn release_fast(
         &self,
         now: u64,
         (handle, cell): (Handle, Option<Cell<'_>>),
@@ -281,6 +281,28 @@ impl<L: Layout> Engine<L> {
         })
     }
 
+    /// Releases a lease unless it has another owner by now. False if it has, or was over.
+    #[inline(never)]
+    pub(crate) fn release_of_owner(&self, name: &Name, owner: u64) -> bool {
+        self.with(self.time.now(), |thread| {
+            let released = self.guarded(thread, (name.key, name.hash), |thread| {
+                self.table
+                    .release_if(thread, name, |lease| lease.owner == owner)
+            });
+            if released != Err(Ended::Queued) {
+                return released.is_ok();
+            }
+            let left = self.with_holder(thread, name, |engine, thread, queue| {
+                queue
+                    .holders
+                    .get(name.token)
+                    .is_some_and(|it| it.owner == owner)
+                    && engine.leave_entry(thread, queue, name, false) != LeaveOutcome::Lapsed
+            });
+            left == Some(true)
+        })
+    }
+
     /// The table's answer, or the queue's answer if the table says that the key has a queue.
     fn or_queued(
         &self,
@@ -323,7 +345,8 @@ impl<L: Layout> Engine<L> {
         let hash = self.table.hash(key);
         self.with(now, |thread| {
             let live = self.guarded(thread, (key, hash), |thread| {
-                self.table.revoke_exclusive(thread, key, hash)
+                let announce = |owner| self.interventions.begin(owner);
+                self.table.revoke_exclusive(thread, (key, hash), announce)
             });
             match live {
                 Ok(Some(found)) => vec![Seen::in_table(&found)],

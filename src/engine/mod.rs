@@ -26,6 +26,7 @@
 //! | `queued_leases.rs`, `entries.rs` | the same for a lease that a queue holds, and for its entries |
 //! | `upgrade.rs` | upgrades and downgrades |
 //! | `reassign.rs`, `raise.rs` | an earlier deadline, another owner, another lease in place of the present ones; a higher token counter |
+//! | `interventions.rs` | counts changes that bypass a guard, so that transactions notice lost locks |
 //! | `after_op.rs` | what follows from an operation |
 //! | `hand_over.rs` | passes a key on to its next waiter |
 //! | `advance.rs` | turns the wheel, which ends expired leases |
@@ -50,6 +51,7 @@ mod enqueue;
 mod entries;
 mod grant;
 mod hand_over;
+mod interventions;
 mod lease_ops;
 mod lift_delay;
 pub(crate) mod metrics;
@@ -87,6 +89,8 @@ use self::block_on::Blocked;
 use self::deadlock::Detector;
 pub(crate) use self::enqueue::Entered;
 pub(crate) use self::grant::{Denied, Located, MAX_AT_LEAST};
+pub(crate) use self::interventions::InterventionCounter;
+use self::interventions::Interventions;
 pub(crate) use self::lease_ops::Seen;
 pub(crate) use self::raise::Unraised;
 pub(crate) use self::reassign::Reassigned;
@@ -125,6 +129,7 @@ pub(crate) struct Engine<L: Layout = Wide> {
     sessions: SessionMap,
     next_session: AtomicU64,
     detector: Detector,
+    pub(crate) interventions: Interventions,
     observers: Observers,
     /// How far a counter may be raised at once.
     max_raise: u64,
@@ -280,6 +285,7 @@ impl<L: Layout> Engine<L> {
             sessions: SessionMap::new(),
             next_session: AtomicU64::new(0),
             detector: Detector::new(options.deadlock_depth, options.deadlock_victim),
+            interventions: Interventions::default(),
             observers: Observers::new(options.introspection),
             max_raise: options.max_raise,
             metrics: Metrics::default(),

@@ -128,7 +128,8 @@ impl<L: Layout> Engine<L> {
         }
         Self::tell_loss(thread, holder.watches(), loss);
         if let Some(session) = &holder.session {
-            session.book.lock().remove_lease(key, token);
+            let watches = session.book.lock().lose_lease(key, holder.token, loss);
+            Self::tell_loss(thread, &watches, loss);
         }
         let kind = if clean {
             EventKind::Released
@@ -322,6 +323,7 @@ impl<L: Layout> Engine<L> {
 
         seen.retain(|lease| {
             let token = lease.contents.token;
+            let _intervention = self.interventions.begin(lease.contents.owner);
             let queue = stripe.get(key);
             match queue.filter(|queue| queue.holders.get(token).is_some()) {
                 Some(queue) => {

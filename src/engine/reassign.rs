@@ -3,14 +3,14 @@
 
 use scopeguard::ScopeGuard;
 
-use super::Engine;
 use super::enqueue::{Arrival, Obstacle};
 use super::grant::{Denied, MAX_AT_LEAST};
 use super::thread_state::ThreadState;
+use super::{Engine, Seen};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, Holder, KeyQueue, Request};
 use crate::table::{Contents, Ended, Layout, Name, Unrenewed};
-use crate::types::Key;
+use crate::types::{Key, Loss};
 
 /// What a lease gets; `None` for what stays.
 #[derive(Clone, Copy, Debug, Default)]
@@ -23,6 +23,19 @@ pub(crate) struct Reassigned {
 impl<L: Layout> Engine<L> {
     /// Gives a live lease another deadline or owner, and returns its deadline. Its token stays.
     pub(crate) fn reassign(&self, name: &Name, new: Reassigned) -> Result<u64, Unrenewed> {
+        let _intervention = self.intervene(name);
+        let stays = |seen: Seen| new.owner == Some(seen.contents.owner);
+        if self.time.has_limit() && !self.find(name, self.time.now()).is_some_and(stays) {
+            self.cancel_extension(name);
+        }
+        let deadline = self.rewrite(name, new)?;
+        if let Some(owner) = new.owner {
+            self.break_cycles_of(owner);
+        }
+        Ok(deadline)
+    }
+
+    fn rewrite(&self, name: &Name, new: Reassigned) -> Result<u64, Unrenewed> {
         let (key, hash) = (name.key, name.hash);
         self.with(self.time.now(), |thread| {
             loop {
@@ -89,7 +102,7 @@ impl<L: Layout> Engine<L> {
                 return Err(Unrenewed::InSession);
             }
             if let Some(owner) = new.owner {
-                queue.holders.set_owner(name.token, owner);
+                engine.change_owner(thread, queue, name, owner)?;
             }
             let deadline = engine.change_holder(thread, queue, lease, true, |holder| {
                 if let Some(deadline) = new.deadline {
@@ -105,6 +118,40 @@ impl<L: Layout> Engine<L> {
         changed.unwrap_or_else(|| Err(Unrenewed::Ended(self.table.over(thread, name))))
     }
 
+    /// Gives a lease of the queue another owner. It leaves its session, and keeps the deadline that it has there.
+    fn change_owner(
+        &self,
+        thread: &mut ThreadState,
+        queue: &mut KeyQueue,
+        name: &Name,
+        owner: u64,
+    ) -> Result<(), Unrenewed> {
+        self.need_timer(thread, queue, name.key, name.hash)
+            .map_err(|_| Unrenewed::NoMemory)?;
+        let holder = queue.holders.get(name.token).filter(|it| it.owner != owner);
+        if let Some(deadline) = holder.map(|holder| self.told_deadline(holder))
+            && let Some(mut holder) = queue.holders.remove(name.token)
+        {
+            holder.owner = owner;
+            if let Some(session) = holder.session.take() {
+                // An unfinished `acquire_all` has no deadline that the authority has allowed.
+                let limit = if session.deadline() < self.time.last_tick() {
+                    deadline
+                } else {
+                    self.time.limit_tick()
+                };
+                holder.set_deadline(deadline.min(limit), thread.now);
+                let watches = session
+                    .book
+                    .lock()
+                    .lose_lease(name.key, holder.token, Loss::Revoked);
+                Self::tell_loss(thread, &watches, Loss::Revoked);
+            }
+            queue.holders.insert(holder);
+        }
+        Ok(())
+    }
+
     /// Ends all leases of the key, and grants it to the request, in one step: no waiter and no other caller is granted the
     /// key in between.
     pub(crate) fn replace(&self, request: &Request) -> Result<Acquired, AcquireError> {
@@ -115,7 +162,7 @@ impl<L: Layout> Engine<L> {
         }
         let (key, hash) = (plain.key, self.table.hash(plain.key));
 
-        self.with(self.time.now(), |thread| {
+        let acquired = self.with(self.time.now(), |thread| {
             let mut stripe = self.queues.lock(hash);
             self.keep_name(request);
             loop {
@@ -145,13 +192,19 @@ impl<L: Layout> Engine<L> {
                     self.forget_name(thread, &mut stripe, key, hash);
                 }
                 match granted {
-                    Ok(acquired) => return Ok(acquired),
+                    Ok(acquired) => {
+                        drop(stripe);
+                        self.greet_owner(thread, plain.owner, (key, hash));
+                        return Ok(acquired);
+                    }
                     Err(Obstacle::Wants(want)) => return Err(self.shortage_error(want)),
                     Err(Obstacle::Denied(Denied::Other(error))) => return Err(error),
                     // Another caller was granted the key after its leases had ended, since it had no queue.
                     Err(Obstacle::Denied(_)) => self.keep_name(request),
                 }
             }
-        })
+        })?;
+        self.break_cycles_of(plain.owner);
+        Ok(acquired)
     }
 }

@@ -59,6 +59,7 @@ impl<L: Layout> Engine<L> {
                 self.serve(thread, &mut stripe, key, hash);
                 return upgraded.map_err(Denied::Other);
             }
+            let token = queue.holders.current(token);
             if let Some(denied) = self.rival(thread, queue, (key, hash), request.mode, token, now) {
                 return Err(denied);
             }

@@ -67,6 +67,9 @@ impl<L: Layout> Engine<L> {
         });
         ScopeGuard::into_inner(untimed);
         if timed {
+            if !gathers {
+                self.extend_session(&core, now, ttl);
+            }
             return Ok(core);
         }
         self.close_session(&core);
@@ -213,7 +216,14 @@ impl<L: Layout> Engine<L> {
             let mut stripe = self.queues.lock(hash);
             self.take_in_session_lease(thread, &mut stripe, key, hash);
             if let Some(queue) = stripe.get(key) {
-                self.end_holder(thread, queue, key, token, Loss::SessionOver);
+                // It may have been transferred since it was taken out of the book.
+                if queue
+                    .holders
+                    .get(token)
+                    .is_some_and(|it| it.session.is_some())
+                {
+                    self.end_holder(thread, queue, key, token, Loss::SessionOver);
+                }
                 failpoint!("session/winding");
                 self.serve(thread, &mut stripe, key, hash);
             }

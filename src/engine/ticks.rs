@@ -172,6 +172,12 @@ impl Timeline {
         (limit < self.last_end).then(|| Duration::from_nanos(limit.saturating_sub(now)))
     }
 
+    /// Whether an authority limits the deadlines.
+    #[inline]
+    pub(crate) fn has_limit(&self) -> bool {
+        self.limit.load(Ordering::Acquire) < self.last_end
+    }
+
     /// The last tick that a lease may last to for now.
     pub(crate) fn limit_tick(&self) -> u64 {
         self.tick_of(self.limit.load(Ordering::Acquire))
@@ -295,6 +301,13 @@ impl Timeline {
             Some(end) if end <= self.limit.load(Ordering::Acquire) => Ok(self.tick_of(end)),
             end => self.limited(now, end).map(|end| self.tick_of(end)),
         }
+    }
+
+    /// The same if the TTL is in range and the limit does not cut it short.
+    #[inline(always)]
+    pub(crate) fn full_deadline(&self, now: u64, ttl: Duration) -> Option<u64> {
+        let end = now.checked_add(self.length(ttl).ok()?)?;
+        (end <= self.limit.load(Ordering::Acquire)).then(|| self.tick_of(end))
     }
 
     /// The tick at which a lease is over that has `left` nanoseconds left at the reading `now`; `None` if

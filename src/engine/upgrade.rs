@@ -97,7 +97,13 @@ impl<L: Layout> Engine<L> {
         let lapsed = AcquireError::Lapsed {
             token: FencingToken::granted(token),
         };
-        let Some(old) = queue.holders.get(token) else {
+        let token = queue.holders.current(token);
+        // A lease that was transferred meanwhile keeps its token.
+        let Some(old) = queue
+            .holders
+            .get(token)
+            .filter(|it| it.owner == plain.owner)
+        else {
             return Some(Err(lapsed));
         };
         if !old.is_good(request.entry, thread.now) || !old.may_go_on(request.entry, thread.now) {
@@ -139,11 +145,10 @@ impl<L: Layout> Engine<L> {
             book.add_lease(plain.key, issued, hash);
         }
         let released = Change::of_holder(EventKind::Released, plain.key, &holder);
-        // The guards of the other entries have the old token, so they have nothing to release any more.
         let after = |tick, length| self.time.after(tick, length);
-        let (entry, others) = holder.upgrade(request.entry, (mode, deadline), thread.now, after)?;
+        let (entry, others) =
+            holder.upgrade(request.entry, (issued, mode, deadline), thread.now, after)?;
         Self::tell_loss(thread, &others, Loss::Released);
-        holder.token = issued;
         // The upgraded lease is a new grant, and its time begins now.
         holder.granted = Some(now);
         // For the counts, the old lease has ended, and the new one was granted.
@@ -172,6 +177,7 @@ impl<L: Layout> Engine<L> {
             Ok(_) => {}
         }
         debug_assert!(plain.at_least <= MAX_AT_LEAST, "an upgrade asks for none");
+        let mut request = request.clone();
         let entered = self.with(self.time.now(), |thread| {
             let mut stripe = self.queues.lock(hash);
             if stripe.is_closed() {
@@ -191,12 +197,19 @@ impl<L: Layout> Engine<L> {
             // deadlock.
             let queue = queue.filter(|queue| queue.holders.get(token).is_some());
             let queue = queue.ok_or(lapsed)?;
+            // A guard goes with a transferred lease, and a transaction does not.
+            if request.work.is_none()
+                && let Some(holder) = queue.holders.get(token)
+            {
+                request.plain.owner = holder.owner;
+            }
+            let request = &request;
             // Of two transactions, the search below chooses one.
             let is_known =
                 |other: &&Arc<Waiter>| request.work.is_none() || other.request.work.is_none();
             if let Some(other) = queue.deadlocked_upgrader(request).filter(is_known) {
                 // Each would wait for the other one to leave.
-                let owners = [plain.owner, other.request.plain.owner];
+                let owners = [request.plain.owner, other.request.plain.owner];
                 let waits = owners.map(|owner| (crate::OwnerId(owner), key)).to_vec();
                 let cycle = Box::new(crate::Cycle { waits });
                 self.detector.keep(&cycle);
@@ -225,7 +238,12 @@ impl<L: Layout> Engine<L> {
             super::Entered::Waiting(waiter) => self
                 .stay_unless_deadlocked(waiter)
                 .map_err(AcquireError::from),
-            granted @ super::Entered::Granted(_) => Ok(granted),
+            granted @ super::Entered::Granted(_) => {
+                if self.detector.max_depth > 0 {
+                    self.break_cycles_of(request.plain.owner);
+                }
+                Ok(granted)
+            }
         }
     }
 

@@ -31,6 +31,7 @@
 
 use std::fmt;
 use std::future::Future;
+use std::ops::Range;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -71,7 +72,8 @@ impl LockManager {
     ///
     /// Those of [`acquire`](Self::acquire), and
     /// [`CapacityExceeded`](AcquireError::CapacityExceeded) if there is no place for one of the
-    /// keys. After an error, none of the keys is held.
+    /// keys. [`Deadlock`](AcquireError::Deadlock) if `owner` holds one of the keys already. After an
+    /// error, the acquisition holds none of the keys.
     ///
     /// # Examples
     ///
@@ -230,11 +232,18 @@ impl<'m> AcquireAll<'m> {
         // Only this future has the session, and its drop ends it.
         let core = engine.open_session(self.owner, self.ttl, true)?;
         let session = Session::new(self.engine.clone(), core);
+        self.refuse_own(0..self.keys.len())?;
         Ok(Underway {
             next: self.ask(&session, 0),
             held: Vec::with_capacity(self.keys.len()),
             session,
         })
+    }
+
+    /// Fails if the owner holds one of the keys at these indices: it would wait for itself.
+    fn refuse_own(&self, indices: Range<usize>) -> Result<(), AcquireError> {
+        let mut keys = self.keys.get(indices).into_iter().flatten();
+        keys.try_for_each(|key| self.engine.get().refuse_own(self.plain(key.0)))
     }
 
     fn plain(&self, key: Key) -> PlainRequest {
@@ -272,7 +281,7 @@ impl<'m> AcquireAll<'m> {
             Err(BadTtl::NoAuthority) => return Ok(None),
             Err(bad) => return Err(self.plain(Key::from_raw(0)).refused(Some(bad))),
         };
-        if session.len() < held.len() {
+        if !session.core().book.lock().seal(held.len()) {
             return Ok(None);
         }
         // This comes after the limit was read. If the authority is lost in between, the session is
@@ -283,6 +292,7 @@ impl<'m> AcquireAll<'m> {
         {
             return Ok(None);
         }
+        engine.extend_session(session.core(), now, self.ttl);
         // Until now, the timer was set near the end of the manager's time.
         engine.set_session_timer(session.core());
         Ok(Some(MultiLease { session, held }))
@@ -337,7 +347,12 @@ impl<'m> Future for AcquireAll<'m> {
                         // The session holds the lease.
                         let key = lease.key();
                         underway.held.push((key, lease.detach()));
-                        underway.next = self.ask(&underway.session, underway.held.len());
+                        let at = underway.held.len();
+                        // The owner may have got the next key during the wait.
+                        if !begins && let Err(error) = self.refuse_own(at..at + 1) {
+                            return self.finish(Err(error));
+                        }
+                        underway.next = self.ask(&underway.session, at);
                     }
                 }
             }
@@ -362,6 +377,11 @@ impl fmt::Debug for AcquireAll<'_> {
 }
 
 /// Leases on several keys with one deadline, as one guard: dropping it releases all of them.
+///
+/// If one lease is revoked, replaced, transferred or released by its token, the set is lost:
+/// [`is_live`](Self::is_live), [`lost`](Self::lost), [`renew`](Self::renew) and
+/// [`release`](Self::release) report it. The other keys stay held until the guard is dropped or the
+/// deadline passes.
 #[must_use = "dropping it releases the leases"]
 pub struct MultiLease<'m> {
     session: Session<'m>,
@@ -398,38 +418,47 @@ impl MultiLease<'_> {
         self.session.deadline()
     }
 
-    /// Returns `true` if the leases are in force. A single lease that was revoked does not change
-    /// the answer.
+    /// Returns `true` if all leases are in force.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        self.session.is_live()
+        self.session.is_live() && self.lost_token().is_none()
+    }
+
+    /// Returns the token of a lease that was lost before the others.
+    fn lost_token(&self) -> Option<FencingToken> {
+        let (token, _) = self.session.core().book.lock().lost?;
+        Some(FencingToken::granted(token))
     }
 
     /// Renews all leases: makes them last for `ttl` from now at least, and returns their deadline.
     ///
-    /// Never shortens them. Costs one compare-and-swap, whatever the number of leases.
+    /// Never shortens them. Takes constant time, whatever the number of leases. The term of a
+    /// reservation applies as in [`Session::keep_alive`].
     ///
     /// # Errors
     ///
-    /// Those of [`Lease::renew`](crate::Lease::renew), with the token of the first key.
+    /// Those of [`Lease::renew`](crate::Lease::renew), with the token of the lease that was lost, or
+    /// else of the first key.
     pub fn renew(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
         let engine = self.session.engine_ref();
         if engine.is_closed() {
             return Err(RenewError::Closed);
         }
+        if let Some(token) = self.lost_token() {
+            return Err(RenewError::Expired { token });
+        }
         let time = &engine.get().time;
         let now = time.now();
         let deadline = time.deadline(now, ttl).map_err(|bad| bad_ttl(ttl, bad))?;
-        match self.session.core().keep_alive(time.tick_of(now), deadline) {
-            Some(deadline) => Ok(time.start_of(deadline)),
-            None => Err(RenewError::Expired {
+        self.session
+            .prolong(now, ttl, deadline)
+            .ok_or(RenewError::Expired {
                 token: self.held.first().map_or(FencingToken::MIN, |held| held.1),
-            }),
-        }
+            })
     }
 
-    /// Returns a future that resolves when all leases are over. The revocation of single leases
-    /// does not resolve it.
+    /// Returns a future that resolves when the first of the leases is lost. A transfer counts as
+    /// [`Revoked`](crate::Loss::Revoked).
     pub fn lost(&self) -> Lost {
         self.session.lost()
     }
@@ -438,9 +467,12 @@ impl MultiLease<'_> {
     ///
     /// # Errors
     ///
-    /// Those of [`Session::close`].
+    /// Those of [`Session::close`]. [`SessionError::Over`] also if only one lease was lost before.
     pub fn release(self) -> Result<(), SessionError> {
-        self.session.close()
+        let core = Arc::clone(self.session.core());
+        self.session.close()?;
+        let lost = core.book.lock().lost;
+        lost.map_or(Ok(()), |_| Err(SessionError::Over))
     }
 }
 

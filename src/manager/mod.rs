@@ -415,6 +415,7 @@ impl LockManager {
     pub fn release(&self, key: impl ToKey, token: FencingToken) -> Result<(), ReleaseError> {
         let engine = &*self.engine;
         let name = engine.name(key.to_key(&engine.seed), token.get());
+        let _intervention = engine.intervene(&name);
         let now = engine.time.now();
         if engine.release_by_key_fast(&name, now) {
             return Ok(());

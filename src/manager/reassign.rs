@@ -102,10 +102,19 @@ impl LockManager {
     /// Writes under the old owner's token are accepted as before: a resource does not know of
     /// owners. If the old owner may still be at work, use [`replace`](Self::replace).
     ///
+    /// The lease leaves its [`Session`](crate::Session), [`MultiLease`](crate::MultiLease) or
+    /// [`Transaction`](crate::Transaction), and outlives it. The last two count it as lost. Its
+    /// entries, options and [`Lease`] guards go with it: pass each guard to the new owner, or
+    /// [`detach`](Lease::detach) it, since its drop still releases the lease.
+    ///
+    /// If the transfer closes a cycle that [deadlock detection](AcquireError::Deadlock) covers, one of
+    /// the waiters fails with `Deadlock`.
+    ///
     /// # Errors
     ///
     /// [`RenewError::Expired`] if the lease is over, [`RenewError::NeverGranted`] if `token` was
-    /// never granted for `key`, and [`RenewError::OutOfMemory`].
+    /// never granted for `key`, [`RenewError::OfRange`] for the lease of a range, and
+    /// [`RenewError::OutOfMemory`].
     ///
     /// # Examples
     ///
@@ -125,6 +134,10 @@ impl LockManager {
         token: FencingToken,
         owner: impl Into<OwnerId>,
     ) -> Result<(), RenewError> {
+        let key = self.key(key);
+        if self.life.spaces.has_claim_key(key) {
+            return Err(RenewError::OfRange { token });
+        }
         let new = Reassigned {
             deadline: None,
             owner: Some(owner.into().0),
@@ -149,7 +162,7 @@ impl LockManager {
     /// No other caller is granted the key in between, also if some have waited for it: they go on
     /// waiting. The new lease has a higher token, so a resource rejects what the former holders
     /// still write. Like [`revoke`](Self::revoke), for them; if the key is kept free after its last
-    /// lease, that ends too.
+    /// lease, that ends too. Deadlocks are detected as after a [`transfer`](Self::transfer).
     ///
     /// # Errors
     ///

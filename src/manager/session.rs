@@ -39,6 +39,10 @@ impl LockManager {
 /// still wait fail with [`SessionOver`](AcquireError::SessionOver). A session that is over stays
 /// over.
 ///
+/// The leases are independent otherwise: if one is revoked, its own guard reports that, and the
+/// session goes on. For keys that are needed together, use
+/// [`acquire_all`](crate::LockManager::acquire_all) or a [`Transaction`](crate::Transaction).
+///
 /// If a panic drops the session, that counts as an unclean end, as if the session had expired: the
 /// [lock-delays](Self::lock_delay) of its leases begin.
 ///
@@ -146,6 +150,9 @@ impl<'m> Session<'m> {
     /// Never shortens the session. Costs one compare-and-swap at most, whatever the number of
     /// leases; lock-free. Call it about three times in a TTL.
     ///
+    /// The deadline is never beyond the term of a [reservation](crate::reservation). The manager
+    /// then extends the session with each renewal of the term, until the TTL is reached.
+    ///
     /// # Errors
     ///
     /// - [`SessionError::Over`] if the session is over. Open another one.
@@ -157,6 +164,20 @@ impl<'m> Session<'m> {
         }
         let time = &self.engine.get().time;
         let now = time.now();
+        let Some(deadline) = time.full_deadline(now, self.core.ttl) else {
+            return self.keep_alive_slow(now);
+        };
+        match self.core.keep_alive(time.tick_of(now), deadline) {
+            Some(deadline) => Ok(time.start_of(deadline)),
+            None => Err(SessionError::Over),
+        }
+    }
+
+    /// Keeps a session alive whose TTL reaches beyond the authority.
+    #[cold]
+    #[inline(never)]
+    fn keep_alive_slow(&self, now: u64) -> Result<Timestamp, SessionError> {
+        let time = &self.engine.get().time;
         // The TTL was in range at the start. So it is too long only near the end of the manager's
         // time.
         let deadline = time.deadline(now, self.core.ttl).map_err(|bad| match bad {
@@ -165,10 +186,16 @@ impl<'m> Session<'m> {
             }
             _ => SessionError::Over,
         })?;
-        match self.core.keep_alive(time.tick_of(now), deadline) {
-            Some(deadline) => Ok(time.start_of(deadline)),
-            None => Err(SessionError::Over),
-        }
+        self.prolong(now, self.core.ttl, deadline)
+            .ok_or(SessionError::Over)
+    }
+
+    /// Makes the session last until `deadline`, which is as much of `ttl` as the authority allows now.
+    pub(super) fn prolong(&self, now: u64, ttl: Duration, deadline: u64) -> Option<Timestamp> {
+        let engine = self.engine.get();
+        let deadline = self.core.keep_alive(engine.time.tick_of(now), deadline)?;
+        engine.extend_session(&self.core, now, ttl);
+        Some(engine.time.start_of(deadline))
     }
 
     /// Acquires a lease on `key` that lasts as long as the session, if the key is free. Never
@@ -220,7 +247,9 @@ impl<'m> Session<'m> {
     pub fn lost(&self) -> Lost {
         let signal = Signal::new();
         let mut book = self.core.book.lock();
-        if book.closed {
+        if let Some((_, loss)) = book.lost {
+            signal.set(loss);
+        } else if book.closed {
             let closed = self.engine.is_closed();
             signal.set(if closed {
                 Loss::Closed

@@ -46,6 +46,14 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, ToKey};
 #[derive(Debug, Default)]
 pub(super) struct Spaces(Mutex<HashMap<u64, Weak<Claims>>>);
 
+impl Spaces {
+    /// Whether the key stands for a range. A raw key of the user's may have the same form.
+    pub(super) fn has_claim_key(&self, key: Key) -> bool {
+        key.space_of_claim()
+            .is_some_and(|space| self.0.lock().contains_key(&space))
+    }
+}
+
 /// Ordered positions that [transactions](Transaction) lock one by one or in ranges, made by
 /// [`LockManager::space`].
 ///
@@ -231,7 +239,7 @@ impl Transaction<'_> {
         position: u64,
         mode: Mode,
     ) -> Result<FencingToken, AcquireError> {
-        self.fits(space, mode)?;
+        self.may_lock(space, mode)?;
         let key = Key::position(space.0.space, position);
         if let Some((_, held)) = self.claim_ahead(space, position, mode) {
             return Err(held);
@@ -258,8 +266,8 @@ impl Transaction<'_> {
         let (space, engine) = (space.clone(), self.engine_ref().clone());
         let key = Key::position(space.0.space, position);
         SpaceLock::new(engine, async move {
-            self.fits(&space, mode)?;
             loop {
+                self.may_lock(&space, mode)?;
                 if self.claim_ahead(&space, position, mode).is_none() {
                     let before = self.point();
                     // Whatever has been locked is given back, if this is dropped before it has looked at the claims.
@@ -293,7 +301,11 @@ impl Transaction<'_> {
             claimed.wait_for(space, other).await?;
         }
         let position = Key::position(space.0.space, position);
-        let token = claimed.lock(position, mode).await?;
+        let token = match claimed.lock(position, mode).await {
+            // The claim may have expired, which only costs the place. The next attempt finds any other loss.
+            Err(AcquireError::Lapsed { .. }) => return Ok(None),
+            locked => locked?,
+        };
         // Only now: a transaction that this one has waited for may have locked a range since.
         let is_granted = matches!(claimed.mark(space, &claim), Ok(true))
             && claimed
@@ -318,7 +330,7 @@ impl Transaction<'_> {
         range: impl RangeBounds<u64>,
         mode: Mode,
     ) -> Result<FencingToken, AcquireError> {
-        self.fits(space, mode)?;
+        self.may_lock(space, mode)?;
         let before = self.point();
         let lease = self.lease_claim(space).map_err(|(_, error)| error)?;
         let claim = self.claim(space, &range, mode, lease, before);
@@ -330,7 +342,7 @@ impl Transaction<'_> {
     }
 
     fn grant_now(
-        &self,
+        &mut self,
         space: &Space,
         claim: &Claim,
         before: Point,
@@ -390,7 +402,7 @@ impl Transaction<'_> {
         let (space, engine) = (space.clone(), self.engine_ref().clone());
         let range = (range.start_bound().cloned(), range.end_bound().cloned());
         SpaceLock::new(engine, async move {
-            self.fits(&space, mode)?;
+            self.may_lock(&space, mode)?;
             let before = self.point();
             // A claim that is given up must not stay in the way of others.
             let mut claimed = guard(self, |transaction| transaction.return_to(before));
@@ -413,10 +425,11 @@ impl Transaction<'_> {
         })
     }
 
-    fn fits(&self, space: &Space, mode: Mode) -> Result<(), AcquireError> {
+    /// Fails if the space or the mode is wrong, or if a lock is lost.
+    fn may_lock(&mut self, space: &Space, mode: Mode) -> Result<(), AcquireError> {
         let is_own = space.0.engine == self.engine_ref().get().id;
         if is_own && !matches!(mode, Mode::Permit { .. }) {
-            Ok(())
+            self.check()
         } else {
             Err(AcquireError::NotInSpace)
         }

@@ -1,13 +1,17 @@
 //! Transactions: leases that are taken one by one, and released together.
 //!
 //! A transaction is a list of guards. Each lock is a lease of its own, which the table grants as it
-//! grants any other. So a lock costs what a lease costs, and there is nothing that all locks of a
-//! transaction share.
+//! grants any other. So a lock costs what a lease costs.
+//!
+//! After each grant the transaction checks that it has lost no lock. Otherwise it could write, with a new token, what
+//! it has read under a lock that another owner has had since. The check takes constant time, unless the earliest known
+//! deadline has passed or there was an intervention (`engine/interventions.rs`).
 
 use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -15,6 +19,7 @@ use foldhash::fast::RandomState;
 
 use super::space::{Claims, OwnClaim};
 use super::upgrade::Upgrading;
+use crate::engine::InterventionCounter;
 use crate::engine::block_on::block_on;
 use crate::error::{AcquireError, RenewError, TransactionError};
 use crate::manager::engine_ref::EngineRef;
@@ -64,18 +69,23 @@ impl LockManager {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn transaction(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Transaction<'_> {
+        let owner = owner.into();
+        let interventions = self.engine.interventions.counter(owner.0);
         Transaction {
             engine: EngineRef::Borrowed(&self.engine),
-            owner: owner.into(),
+            owner,
             ttl,
-            begun: self.engine.time.now(),
+            begun: self.engine.transaction_number(),
+            interventions,
+            validated: interventions.version(),
+            valid_until: u64::MAX,
+            extended: AtomicBool::new(false),
             locks: Vec::new(),
             seen: KeyFilter::default(),
             index: None,
             claims: Vec::new(),
             strengthened: Vec::new(),
             savepoints: Vec::new(),
-            savepoints_made: 0,
         }
     }
 }
@@ -90,6 +100,11 @@ impl LockManager {
 /// Each lock has a fencing token. Pass it along with every write to that key, to a resource that
 /// rejects old tokens ([`Fenced`](crate::Fenced)): the transaction may have been paused for longer
 /// than its TTL.
+///
+/// A lock is *lost* if it expires, or is revoked, replaced, transferred or released by its token.
+/// Every further lock then fails with [`Lapsed`](AcquireError::Lapsed), and `keep_alive` and `commit`
+/// with [`Lost`](TransactionError::Lost). Begin again, or [roll back](Self::rollback_to) to a
+/// savepoint from before that lock was taken.
 ///
 /// # Cost
 ///
@@ -118,8 +133,15 @@ pub struct Transaction<'m> {
     engine: EngineRef<'m>,
     owner: OwnerId,
     ttl: Duration,
-    /// When it has begun, in nanoseconds of the manager's clock.
+    /// Its place in the order of age.
     begun: u64,
+    interventions: &'m InterventionCounter,
+    /// The version of `interventions` before all locks were last found in force.
+    validated: u64,
+    /// No lock expires before this clock reading.
+    valid_until: u64,
+    /// The manager may have records of its locks (`engine/authority/extensions.rs`).
+    extended: AtomicBool,
     /// In the order in which they were taken.
     locks: Vec<Lock<'m>>,
     /// The keys in `locks`, and maybe others.
@@ -132,7 +154,6 @@ pub struct Transaction<'m> {
     strengthened: Vec<(usize, Mode)>,
     /// Those to which it can still return, from the first.
     savepoints: Vec<Savepoint>,
-    savepoints_made: u64,
 }
 
 /// A set of keys that errs on one side: it has all that were added, and some others. Most keys of a transaction are
@@ -168,7 +189,7 @@ struct Lock<'m> {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Savepoint {
     point: Point,
-    /// Tells it from others at the same place, to which the transaction has returned in between.
+    /// Tells it from all others in the process.
     number: u64,
 }
 
@@ -215,7 +236,7 @@ impl<'m> Transaction<'m> {
     /// # Errors
     ///
     /// Those of [`LockManager::try_acquire`](crate::LockManager::try_acquire), and
-    /// [`Lapsed`](AcquireError::Lapsed) if the transaction had locked the key, and that lock is over:
+    /// [`Lapsed`](AcquireError::Lapsed) if the transaction has lost any of its locks:
     /// begin the transaction again. Otherwise its other locks stay.
     #[inline]
     pub fn try_lock(&mut self, key: impl ToKey, mode: Mode) -> Result<FencingToken, AcquireError> {
@@ -242,25 +263,83 @@ impl<'m> Transaction<'m> {
         if name.is_some() {
             acquire = acquire.in_transaction(self.work(), name);
         }
-        let lease = acquire.try_now()?;
-        Ok(self.add(lease, mode))
+        match acquire.try_now() {
+            Ok(lease) => self.add(lease, mode),
+            Err(error) => self.check().and(Err(error)),
+        }
     }
 
     /// The same for a key that the transaction has locked already.
     fn try_again(&mut self, at: usize, mode: Mode) -> Result<FencingToken, AcquireError> {
+        self.check()?;
         let lock = &mut self.locks[at];
         let token = lock.lease.token();
         if lock.mode.covers(mode) {
-            let lapsed = AcquireError::Lapsed { token };
-            return if lock.lease.is_live() {
-                Ok(token)
-            } else {
-                Err(lapsed)
-            };
+            return Ok(token);
         }
         let upgraded = Upgrading::new(mode, self.ttl, None).try_now(&mut lock.lease);
-        self.note_mode(at);
-        upgraded.map(|()| self.locks[at].lease.token())
+        self.note_upgrade(at, token);
+        self.check()
+            .and(upgraded)
+            .map(|()| self.locks[at].lease.token())
+    }
+
+    /// Fails if a lock is lost.
+    #[inline]
+    pub(super) fn check(&mut self) -> Result<(), AcquireError> {
+        if self.interventions.is_still(self.validated)
+            && self.engine.get().time.now() < self.valid_until
+        {
+            return Ok(());
+        }
+        self.check_slow()
+    }
+
+    #[cold]
+    fn check_slow(&mut self) -> Result<(), AcquireError> {
+        let time = &self.engine.get().time;
+        let (version, mut first) = (self.interventions.version(), time.last_tick());
+        for Lock { lease, .. } in &self.locks {
+            let token = lease.token();
+            first = first.min(lease.owned_until().ok_or(AcquireError::Lapsed { token })?);
+        }
+        (self.validated, self.valid_until) = (version, time.start_of(first).as_nanos());
+        Ok(())
+    }
+
+    /// Whether an intervention has taken that lock. Its lease may go on for another owner, and must be left alone.
+    fn is_taken(&self, lease: &Lease<'_>) -> bool {
+        !self.interventions.is_still(self.validated) && lease.owned_until().is_none()
+    }
+
+    /// Makes a lock last for the TTL from now, and returns its deadline.
+    fn renew(&self, lease: &Lease<'_>) -> Result<Timestamp, TransactionError> {
+        if self.is_taken(lease) {
+            return Err(lost(lease));
+        }
+        let deadline = lease.renew(self.ttl).map_err(|error| match error {
+            RenewError::AuthorityLost if lease.is_live() => TransactionError::AuthorityLost,
+            RenewError::OutOfMemory => TransactionError::OutOfMemory,
+            _ => lost(lease),
+        })?;
+        self.extend(lease);
+        Ok(deadline)
+    }
+
+    /// Makes a lock that was just granted or renewed last for the whole TTL, even if a term is shorter.
+    #[inline]
+    fn extend(&self, lease: &Lease<'_>) {
+        if self.engine.get().time.has_limit() && !self.is_taken(lease) && lease.extend(self.ttl) {
+            self.extended.store(true, Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    fn cancel_extension(&self, key: Key, token: FencingToken) {
+        if self.extended.load(Ordering::Relaxed) {
+            let engine = self.engine.get();
+            engine.cancel_extension(&engine.name(key, token.get()));
+        }
     }
 
     /// Waits until `key` can be locked in that mode, and locks it.
@@ -272,9 +351,10 @@ impl<'m> Transaction<'m> {
     /// # Errors
     ///
     /// Those of [`LockManager::acquire`](crate::LockManager::acquire), and
-    /// [`Lapsed`](AcquireError::Lapsed) if the transaction had locked the key, and that lock is over:
-    /// begin the transaction again. Otherwise its other locks stay. After [`Deadlock`](AcquireError::Deadlock), drop the transaction and begin
-    /// it again, so that the others can go on.
+    /// [`Lapsed`](AcquireError::Lapsed) if the transaction has lost any of its locks:
+    /// begin the transaction again. Otherwise its other locks stay. After
+    /// [`Deadlock`](AcquireError::Deadlock), drop the transaction and begin it again, so that the
+    /// others can go on.
     pub fn lock(&mut self, key: impl ToKey, mode: Mode) -> TransactionLock<'_, 'm> {
         let engine = self.engine.get();
         let raw = key.to_key(&engine.seed);
@@ -291,6 +371,7 @@ impl<'m> Transaction<'m> {
             step: Step::Acquire(acquire),
             mode,
             transaction: self,
+            polled: false,
         }
     }
 
@@ -298,6 +379,9 @@ impl<'m> Transaction<'m> {
     /// of them ends.
     ///
     /// Call it about three times in a TTL. Costs one compare-and-swap for each lock.
+    ///
+    /// No deadline is beyond the term of a [reservation](crate::reservation). The manager then extends
+    /// the locks with each renewal of the term, until the TTL is reached. Each such lock takes a mutex.
     ///
     /// # Errors
     ///
@@ -308,16 +392,10 @@ impl<'m> Transaction<'m> {
     pub fn keep_alive(&self) -> Result<Option<Timestamp>, TransactionError> {
         let (mut first, mut kept) = (None, Ok(()));
         for lock in &self.locks {
-            let lease = &lock.lease;
-            match lease.renew(self.ttl) {
+            match self.renew(&lock.lease) {
                 Ok(deadline) => first = first.into_iter().chain([deadline]).min(),
-                Err(error) => {
-                    kept = kept.and(Err(match error {
-                        RenewError::AuthorityLost => TransactionError::AuthorityLost,
-                        RenewError::OutOfMemory => TransactionError::OutOfMemory,
-                        _ => lost(lease),
-                    }));
-                }
+                Err(_) if matches!(kept, Err(TransactionError::Lost { .. })) => {}
+                Err(error) => kept = Err(error),
             }
         }
         kept.map(|()| first)
@@ -333,14 +411,14 @@ impl<'m> Transaction<'m> {
     /// Marks a point to which the transaction can return with [`rollback_to`](Self::rollback_to).
     #[must_use]
     pub fn savepoint(&mut self) -> Savepoint {
+        static NEXT: AtomicU64 = AtomicU64::new(0);
         let point = self.point();
         if let Some(last) = self.savepoints.last().filter(|last| last.point == point) {
             return *last;
         }
-        self.savepoints_made += 1;
         let savepoint = Savepoint {
             point,
-            number: self.savepoints_made,
+            number: NEXT.fetch_add(1, Ordering::Relaxed),
         };
         self.savepoints.push(savepoint);
         savepoint
@@ -356,8 +434,8 @@ impl<'m> Transaction<'m> {
     /// Releases the locks that were taken after a savepoint, and gives those that got a stronger
     /// mode after it their old one.
     ///
-    /// The savepoint stays valid. One that was made after it has no effect any more. A permit that
-    /// was made exclusive stays exclusive.
+    /// The savepoint stays valid. One that was made after it has no effect any more, and one of
+    /// another transaction never has. A permit that was made exclusive stays exclusive.
     ///
     /// # Examples
     ///
@@ -388,6 +466,9 @@ impl<'m> Transaction<'m> {
         while self.strengthened.len() > point.strengthened
             && let Some((at, mode)) = self.strengthened.pop()
         {
+            if self.is_taken(&self.locks[at].lease) {
+                continue;
+            }
             let lock = &mut self.locks[at];
             // An error says that the lock is over, which is as good.
             if !matches!(mode, Mode::Permit { .. }) && lock.lease.weaken(mode).is_ok() {
@@ -400,7 +481,8 @@ impl<'m> Transaction<'m> {
                 index.remove(&lock.lease.key());
             }
         }
-        self.locks.truncate(point.locks);
+        // The caller gives up the work under these locks, in force or not.
+        let _ = self.release_from(point.locks);
     }
 
     /// Releases all locks, and returns whether each of them was in force until now.
@@ -418,18 +500,25 @@ impl<'m> Transaction<'m> {
 
     fn release_all(&mut self) -> Result<(), TransactionError> {
         self.claims.clear();
-        if self.locks.is_empty() {
+        self.release_from(0)
+    }
+
+    /// Releases the locks from that place on.
+    fn release_from(&mut self, first: usize) -> Result<(), TransactionError> {
+        if self.locks.len() <= first {
             return Ok(());
         }
         let mut now = self.engine.get().time.now();
         let mut released = Ok(());
-        for lock in &mut self.locks {
-            let (key, token) = (lock.lease.key(), lock.lease.token());
-            if lock.lease.release_in_chunk(&mut now).is_err() {
+        for at in first..self.locks.len() {
+            let lease = &mut self.locks[at].lease;
+            let (key, token) = (lease.key(), lease.token());
+            if !lease.release_if_owned(&mut now) {
                 released = released.and(Err(TransactionError::Lost { key, token }));
             }
+            self.cancel_extension(key, token);
         }
-        self.locks.clear();
+        self.locks.truncate(first);
         released
     }
 
@@ -465,10 +554,11 @@ impl<'m> Transaction<'m> {
         })
     }
 
-    /// Makes one lock last for the TTL from now.
-    pub(super) fn renew_lock(&self, key: Key) -> Result<(), AcquireError> {
+    /// Makes one lock last for the TTL from now, unless any lock is lost.
+    pub(super) fn renew_lock(&mut self, key: Key) -> Result<(), AcquireError> {
+        self.check()?;
         let lock = self.place_of(key).map(|at| &self.locks[at].lease);
-        let renewed = lock.and_then(|lease| lease.renew(self.ttl).ok());
+        let renewed = lock.and_then(|lease| self.renew(lease).ok());
         let token = lock.map_or(FencingToken::MIN, Lease::token);
         renewed.map(drop).ok_or(AcquireError::Lapsed { token })
     }
@@ -501,6 +591,7 @@ impl<'m> Transaction<'m> {
             step: Step::Upgrade(at, Upgrading::new(mode, self.ttl, Some(self.work()))),
             mode,
             transaction: self,
+            polled: false,
         }
     }
 
@@ -514,12 +605,17 @@ impl<'m> Transaction<'m> {
         }
     }
 
-    fn add(&mut self, lease: Lease<'m>, mode: Mode) -> FencingToken {
+    /// Adds a lock that was just granted, or releases it if a lock is lost.
+    fn add(&mut self, lease: Lease<'m>, mode: Mode) -> Result<FencingToken, AcquireError> {
+        let before = self.point();
         let (key, token) = (lease.key(), lease.token());
         let at = self.locks.len();
         if at == 0 {
             self.locks.reserve(FIRST);
         }
+        self.extend(&lease);
+        let deadline = self.engine.get().time.start_of(lease.known_deadline());
+        self.valid_until = self.valid_until.min(deadline.as_nanos());
         self.seen.add(key);
         self.locks.push(Lock { lease, mode });
         if let Some(index) = &mut self.index {
@@ -529,11 +625,18 @@ impl<'m> Transaction<'m> {
             let index = locks.map(|(at, lock)| (lock.lease.key(), at)).collect();
             self.index = Some(index);
         }
-        token
+        self.check()
+            .map(|()| token)
+            .inspect_err(|_| self.return_to(before))
     }
 
-    /// Takes notice of the mode that an upgrade has left.
-    fn note_mode(&mut self, at: usize) {
+    /// Takes notice of the mode and the token that an upgrade has left.
+    fn note_upgrade(&mut self, at: usize, old: FencingToken) {
+        let lease = &self.locks[at].lease;
+        if lease.token() != old {
+            self.cancel_extension(lease.key(), old);
+            self.extend(lease);
+        }
         let lock = &mut self.locks[at];
         let mode = lock.lease.mode();
         if mode != lock.mode {
@@ -579,6 +682,7 @@ pub struct TransactionLock<'t, 'm> {
     transaction: &'t mut Transaction<'m>,
     mode: Mode,
     step: Step<'m>,
+    polled: bool,
 }
 
 enum Step<'m> {
@@ -622,20 +726,30 @@ impl Future for TransactionLock<'_, '_> {
     /// Polls the lock. Does not panic: after it has resolved, it stays pending.
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = &mut *self;
+        // Not during the wait: a lock may have been granted by then that the transaction does not know yet.
+        if !std::mem::replace(&mut this.polled, true)
+            && let Err(lapsed) = this.transaction.check()
+        {
+            this.step = Step::Done;
+            return Poll::Ready(Err(lapsed));
+        }
         let answer = match &mut this.step {
             Step::Acquire(acquire) => match Pin::new(acquire).poll(context) {
-                Poll::Ready(Ok(lease)) => Ok(this.transaction.add(lease, this.mode)),
+                Poll::Ready(Ok(lease)) => this.transaction.add(lease, this.mode),
                 Poll::Ready(Err(error)) => Err(error),
                 Poll::Pending => return Poll::Pending,
             },
             Step::Upgrade(at, upgrading) => {
                 let at = *at;
                 let lease = &mut this.transaction.locks[at].lease;
+                let old = lease.token();
                 match upgrading.poll(lease, context) {
                     Poll::Ready(upgraded) => {
                         let token = lease.token();
-                        this.transaction.note_mode(at);
-                        upgraded.map(|()| token)
+                        this.transaction.note_upgrade(at, old);
+                        upgraded
+                            .and_then(|()| this.transaction.check())
+                            .map(|()| token)
                     }
                     Poll::Pending => return Poll::Pending,
                 }
@@ -650,8 +764,10 @@ impl Future for TransactionLock<'_, '_> {
 impl Drop for TransactionLock<'_, '_> {
     fn drop(&mut self) {
         if let Step::Upgrade(at, upgrading) = &mut self.step {
-            upgrading.leave(&mut self.transaction.locks[*at].lease);
-            self.transaction.note_mode(*at);
+            let lease = &mut self.transaction.locks[*at].lease;
+            let old = lease.token();
+            upgrading.leave(lease);
+            self.transaction.note_upgrade(*at, old);
         }
     }
 }

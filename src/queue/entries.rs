@@ -8,6 +8,9 @@
 //! An entry that is past its own deadline has *lapsed*: it holds the lease no longer, and its lock-delay
 //! begins then. The guard of a lapsed entry stays good while the other entries hold the key in a mode that
 //! covers its own: it may still renew its entry. A caller that has only the token can't.
+//!
+//! An upgrade gives the lease a new token. The other entries keep the token that their guards have. Such a *former*
+//! token names the lease until the last entry that has it is left.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;

@@ -32,6 +32,8 @@ pub(crate) struct Holder {
     pub(crate) session: Option<Arc<SessionCore>>,
     entries: Entries,
     next_number: u64,
+    /// The tokens of the entries that were there when another one upgraded the lease, by their numbers.
+    former: BTreeMap<u64, u64>,
     /// The tick until which the key is kept free after this lease, because of entries that were left or have
     /// lapsed.
     pub(crate) kept_until: u64,
@@ -68,6 +70,7 @@ impl Holder {
             session: None,
             entries: Entries::One(FIRST_ENTRY, entry),
             next_number: FIRST_ENTRY + 1,
+            former: BTreeMap::new(),
             kept_until: 0,
             watches: vec![],
             gone: vec![],
@@ -170,10 +173,32 @@ impl Holder {
         good.then_some(entry)
     }
 
-    /// Whether that entry has not lapsed.
-    pub(crate) fn lasts(&self, number: u64, now: u64) -> bool {
-        let entry = self.entries.get(number);
-        entry.is_some_and(|entry| entry.deadline > now)
+    /// The deadline of that entry itself.
+    pub(crate) fn entry_deadline(&self, number: u64) -> Option<u64> {
+        self.entries.get(number).map(|entry| entry.deadline)
+    }
+
+    /// The entry that a release by that token leaves: one that has the token. The present token stands for the others
+    /// too, if no such entry lasts. Takes time in the number of entries if some have a former token.
+    pub(crate) fn entry_of(&self, token: u64, now: u64) -> Option<u64> {
+        if self.former.is_empty() {
+            return Some(BY_TOKEN);
+        }
+        let has_it = |number| *self.former.get(&number).unwrap_or(&self.token) == token;
+        let own = self
+            .entries
+            .iter()
+            .filter(|it| it.1.deadline > now && has_it(it.0));
+        let latest = own.max_by_key(|(number, entry)| (entry.unguarded, *number));
+        latest
+            .map(|it| it.0)
+            .or((token == self.token).then_some(BY_TOKEN))
+    }
+
+    /// Gives an entry the present token, and returns it.
+    pub(crate) fn update_token(&mut self, number: u64) -> u64 {
+        self.former.remove(&number);
+        self.token
     }
 
     /// Whether the entry of a guard may last beyond that tick.
@@ -199,6 +224,7 @@ impl Holder {
         // Forgets two for each one that comes, so that their number falls.
         for _ in 0..2 {
             if let Some((number, lapsed)) = self.entries.forget_lapsed(now) {
+                self.former.remove(&number);
                 let gone = self.watches.extract_if(.., |watch| watch.0 == number);
                 self.gone.extend(gone.map(|watch| watch.1));
                 let until = delayed(&lapsed, lapsed.deadline, &after);
@@ -266,6 +292,7 @@ impl Holder {
         if self.entries.remove(number).is_none() {
             return LeaveOutcome::Lapsed;
         }
+        self.former.remove(&number);
         self.update(now);
         if self.deadline > now {
             LeaveOutcome::StillHeld
@@ -325,32 +352,42 @@ impl Holder {
         true
     }
 
-    /// Ends all entries but one, which gets the key in `mode` until `deadline`. Returns the number of that
-    /// entry, and the signals of the others' guards. `None` if the entry has lapsed. `after` computes the
-    /// tick that comes a given time after another.
+    /// Gives the lease a new token, and one entry the key in `mode` until `deadline`. Returns the number of that entry,
+    /// and the signals that watched only the old token. `None` if the entry has lapsed. `after` computes the tick that
+    /// comes a given time after another.
+    ///
+    /// The other entries stay if their guards are good: the stronger mode must not revive the rest. An upgrade
+    /// `BY_TOKEN` is a replica's, and ends them all, since stored logs have to give the same outcomes for ever.
     pub(crate) fn upgrade(
         &mut self,
         number: u64,
-        (mode, deadline): (Mode, u64),
+        (token, mode, deadline): (u64, Mode, u64),
         now: u64,
         after: impl Fn(u64, Duration) -> u64,
     ) -> Option<(u64, Vec<Weak<Signal>>)> {
+        let by_guard = number != BY_TOKEN;
         let number = self.entries.named(number, now)?;
         let mut entry = *self.good(number, now)?;
         entry.mode = mode;
         entry.times = 1;
         entry.extend(deadline);
-        let taken = self.entries.iter().filter(|it| !self.is_offered(it.0));
-        let left_by = taken.map(|(other, entry)| {
-            // The lock-delay of another entry that has lapsed has begun already.
-            let lapsed = other != number && entry.deadline <= now;
-            let delay = lapsed.then(|| delayed(entry, entry.deadline, &after));
-            entry.min_until.max(delay.unwrap_or(0))
-        });
-        self.kept_until = left_by.fold(self.kept_until, u64::max);
-        self.entries = Entries::One(number, entry);
+        let (mut entries, mut former) = (Entries::One(number, entry), BTreeMap::new());
+        for (other, entry) in self.entries.iter().filter(|it| it.0 != number) {
+            if by_guard && self.is_good(other, now) {
+                entries.insert(other, *entry);
+                former.insert(other, *self.former.get(&other).unwrap_or(&self.token));
+            } else if !self.is_offered(other) {
+                // The lock-delay of an entry that has lapsed has begun already.
+                let delay = (entry.deadline <= now).then(|| delayed(entry, entry.deadline, &after));
+                self.kept_until = self.kept_until.max(entry.min_until).max(delay.unwrap_or(0));
+            }
+        }
+        let alone = former.is_empty();
+        (self.token, self.entries, self.former) = (token, entries, former);
         self.update(now);
-        let others = self.watches.extract_if(.., |watch| watch.0 != number);
+        let others = self
+            .watches
+            .extract_if(.., |watch| alone && watch.0 != number);
         Some((number, others.map(|watch| watch.1).collect()))
     }
 
@@ -493,6 +530,8 @@ pub(crate) struct Holders {
     /// The number of leases in each kind of mode.
     kinds: [usize; KINDS],
     in_sessions: usize,
+    /// The tokens of the leases that may have former ones.
+    upgraded: BTreeSet<u64>,
 }
 
 impl Holders {
@@ -504,8 +543,35 @@ impl Holders {
         self.by_token.len()
     }
 
+    /// The present token of the lease that has this one, or had it and is still named by it (`entries.rs`). All
+    /// methods that take a token accept both.
+    #[inline]
+    pub(crate) fn current(&self, token: u64) -> u64 {
+        if self.upgraded.is_empty() {
+            token
+        } else {
+            self.current_slow(token)
+        }
+    }
+
+    /// Takes time in the number of entries that have a former token.
+    #[cold]
+    fn current_slow(&self, token: u64) -> u64 {
+        if self.by_token.contains_key(&token) {
+            return token;
+        }
+        let mut later = self
+            .upgraded
+            .range(token..)
+            .filter_map(|it| self.by_token.get(it));
+        let named = later.find(|holder| holder.former.values().any(|&it| it == token));
+        named.map_or(token, |holder| holder.token)
+    }
+
     pub(crate) fn get(&self, token: u64) -> Option<&Holder> {
-        self.by_token.get(&token).map(|holder| &**holder)
+        self.by_token
+            .get(&self.current(token))
+            .map(|holder| &**holder)
     }
 
     /// In the order of their tokens.
@@ -515,6 +581,9 @@ impl Holders {
 
     pub(crate) fn insert(&mut self, holder: Holder) {
         self.count(&holder, 1);
+        if !holder.former.is_empty() {
+            self.upgraded.insert(holder.token);
+        }
         if let Some(index) = &mut self.index {
             index.owners.insert((holder.owner, holder.token));
             index.add(&HolderDue::of(&holder));
@@ -530,15 +599,9 @@ impl Holders {
         }
     }
 
-    /// Gives a lease another owner.
-    pub(crate) fn set_owner(&mut self, token: u64, owner: u64) {
-        if let Some(holder) = self.remove(token) {
-            self.insert(Holder { owner, ..holder });
-        }
-    }
-
     pub(crate) fn remove(&mut self, token: u64) -> Option<Holder> {
-        let holder = self.by_token.remove(&token)?;
+        let holder = self.by_token.remove(&self.current(token))?;
+        self.upgraded.remove(&holder.token);
         self.count(&holder, -1);
         if let Some(index) = &mut self.index {
             index.owners.remove(&(holder.owner, holder.token));
@@ -552,7 +615,7 @@ impl Holders {
 
     /// Changes a lease, but not its token or its owner.
     pub(crate) fn change<R>(&mut self, token: u64, f: impl FnOnce(&mut Holder) -> R) -> Option<R> {
-        let holder = self.by_token.get_mut(&token)?;
+        let holder = self.by_token.get_mut(&self.current(token))?;
         let (mode, due) = (holder.mode, HolderDue::of(holder));
         let result = f(holder);
         let (new_mode, new_due) = (holder.mode, HolderDue::of(holder));

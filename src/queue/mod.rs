@@ -348,6 +348,11 @@ impl Queues {
         self.waiting.load(Ordering::Relaxed)
     }
 
+    /// The next number in the order of arrival.
+    pub(crate) fn take_number(&self) -> u64 {
+        self.next_number.fetch_add(1, Ordering::Relaxed)
+    }
+
     /// Adds a waiter at the end, unless there are too many.
     pub(crate) fn push(
         &self,
@@ -357,7 +362,7 @@ impl Queues {
         let key = waiter.key();
         let waiting = stripe.get(key).map_or(0, |queue| queue.waiters.len());
         self.count(waiting)?;
-        let number = self.next_number.fetch_add(1, Ordering::Relaxed);
+        let number = self.take_number();
         waiter.number.store(number, Ordering::Relaxed);
         let queue = stripe.get_or_insert(key);
         if waiter.request.reentrant {
@@ -375,6 +380,7 @@ impl Queues {
         waiter: &Arc<Waiter>,
     ) -> Result<(), AcquireError> {
         self.count(queue.waiters.len())?;
+        waiter.number.store(self.take_number(), Ordering::Relaxed);
         queue.upgraders.push(Arc::clone(waiter));
         Ok(())
     }

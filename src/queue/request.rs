@@ -81,7 +81,7 @@ pub(crate) struct Request {
 /// What deadlock detection has to know of a transaction.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Work {
-    /// When it has begun, in nanoseconds of the manager's clock.
+    /// When it has begun, among the numbers of the waiters.
     pub(crate) begun: u64,
     /// The number of its locks.
     pub(crate) locks: usize,

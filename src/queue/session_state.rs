@@ -9,7 +9,7 @@ use foldhash::fast::RandomState;
 use super::session_places::Places;
 use super::{Signal, Waiter, add_weak};
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
-use crate::types::Key;
+use crate::types::{Key, Loss};
 
 /// The engine's part of a session.
 ///
@@ -32,6 +32,8 @@ pub(crate) struct SessionCore {
     /// is.
     last: u64,
     word: AtomicU64,
+    /// The deadline that it would have without the limit of an authority; 0 if there is no limit.
+    wanted: AtomicU64,
     pub(crate) book: Mutex<Book>,
 }
 
@@ -50,6 +52,10 @@ pub(crate) struct Book {
     pub(crate) waiters: Vec<Weak<Waiter>>,
     /// The signals that are set when the session ends.
     pub(crate) watches: Vec<Weak<Signal>>,
+    /// Its leases are those of a finished `acquire_all`, whose holder needs all of them.
+    sealed: bool,
+    /// The token of the first of these that was lost, and how.
+    pub(crate) lost: Option<(u64, Loss)>,
 }
 
 impl Book {
@@ -64,6 +70,22 @@ impl Book {
     /// Takes out a lease that a queue has held.
     pub(crate) fn remove_lease(&mut self, key: Key, token: u64) {
         self.held.remove(&(key, token));
+    }
+
+    /// The same for a lease that has ended or has another owner. Returns the signals that the caller has to set.
+    pub(crate) fn lose_lease(&mut self, key: Key, token: u64, loss: Loss) -> Vec<Weak<Signal>> {
+        self.remove_lease(key, token);
+        if !self.sealed || loss == Loss::SessionOver {
+            return vec![];
+        }
+        self.lost.get_or_insert((token, loss));
+        std::mem::take(&mut self.watches)
+    }
+
+    /// From now on, the loss of one lease counts for all. False if fewer than `leases` are left already.
+    pub(crate) fn seal(&mut self, leases: usize) -> bool {
+        self.sealed = self.leases() >= leases;
+        self.sealed
     }
 
     /// A queue has taken over the lease in that place of the table.
@@ -126,6 +148,7 @@ impl SessionCore {
             ttl,
             last: deadline,
             word: AtomicU64::new(deadline << FLAGS),
+            wanted: AtomicU64::new(0),
             book: Mutex::new(Book::default()),
         }
     }
@@ -194,6 +217,13 @@ impl SessionCore {
     pub(crate) fn keep_alive(&self, now: u64, deadline: u64) -> Option<u64> {
         let later = |word: u64| (word >> FLAGS).max(deadline) << FLAGS | word & GATHERS;
         self.move_deadline(now, later)
+    }
+
+    /// Raises the wanted deadline, and returns it; see `engine/authority/extensions.rs`.
+    pub(crate) fn want(&self, deadline: u64) -> u64 {
+        self.wanted
+            .fetch_max(deadline, Ordering::AcqRel)
+            .max(deadline)
     }
 
     /// Sets the deadline, earlier or later, when all keys of an `acquire_all` are granted. False if the

@@ -26,17 +26,20 @@ use crate::types::Loss;
 
 impl<L: Layout> Table<L> {
     /// Ends the live lease of the key if it is exclusive, and so the only one. `None` if it is not.
-    pub(crate) fn revoke_exclusive(
+    ///
+    /// `announce` is called with the owner before the lease ends, and its result is dropped afterwards.
+    pub(crate) fn revoke_exclusive<G>(
         &self,
         local: &mut Local,
-        key: Key,
-        hash: u64,
+        (key, hash): (Key, u64),
+        announce: impl Fn(u64) -> G,
     ) -> Result<Option<Found<L>>, NotFound> {
         loop {
             let found = self.live(local, key, hash)?;
             if found.contents.mode.kind() != EXCLUSIVE {
                 return Ok(None);
             }
+            let _announced = announce(found.contents.owner);
             // The state has the mode: a lease that has been downgraded since stays.
             if self.kill(local, hash, found.cell, found.state, KILLED_REVOKED) {
                 return Ok(Some(found));

@@ -514,6 +514,12 @@ fn steps_of(op: &Op, others: &Unheard) -> Vec<Step> {
     };
     let one = |event| vec![step(event)];
     match (&op.ask, &op.answer) {
+        // Refused like a reentrant acquisition, but before it joins a queue.
+        (Ask::Acquire(acquire), Answer::Deadlock) if acquire.one_of_many => {
+            let mut wish = wish_of(acquire);
+            wish.reentrant = true;
+            one(Event::Barred(op.id, wish))
+        }
         (Ask::Acquire(acquire), answer) => acquisition(op, acquire, answer, &step, others),
         (
             &Ask::Upgrade {
@@ -673,6 +679,15 @@ fn grant_of(op: &Op, acquire: &Acquire, wish: &Wish) -> Grant {
     }
 }
 
+fn wish_of(acquire: &Acquire) -> Wish {
+    Wish {
+        owner: acquire.owner,
+        mode: acquire.mode,
+        reentrant: acquire.reentrant,
+        session: acquire.session,
+    }
+}
+
 fn acquisition(
     op: &Op,
     acquire: &Acquire,
@@ -682,12 +697,7 @@ fn acquisition(
 ) -> Vec<Step> {
     let matters = others.matters(op, acquire);
 
-    let wish = Wish {
-        owner: acquire.owner,
-        mode: acquire.mode,
-        reentrant: acquire.reentrant,
-        session: acquire.session,
-    };
+    let wish = wish_of(acquire);
     let grant = grant_of(op, acquire, &wish);
     // No caller has had it: it has no delays, and is not renewed. But it ends at its limit.
     let vain = Grant {

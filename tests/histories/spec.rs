@@ -217,6 +217,8 @@ struct Entry {
     unguarded: bool,
     /// An answer has shown that its deadline has passed.
     lapsed: bool,
+    /// The token that it has kept when another entry upgraded the lease.
+    former: Option<u64>,
 }
 
 /// A lease that has not been ended, over or not: the sum of its entries, in the order in which they came.
@@ -402,6 +404,7 @@ impl Grant {
             heard: self.heard,
             unguarded: first && plain,
             lapsed: false,
+            former: None,
         })
     }
 }
@@ -413,6 +416,11 @@ impl Entry {
 }
 
 impl Held {
+    /// Whether an entry has kept that token through an upgrade.
+    fn had(&self, token: u64) -> bool {
+        self.entries.iter().any(|entry| entry.former == Some(token))
+    }
+
     fn entry(&self, id: u32) -> Option<usize> {
         self.entries.iter().position(|entry| entry.id == id)
     }
@@ -683,7 +691,7 @@ impl State {
 
     fn known(&self, token: u64) -> Option<usize> {
         let mut leases = self.leases.iter();
-        leases.position(|held| held.token == Token::Known(token))
+        leases.position(|held| held.token == Token::Known(token) || held.had(token))
     }
 
     /// Where the lease of that token stands, if it is in force. A grant whose answer was not heard may turn out
@@ -704,6 +712,10 @@ impl State {
             })?,
         };
         self.live_at(at)?;
+        if self.leases[at].had(token) {
+            // Answers that name an owner have the present token.
+            return owner.is_none().then_some(at);
+        }
         self.leases[at].token = Token::Known(token);
         self.last = self.last.max(token);
         Some(at)
@@ -891,6 +903,7 @@ impl State {
         }
         if let Some(at) = grant.token.and_then(|token| self.known(token)) {
             self.live_at(at)?;
+            that(grant.token.map(Token::Known) == Some(self.leases[at].token))?;
             return self.enter(at, grant, rules);
         }
         that(rules.sharing || wish.mode == Mode::Exclusive)?;
@@ -1129,7 +1142,11 @@ impl State {
         }
         let held = live.leases[at].clone();
         let mut order: Vec<usize> = (0..held.entries.len()).rev().collect();
-        order.sort_by_key(|&entry| !held.entries[entry].unguarded);
+        // Entries that have this token come first. A former token names no others.
+        let former = held.had(token).then_some(token);
+        let has_it = |entry: usize| held.entries[entry].former == former;
+        order.retain(|&entry| former.is_none() || has_it(entry));
+        order.sort_by_key(|&entry| (!has_it(entry), !held.entries[entry].unguarded));
         order.retain(|&entry| held.entries[entry].may_last(live.now));
         let (mut after, mut lapsed) = (vec![], vec![]);
         for entry in order {
@@ -1216,6 +1233,9 @@ impl State {
             return that(token <= self.last);
         };
         let held = &self.leases[at];
+        if guard.is_none() && held.had(token) {
+            return self.lapse(step, at, |it| it.former == Some(token));
+        }
         let Some(guard) = guard.filter(|_| held.session.is_none()) else {
             return self.end(step, at);
         };
@@ -1332,8 +1352,8 @@ impl State {
         Some(())
     }
 
-    /// The other entries end with an upgrade. Their minimum holds stay, and the lock-delays of those
-    /// that have lapsed before.
+    /// The other entries keep their token through an upgrade. Those that the lease no longer covers end, and leave
+    /// their minimum holds and lock-delays.
     fn upgrade(
         &mut self,
         step: &Step,
@@ -1352,16 +1372,31 @@ impl State {
         // It must still be in force.
         let (at, entry) = self.good(step, token, guard)?;
         let mut held = self.leases.remove(at);
-        let mut entry = held.entries.swap_remove(entry);
-        (entry.mode, entry.lapsed) = (mode, false);
+        let Token::Known(old) = held.token else {
+            return None;
+        };
+        for other in &mut held.entries {
+            other.former.get_or_insert(old);
+        }
+        // The guard is told of the lease's deadline, which may be that of another entry.
+        let least = if held.entries.len() == 1 {
+            grant.least
+        } else {
+            0
+        };
+        let entry = &mut held.entries[entry];
+        (entry.mode, entry.lapsed, entry.former) = (mode, false, None);
         if held.session.is_none() {
-            entry.from = entry.from.max(grant.least.max(grant.end).min(entry.cap.0));
+            entry.from = entry.from.max(least.max(grant.end).min(entry.cap.0));
             if entry.cap == NEVER {
                 entry.till = grant.most;
             }
             that(entry.from <= entry.till)?;
         }
-        for other in std::mem::replace(&mut held.entries, vec![entry]) {
+        for other in held
+            .entries
+            .extract_if(.., |it| it.id != guard && !covers(from, it.mode))
+        {
             let (from, till) = after((other.from, other.till), other.delay);
             let has_lapsed = other.delay > 0 && !other.may_last(self.now);
             let may_have = held.session.is_none() && other.from <= step.hi;

@@ -1198,7 +1198,7 @@ fn a_cancelled_entry_leaves_no_trace() {
 }
 
 #[test]
-fn an_upgrade_ends_other_entries_but_not_their_minimum_holds() {
+fn an_upgrade_keeps_other_entries_and_their_minimum_holds() {
     let modes = &[Spec::Modes];
     let outer = with_mode(Mode::Shared, entry(1, (10, 0), 11));
     let inner = with_mode(Mode::Shared, entry(3, (10, 0), 13));
@@ -1212,15 +1212,16 @@ fn an_upgrade_ends_other_entries_but_not_their_minimum_holds() {
     };
     let upgraded = op(1, 5, 6, upgraded, granted(6, 15));
     let leave = by_guard(1, release(1, 7, 8, 6));
-    let all = |inner: Op, then| {
-        let (outer, upgraded) = (outer.clone(), upgraded.clone());
-        [outer, inner, upgraded, leave.clone(), then]
-    };
-    let kept = refuse(2, 9, 10, delayed(9));
-    accepted(modes, &all(inner.clone(), grant(2, 9, 10, 7, 19)));
+    let before = |inner: Op| vec![outer.clone(), inner, upgraded.clone(), leave.clone()];
+    let early = vec![grant(2, 9, 10, 7, 19)];
+    refused(modes, &[before(inner.clone()), early].concat());
+    let all =
+        |inner: Op, then| [before(inner), vec![by_guard(3, release(1, 9, 10, 5)), then]].concat();
+    let (free, kept) = (grant(2, 11, 12, 7, 21), refuse(2, 11, 12, delayed(7)));
+    accepted(modes, &all(inner.clone(), free.clone()));
     refused(modes, &all(inner.clone(), kept.clone()));
     let inner = with_terms(0, 15, inner);
-    refused(modes, &all(inner.clone(), grant(2, 9, 10, 7, 19)));
+    refused(modes, &all(inner.clone(), free));
     accepted(modes, &all(inner, kept));
 }
 

@@ -6,6 +6,7 @@ mod cells;
 mod errors;
 mod events;
 mod expiry;
+mod lost_locks;
 mod memory;
 mod options;
 mod ranges;

@@ -340,3 +340,86 @@ fn keys_of_several_parts_are_equal_only_if_all_parts_are() {
         .try_now();
     assert!(lease.is_ok());
 }
+
+#[test]
+fn a_transferred_lease_outlives_its_session() {
+    let (manager, clock) = manual();
+    let session = manager.session(1, ms(20)).expect("in range");
+    let [a, b, own] = ["a", "b", "own"].map(|key| session.try_acquire(key).expect("free").detach());
+    for (key, token, owner) in [("a", a, 2), ("b", b, 2), ("own", own, 1)] {
+        manager.transfer(key, token, owner).expect("in force");
+    }
+    session.close().expect("live");
+    assert_eq!(manager.holder("own"), None);
+    let holder = manager.validate("a", a).expect("in force");
+    assert_eq!((holder.owner, holder.remaining), (OwnerId(2), ms(20)));
+    manager.renew("b", b, ms(30)).expect("in no session");
+    pass(&manager, &clock, 20);
+    assert_eq!(manager.len(), 1, "I8");
+    pass(&manager, &clock, 10);
+    assert_idle(&manager);
+}
+
+#[test]
+fn a_transferred_lock_outlives_its_transaction() {
+    // The table holds the first kind of lock, the key's queue the second.
+    for mode in [Mode::Shared, Mode::Permit { of: 100 }] {
+        for end in ["drop", "commit", "roll back", "weaken", "keep alive"] {
+            let (manager, clock) = manual();
+            let mut work = manager.transaction(1, HOUR);
+            let empty = work.savepoint();
+            work.try_lock("a", mode).expect("free");
+            let weaker = work.savepoint();
+            let token = work.try_lock("a", Mode::Exclusive).expect("alone");
+            manager.transfer("a", token, 2).expect("in force");
+            clock.advance(ms(5));
+            let before = manager.validate("a", token).expect("in force");
+            match end {
+                "drop" => drop(work),
+                "commit" => assert!(work.commit().is_err()),
+                "roll back" => work.rollback_to(empty),
+                "weaken" => work.rollback_to(weaker),
+                _ => assert!(work.keep_alive().is_err()),
+            }
+            assert_eq!(manager.validate("a", token), Ok(before), "{end}");
+        }
+    }
+}
+
+#[test]
+fn a_waiting_upgrade_does_not_take_a_transferred_lease_back() {
+    let (manager, _) = manual();
+    let other = manager.acquire("a", 3, HOUR).shared().try_now();
+    let mut work = manager.transaction(1, HOUR);
+    let token = work.try_lock("a", Mode::Shared).expect("shared");
+    let mut waits = crate::Task::pending(work.lock("a", Mode::Exclusive));
+    manager.transfer("a", token, 2).expect("in force");
+    drop(other);
+    assert_eq!(waits.poll(), Some(Err(AcquireError::Lapsed { token })));
+    assert!(manager.validate("a", token).is_ok());
+}
+
+#[test]
+fn the_lease_of_a_range_is_not_transferred() {
+    let (manager, _) = manual();
+    let mut work = manager.transaction(1, HOUR);
+    let range = work.try_lock_range(&manager.space("rows"), 0..10, Mode::Exclusive);
+    range.expect("free");
+    let lease = manager.iter().next().expect("that of the range");
+    let refused = manager
+        .transfer(lease.key, lease.token, 2)
+        .expect_err("a range");
+    crate::advises(&refused, &[&lease.token.to_string()]);
+    assert_eq!(work.commit(), Ok(()));
+}
+
+#[test]
+fn an_owner_enters_a_lease_that_it_has_got_by_a_replacement() {
+    let (manager, _) = manual();
+    let _old = manager.try_acquire("a", 1, HOUR).expect("free");
+    let _first = crate::Task::pending(manager.acquire("a", 2, HOUR));
+    let mut enters = crate::Task::pending(manager.acquire("a", 3, HOUR).reentrant());
+    let new = manager.replace("a", 3, HOUR).expect("in range");
+    let entry = enters.poll().expect("its own lease").expect("in force");
+    assert_eq!(entry.token(), new.token());
+}

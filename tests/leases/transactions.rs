@@ -454,3 +454,36 @@ fn transfers_and_sums_exclude_each_other() {
     assert!(done.load(SeqCst) > 1_000, "{broken:?} deadlocks");
     assert!(locks.is_empty() && locks.waiting() == 0);
 }
+
+#[test]
+fn of_two_transactions_of_one_tick_the_younger_is_the_victim() {
+    for victim in [Victim::Youngest, Victim::FewestLocks] {
+        for order in [[0, 1], [1, 0]] {
+            let (locks, _) = crate::manual_with(LockManager::builder().deadlock_victim(victim));
+            let [mut old, mut young] = [2, 1].map(|owner| locks.transaction(owner, TTL));
+            young.try_lock("b", Mode::Exclusive).expect("free");
+            old.try_lock("a", Mode::Exclusive).expect("free");
+            let mut waits = [old.lock("b", Mode::Shared), young.lock("a", Mode::Shared)];
+            let polls = order.into_iter().chain(order);
+            let failed: Vec<usize> = polls
+                .filter(|&at| poll(&mut waits[at]) == Poll::Ready(false))
+                .collect();
+            assert_eq!(failed, [1], "{victim:?} {order:?}");
+        }
+    }
+}
+
+#[test]
+fn a_savepoint_of_another_transaction_has_no_effect() {
+    let [(locks, _), (elsewhere, _)] = [(); 2].map(|()| manual());
+    let foreign = [&locks, &elsewhere].map(|locks| locks.transaction(1, TTL).savepoint());
+    let mut work = locks.transaction(1, TTL);
+    let own = work.savepoint();
+    work.try_lock("a", Mode::Exclusive).expect("free");
+    for savepoint in foreign {
+        work.rollback_to(savepoint);
+        assert!(locks.holder("a").is_some());
+    }
+    work.rollback_to(own);
+    assert!(locks.is_empty());
+}

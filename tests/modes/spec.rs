@@ -43,6 +43,8 @@ pub(crate) struct Entry {
     pub(crate) unguarded: bool,
     /// It was granted to a waiter that has not taken notice.
     pub(crate) offered: bool,
+    /// The grant whose token it has kept when another entry upgraded the lease.
+    pub(crate) former: Option<u64>,
 }
 
 /// A lease, as the specification has it: the sum of its entries. Its number is that of the grant.
@@ -86,10 +88,10 @@ pub(crate) struct Spec {
     pub(crate) sessions: [Option<(u64, u64)>; SESSIONS],
     /// Answers to waiters that have not been told yet.
     pub(crate) answers: BTreeMap<u64, Told>,
-    /// How each lease has ended that has. An upgrade ends one only if others had entered it.
+    /// How each lease has ended that has. An upgrade ends none.
     pub(crate) losses: BTreeMap<u64, Loss>,
-    /// Leases that have become others by an upgrade, and the entry that has done it.
-    pub(crate) became: BTreeMap<u64, (u64, u64)>,
+    /// Leases that have become others by an upgrade, and the entry that has done it if no other one has stayed.
+    pub(crate) became: BTreeMap<u64, (u64, Option<u64>)>,
 }
 
 /// What one that waits is told.
@@ -116,6 +118,23 @@ pub(crate) enum Answer {
 }
 
 impl KeySpec {
+    /// The number of the lease that a grant names: its own, or that after an upgrade which an entry has outlived.
+    fn current(&self, grant: u64) -> u64 {
+        let has_it = |held: &Held| held.entries.values().any(|it| it.former == Some(grant));
+        self.held
+            .iter()
+            .find(|it| has_it(it.1))
+            .map_or(grant, |it| *it.0)
+    }
+
+    pub(crate) fn get(&self, grant: u64) -> Option<&Held> {
+        self.held.get(&self.current(grant))
+    }
+
+    pub(crate) fn get_mut(&mut self, grant: u64) -> Option<&mut Held> {
+        self.held.get_mut(&self.current(grant))
+    }
+
     fn admits(&self, mode: Mode, now: u64) -> bool {
         let mut others = self.held.values().map(|held| held.mode(now));
         let is_spare = match mode {
@@ -129,7 +148,7 @@ impl KeySpec {
     /// has upgraded one of them, it may.
     pub(crate) fn bars_its_own(&self, wish: &Wish, now: u64) -> bool {
         let own = |held: &Held| held.owner == wish.owner;
-        let mut upgrades = self.upgraders.iter().map(|it| self.held.get(&it.grant));
+        let mut upgrades = self.upgraders.iter().map(|it| self.get(it.grant));
         let held = self.held.iter().filter(|(_, held)| own(held));
         let alone = Self {
             held: held.map(|(&grant, held)| (grant, held.clone())).collect(),
@@ -142,7 +161,7 @@ impl KeySpec {
     /// Whether another holder waits for this one to leave, and this one would wait for that one.
     fn is_deadlocked(&self, held: &Held, wanted: Mode, now: u64) -> bool {
         self.upgraders.iter().any(|other| {
-            self.held.get(&other.grant).is_some_and(|theirs| {
+            self.get(other.grant).is_some_and(|theirs| {
                 let theirs = theirs.mode(now);
                 !may_be_beside(wanted, theirs)
                     && !may_be_beside(both(theirs, other.mode), held.mode(now))
@@ -210,11 +229,14 @@ impl Held {
         self.entries.get(&entry).is_some_and(covers)
     }
 
-    /// The entry that a release by token gives back.
-    pub(crate) fn by_token(&self, now: u64) -> u64 {
-        let unguarded = self.lasting(now).filter(|(_, entry)| entry.unguarded);
-        let latest = unguarded.last().or_else(|| self.lasting(now).last());
-        *latest.expect("it is live").0
+    /// The entry that a release by the present token, or by a former one, gives back.
+    fn by_token(&self, former: Option<u64>, now: u64) -> Option<u64> {
+        let named = self
+            .lasting(now)
+            .filter(|(_, entry)| former.is_none() || entry.former == former);
+        let first =
+            named.max_by_key(|&(number, entry)| (entry.former == former, entry.unguarded, number));
+        first.map(|it| *it.0)
     }
 }
 
@@ -249,6 +271,7 @@ impl Spec {
             },
             unguarded: plain,
             offered: false,
+            former: None,
         };
         (self.entries, entry)
     }
@@ -279,7 +302,7 @@ impl Spec {
         let (&grant, _) = held.iter().find(|(_, held)| enters(held))?;
         let (number, mut entry) = self.entry(wish);
         entry.unguarded = false;
-        let held = self.key(wish.key).held.get_mut(&grant)?;
+        let held = self.key(wish.key).get_mut(grant)?;
         held.entries.insert(number, entry);
         Some((grant, number))
     }
@@ -288,7 +311,7 @@ impl Spec {
     fn offer(&mut self, waiter: u64, wish: &Wish, grant: u64, entry: u64) {
         let now = self.now;
         self.answers.insert(waiter, Told::Granted(grant, entry));
-        let held = self.key(wish.key).held.get_mut(&grant);
+        let held = self.key(wish.key).get_mut(grant);
         let held = held.and_then(|held| held.entries.get_mut(&entry));
         let offered = held.expect("it was granted");
         offered.offered = true;
@@ -300,7 +323,7 @@ impl Spec {
     /// A waiter has taken notice of its lease.
     pub(crate) fn take(&mut self, grant: u64, entry: u64) {
         let found = self.find(grant);
-        let held = found.and_then(|(number, _)| self.key(number).held.get_mut(&grant));
+        let held = found.and_then(|(number, _)| self.key(number).get_mut(grant));
         if let Some(taken) = held.and_then(|held| held.entries.get_mut(&entry)) {
             taken.offered = false;
             if taken.kept {
@@ -340,10 +363,12 @@ impl Spec {
             return Answer::Lapsed;
         }
         if covers(held.mode(now), mode) {
-            let held = self.key(number).held.get_mut(&grant);
+            let grant = self.key(number).current(grant);
+            let held = self.key(number).get_mut(grant);
             let entries = &mut held.expect("it was found").entries;
             let own = entries.get_mut(&entry).expect("it is good");
             own.mode = both(own.mode, mode);
+            own.former = None;
             return Answer::Granted(grant, entry);
         }
         let wanted = both(held.mode(now), mode);
@@ -363,22 +388,30 @@ impl Spec {
     ) -> Option<u64> {
         let now = self.now;
         let key = self.key(number);
-        let mode = both(key.held.get(&grant)?.mode(now), mode);
+        let grant = key.current(grant);
+        let mode = both(key.get(grant)?.mode(now), mode);
         let mut others = key.held.iter().filter(|it| *it.0 != grant);
         if others.any(|(_, held)| !may_be_beside(mode, held.mode(now))) || key.kept_until > now {
             return None;
         }
         let mut held = key.held.remove(&grant)?;
-        let taken = held.entries.values().filter(|entry| !entry.offered);
-        let holds = taken.map(|entry| entry.min_until);
-        held.left_until = holds.fold(held.left_until, u64::max);
-        held.entries.retain(|&number, _| number == entry);
+        let before = held.clone();
+        held.entries.retain(|&number, it| {
+            it.former = (number != entry).then(|| it.former.unwrap_or(grant));
+            let stays = before.is_good(number, now);
+            if !stays && !it.offered {
+                let until = it.min_until.max(it.deadline + it.lock_delay);
+                held.left_until = held.left_until.max(until);
+            }
+            stays
+        });
         let own = held.entries.get_mut(&entry).expect("it is good");
         own.mode = mode;
         extend(own, now + ttl);
         self.grants += 1;
         let new = self.grants;
-        self.became.insert(grant, (new, entry));
+        self.became
+            .insert(grant, (new, (held.entries.len() == 1).then_some(entry)));
         let owner = held.owner;
         self.key(number).held.insert(new, held);
         self.let_enter(number, owner);
@@ -413,11 +446,12 @@ impl Spec {
         let Some((number, found)) = self.find(grant) else {
             return false;
         };
-        let entry = entry.unwrap_or_else(|| found.by_token(now));
-        if !found.is_good(entry, now) {
+        let (named, grant) = (grant, self.key(number).current(grant));
+        let entry = entry.or_else(|| found.by_token((named != grant).then_some(named), now));
+        let Some(entry) = entry.filter(|&entry| found.is_good(entry, now)) else {
             return false;
-        }
-        let held = self.key(number).held.get_mut(&grant);
+        };
+        let held = self.key(number).get_mut(grant);
         let held = held.expect("it was found");
         let left = held.entries.remove(&entry).expect("it is good");
         if !cancelled {
@@ -436,7 +470,7 @@ impl Spec {
             Some((number, found))
                 if found.session.is_none() && entry.is_none_or(|it| found.is_good(it, now)) =>
             {
-                let held = self.key(number).held.get_mut(&grant);
+                let held = self.key(number).get_mut(grant);
                 for (&number, it) in &mut held.expect("it was found").entries {
                     if entry.map_or(it.deadline > now, |entry| entry == number) {
                         extend(it, now + ttl);
@@ -492,7 +526,7 @@ impl Spec {
                 ttl,
             } = upgrader;
             let good = |held: &Held| held.is_good(entry, now);
-            let told = if self.key(number).held.get(&grant).is_some_and(good) {
+            let told = if self.key(number).get(grant).is_some_and(good) {
                 let upgraded = self.try_upgrade(number, (grant, entry), mode, ttl);
                 upgraded.map(|new| Told::Granted(new, entry))
             } else {
@@ -579,7 +613,7 @@ impl Spec {
 
     pub(crate) fn find(&self, grant: u64) -> Option<(u64, Held)> {
         let mut keys = self.keys.iter();
-        keys.find_map(|(&number, key)| Some((number, key.held.get(&grant)?.clone())))
+        keys.find_map(|(&number, key)| Some((number, key.get(grant)?.clone())))
     }
 
     /// The deadline of a lease: its own, or its session's if that is earlier.

@@ -434,7 +434,7 @@ impl<'m> World<'m> {
             Operation::Detach(_) => {
                 let number = self.number(&lease);
                 assert_eq!(lease.detach().get(), self.tokens[&grant]);
-                let held = self.spec.key(number).held.get_mut(&grant);
+                let held = self.spec.key(number).get_mut(grant);
                 if let Some(entry) = held.and_then(|held| held.entries.get_mut(&entry)) {
                     entry.unguarded = true;
                 }
@@ -449,7 +449,7 @@ impl<'m> World<'m> {
             Operation::Downgrade(_) => {
                 assert_eq!(lease.downgrade().is_ok(), found.is_some());
                 if let Some((number, _)) = found {
-                    let held = self.spec.key(number).held.get_mut(&grant);
+                    let held = self.spec.key(number).get_mut(grant);
                     let entries = &mut held.expect("it was found").entries;
                     let own = entries.get_mut(&entry).expect("it is good");
                     if covers(own.mode, Mode::Shared) {
@@ -571,8 +571,8 @@ impl<'m> World<'m> {
         match operation {
             Operation::ReleaseByToken(_) => {
                 let real = self.manager.release(number, token);
-                assert_eq!(real.is_ok(), found.is_some(), "grant {grant}");
-                self.spec.leave(grant, None, false);
+                let left = self.spec.leave(grant, None, false);
+                assert_eq!(real.is_ok(), left, "grant {grant}");
                 self.spec.serve();
                 self.detached.swap_remove(at);
             }
@@ -775,8 +775,8 @@ impl<'m> World<'m> {
         self.watches.retain_mut(|(grant, entry, lost)| {
             let mut loss = None;
             while let Some(&(new, by)) = spec.became.get(grant) {
-                if *entry != by {
-                    // Another entry of the same lease has become one of its own.
+                if by.is_some_and(|by| *entry != by) {
+                    // Its entry was left before, and none has the old token any more.
                     loss = Some(Loss::Released);
                     break;
                 }
@@ -830,7 +830,7 @@ impl<'m> World<'m> {
                 panic!("nobody has asked for {number}");
             };
             let upgraders = key.upgraders.iter();
-            let waits = upgraders.filter_map(|it| Some(key.held.get(&it.grant)?.owner));
+            let waits = upgraders.filter_map(|it| Some(key.get(it.grant)?.owner));
             let waits = waits.chain(key.queue.iter().map(|(_, wish)| wish.owner));
             let real = snapshot.waiters.iter().map(|waiter| waiter.owner.0);
             assert!(waits.eq(real), "key {number}: {snapshot:?}");

@@ -3,7 +3,10 @@
 use std::thread;
 use std::time::Duration;
 
-use tenure::{AcquireError, EventKind, LockManager, ManualClock, OwnerId, Timestamp};
+use tenure::{
+    AcquireError, EventKind, LockManager, Loss, ManualClock, OwnerId, RenewError, SessionError,
+    Timestamp,
+};
 
 use crate::{Task, assert_idle, manual, manual_with, ms, pass};
 
@@ -209,4 +212,66 @@ fn acquire_all_says_nothing_of_a_key_that_it_has_lost() {
     other.release().expect("live");
     let all = all.poll().expect("granted").expect("granted");
     assert!(all.is_live() && all.token(keys[0]) > Some(token));
+}
+
+#[test]
+fn the_loss_of_one_key_is_the_loss_of_the_set() {
+    for way in ["revoke", "replace", "release", "transfer"] {
+        let (manager, _) = manual();
+        let all = manager
+            .acquire_all(["a", "b"], 1, ms(20))
+            .wait()
+            .expect("free");
+        let token = all.token(manager.key("b")).expect("one of them");
+        let mut lost = Task::pending(all.lost());
+        match way {
+            "revoke" => _ = manager.revoke("b").expect("held"),
+            "replace" => drop(manager.replace("b", 2, ms(20)).expect("in range")),
+            "release" => manager.release("b", token).expect("live"),
+            _ => manager.transfer("b", token, 2).expect("live"),
+        }
+        let how = Some(if way == "release" {
+            Loss::Released
+        } else {
+            Loss::Revoked
+        });
+        assert!(!all.is_live(), "{way}");
+        assert_eq!((lost.wakes(), lost.poll(), all.lost().now()), (1, how, how));
+        assert_eq!(all.renew(ms(50)), Err(RenewError::Expired { token }));
+        assert_eq!(
+            manager.holder("a").map(|it| it.remaining),
+            Some(ms(20)),
+            "I3"
+        );
+        assert_eq!(all.release(), Err(SessionError::Over));
+        assert_eq!(manager.len(), usize::from(way == "transfer"));
+    }
+}
+
+#[test]
+fn a_key_that_the_owner_holds_is_a_deadlock_at_once() {
+    let (manager, _) = manual();
+    let _other = manager.try_acquire(2, 9, ms(50)).expect("free");
+    let share = |owner: u64, ttl| manager.acquire(3, owner, ms(ttl)).shared().try_now();
+    let _shared = (share(1, 20).expect("free"), share(9, 50).expect("shared"));
+    let mut all = Task::new(manager.acquire_all([1, 2, 3], 1, ms(20)));
+    let Some(Err(AcquireError::Deadlock { cycle })) = all.poll() else {
+        panic!("it waits for itself");
+    };
+    assert_eq!(cycle.waits, [(OwnerId(1), manager.key(3))]);
+    assert_eq!((manager.holder(1), manager.waiting()), (None, 0));
+}
+
+#[test]
+fn a_key_that_the_owner_gets_during_the_wait_is_a_deadlock() {
+    let (manager, _) = manual();
+    let other = manager.try_acquire(1, 9, ms(50)).expect("free");
+    let mut all = Task::pending(manager.acquire_all([1, 2], 1, ms(20)));
+    let _own = manager.try_acquire(2, 1, ms(50)).expect("free");
+    drop(other);
+    assert!(matches!(
+        all.poll(),
+        Some(Err(AcquireError::Deadlock { .. }))
+    ));
+    assert_eq!(manager.len(), 1);
 }

@@ -2,7 +2,7 @@
 
 use std::thread;
 
-use tenure::{AcquireError, LockManager, ManualClock, Mode, OwnerId};
+use tenure::{AcquireError, LockManager, ManualClock, Mode, OwnerId, Victim};
 
 use crate::{Task, manual, manual_with, ms, pass};
 
@@ -343,4 +343,74 @@ fn an_upgrade_may_pass_one_that_waits_for_its_owner() {
     assert!(first.poll().is_none());
     drop(two);
     assert!(first.poll().expect("alone").is_ok());
+}
+
+fn is_deadlock<T>(answer: Option<Result<T, AcquireError>>) -> bool {
+    matches!(
+        answer.and_then(Result::err),
+        Some(AcquireError::Deadlock { .. })
+    )
+}
+
+/// With the default options, since transactions always look for deadlocks.
+#[test]
+fn a_cycle_that_a_transfer_or_a_replacement_closes_is_found() {
+    for replaces in [false, true] {
+        let (manager, _) = manual();
+        let token = manager.try_acquire("b", 3, ms(100)).expect("free").detach();
+        let [mut one, mut two] = [1, 2].map(|owner| manager.transaction(owner, ms(100)));
+        one.try_lock("a", Mode::Exclusive).expect("free");
+        let mut first = Task::pending(one.lock("b", Mode::Exclusive));
+        let mut second = Task::pending(two.lock("a", Mode::Exclusive));
+        if replaces {
+            manager.replace("b", 2, ms(100)).expect("in range").detach();
+        } else {
+            manager.transfer("b", token, 2).expect("in force");
+        }
+        assert_eq!(second.wakes(), 1);
+        assert!(is_deadlock(second.poll()) && first.poll().is_none());
+        assert_eq!(manager.deadlocks().len(), 1);
+    }
+}
+
+#[test]
+fn a_cycle_that_an_upgrade_closes_without_waiting_is_found() {
+    let manager = detecting(8);
+    let ask = |key, owner: u64, mode| manager.acquire(key, owner, ms(100)).mode(mode);
+    let _a = ask("a", 1, Mode::Exclusive).try_now().expect("free");
+    let _b = ask("b", 3, Mode::IntentionExclusive)
+        .try_now()
+        .expect("free");
+    let mut weak = ask("b", 2, Mode::IntentionShared)
+        .try_now()
+        .expect("compatible");
+    let _first = Task::pending(ask("b", 1, Mode::Shared));
+    let mut second = Task::pending(ask("a", 2, Mode::Exclusive));
+    weak.upgrade_to(Mode::IntentionExclusive, ms(100))
+        .wait()
+        .expect("compatible");
+    assert!(is_deadlock(second.poll()));
+}
+
+#[test]
+fn the_upgrade_of_a_transferred_lease_is_a_wait_of_its_new_owner() {
+    let manager = detecting(8);
+    let share = |owner: u64| manager.acquire("a", owner, ms(100)).shared().try_now();
+    let (mut lease, _other) = (share(1).expect("free"), share(3).expect("shared"));
+    manager.transfer("a", lease.token(), 2).expect("in force");
+    let _b = manager.try_acquire("b", 2, ms(100)).expect("free");
+    let _waits = Task::pending(manager.acquire("b", 3, ms(100)));
+    assert!(is_deadlock(Task::new(lease.upgrade(ms(100))).poll()));
+}
+
+#[test]
+fn of_two_waiters_of_one_tick_the_later_is_the_youngest() {
+    let builder = LockManager::builder().deadlock_detection(8);
+    let (manager, _) = manual_with(builder.deadlock_victim(Victim::Youngest));
+    let share = |owner: u64| manager.acquire("a", owner, ms(100)).shared().try_now();
+    let (_other, mut lease) = (share(1).expect("free"), share(2).expect("shared"));
+    let _b = manager.try_acquire("b", 2, ms(100)).expect("free");
+    let mut first = Task::pending(manager.acquire("b", 1, ms(100)));
+    assert!(is_deadlock(Task::new(lease.upgrade(ms(100))).poll()));
+    assert!(first.poll().is_none());
 }

@@ -479,18 +479,85 @@ fn a_lease_that_another_guard_has_downgraded_can_be_upgraded() {
 }
 
 #[test]
-fn an_entry_that_an_upgrade_ends_is_told_so() {
+fn the_outer_entry_outlives_upgrades_of_inner_ones() {
     let (manager, _) = manual();
-    let again = || {
-        let acquire = manager.acquire("k", 1, ms(1000)).shared();
-        acquire.reentrant().try_now()
+    let share = || enter(&manager, 100).shared().try_now().expect("its own");
+    let outer = share();
+    let (lost, mut newest) = (outer.lost(), outer.token());
+    for _ in 0..3 {
+        let mut inner = share();
+        inner.upgrade(ms(100)).wait().expect("alone");
+        assert!(inner.token() > newest, "I2");
+        newest = inner.token();
+        assert!(outer.is_live());
+        inner.release().expect("live");
+        assert_eq!((outer.mode(), lost.now()), (Mode::Shared, None));
+        assert!(is_held(&manager.try_acquire("k", 2, ms(10))), "I1");
+        drop(
+            manager
+                .acquire("k", 2, ms(10))
+                .shared()
+                .try_now()
+                .expect("shared again"),
+        );
+        outer.renew(ms(200)).expect("live");
+    }
+    outer.release().expect("live");
+    assert_eq!(lost.now(), Some(Loss::Released));
+    assert_idle(&manager);
+}
+
+/// I6: each token releases an entry that has it.
+#[test]
+fn an_entry_keeps_its_token_through_the_upgrade_of_another() {
+    for upgraded in [0, 1] {
+        for first in [0, 1] {
+            let (manager, _) = manual();
+            let mut entries =
+                [(); 2].map(|()| enter(&manager, 100).shared().try_now().expect("its own"));
+            entries[upgraded].upgrade(ms(100)).wait().expect("alone");
+            let tokens = entries.map(Lease::detach);
+            manager.release("k", tokens[first]).expect("live");
+            let left = manager.validate("k", tokens[1 - first]).expect("live");
+            assert_eq!(left.mode == Mode::Shared, first == upgraded);
+            manager.release("k", tokens[1 - first]).expect("live");
+            assert_idle(&manager);
+        }
+    }
+}
+
+/// A write under the old token would be rejected.
+#[test]
+fn the_second_entry_that_upgrades_gets_the_token_of_the_first() {
+    let (manager, _) = manual();
+    let session = manager.session(1, ms(100)).expect("in range");
+    let share = |()| {
+        session
+            .acquire("k")
+            .shared()
+            .reentrant()
+            .try_now()
+            .expect("its own")
     };
-    let mut outer = again().expect("free");
-    let inner = again().expect("its own");
-    let lost = inner.lost();
-    outer.upgrade(ms(1000)).wait().expect("alone");
-    assert!(!inner.is_live());
-    assert!(lost.now().is_some(), "over, and not said");
+    let [last, mut outer, mut inner] = [(); 3].map(share);
+    inner.upgrade(ms(100)).wait().expect("alone");
+    outer.upgrade(ms(100)).wait().expect("exclusive already");
+    assert_eq!(outer.token(), inner.token());
+    drop(inner);
+    assert_eq!(outer.mode(), Mode::Exclusive);
+    drop((outer, last));
+    assert!(session.is_empty() && manager.is_empty());
+}
+
+/// I4: others may have shared the key since the exclusive entry lapsed.
+#[test]
+fn an_upgrade_revives_no_lapsed_entry() {
+    let (manager, clock) = manual();
+    let outer = enter(&manager, 10).try_now().expect("free");
+    let mut inner = enter(&manager, 100).shared().try_now().expect("covered");
+    pass(&manager, &clock, 10);
+    inner.upgrade(ms(100)).wait().expect("alone");
+    assert!(!outer.is_live() && outer.renew(ms(10)).is_err());
 }
 
 /// Sessions are no way around each other: a lease is entered from where it was acquired.

@@ -11,6 +11,7 @@ mod edges;
 #[cfg(unix)]
 mod file;
 mod ledger;
+mod long_ttls;
 mod resigning;
 // Only there is a clock that goes on while the machine is suspended.
 #[cfg(all(

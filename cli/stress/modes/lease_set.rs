@@ -1,7 +1,7 @@
 //! Several leases that end together: those of a session, and those of `acquire_all`.
 //!
-//! The deadline of such a set can't be moved from outside, and the set is never revoked as a whole. So it is
-//! over exactly if it was ended or its deadline has passed. One of its leases is over exactly if the set is
+//! The deadline of such a set can't be moved from outside. So it is over exactly if it was ended or its deadline has
+//! passed; that of `acquire_all` also if one of its keys was revoked. One of its leases is over only if the set is
 //! over, the lease was released, or its key was revoked.
 
 use std::time::Duration;
@@ -16,6 +16,9 @@ use crate::stress::tally::{Tally, Violation};
 
 /// A guard of several leases.
 pub(super) trait Guard {
+    /// The loss of one lease is the loss of the set.
+    const NEEDS_ALL: bool;
+
     fn deadline(&self) -> Timestamp;
     fn is_live(&self) -> bool;
     /// Makes it last for `ttl` from now; `None` if it is over.
@@ -25,6 +28,8 @@ pub(super) trait Guard {
 }
 
 impl Guard for Session<'_> {
+    const NEEDS_ALL: bool = false;
+
     fn deadline(&self) -> Timestamp {
         self.deadline()
     }
@@ -44,6 +49,8 @@ impl Guard for Session<'_> {
 }
 
 impl Guard for MultiLease<'_> {
+    const NEEDS_ALL: bool = true;
+
     fn deadline(&self) -> Timestamp {
         self.deadline()
     }
@@ -77,6 +84,8 @@ pub(super) struct LeaseSet<'w, G> {
     pub(super) guard: G,
     deadline: Timestamp,
     members: Vec<Member>,
+    /// The keys whose revocation ends the set.
+    needed: Vec<(u32, Before)>,
 }
 
 impl<'w, G: Guard> LeaseSet<'w, G> {
@@ -94,6 +103,7 @@ impl<'w, G: Guard> LeaseSet<'w, G> {
             guard,
             deadline,
             members: vec![],
+            needed: vec![],
         };
         if deadline == Timestamp::ZERO {
             // This thread was stopped for so long that the set is over, and has no deadline any more.
@@ -115,6 +125,7 @@ impl<'w, G: Guard> LeaseSet<'w, G> {
             .history(key)
             .occupancy
             .enter(Mode::Exclusive, token);
+        self.needed.extend(G::NEEDS_ALL.then_some((key, before)));
         self.members.push(Member {
             key,
             token,
@@ -147,7 +158,7 @@ impl<'w, G: Guard> LeaseSet<'w, G> {
 
     /// Asks for each lease whether it is live.
     ///
-    /// One that is not, while the set is live even afterwards, must have been revoked.
+    /// One that is not, while the set is live even afterwards, must have been revoked from a session.
     pub(super) fn confirm(&mut self, tally: &mut Tally) {
         let (manager, guard) = (&self.state.setup.manager, &self.guard);
         for member in &mut self.members {
@@ -156,7 +167,7 @@ impl<'w, G: Guard> LeaseSet<'w, G> {
             let is_live = || manager.validate(key, token).is_ok();
             if !occupancy.confirm(&mut member.stay, is_live) && guard.is_live() {
                 let check = &self.state.setup.checked[key as usize];
-                if !check.may_be_revoked(member.before.revocations) {
+                if G::NEEDS_ALL || !check.may_be_revoked(member.before.revocations) {
                     tally.violate(Violation::EarlyExpiry, || {
                         format!("key {key}: {token} is over, and the set that it belongs to is not")
                     });
@@ -172,7 +183,13 @@ impl<'w, G: Guard> LeaseSet<'w, G> {
         let begun = self.state.setup.manager.now();
         let (state, deadline) = (self.state, self.deadline);
         let ended = self.guard.end();
-        in_time(state, deadline, begun, ended, &mut worker.tally);
+        in_time(
+            state,
+            (deadline, &self.needed),
+            begun,
+            ended,
+            &mut worker.tally,
+        );
         all_over(state, &leases, &mut worker.tally);
     }
 
@@ -206,7 +223,13 @@ impl<'w, G: Guard> LeaseSet<'w, G> {
     }
 
     fn in_time(&self, begun: Timestamp, live: bool, tally: &mut Tally) {
-        in_time(self.state, self.deadline, begun, live, tally);
+        in_time(
+            self.state,
+            (self.deadline, &self.needed),
+            begun,
+            live,
+            tally,
+        );
     }
 
     /// The deadline must be a whole TTL after `asked`.
@@ -223,17 +246,20 @@ impl<'w, G: Guard> LeaseSet<'w, G> {
 /// An operation that began at `begun` has found the set live, or not.
 fn in_time(
     state: &SharedState,
-    deadline: Timestamp,
+    (deadline, needed): (Timestamp, &[(u32, Before)]),
     begun: Timestamp,
     live: bool,
     tally: &mut Tally,
 ) {
     let left = deadline.saturating_duration_since(state.setup.manager.now());
+    let revoked = |&(key, before): &(u32, Before)| {
+        state.setup.checked[key as usize].may_be_revoked(before.revocations)
+    };
     if live && begun >= deadline {
         tally.violate(Violation::Resurrection, || {
             "several leases were live past their deadline".to_owned()
         });
-    } else if !live && !left.is_zero() {
+    } else if !live && !left.is_zero() && !needed.iter().any(revoked) {
         tally.violate(Violation::EarlyExpiry, || {
             format!("several leases were over with {left:?} left")
         });

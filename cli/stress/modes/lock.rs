@@ -39,6 +39,12 @@ pub(super) struct Asked {
 }
 
 impl Asked {
+    /// Whether a lock on `key` that was granted since may have expired or been revoked.
+    pub(super) fn may_be_over(self, state: &SharedState, key: u32, ttl: Duration) -> bool {
+        state.setup.manager.now() >= self.clock.saturating_add(ttl)
+            || state.setup.checked[key as usize].may_be_revoked(self.before.revocations)
+    }
+
     pub(super) fn new(state: &SharedState, key: u32) -> Self {
         Self {
             before: state.setup.checked[key as usize].before(),

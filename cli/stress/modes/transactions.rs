@@ -139,6 +139,7 @@ impl<'w> Work<'w> {
             lock.leave_mode(worker);
         }
         let asked = Asked::new(self.state, key);
+        let was_stale = self.locks.values().any(|lock| lock.is_stale);
         let waited = if worker.rng.random_ratio(1, 4) {
             let begun = Instant::now();
             let answer = self.transaction.try_lock(key, mode);
@@ -165,6 +166,11 @@ impl<'w> Work<'w> {
         self.note(key, mode, asked, tally);
         match waited {
             Waited::Granted(token) => {
+                if was_stale {
+                    tally.violate(Violation::Resurrection, || {
+                        format!("key {key}: granted to a transaction that has lost a lock")
+                    });
+                }
                 let lock = self.locks.get_mut(&key);
                 let lock = lock.filter(|it| it.token == token && both(it.mode, mode) == it.mode);
                 if let Some(lock) = lock {
@@ -184,7 +190,7 @@ impl<'w> Work<'w> {
                 return Err(Broken);
             }
             Waited::Refused(AcquireError::Lapsed { .. }) => {
-                self.lost(key, "lapsed", tally);
+                self.lapsed(key, asked, tally);
                 return Err(Broken);
             }
             Waited::Refused(error) => {
@@ -215,6 +221,20 @@ impl<'w> Work<'w> {
         if locks != known {
             tally.violate(Violation::Ghost, || {
                 format!("key {key}: the transaction has {locks} locks instead of {known}")
+            });
+        }
+    }
+
+    /// A lock on `key` was refused because a lock is over: an earlier one, or the new one right after its grant.
+    fn lapsed(&mut self, key: u32, asked: Asked, tally: &mut Tally) {
+        tally.counts.lost_locks += 1;
+        // The new lock may have been granted and released again.
+        tally.counts.unseen += 1;
+        if self.locks.values_mut().all(|lock| lock.confirm(tally))
+            && !asked.may_be_over(self.state, key, self.ttl)
+        {
+            tally.violate(Violation::EarlyExpiry, || {
+                format!("key {key}: lapsed, and all locks are in force")
             });
         }
     }

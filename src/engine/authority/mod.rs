@@ -13,7 +13,8 @@
 //! 4. When half of the block is granted, an operation calls `want_block` (`after_op.rs`). The keeper reserves
 //!    the next block, and [`Engine::add_block`] allows its tokens. If another client has been handed tokens in
 //!    between, [`Engine::change_block`] goes on with the new block.
-//! 5. While the keeper renews the authority, [`Engine::extend_limit`] lets leases last longer.
+//! 5. While the keeper renews the authority, [`Engine::extend_limit`] lets leases last longer, and extends sessions
+//!    and transactions (`extensions.rs`).
 //! 6. If the authority is lost or given up, [`Engine::close_to_grants`] ends all grants. After the authority
 //!    has been won again, step 3 follows.
 //!
@@ -27,6 +28,7 @@
 //! over by then, because it ends at the limit too. The table is shut soon after, and then this can't happen
 //! any more.
 
+mod extensions;
 mod keeper;
 
 use std::num::NonZeroU64;
@@ -37,6 +39,7 @@ use std::time::{Duration, Instant};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use scopeguard::{ScopeGuard, guard};
 
+use self::extensions::Extensions;
 pub(crate) use self::keeper::{Keeper, KeeperThread, end, step, tend};
 use super::Engine;
 use crate::error::AcquireError;
@@ -74,6 +77,7 @@ pub(crate) struct Authority {
     is_elsewhere: AtomicBool,
     /// The last token of the last block. A copy of the one in `state`, for the same threads.
     last_token: AtomicU64,
+    extensions: Extensions,
 }
 
 #[derive(Debug, Default)]
@@ -355,6 +359,7 @@ impl<L: Layout> Engine<L> {
         drop(state);
         self.authority.is_back.store(true, Ordering::Release);
         self.authority.changed.notify_all();
+        self.extend_all();
         true
     }
 
@@ -424,7 +429,8 @@ impl<L: Layout> Engine<L> {
                 let before = turns.len();
                 for (&key, queue) in &stripe.queues {
                     if queue.wants.is_some_and(Shortage::is_for_keeper) {
-                        let head = queue.waiters().next();
+                        // Upgrades come first.
+                        let head = queue.head().filter(|_| queue.upgraders.is_empty());
                         turns.push((head.map_or(0, |head| head.number()), key));
                     }
                 }

@@ -143,7 +143,7 @@ impl<'m> Lease<'m> {
     /// Releases the lease like [`release`](Self::release), at the clock reading `now`. The guard
     /// that remains holds nothing.
     #[inline(always)]
-    pub(crate) fn release_in_chunk(&mut self, now: &mut u64) -> Result<(), ReleaseError> {
+    fn release_in_chunk(&mut self, now: &mut u64) -> Result<(), ReleaseError> {
         if self.engine.is_closed() {
             return Err(ReleaseError::Closed);
         }

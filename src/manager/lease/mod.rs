@@ -1,6 +1,7 @@
 //! The guard of a lease.
 
 mod batch;
+mod lock;
 
 use std::fmt;
 use std::mem::ManuallyDrop;
@@ -43,6 +44,11 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp};
 /// [`deadline`](Self::deadline), [`remaining`](Self::remaining) and [`mode`](Self::mode) return the
 /// state of the whole lease. [`renew`](Self::renew) and [`release`](Self::release) apply to the
 /// guard's own entry. So a later deadline that comes from another entry ends with that entry.
+///
+/// An [`upgrade`](Self::upgrade) gives the new token to its own guard only. The other guards keep
+/// theirs, by which the manager still finds the lease. A resource that has seen the new token
+/// rejects the old one; [`validate`](crate::LockManager::validate) returns the new one, and a
+/// [checkpoint](crate::LockManager::checkpoint) stores only that.
 ///
 /// # Examples
 ///
@@ -166,9 +172,11 @@ impl<'m> Lease<'m> {
 
     /// Returns `true` if the lease is in force, and would be without its other entries.
     pub(crate) fn lasts_by_itself(&self) -> bool {
+        let engine = self.engine.get();
+        let lasts = |deadline| deadline > engine.time.tick_of(engine.time.now());
         self.is_live()
             && (self.handle().queued_code().is_none()
-                || self.engine.get().entry_lasts(&self.name()))
+                || engine.entry_deadline(&self.name()).is_some_and(lasts))
     }
 
     /// Returns the deadline of the lease if it is after `now` and the lease is in force.
@@ -227,6 +235,9 @@ impl<'m> Lease<'m> {
     ///
     /// Never shortens the lease. If the deadline is later already, it stays. If the lease has
     /// several entries, this renews the guard's own.
+    ///
+    /// The term of a [reservation](crate::reservation) may allow less than `ttl`. So schedule the next
+    /// renewal by the returned deadline, or use [`auto_renew`](crate::Acquire::auto_renew).
     ///
     /// Once this has returned `Ok`, no other owner is granted the key before that deadline (I5),
     /// unless the lease is released or revoked. Costs one compare-and-swap at most, and none if the
@@ -430,8 +441,9 @@ impl<'m> Lease<'m> {
     /// The shared lease stays in force meanwhile, up to its deadline, and the upgrade does not
     /// prolong it. If the other holders may take longer, renew the lease by its token
     /// ([`LockManager::renew`](crate::LockManager::renew)), or acquire it with
-    /// [`auto_renew`](crate::Acquire::auto_renew). The upgrade ends all other entries of a
-    /// reentrant lease.
+    /// [`auto_renew`](crate::Acquire::auto_renew).
+    ///
+    /// The other [entries](Self#entries) of a reentrant lease stay, with their modes and their token.
     ///
     /// An exclusive lease stays as it is.
     ///
@@ -497,12 +509,17 @@ impl<'m> Lease<'m> {
     }
 
     /// Returns `true` if the lease is in force and covers that mode. The guard's own entry then gets
-    /// that mode too, if another entry had it, so that the lease keeps it for this guard.
-    pub(crate) fn covers(&self, mode: Mode) -> bool {
-        self.mode().covers(mode)
-            && self.is_live()
-            && (self.handle().queued_code().is_none()
-                || self.engine.get().keep_mode(&self.name(), mode))
+    /// that mode and its token too, if another entry had them, so that the lease keeps them for this guard.
+    pub(crate) fn covers(&mut self, mode: Mode) -> bool {
+        if !self.mode().covers(mode) || !self.is_live() {
+            return false;
+        }
+        if self.handle().queued_code().is_none() {
+            return true;
+        }
+        let kept = self.engine.get().keep_mode(&self.name(), mode);
+        self.token = kept.unwrap_or(self.token);
+        kept.is_some()
     }
 
     /// Gives the lease a weaker mode, which it has had before an upgrade.

@@ -142,6 +142,12 @@ impl Key {
         Self(TAG_CLAIM | (space as u128) << 64 | number as u128)
     }
 
+    /// The space, if the key has the form of a claim.
+    pub(crate) fn space_of_claim(self) -> Option<u64> {
+        let rest = self.0 ^ TAG_CLAIM;
+        (rest >> TAG_SHIFT == 0).then_some((rest >> 64) as u64)
+    }
+
     /// The space itself.
     pub(crate) const fn whole(space: u64) -> Self {
         Self(TAG_SPACE | (space as u128) << 64)

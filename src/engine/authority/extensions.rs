@@ -1,0 +1,112 @@
+//! Extends sessions and the locks of transactions when the authority is renewed.
+//!
+//! No deadline is later than the limit of the authority. But sessions and transactions are kept alive by their TTL,
+//! which may be longer than a term. So the engine records the *wanted* deadline, and moves the real one towards it
+//! each time that the limit rises. This is an ordinary renewal, which revives nothing (I4).
+//!
+//! | the wanted deadline | when the limit rises |
+//! |---|---|
+//! | is beyond the new limit | renewed to the limit; the record stays |
+//! | is within it | renewed to the wanted deadline; the record of a lock is dropped |
+//! | belongs to a lock that is over | the record is dropped |
+//!
+//! The holder records the deadline, and then reads the limit. The keeper sets the limit, and then reads the records.
+//! Both access a record under one mutex, or by a read-modify-write, so at least one of them renews to the new limit.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::engine::Engine;
+use crate::engine::restore::nanos;
+use crate::queue::SessionCore;
+use crate::sync::{MODELLED, Mutex, MutexGuard};
+use crate::table::{FIRST_ENTRY, Layout, Name, Unrenewed};
+use crate::types::Key;
+
+const SHARDS: usize = if MODELLED { 1 } else { 16 };
+
+/// Deadlines in ticks, by key and token.
+type Shard = BTreeMap<(Key, u64), u64>;
+
+/// The wanted deadlines of locks. A session has its own.
+#[derive(Debug, Default)]
+pub(super) struct Extensions([Mutex<Shard>; SHARDS]);
+
+impl Extensions {
+    fn lock(&self, name: &Name) -> MutexGuard<'_, Shard> {
+        self.0[name.hash as usize & (SHARDS - 1)].lock()
+    }
+}
+
+impl<L: Layout> Engine<L> {
+    /// Makes a session last for `ttl` from the reading `now`, as far as the authority allows now and later.
+    pub(crate) fn extend_session(&self, core: &SessionCore, now: u64, ttl: Duration) {
+        if self.time.has_limit() {
+            self.renew_session(core, self.time.resumed(now, nanos(ttl)).unwrap_or(0));
+        }
+    }
+
+    fn renew_session(&self, core: &SessionCore, wanted: u64) {
+        let deadline = core.want(wanted).min(self.time.limit_tick());
+        if deadline > core.deadline() {
+            core.keep_alive(self.time.tick_of(self.time.now()), deadline);
+        }
+    }
+
+    /// The same for a lock that has just been given that deadline. True if there is a record to
+    /// [cancel](Self::cancel_extension) at its release.
+    pub(crate) fn extend_lock(&self, name: &Name, deadline: u64, ttl: Duration) -> bool {
+        let wanted = self.time.resumed(self.time.now(), nanos(ttl)).unwrap_or(0);
+        let is_cut = wanted > self.time.limit_tick();
+        if is_cut {
+            self.authority
+                .extensions
+                .lock(name)
+                .insert((name.key, name.token), wanted);
+        }
+        let allowed = wanted.min(self.time.limit_tick());
+        if allowed > deadline {
+            // The transaction finds a lost lock by itself.
+            let _ = self.renew_by_key(name, allowed, self.time.now());
+        }
+        is_cut
+    }
+
+    /// Leaves a lease with the deadline that it has.
+    pub(crate) fn cancel_extension(&self, name: &Name) {
+        if self.time.has_limit() {
+            self.authority
+                .extensions
+                .lock(name)
+                .remove(&(name.key, name.token));
+        }
+    }
+
+    /// Called when the limit has risen. Takes time in the number of sessions and records.
+    pub(super) fn extend_all(&self) {
+        for session in self.sessions.all() {
+            self.renew_session(&session, 0);
+        }
+        let limit = self.time.limit_tick();
+        for shard in &self.authority.extensions.0 {
+            // A copy, because a renewal may run the user's code (I10).
+            let records = shard.lock().clone();
+            for ((key, token), wanted) in records {
+                let name = Name {
+                    entry: FIRST_ENTRY,
+                    ..self.name(key, token)
+                };
+                if !shard.lock().contains_key(&(key, token)) {
+                    continue;
+                }
+                let renewed = self.renew_by_key(&name, wanted.min(limit), self.time.now());
+                let is_done = wanted <= limit || matches!(renewed, Err(Unrenewed::Ended(_)));
+                let mut shard = shard.lock();
+                // A keep-alive may have recorded a later deadline meanwhile.
+                if is_done && shard.get(&(key, token)) == Some(&wanted) {
+                    shard.remove(&(key, token));
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Transactions, sessions and sets of keys whose TTL is longer than the term of the authority.
+
+use std::time::Duration;
+
+use tenure::{Mode, TransactionError};
+
+use crate::common::Task;
+use crate::ledger::{Ledger, MARGIN, TERM};
+
+const TTL: Duration = Duration::from_secs(30);
+const TICK: Duration = Duration::from_millis(1);
+
+#[test]
+fn a_transaction_lives_by_three_keep_alives_in_a_ttl() {
+    let ledger = Ledger::new();
+    let locks = ledger.manager(Some(TERM), 1_000);
+    let mut work = locks.transaction(1, TTL);
+    work.try_lock("plain", Mode::Exclusive).unwrap();
+    work.try_lock("upgraded", Mode::Shared).unwrap();
+    work.lock("upgraded", Mode::Exclusive).wait().unwrap();
+    work.try_lock("queued", Mode::Permit { of: 100 }).unwrap();
+    work.try_lock_range(&locks.space("rows"), 0..9, Mode::Shared)
+        .unwrap();
+    for _ in 0..6 {
+        ledger.pass(TTL / 3, &[&locks]);
+        let first = work.keep_alive().unwrap().unwrap();
+        assert!(first < locks.now().saturating_add(TERM));
+    }
+    ledger.pass(TTL.saturating_sub(TICK), &[&locks]);
+    assert_eq!(locks.len(), 4);
+    ledger.pass(TICK, &[&locks]);
+    assert!(locks.is_empty());
+}
+
+#[test]
+fn a_session_and_a_set_of_keys_last_for_their_ttl() {
+    let ledger = Ledger::new();
+    let locks = ledger.manager(Some(TERM), 1_000);
+    let session = locks.session(1, TTL).unwrap();
+    let _lease = session.try_acquire("a").unwrap();
+    let all = locks.acquire_all(["b", "c"], 2, TTL).wait().unwrap();
+    for _ in 0..6 {
+        ledger.pass(TTL / 3, &[&locks]);
+        assert!(session.keep_alive().unwrap() < locks.now().saturating_add(TERM));
+        all.renew(TTL).unwrap();
+    }
+    ledger.pass(TTL.saturating_sub(TICK), &[&locks]);
+    assert_eq!(locks.len(), 3);
+    ledger.pass(TICK, &[&locks]);
+    assert!(locks.is_empty());
+}
+
+#[test]
+fn a_range_waits_for_longer_than_a_term() {
+    let ledger = Ledger::new();
+    let locks = ledger.manager(Some(TERM), 1_000);
+    let space = locks.space("rows");
+    let [mut writer, mut reader] = [1, 2].map(|owner| locks.transaction(owner, TTL));
+    writer.try_lock_at(&space, 5, Mode::Exclusive).unwrap();
+    let mut waits = Task::pending(reader.lock_range(&space, .., Mode::Shared));
+    ledger.pass(2 * TERM, &[&locks]);
+    writer.commit().unwrap();
+    waits.poll().unwrap().unwrap();
+}
+
+/// I1 across managers.
+#[test]
+fn a_long_ttl_ends_with_the_authority() {
+    let ledger = Ledger::new();
+    let locks = ledger.manager(Some(TERM), 1_000);
+    let session = locks.session(1, TTL).unwrap();
+    let mut work = locks.transaction(2, TTL);
+    let (key, token) = (locks.key("a"), work.try_lock("a", Mode::Shared).unwrap());
+    ledger.pass(TERM / 2, &[&locks]);
+    // The process is paused. Then it wins the authority again.
+    ledger.clock.advance(TERM.saturating_sub(MARGIN));
+    for _ in 0..2 {
+        assert!(!session.is_live());
+        assert_eq!(
+            work.keep_alive(),
+            Err(TransactionError::Lost { key, token })
+        );
+        ledger.pass(TERM / 2, &[&locks]);
+    }
+}
+
+#[test]
+fn a_lock_that_was_shortened_or_transferred_is_not_extended() {
+    let ledger = Ledger::new();
+    let locks = ledger.manager(Some(TERM), 1_000);
+    let mut work = locks.transaction(1, TTL);
+    let [a, b, _] = ["a", "b", "c"].map(|key| work.try_lock(key, Mode::Shared).unwrap());
+    locks.set_ttl("a", a, TERM / 2).unwrap();
+    locks.transfer("b", b, 2).unwrap();
+    ledger.pass(TERM, &[&locks]);
+    let left: Vec<_> = locks.iter().map(|lease| lease.key).collect();
+    assert_eq!(left, [locks.key("c")]);
+}
