@@ -3,6 +3,7 @@
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -280,6 +281,8 @@ impl fmt::Debug for Campaign {
 pub struct Leadership {
     lease: Lease<'static>,
     ttl: Duration,
+    /// The latest deadline that the leader has asked for, in nanoseconds.
+    wanted: AtomicU64,
     announcer: Announcer,
 }
 
@@ -289,11 +292,26 @@ impl Leadership {
         election: &Election,
         ttl: Duration,
     ) -> Result<Self, AcquireError> {
-        Ok(Self {
+        let leadership = Self {
             lease: lease?,
             ttl,
+            wanted: AtomicU64::new(0),
             announcer: Announcer(election.clone()),
-        })
+        };
+        leadership.extend(ttl);
+        Ok(leadership)
+    }
+
+    /// Has the manager make up for the part of `ttl` that its authority cuts off.
+    fn extend(&self, ttl: Duration) {
+        let locks = &self.announcer.0.locks;
+        if locks.engine().time.has_limit() {
+            let wanted = locks.now().saturating_add(ttl).as_nanos();
+            // The manager keeps the last request, and a shorter one must not replace a longer one.
+            if self.wanted.fetch_max(wanted, Ordering::Relaxed) < wanted {
+                self.lease.extend(ttl);
+            }
+        }
     }
 
     /// Returns the owner that leads.
@@ -333,6 +351,9 @@ impl Leadership {
     /// Never shortens the term. Call it at least three times in a TTL. Costs as much as
     /// [`Lease::renew`].
     ///
+    /// The deadline is never beyond the manager's [authority](crate::reservation). The manager then
+    /// extends it with each renewal of the authority, until the TTL is reached.
+    ///
     /// # Errors
     ///
     /// [`RenewError::Expired`] if the term is over. Stop leading, and campaign again.
@@ -347,7 +368,7 @@ impl Leadership {
     ///
     /// Those of [`Lease::renew`].
     pub fn renew(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
-        self.lease.renew(ttl)
+        self.lease.renew(ttl).inspect(|_| self.extend(ttl))
     }
 
     /// Returns a future that resolves when the term is over, to the way in which it ended; see

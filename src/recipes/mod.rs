@@ -1,7 +1,7 @@
 //! Recipes for common uses of leases: leader election, shard ownership, a lock on a majority of nodes, and operations
 //! that run once.
 //!
-//! All use the public interface of [`LockManager`], so each is also an example for a recipe of
+//! All are built on the leases of a [`LockManager`], so each is also an example for a recipe of
 //! your own. Their values own a handle of the manager: they can be stored, sent to other threads
 //! and held across `.await`, and they keep the manager running.
 //!

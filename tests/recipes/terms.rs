@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use tenure::recipes::Once;
+use tenure::recipes::{Election, Once, ShardPool};
 
 use crate::ledger::{Ledger, TERM, TTL};
 use crate::{Task, work};
@@ -43,4 +43,57 @@ fn an_operation_can_renew_its_lease_beyond_its_ttl() {
     });
     assert_eq!(done, Ok(()));
     assert!(locks.is_empty());
+}
+
+#[test]
+fn a_leader_stays_with_three_keep_alives_in_a_ttl() {
+    let ledger = Ledger::new();
+    let locks = ledger.manager(Some(TERM), 1_000);
+    let election = Election::new(&locks, "leader");
+    let leader = election
+        .campaign(1, TTL)
+        .lock_delay(TERM)
+        .try_now()
+        .unwrap();
+    let lost = leader.lost();
+    for _ in 0..6 {
+        ledger.pass(TTL / 3, &[&locks]);
+        leader.keep_alive().unwrap();
+    }
+    leader.renew(SECOND).unwrap();
+    ledger.pass(TTL / 2, &[&locks]);
+    assert!(leader.is_leader(), "a renewal never shortens");
+    ledger.pass(TTL / 2 + SECOND, &[&locks]);
+    assert_eq!(lost.now(), Some(tenure::Loss::Expired));
+    assert!(
+        election.campaign(2, TTL).try_now().is_err(),
+        "its lock-delay"
+    );
+
+    ledger.pass(TERM, &[&locks]);
+    for owner in 2..4 {
+        let next = election
+            .campaign(owner, TTL)
+            .lock_delay(TERM)
+            .try_now()
+            .unwrap();
+        ledger.pass(TTL / 3, &[&locks]);
+        next.resign().unwrap();
+    }
+}
+
+#[test]
+fn a_member_stays_with_three_keep_alives_in_a_ttl() {
+    let ledger = Ledger::new();
+    let locks = ledger.manager(Some(TERM), 1_000);
+    let pool = ShardPool::new(&locks, "orders", 1);
+    let mut member = pool.join(1, TTL).unwrap();
+    member.rebalance().unwrap();
+    for _ in 0..6 {
+        ledger.pass(TTL / 3, &[&locks]);
+        member.keep_alive().unwrap();
+        assert!(pool.owner(0).is_some());
+    }
+    ledger.pass(TTL + SECOND, &[&locks]);
+    assert!(pool.owner(0).is_none());
 }

@@ -233,18 +233,11 @@ impl<T> Once<T> {
         }
     }
 
-    /// Gives an operation that is about to begin its whole TTL.
-    ///
-    /// If a term cuts the lease short, returns a second entry of it, which the manager renews. (With `auto_renew` on
-    /// the lease itself, the operation could not renew it beyond the TTL.)
-    fn prolong(&self, lease: &Lease<'_>) -> Option<Lease<'_>> {
-        let wanted = self.locks.now().saturating_add(self.ttl);
-        if lease.renew(self.ttl).ok()? >= wanted {
-            return None;
+    /// Gives an operation that is about to begin its whole TTL, also if a term is shorter.
+    fn prolong(&self, lease: &Lease<'_>) {
+        if lease.renew(self.ttl).is_ok() {
+            lease.extend(self.ttl);
         }
-        let entry = self.locks.acquire(lease.key(), lease.owner(), self.ttl);
-        let entry = entry.reentrant().auto_renew(self.ttl).try_now().ok()?;
-        (entry.token() == lease.token()).then_some(entry)
     }
 
     fn key(&self, key: &str) -> Key {
@@ -317,11 +310,11 @@ impl<T: Clone> Once<T> {
             let lease = if blocks { turn.wait() } else { turn.await };
             lease.map_err(OnceError::Acquire)
         };
-        let (lease, _prolonged, run) = loop {
+        let (lease, run) = loop {
             let lease = turn().await?;
-            let prolonged = self.prolong(&lease);
+            self.prolong(&lease);
             if let Some(run) = Run::begin(self, key, lease.token())? {
-                break (lease, prolonged, run);
+                break (lease, run);
             }
             if let Some(outcome) = self.known(key) {
                 return outcome;

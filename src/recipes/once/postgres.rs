@@ -138,7 +138,7 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
                     .await;
                 return self.outcome_of(&row.map_err(failed)?);
             }
-            let _prolonged = self.prolong(&lease);
+            self.prolong(&lease);
             if !lease.is_live() && new_turns.next().is_some() {
                 continue;
             }

@@ -126,7 +126,7 @@ impl<T: FromSql + ToSql> Once<T> {
             if let Some(outcome) = self.find(&transaction, key)? {
                 return Ok(outcome);
             }
-            let _prolonged = self.prolong(&lease);
+            self.prolong(&lease);
             if !lease.is_live() && new_turns.next().is_some() {
                 continue;
             }
