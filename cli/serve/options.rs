@@ -66,7 +66,7 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE", env = "TENURE_UNIX_SOCKET")]
     #[serde(default, deserialize_with = "values::path")]
     pub(super) unix_socket: Option<PathBuf>,
-    /// The permissions of that socket, in octal [default: 600, or 660 if the umask lets the group write]
+    /// The permissions of that socket, in octal [default: by the umask]
     #[cfg(unix)]
     #[arg(long, value_name = "MODE", env = "TENURE_UNIX_SOCKET_MODE")]
     #[serde(default, deserialize_with = "values::mode")]

@@ -57,10 +57,10 @@ fn listen(path: &Path, mode: Option<u32>) -> io::Result<Socket> {
     }
     let socket = socket2::Socket::new(Domain::UNIX, Type::STREAM, None)?;
     socket.bind(&SockAddr::unix(path)?)?;
-    let umask_admits_group = fs::metadata(path)?.permissions().mode() & 0o020 != 0;
-    let mode = mode.unwrap_or(if umask_admits_group { 0o660 } else { 0o600 });
     // Before `listen`, so that no client connects while the mode is wider.
-    fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
+    if let Some(mode) = mode {
+        fs::set_permissions(path, fs::Permissions::from_mode(mode))?;
+    }
     socket.listen(BACKLOG)?;
     socket.set_nonblocking(true)?;
     Ok(Socket {

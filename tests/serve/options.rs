@@ -198,7 +198,6 @@ fn a_doubt_about_credentials_stops_the_start() {
         ("[server]\npassword = 'hunter2'", "no sections"),
         ("config = 'passwords.toml'", "can't include"),
         ("user = 'a:1'\nusers = 'b:2'", "the same option"),
-        ("user = ['a:1', 'a:hunter2']", "the same name"),
         ("user = 'default:1'\npassword = 'hunter2'", "`default`"),
         ("tls-key = 'key.pem'", "--tls-cert is required"),
     ] {
@@ -212,6 +211,18 @@ fn a_doubt_about_credentials_stops_the_start() {
         .exits(2, "the same option");
     variable("TENURE_TLS_CERT", "cert.pem").exits(2, "--tls-key is required");
     variable("TENURE_CONFIG", "").exits(2, "empty");
+}
+
+#[test]
+fn a_user_can_have_two_passwords_during_a_rotation() {
+    let mut launch = file("user = ['a:old', 'a:new']");
+    let server = launch.start();
+    for password in ["old", "new"] {
+        assert_eq!(
+            server.client().ask(&format!("AUTH a {password}")),
+            text("OK")
+        );
+    }
 }
 
 #[test]
@@ -425,10 +436,10 @@ fn the_store_can_be_a_connection_string() {
 }
 
 #[test]
-fn the_socket_is_closed_to_other_users_unless_its_mode_is_given() {
+fn the_socket_follows_the_umask_unless_its_mode_is_given() {
     for (umask, line, mode) in [
-        ("000", "", 0o660),
-        ("022", "", 0o600),
+        ("000", "unix-socket-mode = 0o660", 0o660),
+        ("022", "", 0o755),
         ("077", "unix-socket-mode = 0o666", 0o666),
     ] {
         let mut launch = Launch::after(&format!("umask {umask}"))

@@ -1,6 +1,5 @@
 //! Users and passwords. No error quotes a value, or a name: that may be a password in the wrong place.
 
-use std::collections::HashSet;
 use std::fmt;
 use std::str::FromStr;
 
@@ -62,18 +61,11 @@ impl FromStr for User {
     }
 }
 
+/// A name may be repeated: a user has two passwords while its clients change over.
 pub(super) fn users<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Vec<User>>, D::Error> {
     let texts = Vec::<String>::deserialize(from)?;
-    let mut names = HashSet::new();
-    let mut parse = |text: &str| {
-        let user: User = text.parse()?;
-        if !names.insert(user.name.clone()) {
-            return Err("an earlier user has the same name: keep one of them".to_owned());
-        }
-        Ok(user)
-    };
     let users = texts.iter().zip(1..).map(|(text, number)| {
-        parse(text).map_err(|cause| {
+        text.parse::<User>().map_err(|cause| {
             de::Error::custom(format!("user {number} of {}: {cause}", texts.len()))
         })
     });
