@@ -13,6 +13,8 @@
 //! - It pins the locks that it watches or names, so that none expires between the check and a command. Clients take a
 //!   successful `EXEC` as proof that their `PEXPIRE` has renewed the lock.
 //! - Its changes are one frame of the journal.
+//!
+//! `tests/model/clusters/transaction.pml` fails if one of them is left out.
 
 use std::collections::HashMap;
 use std::mem::take;

@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
-# Verifies the protocols of clusters: quorum*.pml are those of recipes::Quorum, hand_over.pml that of a shard that moves. Then
-# breaks one step at a time: each of those has to fail. One PASS or FAIL line for each; exits nonzero on any surprise.
+# Verifies the protocols of clusters and their servers: quorum*.pml are those of recipes::Quorum, hand_over.pml that of a
+# shard that moves, transaction.pml that of EXEC. Then breaks one step at a time: each of those has to fail. One PASS or
+# FAIL line for each; exits nonzero on any surprise.
 # Needs spin and gcc. With FULL=1, also the runs that take minutes. ONLY=regex selects by name.
 set -uo pipefail
 cd "$(dirname "$0")"
@@ -73,6 +74,12 @@ check fails M_locks_of_later_openings_are_removed -DN=2 -DOPENINGS=4 -DREMOVE_AL
 check fails M_locks_without_the_number_of_their_opening -DN=2 -DOPENINGS=4 -DUNNUMBERED
 check fails M_served_before_the_store_confirms -DN=2 -DOPENINGS=4 -DUNCONFIRMED
 check fails M_resigns_before_it_leaves_the_locks -DN=2 -DOPENINGS=4 -DRESIGNS_FIRST
+
+model=transaction
+check holds exec
+for step in GATE PIN FRAME WAIT PAUSE; do
+    check fails "M_exec_without_${step,,}" "-DNO_$step"
+done
 
 [ "$runs" -gt 0 ] || { echo 'FAIL nothing was run'; bad=1; }
 exit "$bad"
