@@ -176,6 +176,32 @@ fn a_node_may_lose_its_lease_unless_another_client_gets_the_lock() {
     }
 }
 
+/// I4.
+#[test]
+fn a_silent_node_is_no_witness_after_another_has_lost_its_lease() {
+    for (revoked, at_last) in [(1..2, Ok(())), (0..2, Err(QuorumError::Lost))] {
+        let (quorum, nodes) = quorum_of(managers(3));
+        let mut lease = quorum.try_acquire(NAME, TTL).wait().unwrap();
+        for node in &nodes[revoked] {
+            node.locks.revoke(NAME).unwrap();
+        }
+        let other = quorum.try_acquire(NAME, TTL).wait();
+        assert_eq!(
+            other.map(|it| it.release().wait()).is_ok(),
+            at_last.is_err()
+        );
+        nodes[0].set(Link::Down);
+        let deadline = lease.deadline();
+        for _ in 0..2 {
+            let renewed = lease.renew().wait();
+            assert!(matches!(renewed, Err(QuorumError::Unavailable { .. })));
+        }
+        assert_eq!(lease.deadline(), deadline);
+        nodes[0].set(Link::Up);
+        assert_eq!(lease.renew().wait(), at_last);
+    }
+}
+
 #[test]
 fn a_node_may_die_between_the_two_rounds() {
     let (quorum, nodes) = quorum_of(managers(3));

@@ -180,6 +180,22 @@ fn a_server_that_was_down_at_the_start_takes_part_when_it_is_back() {
     assert!(next.token() > token, "I2");
 }
 
+/// I4.
+#[test]
+fn a_dead_server_does_not_hide_that_another_client_has_had_the_lock() {
+    let mut three = Three::start(&[]);
+    let quorum = three.quorum();
+    let mut lock = three.run(quorum.try_acquire("a", LONG)).expect("free");
+    three.run(lock.renew()).expect("all take part now");
+    for server in &three.servers[..2] {
+        server.client().ask("DEL a");
+    }
+    let other = three.run(quorum.try_acquire("a", LONG)).expect("deleted");
+    three.run(other.release());
+    three.servers.remove(0).kill();
+    assert!(three.run(lock.renew()).is_err());
+}
+
 #[test]
 fn connections_that_were_closed_as_idle_are_replaced() {
     let three = Three::start(&["--idle-timeout", "2"]);

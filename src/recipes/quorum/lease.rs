@@ -13,6 +13,9 @@
 //! | `Unknown` | `find`, then `renew` | if it renews | `Out` if it has no lease |
 //! | `Out` | `acquire` | if its token is not above the lock's: a later holder would have raised it | |
 //!
+//! If a member has lost its lease early, silent members may have lost theirs too. They are no witnesses until that node
+//! finds its lease or is a member again. A renewal that needs them fails with `Unavailable`.
+//!
 //! Only a renewal that succeeds makes members of the nodes that have answered it. Renewals raise no counter, since a
 //! majority has the token for ever. `tests/model/clusters/quorum_renewal.pml` checks both conditions.
 
@@ -46,7 +49,7 @@ impl<N: Node> QuorumLease<N> {
     ) -> Option<Self> {
         let parts = answers.iter().map(|answer| match answer {
             Some(Ok(grant)) => Part::Member(*grant),
-            _ => Part::Unknown,
+            _ => Part::Unknown { lost_early: false },
         });
         let lease = Self {
             quorum: quorum.clone(),
@@ -88,12 +91,15 @@ impl<N: Node> QuorumLease<N> {
     /// lock take the place of those that have failed. It waits for a majority until the deadline, and for the other
     /// nodes [briefly](Quorum#nodes-that-hang).
     ///
+    /// A node that has crashed and is back has lost its lease. If only a bare majority had granted the lock, the lock
+    /// may be lost with it. A lease that was revoked at a node that is now silent may go unnoticed.
+    ///
     /// # Errors
     ///
     /// - [`Lost`](QuorumError::Lost) if the deadline has passed, or another client may have had the lock. The nodes
     ///   have released the rest of it.
-    /// - [`Unavailable`](QuorumError::Unavailable) if too few nodes work. The lock lasts until its deadline, and may be
-    ///   renewed until then.
+    /// - [`Unavailable`](QuorumError::Unavailable) if too few nodes work, or if one has lost its lease and only a
+    ///   silent one could rule out another holder. The deadline stays, and the lock may be renewed until then.
     ///
     /// # Cancel safety
     ///
@@ -130,15 +136,21 @@ impl<N: Node> QuorumLease<N> {
             .await;
 
         let grants = || answers.iter().map(|it| it.as_ref()?.as_ref().ok().copied());
-        let parts = self.parts.iter().zip(grants());
-        if parts
-            .filter(|(part, grant)| renewal.is_witness(**part, *grant))
-            .count()
-            < majority
-        {
+        let (mut witnesses, mut silent, mut has_doubt) = (0, 0, false);
+        for (part, grant) in self.parts.iter().zip(grants()) {
+            match (*part, grant) {
+                (Part::Member(_) | Part::Unknown { .. }, Some(_)) => witnesses += 1,
+                (Part::Member(old), None) => silent += usize::from(renewal.began < old.until),
+                (Part::Unknown { lost_early } | Part::Out { lost_early }, new) => {
+                    witnesses += usize::from(new.is_some_and(|new| new.token <= self.token));
+                    has_doubt |= lost_early;
+                }
+            }
+        }
+        if witnesses + silent < majority {
             return Err(QuorumError::Lost);
         }
-        let until = deadline(&answers, majority);
+        let until = deadline(&answers, majority).filter(|_| witnesses >= majority || !has_doubt);
         if let Some(until) = until {
             self.until = self.until.max(until);
             for (part, grant) in self.parts.iter_mut().zip(grants()) {
@@ -165,13 +177,19 @@ impl<N: Node> QuorumLease<N> {
 }
 
 /// What the client knows of its lease at one node.
+///
+/// `lost_early`: the node was a member, and refused to renew a lease that should have lasted.
 #[derive(Clone, Copy, Debug)]
 enum Part {
     Member(Grant),
     /// The node may have a lease whose token the client doesn't know: its answer was late, or it has restarted.
-    Unknown,
+    Unknown {
+        lost_early: bool,
+    },
     /// The node has been without a lease of this claim.
-    Out,
+    Out {
+        lost_early: bool,
+    },
 }
 
 /// What the requests of one renewal have in common.
@@ -193,9 +211,14 @@ impl Renewal<'_> {
     ) -> Result<FencingToken, NodeError> {
         loop {
             let (found, next) = match *part {
-                Part::Member(grant) => (Ok(grant.token), Part::Unknown),
-                Part::Unknown => (node.find(claim).await, Part::Out),
-                Part::Out => return self.timer.retry(self.until, || node.acquire(claim)).await,
+                Part::Member(grant) => {
+                    let lost_early = self.began < grant.until;
+                    (Ok(grant.token), Part::Unknown { lost_early })
+                }
+                Part::Unknown { lost_early } => (node.find(claim).await, Part::Out { lost_early }),
+                Part::Out { .. } => {
+                    return self.timer.retry(self.until, || node.acquire(claim)).await;
+                }
             };
             let renewed = async {
                 let own = found?;
@@ -220,14 +243,5 @@ impl Renewal<'_> {
             return Err(NodeError::Over);
         }
         Ok(Grant::new(own, &claim, self.began))
-    }
-
-    fn is_witness(&self, part: Part, answer: Option<Grant>) -> bool {
-        match (part, answer) {
-            (Part::Member(_) | Part::Unknown, Some(_)) => true,
-            (Part::Member(old), None) => self.began < old.until,
-            (Part::Out, Some(new)) => new.token <= self.token,
-            (Part::Unknown | Part::Out, None) => false,
-        }
     }
 }

@@ -60,7 +60,8 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_
 ///
 /// This is Redlock with a token. The nodes are [`LockManager`](crate::LockManager)s, or [lock
 /// servers](crate::manual::server) (`recipes::Server`, with the feature `quorum-servers`). They don't know of each
-/// other. The lock works while a majority of them does.
+/// other. Locks are granted while a majority of them works. A holder may [lose](QuorumLease::renew) its lock when a
+/// node crashes.
 ///
 /// Every acquisition gets a higher token than all that had succeeded before it began. Pass the token along with each
 /// write, to a resource that rejects lower ones ([`Fenced`](crate::Fenced)).

@@ -5,8 +5,8 @@
  * majority without a lease of the holder, and releases it at once.
  *
  * Checked: no other client gets the lock before the holder's deadline, and no renewal succeeds after one has had it.
- * With REVOKE, leases also end early. Then only the second holds, for renewals that begin later and reach the nodes that
- * have revoked.
+ * With REVOKE, leases also end early. Then only the second holds, for renewals that begin later and reach all members
+ * that have revoked, or know of one that has.
  */
 #define END 3
 #define TTL 2
@@ -20,6 +20,7 @@ bool revoked[3];
 
 mtype part[3];
 byte promised[3];  /* a member's `until` */
+bool lost_early[3];
 byte answer[3];    /* the `until` of this round's answer; 0 for none */
 byte deadline, began;
 bool renews, taken, taken_before;
@@ -49,13 +50,19 @@ bool renews, taken, taken_before;
 #else
 #define AFTER(n) part[n]
 #endif
+#define DOUBT (lost_early[0] || lost_early[1] || lost_early[2])
+#ifdef TRUST_SILENT /* mutation: silent members are witnesses though another has lost its lease */
+#define TRUSTS true
+#else
+#define TRUSTS !DOUBT
+#endif
 #ifdef REVOKE
 #define REVOKES true
 #else
 #define REVOKES false
 #endif
 
-#define WITNESS(n) (answer[n] -> (part[n] != Out || LOW(n)) : (part[n] == Member && began < promised[n]))
+#define WITNESS(n) (answer[n] -> (part[n] != Out || LOW(n)) : (TRUSTS && part[n] == Member && began < promised[n]))
 #define WITNESSES (WITNESS(0) + WITNESS(1) + WITNESS(2))
 #define HIDDEN(n) (revoked[n] && part[n] == Member)
 
@@ -65,11 +72,12 @@ bool renews, taken, taken_before;
         ends[n] = MAX(ends[n], clock + ticks); answer[n] = (is_heard && IN_TIME -> began + HEARD(ticks) : 0) }
 #define NODE(n,m) PROLONG(n,1,true) PROLONG(n,TTL,true) PROLONG(n,TTL,false) \
   :: d_step { renews && !answer[n] && !LIVE(n) && part[n] != Out -> \
+        lost_early[n] = lost_early[n] || began < promised[n]; \
         part[n] = (part[n] == Member -> Unknown : Out); promised[n] = 0; revoked[n] = false } \
   :: d_step { REVOKES && LIVE(n) && !renews -> ends[n] = 0; revoked[n] = (part[n] == Member) } \
   :: atomic { !LIVE(n) && !LIVE(m) -> assert(REVOKES || clock >= deadline); taken = true; high[n] = true; high[m] = true }
 
-#define JOIN(n) if :: answer[n] -> part[n] = Member; promised[n] = answer[n] :: else fi
+#define JOIN(n) if :: answer[n] -> part[n] = Member; promised[n] = answer[n]; lost_early[n] = false :: else fi
 #define CLOSE(n) answer[n] = 0; part[n] = AFTER(n)
 #define CLOSE_ALL CLOSE(0); CLOSE(1); CLOSE(2); renews = false; began = 0; taken_before = false
 #define FOUNDER(n) part[n] = Member; ends[n] = TTL; promised[n] = TTL; high[n] = true
@@ -87,7 +95,7 @@ end:
   NODE(0,1) NODE(1,2) NODE(2,0)
   /* It fails, or is dropped. */
   :: d_step { renews -> CLOSE_ALL }
-  :: atomic { renews && clock < MAJORITY_UNTIL && WITNESSES >= 2 && !(HIDDEN(0) || HIDDEN(1) || HIDDEN(2)) ->
+  :: atomic { renews && clock < MAJORITY_UNTIL && WITNESSES >= 2 && (DOUBT || !(HIDDEN(0) || HIDDEN(1) || HIDDEN(2))) ->
         assert(!(REVOKES -> taken_before : taken));
         d_step { taken = false; deadline = MAX(deadline, MAJORITY_UNTIL); JOIN(0); JOIN(1); JOIN(2); CLOSE_ALL } }
   od
