@@ -5,7 +5,9 @@ mod election;
 #[path = "../reservations/ledger.rs"]
 mod ledger;
 mod once;
+mod once_connections;
 mod once_fingerprints;
+mod once_overlaps;
 mod quorum;
 mod quorum_faults;
 mod shards;

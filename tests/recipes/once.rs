@@ -210,7 +210,7 @@ fn no_run_begins_after_a_success_that_took_longer_than_the_ttl() {
         2,
         "the second began before the first was done"
     );
-    assert_eq!(outcomes, vec![Ok(0); 20]);
+    assert_eq!(outcomes, vec![Ok(1); 20], "it has the higher token");
 }
 
 #[test]
@@ -247,6 +247,10 @@ fn a_rollback_that_the_operation_ignores_leaves_neither_changes_nor_outcome() {
         &[PAY, CONFLICT][..],
         &[CONFLICT, PAY],
         &[PAY, CONFLICT, "BEGIN", PAY],
+        &[PAY, "ROLLBACK", "BEGIN", PAY, "COMMIT"],
+        &[CONFLICT, "INSERT INTO notes VALUES ('paid')"],
+        &[CONFLICT, "DROP TABLE seen"],
+        &[PAY, "COMMIT"],
         &[CONFLICT, "UPDATE seen SET id = 2", "DELETE FROM seen"],
     ] {
         let mut database = Connection::open_in_memory().unwrap();
@@ -268,17 +272,18 @@ fn a_rollback_that_the_operation_ignores_leaves_neither_changes_nor_outcome() {
                 database.query_row(&count, [], |row| row.get(0)).unwrap()
             };
             assert_eq!(count("seen WHERE id = 1"), 1);
+            assert_eq!(count("notes"), 0);
             assert_eq!(
                 count("sqlite_temp_schema"),
                 0,
                 "the connection is as it was"
             );
-            (done.ok(), count(r#""pa""id""#), count("once_outcomes"))
+            (done, count(r#""pa""id""#), count("once_outcomes"))
         };
-        assert_eq!(run(steps), (None, 0, 0), "{steps:?}");
+        assert_eq!(run(steps), (Err(OnceError::RolledBack), 0, 0), "{steps:?}");
         assert_eq!(
             run(&["SAVEPOINT s", PAY, "ROLLBACK TO s", PAY]),
-            (Some(7), 1, 1)
+            (Ok(7), 1, 1)
         );
     }
 }

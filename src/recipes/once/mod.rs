@@ -6,8 +6,6 @@
 mod outcomes;
 pub mod postgres;
 pub mod sqlite;
-#[cfg(feature = "sqlite")]
-mod sqlite_guard;
 
 use std::fmt;
 use std::sync::Arc;
@@ -49,9 +47,10 @@ type Fingerprint = Arc<[u8]>;
 /// resource that rejects lower ones ([`Fenced`](crate::Fenced)). Or [renew](Lease::renew) the lease while the operation
 /// runs, each time a third of the [remaining](Lease::remaining) time has passed.
 ///
-/// No operation begins after one has succeeded, however late. If a later one is under way and succeeds within its
-/// lease, all callers get that one's outcome, since its writes have the higher token. Otherwise the late success
-/// counts.
+/// No operation begins after one has succeeded, however late. The success with the highest token counts, as its writes
+/// do at the resource. So callers wait for later operations that are under way, even if their leases are over: for as
+/// long again as the success took, plus one or two TTLs. Then they fail with
+/// [`StillRunning`](OnceError::StillRunning).
 ///
 /// If the manager's authority has a term that is shorter than the TTL, the manager renews the lease up to the TTL.
 ///
@@ -91,6 +90,8 @@ pub struct Once<T> {
     ttl: Duration,
     kept: Duration,
     fingerprint: Option<Fingerprint>,
+    #[cfg(feature = "sqlite")]
+    keeps_commit_hook: bool,
     outcomes: Arc<Mutex<Outcomes<T>>>,
 }
 
@@ -102,6 +103,8 @@ impl<T> Clone for Once<T> {
             ttl: self.ttl,
             kept: self.kept,
             fingerprint: self.fingerprint.clone(),
+            #[cfg(feature = "sqlite")]
+            keeps_commit_hook: self.keeps_commit_hook,
             outcomes: Arc::clone(&self.outcomes),
         }
     }
@@ -125,10 +128,10 @@ pub enum OnceError<E> {
     Failed(E),
     /// The lease that keeps other callers out could not be acquired.
     Acquire(AcquireError),
-    /// The operation took longer than its lease. Another caller has begun anew meanwhile, and has failed.
+    /// The operation took longer than its lease. Another caller has begun anew meanwhile, and has failed or hangs.
     ///
-    /// That run may have overwritten a part of this one's writes. This one's outcome is kept, so the next call returns
-    /// it and runs nothing.
+    /// That run may have overwritten a part of this one's writes. The next call runs nothing, and returns the outcome
+    /// of the success with the highest token.
     Overtaken {
         /// The token of the lease that was over.
         token: FencingToken,
@@ -138,6 +141,9 @@ pub enum OnceError<E> {
     /// The operation has returned `Ok`, but its transaction had been rolled back. Nothing is kept, so the next call
     /// runs it again.
     RolledBack,
+    /// An operation has succeeded, but one with a higher token is overdue and may still replace its outcome. This call
+    /// has run nothing. Calls with this key fail until that operation ends, or its future is dropped.
+    StillRunning,
 }
 
 impl<E: fmt::Display> fmt::Display for OnceError<E> {
@@ -155,6 +161,10 @@ impl<E: fmt::Display> fmt::Display for OnceError<E> {
             Self::KeyReused => f.write_str(
                 "the idempotency key was used for another request: give each request a key of its own",
             ),
+            Self::StillRunning => f.write_str(
+                "the operation has succeeded, but a later run that may replace its outcome has not ended: call again \
+                 later, and give the operation a timeout",
+            ),
             Self::RolledBack => f.write_str(
                 "the transaction was rolled back while the operation went on: let the operation return the errors of \
                  its statements, and call again",
@@ -168,7 +178,9 @@ impl<E: std::error::Error + 'static> std::error::Error for OnceError<E> {
         match self {
             Self::Failed(error) => Some(error),
             Self::Acquire(error) => Some(error),
-            Self::Overtaken { .. } | Self::KeyReused | Self::RolledBack => None,
+            Self::Overtaken { .. } | Self::KeyReused | Self::RolledBack | Self::StillRunning => {
+                None
+            }
         }
     }
 }
@@ -186,6 +198,8 @@ impl<T> Once<T> {
             ttl,
             kept: KEPT,
             fingerprint: None,
+            #[cfg(feature = "sqlite")]
+            keeps_commit_hook: false,
             outcomes: Arc::new(Mutex::new(Outcomes::new())),
         }
     }
@@ -306,9 +320,17 @@ impl<T: Clone> Once<T> {
             return outcome;
         }
         let turn = async || {
-            let turn = self.turn(key);
-            let lease = if blocks { turn.wait() } else { turn.await };
-            lease.map_err(OnceError::Acquire)
+            // Kept while this caller queues again; see `outcomes.rs`.
+            let mut kept = None;
+            loop {
+                let turn = self.turn(key);
+                let lease = if blocks { turn.wait() } else { turn.await };
+                let lease = lease.map_err(OnceError::Acquire)?;
+                if !self.must_wait(key, lease.token())? {
+                    return Ok(lease);
+                }
+                drop(kept.replace(lease));
+            }
         };
         let (lease, run) = loop {
             let lease = turn().await?;
@@ -321,11 +343,13 @@ impl<T: Clone> Once<T> {
             }
         };
         let outcome = operation(&lease).await.map_err(OnceError::Failed)?;
-        if let Some(outcome) = run.finish(outcome) {
+        run.finish(outcome);
+        if let Some(outcome) = run.answer() {
             return outcome;
         }
-        // A later run is under way. If this caller can't wait for it, its own success counts.
+        // A later run is under way.
         let _turn = turn().await;
-        run.conclude()
+        let token = lease.token();
+        run.answer().unwrap_or(Err(OnceError::Overtaken { token }))
     }
 }

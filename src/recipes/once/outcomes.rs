@@ -1,14 +1,16 @@
 //! Outcomes in memory. One mutex guards them, so each event below is one step.
 //!
-//! A key has a *newest run* while the operation with the highest token is under way, and a *success* once any operation
-//! has succeeded. Callers see only a final success.
+//! A key keeps the success with the highest token. It is *provisional* while a run with a higher token is under way,
+//! with or without a lease, and *final* after that. Callers see only a final success.
 //!
-//! | newest run | success | a higher token arrives | the newest run succeeds | it fails | an older run succeeds |
-//! |---|---|---|---|---|---|
-//! | no | no | it runs | | | final |
-//! | yes | no | it runs | final | the key is forgotten | provisional |
-//! | yes | provisional | final; it does not run | replaced, and final | final | no change |
-//! | no | final | it does not run | | | no change |
+//! | success | a caller gets the lease | a run succeeds | a run ends in any way |
+//! |---|---|---|---|
+//! | none | it runs | provisional | the key is forgotten with its last run |
+//! | provisional | it waits, or fails after the timeout | replaced, if the token is higher | final, if no higher token runs |
+//! | final | it gets the outcome | no change | no change |
+//!
+//! A caller waits by keeping the key's lease and queuing for the next one. So a caller looks at the timeout each time
+//! that lease expires. The run that makes the success final releases the lease, which wakes the queue.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -16,44 +18,63 @@ use super::{Fingerprint, Once, OnceError};
 use crate::{FencingToken, Key, Timestamp};
 
 pub(super) struct Outcomes<T> {
-    /// The token and the fingerprint of each key's newest run.
-    newest: HashMap<Key, (FencingToken, Option<Fingerprint>)>,
+    runs: HashMap<Key, Runs>,
     successes: HashMap<Key, Success<T>>,
     /// When final successes are forgotten.
     ends: BTreeSet<(Timestamp, Key)>,
 }
 
+/// Exists while a run of the key is under way.
+#[derive(Default)]
+struct Runs {
+    tokens: BTreeSet<FencingToken>,
+    /// The highest token that has begun. Its run may have ended.
+    newest: Option<FencingToken>,
+    /// That of the first run that had one.
+    fingerprint: Option<Fingerprint>,
+    /// The lease of the caller that waits for the success to become final.
+    waiter: Option<FencingToken>,
+}
+
 struct Success<T> {
     outcome: T,
+    token: FencingToken,
     fingerprint: Option<Fingerprint>,
     /// `None` while it is provisional.
     until: Option<Timestamp>,
-    /// A run with a higher token has failed.
+    /// When callers stop waiting for it to become final.
+    timeout: Timestamp,
+    /// A run with a higher token has begun.
     is_overtaken: bool,
 }
 
 impl<T> Outcomes<T> {
     pub(super) fn new() -> Self {
         Self {
-            newest: HashMap::new(),
+            runs: HashMap::new(),
             successes: HashMap::new(),
             ends: BTreeSet::new(),
         }
     }
 
-    fn newest(&self, key: Key) -> Option<FencingToken> {
-        self.newest.get(&key).map(|(token, _)| *token)
+    /// The key's success, unless a run may still replace it.
+    fn winner(&mut self, key: Key) -> Option<&mut Success<T>> {
+        let highest = self.runs.get(&key).and_then(|runs| runs.tokens.last());
+        let success = self.successes.get_mut(&key)?;
+        (highest <= Some(&success.token)).then_some(success)
     }
 
-    /// Makes the key's success final, if it has one, and returns it.
-    fn settle(&mut self, key: Key, until: Timestamp) -> Option<&mut Success<T>> {
-        let success = self.successes.get_mut(&key)?;
-        if success.until.is_none() {
-            success.until = Some(until);
-            self.ends.insert((until, key));
-            self.newest.remove(&key);
+    /// Ends a run. If that makes a success final, it is kept `until` then, and the waiter's lease is returned.
+    fn end(&mut self, key: Key, token: FencingToken, until: Timestamp) -> Option<FencingToken> {
+        let runs = self.runs.get_mut(&key)?;
+        let waiter = runs.waiter;
+        runs.tokens.remove(&token);
+        if runs.tokens.is_empty() {
+            self.runs.remove(&key);
         }
-        Some(success)
+        self.winner(key).filter(|it| it.until.is_none())?.until = Some(until);
+        self.ends.insert((until, key));
+        waiter
     }
 
     /// Forgets what was kept for long enough.
@@ -76,6 +97,22 @@ impl<T: Clone> Once<T> {
         (now < success.until?).then(|| self.answer(success))
     }
 
+    /// Whether the key has a provisional success. If so, the lease of `token` is released when that becomes final.
+    pub(super) fn must_wait<E>(&self, key: Key, token: FencingToken) -> Result<bool, OnceError<E>> {
+        let now = self.locks.now();
+        let outcomes = &mut *self.outcomes.lock();
+        let provisional = outcomes.successes.get(&key).filter(|it| it.until.is_none());
+        let Some((success, runs)) = provisional.zip(outcomes.runs.get_mut(&key)) else {
+            return Ok(false);
+        };
+        self.check(runs.fingerprint.as_deref())?;
+        if success.timeout <= now {
+            return Err(OnceError::StillRunning);
+        }
+        runs.waiter = runs.waiter.max(Some(token));
+        Ok(true)
+    }
+
     fn answer<E>(&self, success: &Success<T>) -> Result<T, OnceError<E>> {
         self.check(success.fingerprint.as_deref())?;
         Ok(success.outcome.clone())
@@ -87,13 +124,7 @@ pub(super) struct Run<'o, T> {
     once: &'o Once<T>,
     key: Key,
     token: FencingToken,
-}
-
-impl<T> Run<'_, T> {
-    /// Until when a success is kept that becomes final now.
-    fn until(&self) -> Timestamp {
-        self.once.locks.now().saturating_add(self.once.kept)
-    }
+    began: Timestamp,
 }
 
 impl<'o, T: Clone> Run<'o, T> {
@@ -103,66 +134,69 @@ impl<'o, T: Clone> Run<'o, T> {
         key: Key,
         token: FencingToken,
     ) -> Result<Option<Self>, OnceError<E>> {
-        let now = once.locks.now();
+        let began = once.locks.now();
         let mut outcomes = once.outcomes.lock();
-        outcomes.forget(now);
-        if outcomes.newest(key) > Some(token)
-            || outcomes
-                .settle(key, now.saturating_add(once.kept))
-                .is_some()
-        {
+        outcomes.forget(began);
+        if outcomes.successes.contains_key(&key) {
             return Ok(None);
         }
-        if let Some((_, fingerprint)) = outcomes.newest.get(&key) {
-            once.check(fingerprint.as_deref())?;
+        let runs = outcomes.runs.entry(key).or_default();
+        if runs.newest > Some(token) {
+            return Ok(None);
         }
-        outcomes
-            .newest
-            .insert(key, (token, once.fingerprint.clone()));
-        Ok(Some(Self { once, key, token }))
+        once.check(runs.fingerprint.as_deref())?;
+        if runs.fingerprint.is_none() {
+            runs.fingerprint.clone_from(&once.fingerprint);
+        }
+        runs.newest = Some(token);
+        runs.tokens.insert(token);
+        Ok(Some(Self {
+            once,
+            key,
+            token,
+            began,
+        }))
     }
 
-    /// Notes the success, and returns the caller's answer; `None` while a later run is under way.
-    pub(super) fn finish<E>(&self, outcome: T) -> Option<Result<T, OnceError<E>>> {
-        let until = self.until();
+    /// Notes the success, unless there is one with a higher token.
+    pub(super) fn finish(&self, outcome: T) {
+        let now = self.once.locks.now();
+        // Later runs have begun by now, and are likely to take as long as this one.
+        let expected = now.saturating_add(now.saturating_duration_since(self.began));
         let mut outcomes = self.once.outcomes.lock();
-        let newest = outcomes.newest(self.key);
-        let is_newest = newest == Some(self.token);
-        if is_newest || !outcomes.successes.contains_key(&self.key) {
+        if outcomes.successes.get(&self.key).map(|it| it.token) < Some(self.token) {
+            let newest = outcomes.runs.get(&self.key).and_then(|runs| runs.newest);
             let success = Success {
                 outcome,
+                token: self.token,
                 fingerprint: self.once.fingerprint.clone(),
                 until: None,
-                is_overtaken: newest.is_none(),
+                timeout: expected.saturating_add(self.once.ttl),
+                is_overtaken: newest > Some(self.token),
             };
             outcomes.successes.insert(self.key, success);
         }
-        (is_newest || newest.is_none()).then(|| self.settle(&mut outcomes, until))
     }
 
-    /// The caller's answer, after it has waited for the lease of the later run.
-    pub(super) fn conclude<E>(&self) -> Result<T, OnceError<E>> {
-        let until = self.until();
-        self.settle(&mut self.once.outcomes.lock(), until)
-    }
-
-    fn settle<E>(&self, outcomes: &mut Outcomes<T>, until: Timestamp) -> Result<T, OnceError<E>> {
-        match outcomes.settle(self.key, until) {
-            Some(success) if !success.is_overtaken => self.once.answer(success),
-            _ => Err(OnceError::Overtaken { token: self.token }),
-        }
+    /// The answer to the caller of a run that has finished; `None` while a later run may replace the success.
+    pub(super) fn answer<E>(&self) -> Option<Result<T, OnceError<E>>> {
+        let mut outcomes = self.once.outcomes.lock();
+        let success = outcomes.winner(self.key)?;
+        Some(if success.is_overtaken {
+            Err(OnceError::Overtaken { token: self.token })
+        } else {
+            self.once.answer(success)
+        })
     }
 }
 
 impl<T> Drop for Run<'_, T> {
     fn drop(&mut self) {
-        let until = self.until();
-        let mut outcomes = self.once.outcomes.lock();
-        if outcomes.newest(self.key) == Some(self.token) {
-            outcomes.newest.remove(&self.key);
-            if let Some(success) = outcomes.settle(self.key, until) {
-                success.is_overtaken = true;
-            }
+        let until = self.once.locks.now().saturating_add(self.once.kept);
+        let waiter = self.once.outcomes.lock().end(self.key, self.token, until);
+        if let Some(waiter) = waiter {
+            // If it has expired, the queue has been woken already.
+            let _ = self.once.locks.release(self.key, waiter);
         }
     }
 }

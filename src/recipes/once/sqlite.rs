@@ -9,12 +9,13 @@
 //! To forget outcomes, delete rows: `DELETE FROM once_outcomes WHERE at < unixepoch() - 30 * 86400`.
 
 #[cfg(feature = "sqlite")]
-use rusqlite::types::FromSql;
-#[cfg(feature = "sqlite")]
-use rusqlite::{Connection, Error, ToSql, Transaction, params};
+use std::sync::Arc;
 
 #[cfg(feature = "sqlite")]
-use super::sqlite_guard::RollbackGuard;
+use rusqlite::types::FromSql;
+#[cfg(feature = "sqlite")]
+use rusqlite::{Connection, Error, ErrorCode, ToSql, Transaction, TransactionBehavior, params};
+
 #[cfg(feature = "sqlite")]
 use super::{NEW_TURNS, Once, OnceError};
 #[cfg(feature = "sqlite")]
@@ -65,6 +66,16 @@ pub fn add_fingerprint(connection: &Connection) -> Result<(), Error> {
 
 #[cfg(feature = "sqlite")]
 impl<T: FromSql + ToSql> Once<T> {
+    /// Has [`run_in_sqlite`](Self::run_in_sqlite) leave the connection's commit hook alone. Needs the feature `sqlite`.
+    ///
+    /// A rollback is still detected, and no outcome is kept. But if the operation goes on after it, SQLite commits its
+    /// further writes, and does so again at each retry. So let the operation return the errors of its statements.
+    #[must_use]
+    pub fn keep_commit_hook(mut self) -> Self {
+        self.keeps_commit_hook = true;
+        self
+    }
+
     /// Runs the operation in a transaction that also keeps its outcome, in the table [`CREATE_TABLE`]. Needs the
     /// feature `sqlite`.
     ///
@@ -74,9 +85,10 @@ impl<T: FromSql + ToSql> Once<T> {
     /// Callers of this manager wait without a transaction. Blocks the thread.
     ///
     /// Some errors, such as those of `ON CONFLICT ROLLBACK`, end the whole transaction. If the operation goes on after
-    /// one, its further writes to ordinary tables fail; those to virtual tables and to the schema don't. For this, a
-    /// call that runs the operation creates three temporary triggers for each table, and drops them again: its cost
-    /// grows with the number of tables. The operation must not send `COMMIT`.
+    /// one, a commit hook refuses its further writes, and the call fails. The operation must not send `COMMIT`.
+    ///
+    /// **The call replaces the connection's commit hook**, and leaves it without one. If you have a hook of your own,
+    /// use [`keep_commit_hook`](Self::keep_commit_hook).
     ///
     /// # Errors
     ///
@@ -120,8 +132,14 @@ impl<T: FromSql + ToSql> Once<T> {
             if let Some(outcome) = self.find(connection, key)? {
                 return Ok(outcome);
             }
-            let guard = RollbackGuard::new(connection).map_err(failed)?;
-            let transaction = guard.begin().map_err(failed)?;
+            let running = Arc::new(());
+            let veto = CommitVeto::new(connection, (!self.keeps_commit_hook).then_some(&running));
+            let veto = veto.map_err(failed)?;
+            // It writes at the end in any case, and must not have read what another process changes until then.
+            let transaction = veto
+                .connection
+                .transaction_with_behavior(TransactionBehavior::Immediate);
+            let transaction = transaction.map_err(failed)?;
             // Another process may have been first.
             if let Some(outcome) = self.find(&transaction, key)? {
                 return Ok(outcome);
@@ -130,10 +148,18 @@ impl<T: FromSql + ToSql> Once<T> {
             if !lease.is_live() && new_turns.next().is_some() {
                 continue;
             }
+            transaction
+                .execute_batch("SAVEPOINT tenure_once")
+                .map_err(failed)?;
             let outcome = operation(&transaction, &lease).map_err(OnceError::Failed)?;
-            if guard.was_rolled_back().map_err(failed)? {
-                return Err(OnceError::RolledBack);
+            match transaction.execute_batch("RELEASE tenure_once") {
+                // "No such savepoint": it has ended with its transaction, even if another one has begun.
+                Err(error) if error.sqlite_error_code() == Some(ErrorCode::Unknown) => {
+                    return Err(OnceError::RolledBack);
+                }
+                released => released.map_err(failed)?,
             }
+            drop(running);
             let (name, token) = (&*self.name, lease.token().as_i64());
             let kept = match self.fingerprint.as_deref() {
                 Some(own) => transaction.execute(
@@ -169,5 +195,40 @@ impl<T: FromSql + ToSql> Once<T> {
             self.check(stored.as_deref())?;
         }
         row.get(0).map(Some).map_err(failed)
+    }
+}
+
+/// Has a commit hook in place until it is dropped.
+///
+/// After a rollback the connection is in autocommit mode. Without the hook, each further statement of the operation
+/// would be committed without an outcome.
+#[cfg(feature = "sqlite")]
+struct CommitVeto<'c> {
+    connection: &'c mut Connection,
+    has_hook: bool,
+}
+
+#[cfg(feature = "sqlite")]
+impl<'c> CommitVeto<'c> {
+    /// Refuses commits while `running` lives; `None` installs no hook. The hook can't be removed before the commit,
+    /// since the transaction borrows the connection.
+    fn new(connection: &'c mut Connection, running: Option<&Arc<()>>) -> Result<Self, Error> {
+        if let Some(running) = running.map(Arc::downgrade) {
+            connection.commit_hook(Some(move || running.strong_count() > 0))?;
+        }
+        Ok(Self {
+            connection,
+            has_hook: running.is_some(),
+        })
+    }
+}
+
+#[cfg(feature = "sqlite")]
+impl Drop for CommitVeto<'_> {
+    fn drop(&mut self) {
+        if self.has_hook {
+            // A hook that stays refuses nothing after the call.
+            let _ = self.connection.commit_hook(None::<fn() -> bool>);
+        }
     }
 }

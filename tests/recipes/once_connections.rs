@@ -1,0 +1,76 @@
+//! The effects of `Once` on a connection to SQLite.
+
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::mpsc;
+
+use rusqlite::{Connection, Error};
+use tenure::recipes::{Once, OnceError, once};
+
+use crate::{manual, ms};
+
+const PAY: &str = "INSERT INTO paid VALUES (1)";
+
+fn shop() -> (Once<i64>, Connection) {
+    let database = Connection::open_in_memory().unwrap();
+    database.execute_batch(once::sqlite::CREATE_TABLE).unwrap();
+    database
+        .execute_batch("CREATE TABLE paid (amount)")
+        .unwrap();
+    (Once::new(&manual().0, "pay", ms(10)), database)
+}
+
+fn count(database: &Connection, table: &str) -> Result<i64, Error> {
+    database.query_row(&format!("SELECT count(*) FROM {table}"), [], |row| {
+        row.get(0)
+    })
+}
+
+#[test]
+fn a_call_adds_nothing_to_the_schema() {
+    let (once, mut database) = shop();
+    let added = once.run_in_sqlite(&mut database, "order", |it, _| {
+        count(it, "sqlite_temp_schema")
+    });
+    assert_eq!(added, Ok(0));
+}
+
+#[test]
+fn the_connection_commits_again_after_a_failure_or_a_panic() {
+    let ends: [fn() -> Result<i64, Error>; 2] = [|| Err(Error::InvalidQuery), || panic!("a fault")];
+    for end in ends {
+        let (once, mut database) = shop();
+        let (note, rollbacks) = mpsc::channel();
+        database
+            .rollback_hook(Some(move || note.send(()).unwrap()))
+            .unwrap();
+        let _ = catch_unwind(AssertUnwindSafe(|| {
+            once.run_in_sqlite(&mut database, "order", |transaction, _| {
+                transaction.execute_batch(PAY)?;
+                end()
+            })
+        }));
+        database.execute_batch(PAY).unwrap();
+        assert_eq!(count(&database, "paid"), Ok(1));
+        assert_eq!(rollbacks.try_iter().count(), 1, "the rollback hook stays");
+    }
+}
+
+#[test]
+fn a_commit_hook_can_be_kept_and_rollbacks_are_still_detected() {
+    let (once, mut database) = shop();
+    let once = once.keep_commit_hook().with_fingerprint("100");
+    let (note, commits) = mpsc::channel();
+    database
+        .commit_hook(Some(move || note.send(()).is_err()))
+        .unwrap();
+    let mut run = |steps| {
+        once.run_in_sqlite(&mut database, "order", |it, _| {
+            it.execute_batch(steps).map(|()| 7)
+        })
+    };
+    assert_eq!(run("ROLLBACK"), Err(OnceError::RolledBack));
+    assert_eq!(run("ROLLBACK; BEGIN"), Err(OnceError::RolledBack));
+    assert_eq!(run(PAY), Ok(7));
+    database.execute_batch(PAY).unwrap();
+    assert_eq!(commits.try_iter().count(), 2);
+}
