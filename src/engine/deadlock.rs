@@ -27,7 +27,7 @@ use foldhash::fast::RandomState;
 
 use super::grant::Denied;
 use super::thread_state::ThreadState;
-use super::{Engine, Entered};
+use super::{Engine, Entered, Seen};
 use crate::engine::metrics;
 use crate::error::{AcquireError, Cycle};
 use crate::queue::{PlainRequest, Request, Waiter};
@@ -291,11 +291,39 @@ impl<L: Layout> Engine<L> {
         AcquireError::Deadlock { cycle }
     }
 
-    /// The same error if the owner has any lease on the key.
-    pub(crate) fn refuse_own(&self, plain: PlainRequest) -> Result<(), AcquireError> {
+    /// The same error if the owner has a lease on the key. An `acquire_all` of another `caller` does not count: the
+    /// threads or tasks of one owner take turns.
+    pub(crate) fn refuse_own(
+        &self,
+        plain: PlainRequest,
+        caller: usize,
+    ) -> Result<(), AcquireError> {
         let now = self.time.now();
+        let is_in_the_way = |lease: &Seen| {
+            let name = self.name(plain.key, lease.contents.token);
+            let other = self.with(now, |thread| {
+                self.with_holder(thread, &name, |_, _, queue| {
+                    queue
+                        .holders
+                        .get(name.token)?
+                        .session
+                        .as_ref()?
+                        .book
+                        .lock()
+                        .caller
+                })
+            });
+            match other {
+                Some(other) => other.is_none_or(|other| other == caller),
+                // The table holds it, or it has ended.
+                None => lease.handle.queued_code().is_none(),
+            }
+        };
         let holders = self.all_live(plain.key, now);
-        if holders.iter().all(|it| it.contents.owner != plain.owner) {
+        if !holders
+            .iter()
+            .any(|it| it.contents.owner == plain.owner && is_in_the_way(it))
+        {
             return Ok(());
         }
         Err(self.with(now, |thread| {

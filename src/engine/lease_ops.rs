@@ -345,7 +345,7 @@ impl<L: Layout> Engine<L> {
         let hash = self.table.hash(key);
         self.with(now, |thread| {
             let live = self.guarded(thread, (key, hash), |thread| {
-                let announce = |owner| self.interventions.begin(owner);
+                let announce = |owner| self.interventions.begin(owner, key);
                 self.table.revoke_exclusive(thread, (key, hash), announce)
             });
             match live {

@@ -323,7 +323,7 @@ impl<L: Layout> Engine<L> {
 
         seen.retain(|lease| {
             let token = lease.contents.token;
-            let _intervention = self.interventions.begin(lease.contents.owner);
+            let _intervention = self.interventions.begin(lease.contents.owner, key);
             let queue = stripe.get(key);
             match queue.filter(|queue| queue.holders.get(token).is_some()) {
                 Some(queue) => {

@@ -72,8 +72,9 @@ impl LockManager {
     ///
     /// Those of [`acquire`](Self::acquire), and
     /// [`CapacityExceeded`](AcquireError::CapacityExceeded) if there is no place for one of the
-    /// keys. [`Deadlock`](AcquireError::Deadlock) if `owner` holds one of the keys already. After an
-    /// error, the acquisition holds none of the keys.
+    /// keys. [`Deadlock`](AcquireError::Deadlock) if `owner` holds one of the keys already, unless by
+    /// an `acquire_all` of another thread or task, which is waited for. After an error, the acquisition
+    /// holds none of the keys.
     ///
     /// # Examples
     ///
@@ -120,6 +121,8 @@ pub struct AcquireAll<'m> {
     owner: OwnerId,
     ttl: Duration,
     state: State<'m>,
+    /// An address that belongs to the thread that blocks on it. A task is known by its waker instead.
+    thread: Option<usize>,
 }
 
 enum State<'m> {
@@ -151,6 +154,7 @@ impl<'m> AcquireAll<'m> {
             owner,
             ttl,
             state: State::New,
+            thread: None,
         }
     }
 
@@ -205,7 +209,9 @@ impl<'m> AcquireAll<'m> {
     }
 
     fn block(&mut self, deadline: Option<Instant>) -> Result<MultiLease<'m>, AcquireError> {
+        thread_local!(static THREAD: u8 = const { 0 });
         let engine = self.engine.clone();
+        self.thread = Some(THREAD.with(|it| std::ptr::from_ref(it).addr()));
         let answer = block_on(self, deadline, Some(engine.get()));
         answer.unwrap_or(Err(AcquireError::TimedOut))
     }
@@ -221,18 +227,20 @@ impl<'m> AcquireAll<'m> {
             owner: self.owner,
             ttl: self.ttl,
             state: State::New,
+            thread: None,
         }
     }
 
-    fn begin(&self) -> Result<Underway<'m>, AcquireError> {
+    fn begin(&self, caller: usize) -> Result<Underway<'m>, AcquireError> {
         if self.engine.is_closed() {
             return Err(AcquireError::Closed);
         }
         let engine = self.engine.get();
         // Only this future has the session, and its drop ends it.
         let core = engine.open_session(self.owner, self.ttl, true)?;
+        core.book.lock().caller = Some(caller);
         let session = Session::new(self.engine.clone(), core);
-        self.refuse_own(0..self.keys.len())?;
+        self.refuse_own(0..self.keys.len(), caller)?;
         Ok(Underway {
             next: self.ask(&session, 0),
             held: Vec::with_capacity(self.keys.len()),
@@ -241,9 +249,9 @@ impl<'m> AcquireAll<'m> {
     }
 
     /// Fails if the owner holds one of the keys at these indices: it would wait for itself.
-    fn refuse_own(&self, indices: Range<usize>) -> Result<(), AcquireError> {
+    fn refuse_own(&self, indices: Range<usize>, caller: usize) -> Result<(), AcquireError> {
         let mut keys = self.keys.get(indices).into_iter().flatten();
-        keys.try_for_each(|key| self.engine.get().refuse_own(self.plain(key.0)))
+        keys.try_for_each(|key| self.engine.get().refuse_own(self.plain(key.0), caller))
     }
 
     fn plain(&self, key: Key) -> PlainRequest {
@@ -311,11 +319,12 @@ impl<'m> Future for AcquireAll<'m> {
     type Output = Result<MultiLease<'m>, AcquireError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let caller = self.thread.unwrap_or(context.waker().data().addr());
         'anew: loop {
             let (mut underway, begins) = match std::mem::replace(&mut self.state, State::Done) {
                 State::Done => return Poll::Pending,
                 State::Under(underway) => (underway, false),
-                State::New => match self.begin() {
+                State::New => match self.begin(caller) {
                     Ok(underway) => (Box::new(underway), true),
                     Err(error) => return self.finish(Err(error)),
                 },
@@ -349,7 +358,7 @@ impl<'m> Future for AcquireAll<'m> {
                         underway.held.push((key, lease.detach()));
                         let at = underway.held.len();
                         // The owner may have got the next key during the wait.
-                        if !begins && let Err(error) = self.refuse_own(at..at + 1) {
+                        if !begins && let Err(error) = self.refuse_own(at..at + 1, caller) {
                             return self.finish(Err(error));
                         }
                         underway.next = self.ask(&underway.session, at);

@@ -19,17 +19,19 @@ use foldhash::fast::RandomState;
 
 use super::space::{Claims, OwnClaim};
 use super::upgrade::Upgrading;
-use crate::engine::InterventionCounter;
 use crate::engine::block_on::block_on;
+use crate::engine::{InterventionCounter, Interventions, KeyWatch};
 use crate::error::{AcquireError, RenewError, TransactionError};
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::{Acquire, Lease, LockManager};
 use crate::queue::{PlainRequest, Work};
-use crate::sync::Arc;
+use crate::sync::{Arc, MODELLED};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey};
 
 /// More locks than this have an index. Fewer are searched one by one, if a key may be among them.
 const FEW: usize = 128;
+/// Up to so many locks are validated without a [`KeyWatch`].
+const UNWATCHED: usize = if MODELLED { 1 } else { FEW };
 /// Room for so many locks is made at first. Common allocators keep blocks of up to 1 KiB at hand.
 const FIRST: usize = 1_024 / size_of::<Lock<'_>>();
 /// As documented. (The atomics of models are larger.)
@@ -77,6 +79,8 @@ impl LockManager {
             ttl,
             begun: self.engine.transaction_number(),
             interventions,
+            registry: &self.engine.interventions,
+            watch: None,
             validated: interventions.version(),
             valid_until: u64::MAX,
             extended: AtomicBool::new(false),
@@ -136,6 +140,9 @@ pub struct Transaction<'m> {
     /// Its place in the order of age.
     begun: u64,
     interventions: &'m InterventionCounter,
+    /// Where a large transaction registers its `watch`.
+    registry: &'m Interventions,
+    watch: Option<KeyWatch<'m>>,
     /// The version of `interventions` before all locks were last found in force.
     validated: u64,
     /// No lock expires before this clock reading.
@@ -298,12 +305,42 @@ impl<'m> Transaction<'m> {
     #[cold]
     fn check_slow(&mut self) -> Result<(), AcquireError> {
         let time = &self.engine.get().time;
-        let (version, mut first) = (self.interventions.version(), time.last_tick());
-        for Lock { lease, .. } in &self.locks {
-            let token = lease.token();
-            first = first.min(lease.owned_until().ok_or(AcquireError::Lapsed { token })?);
+        if self.locks.len() > UNWATCHED && self.watch.is_none() {
+            self.watch = Some(self.registry.watch(self.owner.0));
         }
-        (self.validated, self.valid_until) = (version, time.start_of(first).as_nanos());
+        if let Some(watch) = &self.watch {
+            watch.add(
+                self.locks[watch.covered..]
+                    .iter()
+                    .map(|lock| lock.lease.key()),
+            );
+        }
+        let version = self.interventions.version();
+        let is_idle = self.interventions.is_still(version);
+        let of_watch = self
+            .watch
+            .as_ref()
+            .map_or(0, |watch| watch.counter().version());
+        let (trusted, mut until) = match &self.watch {
+            Some(watch)
+                if watch.counter().is_still(watch.validated) && time.now() < self.valid_until =>
+            {
+                (watch.covered, self.valid_until)
+            }
+            _ => (0, u64::MAX),
+        };
+        for Lock { lease, .. } in &self.locks[trusted..] {
+            let token = lease.token();
+            let tick = lease.owned_until().ok_or(AcquireError::Lapsed { token })?;
+            until = until.min(time.start_of(tick.min(time.last_tick())).as_nanos());
+        }
+        (self.validated, self.valid_until) = (version, until);
+        if let Some(watch) = &mut self.watch {
+            watch.validated = of_watch;
+            if is_idle {
+                watch.covered = self.locks.len();
+            }
+        }
         Ok(())
     }
 
@@ -519,6 +556,9 @@ impl<'m> Transaction<'m> {
             self.cancel_extension(key, token);
         }
         self.locks.truncate(first);
+        if let Some(watch) = &mut self.watch {
+            watch.covered = watch.covered.min(first);
+        }
         released
     }
 

@@ -178,11 +178,34 @@ fn a_large_transaction_does_not_look_at_all_locks_for_each_new_one() {
     for key in 0..LOCKS {
         work.try_lock(key, Mode::Exclusive).expect("free");
         locks
-            .try_acquire("other", 2 + key, HOUR)
+            .try_acquire("other", 1 + key % 2 * key, HOUR)
             .expect("free")
             .detach();
         locks.revoke("other").expect("held");
     }
     let readings = clock.0.load(Ordering::Relaxed);
     assert!(readings < 20 * LOCKS, "{readings}");
+}
+
+#[test]
+fn a_large_transaction_notices_a_loss_among_other_releases_of_its_owner() {
+    for (lose, place) in LOSSES.into_iter().flat_map(|lose| [(lose, 0), (lose, 299)]) {
+        let (locks, clock) = manual();
+        let mut work = locks.transaction(1, HOUR);
+        for key in 0..300 {
+            if key == place {
+                work.try_lock("a", Mode::Exclusive).expect("free");
+            }
+            let other = locks.try_acquire("other", 1, HOUR).expect("free").detach();
+            locks.release("other", other).expect("live");
+            work.try_lock(key, Mode::Exclusive).expect("free");
+        }
+        let token = work.token("a").expect("locked");
+        lose(&locks, token);
+        pass(&locks, &clock, 10);
+        assert_eq!(
+            work.try_lock("b", Mode::Shared),
+            Err(AcquireError::Lapsed { token })
+        );
+    }
 }

@@ -275,3 +275,25 @@ fn a_key_that_the_owner_gets_during_the_wait_is_a_deadlock() {
     ));
     assert_eq!(manager.len(), 1);
 }
+
+#[test]
+fn threads_and_tasks_of_one_owner_take_turns_but_none_waits_for_itself() {
+    let (manager, _) = manual();
+    let all = || manager.acquire_all([1, 2], 7, ms(20));
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| (0..200).for_each(|_| drop(all().wait().expect("its turn"))));
+        }
+    });
+    let held = all().wait().expect("free");
+    assert!(matches!(all().wait(), Err(AcquireError::Deadlock { .. })));
+    let mut task = Task::pending(async {
+        let _first = all().await.expect("its turn");
+        all().await.map(drop)
+    });
+    drop(held);
+    assert!(matches!(
+        task.poll(),
+        Some(Err(AcquireError::Deadlock { .. }))
+    ));
+}

@@ -55,7 +55,7 @@
 //! | `a_late_answer_is_no_lease_of_the_past` | an answer that is read late, against another owner | a lease is returned although it is over |
 //! | `a_poll_keeps_all_keys_or_none` | an `acquire_all` that is polled as its time runs out | a thread finds a session over without changing its word, and the keys are not counted at the end |
 //! | `a_range_and_positions_exclude_each_other` | ranges of a space (`manager/space.rs`) | a range does not look at the positions again once it is marked as granted; a position does not look at the ranges again once it is locked |
-//! | `a_lost_lock_is_noticed_by_the_next_one` | a transaction against interventions | a validation is trusted although an intervention was under way |
+//! | `a_lost_lock_is_noticed_by_the_next_one` | a transaction against interventions | a validation is trusted, or a watch covers a lock, although an intervention was under way |
 //! | `a_transferred_lease_lives` | a transfer against the end of a transaction or session | the session ends a lease that has left it |
 //! | `a_long_ttl_reaches_the_new_limit` | a grant against a renewal of the authority | the holder does not renew after it has recorded its deadline |
 //! | `all_at_once_is_driven` | the same as `all_at_once`, with only a driver to turn the wheel, and with permits | a copy is not registered |
