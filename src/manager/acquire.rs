@@ -662,8 +662,12 @@ impl<'m> Future for Acquire<'m> {
                 && options.terms.max_hold.is_some()
             {
                 // The manager starts to renew the lease only now, with this call. It may fail, in a
-                // session or at `max_hold`.
-                let _ = lease.renew(self.plain.ttl);
+                // session or at `max_hold`. The lease has to outlast the next tick, which is the
+                // manager's first chance to renew it.
+                let (ttl, tick) = (self.plain.ttl, self.engine.get().time.tick());
+                let _ = lease
+                    .renew(ttl.max(tick.saturating_mul(2)))
+                    .or_else(|_| lease.renew(ttl));
             }
             return answer;
         }

@@ -109,7 +109,8 @@ fn write_fenced(path: &Path, token: u64) -> io::Result<bool> {
         return Ok(false);
     }
     file.seek(SeekFrom::End(0))?;
-    writeln!(file, "{token:020}")?;
+    // In one call: a process that is killed between the digits would leave a lower number.
+    file.write_all(format!("{token:020}\n").as_bytes())?;
     Ok(true)
 }
 

@@ -229,6 +229,11 @@ impl Held {
         self.entries.get(&entry).is_some_and(covers)
     }
 
+    /// An upgrade is a new grant, which an entry past its `max_hold` does not get.
+    fn may_upgrade(&self, entry: u64, now: u64) -> bool {
+        self.is_good(entry, now) && self.entries[&entry].cap > now
+    }
+
     /// The entry that a release by the present token, or by a former one, gives back.
     fn by_token(&self, former: Option<u64>, now: u64) -> Option<u64> {
         let named = self
@@ -374,6 +379,9 @@ impl Spec {
         let wanted = both(held.mode(now), mode);
         if self.key(number).is_deadlocked(&held, wanted, now) {
             return Answer::Deadlock;
+        }
+        if !held.may_upgrade(entry, now) {
+            return Answer::Lapsed;
         }
         let upgraded = self.try_upgrade(number, (grant, entry), mode, ttl);
         upgraded.map_or(Answer::Held, |new| Answer::Granted(new, entry))
@@ -525,7 +533,7 @@ impl Spec {
                 mode,
                 ttl,
             } = upgrader;
-            let good = |held: &Held| held.is_good(entry, now);
+            let good = |held: &Held| held.may_upgrade(entry, now);
             let told = if self.key(number).get(grant).is_some_and(good) {
                 let upgraded = self.try_upgrade(number, (grant, entry), mode, ttl);
                 upgraded.map(|new| Told::Granted(new, entry))

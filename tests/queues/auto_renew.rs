@@ -247,3 +247,15 @@ fn in_a_session_the_limit_of_an_entry_is_that_of_the_lease() {
     session.close().expect("live");
     assert_idle(&manager);
 }
+
+#[test]
+fn a_lease_of_one_tick_is_kept_though_its_waiter_takes_it_in_its_last_tick() {
+    let (manager, clock) = manual();
+    let first = manager.try_acquire("k", 1, ms(10)).expect("free");
+    let mut waits = Task::pending(manager.acquire("k", 2, ms(1)).auto_renew(ms(100)));
+    drop(first);
+    (0..2).for_each(|_| pass(&manager, &clock, 1));
+    let lease = waits.poll().expect("its turn").expect("granted");
+    (0..10).for_each(|_| pass(&manager, &clock, 1));
+    assert!(lease.is_live());
+}
