@@ -212,24 +212,11 @@ impl<L: Layout> Table<L> {
     /// Ends the lease that `name` names, wherever it lives now.
     #[cold]
     pub(crate) fn release_by_key(&self, local: &mut Local, name: &Name) -> Result<(), Ended> {
-        self.release_if(local, name, |_| true)
-    }
-
-    /// The same if the lease is `meant`. Otherwise it stays, and counts as over for this caller.
-    pub(crate) fn release_if(
-        &self,
-        local: &mut Local,
-        name: &Name,
-        meant: impl Fn(&Contents) -> bool,
-    ) -> Result<(), Ended> {
         loop {
             let found = match self.find_named(local, name) {
                 Ok(found) => found,
                 Err(gone) => return Err(gone.ended(name.token)),
             };
-            if !meant(&found.contents) {
-                return Err(Ended::Expired);
-            }
             let expired = found.contents.deadline <= local.now;
             let reason = if expired {
                 KILLED_EXPIRED

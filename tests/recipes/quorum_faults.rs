@@ -21,6 +21,12 @@ enum Link {
     Hangs,
     /// Answers one more request.
     Dying,
+    /// Answers one more request, and no other.
+    Freezing,
+    /// Answers after the other nodes.
+    Far,
+    /// Raises no counter, as on a full disk.
+    Full,
     /// Says `NotYet` once.
     Busy,
     /// Answers at that time.
@@ -48,7 +54,13 @@ impl Remote {
     async fn reach(&self) -> Result<&LockManager, NodeError> {
         let link = *self.link.lock().unwrap();
         match link {
-            Link::Up => {}
+            Link::Up | Link::Full => {}
+            Link::Freezing => self.set(Link::Hangs),
+            Link::Far => {
+                let timer = LockManager::new();
+                let lease = timer.try_acquire(0, 0, Duration::from_millis(20));
+                lease.unwrap().lost().await;
+            }
             Link::Down => return Err(NodeError::Failed("it is down".to_owned())),
             Link::Hangs => pending().await,
             Link::Dying => self.set(Link::Down),
@@ -73,6 +85,9 @@ impl Node for Remote {
         token: FencingToken,
         at_least: FencingToken,
     ) -> Result<(), NodeError> {
+        if at_least > token && matches!(*self.link.lock().unwrap(), Link::Full) {
+            return Err(NodeError::NotYet);
+        }
         Node::renew(self.reach().await?, claim, token, at_least).await
     }
 
@@ -209,6 +224,87 @@ fn a_node_may_die_between_the_two_rounds() {
     nodes[1].set(Link::Dying);
     nodes[2].set(Link::Busy);
     assert_eq!(quorum.try_acquire(NAME, TTL).wait().map(drop), Ok(()));
+}
+
+#[test]
+fn a_far_node_replaces_a_near_one_that_does_not_confirm_the_token() {
+    does_not_hang(|| {
+        for link in [Link::Freezing, Link::Full] {
+            let (quorum, nodes) = quorum_of(managers(3));
+            nodes[0].set(link);
+            nodes[1].skip_tokens(5);
+            nodes[2].set(Link::Far);
+            let granted = quorum.try_acquire(NAME, TTL).wait();
+            assert_eq!(granted.map(drop), Ok(()), "{link:?}");
+        }
+    });
+}
+
+/// I2.
+#[test]
+fn a_node_whose_tokens_are_out_of_reach_is_outvoted() {
+    let (quorum, nodes) = quorum_of(managers(3));
+    let far = FencingToken::new(1 << 50).unwrap();
+    drop(
+        nodes[0]
+            .locks
+            .try_acquire_at_least(NAME, 1, TTL, far)
+            .unwrap(),
+    );
+    nodes[1].skip_tokens(5);
+    let mut last = None;
+    for link in [Link::Up, Link::Far, Link::Up] {
+        nodes[1].skip_tokens(1);
+        nodes[2].set(link);
+        let mut lease = quorum.try_acquire(NAME, TTL).wait().unwrap();
+        assert!(Some(lease.token()) > last && lease.token() < far);
+        last = Some(lease.token());
+        lease.renew().wait().unwrap();
+        lease.release().wait();
+    }
+}
+
+/// I4.
+#[test]
+fn a_request_that_has_timed_out_and_arrives_later_is_no_witness() {
+    /// If it has a place for requests, it fails the first one and keeps it there.
+    #[derive(Debug)]
+    struct Delays(LockManager, Option<Arc<Mutex<Option<Claim>>>>);
+    impl Node for Delays {
+        async fn acquire(&self, claim: &Claim) -> Result<FencingToken, NodeError> {
+            let kept = self
+                .1
+                .as_ref()
+                .map(|it| it.lock().unwrap().replace(claim.clone()));
+            if kept == Some(None) {
+                return Err(NodeError::Failed("timed out".to_owned()));
+            }
+            Node::acquire(&self.0, claim).await
+        }
+        async fn renew(
+            &self,
+            claim: &Claim,
+            token: FencingToken,
+            at_least: FencingToken,
+        ) -> Result<(), NodeError> {
+            Node::renew(&self.0, claim, token, at_least).await
+        }
+        async fn find(&self, claim: &Claim) -> Result<FencingToken, NodeError> {
+            Node::find(&self.0, claim).await
+        }
+        async fn release(&self, claim: &Claim) {
+            Node::release(&self.0, claim).await;
+        }
+    }
+    let (locks, delayed) = (managers(3), Arc::new(Mutex::new(None)));
+    let nodes = (0..3).map(|at| Delays(locks[at].clone(), (at == 2).then(|| delayed.clone())));
+    let mut lease = Quorum::new(nodes).try_acquire(NAME, TTL).wait().unwrap();
+    locks[0].revoke(NAME).unwrap();
+    let other = Quorum::new(locks.clone()).try_acquire(NAME, TTL).wait();
+    other.unwrap().release().wait();
+    let owner = delayed.lock().unwrap().as_ref().unwrap().id();
+    locks[2].try_acquire(NAME, owner, TTL).unwrap().detach();
+    assert_eq!(lease.renew().wait(), Err(QuorumError::Lost));
 }
 
 #[test]

@@ -49,7 +49,9 @@ impl<N: Node> QuorumLease<N> {
     ) -> Option<Self> {
         let parts = answers.iter().map(|answer| match answer {
             Some(Ok(grant)) => Part::Member(*grant),
-            _ => Part::Unknown { lost_early: false },
+            // A request that has timed out may arrive after another client has had the lock.
+            Some(Err(_)) => Part::Out { lost_early: false },
+            None => Part::Unknown { lost_early: false },
         });
         let lease = Self {
             quorum: quorum.clone(),
@@ -92,7 +94,8 @@ impl<N: Node> QuorumLease<N> {
     /// nodes [briefly](Quorum#nodes-that-hang).
     ///
     /// A node that has crashed and is back has lost its lease. If only a bare majority had granted the lock, the lock
-    /// may be lost with it. A lease that was revoked at a node that is now silent may go unnoticed.
+    /// may be lost with it. A revocation may go unnoticed if its node is now silent, or if a request of this client
+    /// reaches another node only after the next holder has come and gone. The token still protects the resource.
     ///
     /// # Errors
     ///
@@ -186,7 +189,7 @@ enum Part {
     Unknown {
         lost_early: bool,
     },
-    /// The node has been without a lease of this claim.
+    /// The node has been without a lease of this claim, or may have been.
     Out {
         lost_early: bool,
     },

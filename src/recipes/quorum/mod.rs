@@ -10,6 +10,9 @@
 //!    while the lease lives that it has answered with.
 //! 3. The client has the lock when M nodes have answered T, or have raised their counter to it.
 //!
+//! If too few nodes confirm T, the client ignores the highest answer, as if it were lost, and repeats step 2 while M
+//! answers are left. If it has not waited for all answers, it begins again, and waits for them this time.
+//!
 //! The lock lasts while M of the leases do. `lease.rs` describes its renewal.
 //!
 //! # Why the tokens rise
@@ -243,13 +246,20 @@ impl<N: Node> Quorum<N> {
 
     async fn claim(&self, name: Vec<u8>, ttl: Duration) -> Result<QuorumLease<N>, QuorumError> {
         let majority = self.majority();
-        let mut spare_nodes = self.nodes.len().saturating_sub(majority);
+        let spare_nodes = self.nodes.len().saturating_sub(majority);
+        let (mut retries, mut patience) = (0, Duration::ZERO);
         loop {
             let (claim, began) = (Claim::new(name.clone(), ttl), Instant::now());
             let end = began + claim.safe_ttl();
-            let mut answers = self.request(&claim, began, end).await;
+            let mut answers = self.request(&claim, (began, end), patience).await;
             let failed_before = failures(&answers).count();
-            let error = match self.agree(&claim, &mut answers).await {
+            // If a node fails between the two steps, one whose answer was not awaited can take its place.
+            let has_spare = retries < spare_nodes
+                && granted(&answers).count() >= majority
+                && answers.iter().any(Option::is_none);
+            patience = grace(end).max(4 * began.elapsed());
+            let timeout = has_spare.then_some(patience);
+            let error = match self.agree(&claim, &mut answers, timeout).await {
                 Some(token) => match QuorumLease::new(self, &claim, token, &answers) {
                     Some(lease) => return Ok(lease),
                     None => QuorumError::TooSlow,
@@ -264,20 +274,20 @@ impl<N: Node> Quorum<N> {
                 },
             };
             self.release(&claim, end).await;
-            // If a node has failed between the two steps, one whose answer was not awaited can take its place.
-            if failures(&answers).count() == failed_before || spare_nodes == 0 {
+            let has_failed = retries < spare_nodes && failures(&answers).count() > failed_before;
+            if !has_spare && !has_failed {
                 return Err(error);
             }
-            spare_nodes -= 1;
+            retries += 1;
         }
     }
 
-    /// The first step: asks all nodes for the lock.
+    /// The first step: asks all nodes for the lock. Once a majority has granted it, the others have `patience` to answer.
     async fn request(
         &self,
         claim: &Claim,
-        began: Instant,
-        end: Instant,
+        (began, end): (Instant, Instant),
+        patience: Duration,
     ) -> Vec<Option<Result<Grant, NodeError>>> {
         let majority = self.majority();
         let requests = self.each(claim).map(|(node, claim)| async move {
@@ -286,7 +296,10 @@ impl<N: Node> Quorum<N> {
         });
         let timeout = |answers: &Answers<Grant>| {
             let (grants, answered) = (granted(answers).count(), answers.iter().flatten().count());
-            if grants >= majority || grants + (answers.len() - answered) < majority {
+            if grants >= majority {
+                return Some(patience);
+            }
+            if grants + (answers.len() - answered) < majority {
                 return Some(Duration::ZERO);
             }
             // A split vote must not wait for a node that hangs: its leases keep the other clients out.
@@ -296,36 +309,65 @@ impl<N: Node> Quorum<N> {
     }
 
     /// The second step: chooses the token, and has the nodes raise their counters to it. Returns it if a majority has
-    /// confirmed it. A refusal replaces the node's answer to the first step.
-    async fn agree(&self, claim: &Claim, answers: &mut Answers<Grant>) -> Option<FencingToken> {
+    /// confirmed it. A refusal of the last token that was tried replaces the node's answer to the first step.
+    async fn agree(
+        &self,
+        claim: &Claim,
+        answers: &mut Answers<Grant>,
+        timeout: Option<Duration>,
+    ) -> Option<FencingToken> {
         let majority = self.majority();
         let end = deadline(answers, majority)?;
-        let tokens: Vec<FencingToken> = granted(answers).map(|grant| grant.token).collect();
-        let is_common =
-            |token: &&FencingToken| tokens.iter().filter(|it| it == token).count() >= majority;
-        if let Some(common) = tokens.iter().find(is_common) {
-            return Some(*common);
+        let end = timeout.map_or(end, |timeout| end.min(Instant::now() + timeout));
+        let mut tokens: Vec<FencingToken> = granted(answers).map(|grant| grant.token).collect();
+        tokens.sort_unstable();
+        if let Some(same) = tokens.windows(majority).find(|it| it.first() == it.last()) {
+            return Some(same[0]);
         }
 
-        let highest = tokens.into_iter().max()?;
-        let nodes = self.each(claim).zip(answers.iter_mut());
-        let requests = nodes.map(|((node, claim), answer)| async move {
-            let Some(Ok(Grant { token, .. })) = *answer else {
-                return Err(NodeError::Over);
-            };
-            if token == highest {
-                return Ok(());
+        // Each of these is the highest answer of a majority.
+        let mut candidates = tokens.split_off(majority - 1);
+        candidates.dedup();
+        while let Some(token) = candidates.pop() {
+            let confirmed = self.raise(claim, answers, token, end).await;
+            let is_agreed = granted(&confirmed).count() >= majority;
+            if is_agreed || candidates.is_empty() {
+                for (answer, confirmed) in answers.iter_mut().zip(confirmed) {
+                    if let (Some(Ok(grant)), Some(Err(error))) = (&*answer, confirmed)
+                        && grant.token < token
+                    {
+                        *answer = Some(Err(error));
+                    }
+                }
+                return is_agreed.then_some(token);
             }
-            let raised = self
-                .timer
-                .retry(end, || node.renew(&claim, token, highest))
-                .await;
-            raised.inspect_err(|error| *answer = Some(Err(error.clone())))
+        }
+        None
+    }
+
+    /// Has the nodes with lower answers raise their counters to `token`. A node with a higher answer can't confirm it.
+    async fn raise(
+        &self,
+        claim: &Claim,
+        answers: &Answers<Grant>,
+        token: FencingToken,
+        end: Instant,
+    ) -> Vec<Option<Result<(), NodeError>>> {
+        let nodes = self.each(claim).zip(answers);
+        let requests = nodes.map(|((node, claim), answer)| async move {
+            match *answer {
+                Some(Ok(own)) if own.token == token => Ok(()),
+                Some(Ok(own)) if own.token < token => {
+                    let raise = || node.renew(&claim, own.token, token);
+                    self.timer.retry(end, raise).await
+                }
+                _ => Err(NodeError::Over),
+            }
         });
-        let is_enough = |confirmed: &Answers<()>| granted(confirmed).count() >= majority;
-        let timeout = |confirmed: &Answers<()>| is_enough(confirmed).then_some(Duration::ZERO);
-        let confirmed = self.timer.round(requests.collect(), end, timeout).await;
-        is_enough(&confirmed).then_some(highest)
+        let timeout = |confirmed: &Answers<()>| {
+            (granted(confirmed).count() >= self.majority()).then_some(Duration::ZERO)
+        };
+        self.timer.round(requests.collect(), end, timeout).await
     }
 
     /// Waits for a majority until `end`, and briefly in any case.

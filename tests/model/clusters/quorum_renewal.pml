@@ -1,7 +1,8 @@
 /* The renewal of a lock on a quorum of three nodes (src/recipes/quorum/lease.rs). quorum.pml has its acquisition.
  *
  * One holder, whose token is T, and one clock. A node grants 1 or TTL ticks, as a term may cut a lease short. Any request
- * or answer may be lost: that stands for a node that is down, too. Another client takes the lock in one step, at a
+ * or answer may be lost: that stands for a node that is down, too. A request of the acquisition that has timed out may
+ * arrive until its node is a member; no other request is delayed. Another client takes the lock in one step, at a
  * majority without a lease of the holder, and releases it at once.
  *
  * Checked: no other client gets the lock before the holder's deadline, and no renewal succeeds after one has had it.
@@ -23,6 +24,7 @@ byte promised[3];  /* a member's `until` */
 bool lost_early[3];
 byte answer[3];    /* the `until` of this round's answer; 0 for none */
 byte deadline, began;
+bool delayed;      /* the acquisition's request to node 2 */
 bool renews, taken, taken_before;
 
 #define LIVE(n) (clock < ends[n])
@@ -49,6 +51,11 @@ bool renews, taken, taken_before;
 #define AFTER(n) (part[n] == Out -> Unknown : part[n])
 #else
 #define AFTER(n) part[n]
+#endif
+#ifdef FIND_DELAYED /* mutation: a lease from a request that has timed out is a witness whatever its token */
+#define TIMED_OUT Unknown
+#else
+#define TIMED_OUT Out
 #endif
 #define DOUBT (lost_early[0] || lost_early[1] || lost_early[2])
 #ifdef TRUST_SILENT /* mutation: silent members are witnesses though another has lost its lease */
@@ -86,17 +93,21 @@ active proctype system()
 {
   atomic {
     FOUNDER(0); FOUNDER(1); deadline = TTL; part[2] = Unknown;
-    if :: skip :: high[2] = true :: high[2] = true; own_high[2] = true; ends[2] = TTL :: FOUNDER(2) fi
+    if :: skip :: high[2] = true :: high[2] = true; own_high[2] = true; ends[2] = TTL :: FOUNDER(2)
+       :: part[2] = TIMED_OUT; delayed = true fi
   }
 end:
   do
   :: d_step { clock < END -> clock++ }
   :: d_step { !renews && clock < deadline -> renews = true; began = clock; taken_before = taken }
+  :: d_step { delayed -> delayed = false;
+        if :: !LIVE(2) -> own_high[2] = high[2]; high[2] = true :: else fi; ends[2] = MAX(ends[2], clock + TTL) }
   NODE(0,1) NODE(1,2) NODE(2,0)
   /* It fails, or is dropped. */
   :: d_step { renews -> CLOSE_ALL }
   :: atomic { renews && clock < MAJORITY_UNTIL && WITNESSES >= 2 && (DOUBT || !(HIDDEN(0) || HIDDEN(1) || HIDDEN(2))) ->
         assert(!(REVOKES -> taken_before : taken));
-        d_step { taken = false; deadline = MAX(deadline, MAJORITY_UNTIL); JOIN(0); JOIN(1); JOIN(2); CLOSE_ALL } }
+        d_step { taken = false; deadline = MAX(deadline, MAJORITY_UNTIL); JOIN(0); JOIN(1); JOIN(2); CLOSE_ALL;
+          delayed = delayed && part[2] != Member } }
   od
 }

@@ -65,6 +65,7 @@ check fails M_renewal_for_the_requested_ttl -DREQUESTED
 check fails M_renewal_after_the_deadline -DLATE
 check fails M_renewal_with_any_witness -DREVOKE -DANY_WITNESS
 check fails M_renewal_finds_its_own_new_lease -DREVOKE -DFORGET_OUT
+check fails M_renewal_finds_a_delayed_lease -DREVOKE -DFIND_DELAYED
 check fails M_renewal_trusts_silent_members -DREVOKE -DTRUST_SILENT
 
 model=hand_over
