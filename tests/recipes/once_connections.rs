@@ -74,3 +74,18 @@ fn a_commit_hook_can_be_kept_and_rollbacks_are_still_detected() {
     database.execute_batch(PAY).unwrap();
     assert_eq!(commits.try_iter().count(), 2);
 }
+
+/// SQLite stores a NaN as `NULL`.
+#[test]
+fn an_outcome_that_can_not_be_read_is_no_failure_of_the_operation() {
+    let mut database = rusqlite::Connection::open_in_memory().unwrap();
+    database.execute_batch(once::sqlite::CREATE_TABLE).unwrap();
+    let once = Once::<f64>::new(&manual().0, "pay", ms(10));
+    let mut call = |outcome| {
+        once.run_in_sqlite(&mut database, "order", |_, _| {
+            Ok::<_, rusqlite::Error>(outcome)
+        })
+    };
+    assert!(call(f64::NAN).unwrap().is_nan());
+    assert!(matches!(call(1.0), Err(OnceError::Unreadable(_))));
+}

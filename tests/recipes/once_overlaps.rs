@@ -110,3 +110,43 @@ fn the_success_with_the_highest_token_counts_if_the_newest_run_fails() {
         assert_eq!(once.outcome("order"), Some(2), "{order:?}");
     }
 }
+
+#[test]
+fn callers_that_wait_get_the_outcome_however_briefly_it_is_kept() {
+    for kept in [0, 3] {
+        let (locks, clock) = manual();
+        let once = Once::new(&locks, "pay", ms(10)).keep_for(ms(kept));
+        let mut first = Task::pending(call(&once, &locks, 2, Ok(1)));
+        let mut duplicates = [2, 3, 4].map(|it| Task::pending(call(&once, &locks, 0, Ok(it))));
+        pass(&locks, &clock, 2);
+        assert_eq!(first.poll(), Some(Ok(1)));
+        pass(&locks, &clock, 5);
+        // It comes after the outcome's time, and is a new request.
+        let mut later = Task::pending(call(&once, &locks, 0, Ok(5)));
+        for duplicate in &mut duplicates {
+            assert_eq!(duplicate.poll(), Some(Ok(1)));
+        }
+        assert_eq!(later.poll(), Some(Ok(5)));
+    }
+}
+
+#[test]
+fn an_outcome_that_is_overdue_is_dropped_with_its_last_caller() {
+    let (locks, clock) = manual();
+    let once = Once::new(&locks, "pay", ms(10)).keep_for(ms(0));
+    let outcome = std::sync::Arc::new(());
+    let call = || {
+        Task::pending(once.run_async("order", async |_| {
+            work(&locks, ms(1)).await;
+            Ok::<_, ()>(outcome.clone())
+        }))
+    };
+    let [mut first, second, third] = [call(), call(), call()];
+    pass(&locks, &clock, 1);
+    first.poll().unwrap().unwrap();
+    once.run("other", |_| Err(())).unwrap_err();
+    for (waiter, left) in [(second, 2), (third, 1)] {
+        drop(waiter);
+        assert_eq!(std::sync::Arc::strong_count(&outcome), left);
+    }
+}

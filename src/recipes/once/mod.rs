@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-use self::outcomes::{Outcomes, Run};
+use self::outcomes::{Call, Outcomes, Run};
 use crate::engine::block_on::block_on;
 use crate::{Acquire, AcquireError, FencingToken, Key, Lease, LockManager, OwnerId};
 
@@ -144,6 +144,8 @@ pub enum OnceError<E> {
     /// An operation has succeeded, but one with a higher token is overdue and may still replace its outcome. This call
     /// has run nothing. Calls with this key fail until that operation ends, or its future is dropped.
     StillRunning,
+    /// The operation is done, but its stored outcome can't be read as a `T`. No call runs it again.
+    Unreadable(E),
 }
 
 impl<E: fmt::Display> fmt::Display for OnceError<E> {
@@ -152,6 +154,10 @@ impl<E: fmt::Display> fmt::Display for OnceError<E> {
             Self::Failed(error) => {
                 write!(f, "the operation has failed, and may run again: {error}")
             }
+            Self::Unreadable(error) => write!(
+                f,
+                "the operation is done, but its outcome can't be read: use a type that fits the stored value: {error}"
+            ),
             Self::Acquire(error) => error.fmt(f),
             Self::Overtaken { token } => write!(
                 f,
@@ -176,7 +182,7 @@ impl<E: fmt::Display> fmt::Display for OnceError<E> {
 impl<E: std::error::Error + 'static> std::error::Error for OnceError<E> {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
-            Self::Failed(error) => Some(error),
+            Self::Failed(error) | Self::Unreadable(error) => Some(error),
             Self::Acquire(error) => Some(error),
             Self::Overtaken { .. } | Self::KeyReused | Self::RolledBack | Self::StillRunning => {
                 None
@@ -206,7 +212,8 @@ impl<T> Once<T> {
 
     /// Sets how long outcomes are kept in memory. Default: a day.
     ///
-    /// Applies to operations that run through this handle.
+    /// Applies to operations that run through this handle. Callers that wait for an operation get its outcome even if
+    /// this is zero.
     #[must_use]
     pub fn keep_for(mut self, time: Duration) -> Self {
         self.kept = time;
@@ -319,6 +326,7 @@ impl<T: Clone> Once<T> {
         if let Some(outcome) = self.known(key) {
             return outcome;
         }
+        let call = Call::arrive(self, key);
         let turn = async || {
             // Kept while this caller queues again; see `outcomes.rs`.
             let mut kept = None;
@@ -335,10 +343,10 @@ impl<T: Clone> Once<T> {
         let (lease, run) = loop {
             let lease = turn().await?;
             self.prolong(&lease);
-            if let Some(run) = Run::begin(self, key, lease.token())? {
+            if let Some(run) = Run::begin(&call, lease.token())? {
                 break (lease, run);
             }
-            if let Some(outcome) = self.known(key) {
+            if let Some(outcome) = call.answer() {
                 return outcome;
             }
         };

@@ -11,8 +11,11 @@
 //!
 //! A caller waits by keeping the key's lease and queuing for the next one. So a caller looks at the timeout each time
 //! that lease expires. The run that makes the success final releases the lease, which wakes the queue.
+//!
+//! Calls are numbered as they arrive. A success is for all that arrived before it became final, however short the time
+//! for which it is kept. After that time it is *overdue*: it stays for those calls alone, until the last one ends.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use super::{Fingerprint, Once, OnceError};
 use crate::{FencingToken, Key, Timestamp};
@@ -22,6 +25,11 @@ pub(super) struct Outcomes<T> {
     successes: HashMap<Key, Success<T>>,
     /// When final successes are forgotten.
     ends: BTreeSet<(Timestamp, Key)>,
+    /// The calls that are under way, and the number of the next one.
+    calls: BTreeSet<(Key, u64)>,
+    next_call: u64,
+    /// By key and `first_later_call`.
+    overdue: BTreeMap<(Key, u64), Success<T>>,
 }
 
 /// Exists while a run of the key is under way.
@@ -42,6 +50,8 @@ struct Success<T> {
     fingerprint: Option<Fingerprint>,
     /// `None` while it is provisional.
     until: Option<Timestamp>,
+    /// The number of the first call that arrived after it had become final.
+    first_later_call: u64,
     /// When callers stop waiting for it to become final.
     timeout: Timestamp,
     /// A run with a higher token has begun.
@@ -54,6 +64,9 @@ impl<T> Outcomes<T> {
             runs: HashMap::new(),
             successes: HashMap::new(),
             ends: BTreeSet::new(),
+            calls: BTreeSet::new(),
+            next_call: 0,
+            overdue: BTreeMap::new(),
         }
     }
 
@@ -72,7 +85,9 @@ impl<T> Outcomes<T> {
         if runs.tokens.is_empty() {
             self.runs.remove(&key);
         }
-        self.winner(key).filter(|it| it.until.is_none())?.until = Some(until);
+        let next_call = self.next_call;
+        let success = self.winner(key).filter(|it| it.until.is_none())?;
+        (success.until, success.first_later_call) = (Some(until), next_call);
         self.ends.insert((until, key));
         waiter
     }
@@ -83,8 +98,22 @@ impl<T> Outcomes<T> {
             && until <= now
         {
             self.ends.pop_first();
-            self.successes.remove(&key);
+            if let Some(success) = self.successes.remove(&key)
+                && self.has_call_before(key, success.first_later_call)
+            {
+                let place = (key, success.first_later_call);
+                self.overdue.entry(place).or_insert(success);
+            }
         }
+    }
+
+    fn has_call_before(&self, key: Key, number: u64) -> bool {
+        self.calls.range((key, 0)..(key, number)).next().is_some()
+    }
+
+    /// The first success of the key that became final after that call had arrived, if it is overdue.
+    fn overdue_for(&self, key: Key, call: u64) -> Option<(&(Key, u64), &Success<T>)> {
+        self.overdue.range((key, call + 1)..=(key, u64::MAX)).next()
     }
 }
 
@@ -119,6 +148,43 @@ impl<T: Clone> Once<T> {
     }
 }
 
+/// A call that has found no outcome at its arrival.
+pub(super) struct Call<'o, T> {
+    once: &'o Once<T>,
+    key: Key,
+    number: u64,
+}
+
+impl<'o, T: Clone> Call<'o, T> {
+    pub(super) fn arrive(once: &'o Once<T>, key: Key) -> Self {
+        let mut outcomes = once.outcomes.lock();
+        let number = outcomes.next_call;
+        outcomes.next_call += 1;
+        outcomes.calls.insert((key, number));
+        Self { once, key, number }
+    }
+
+    /// The answer, if the key has a final success for this call.
+    pub(super) fn answer<E>(&self) -> Option<Result<T, OnceError<E>>> {
+        let outcomes = self.once.outcomes.lock();
+        let overdue = outcomes.overdue_for(self.key, self.number).map(|it| it.1);
+        let success = overdue.or(outcomes.successes.get(&self.key))?;
+        success.until.map(|_| self.once.answer(success))
+    }
+}
+
+impl<T> Drop for Call<'_, T> {
+    fn drop(&mut self) {
+        let mut outcomes = self.once.outcomes.lock();
+        outcomes.calls.remove(&(self.key, self.number));
+        while let Some((&place, _)) = outcomes.overdue_for(self.key, self.number)
+            && !outcomes.has_call_before(self.key, place.1)
+        {
+            outcomes.overdue.remove(&place);
+        }
+    }
+}
+
 /// An operation that runs. If this is dropped before it has finished, it has failed.
 pub(super) struct Run<'o, T> {
     once: &'o Once<T>,
@@ -130,14 +196,15 @@ pub(super) struct Run<'o, T> {
 impl<'o, T: Clone> Run<'o, T> {
     /// Begins a run; `None` if the key has a success, or if a higher token has come first.
     pub(super) fn begin<E>(
-        once: &'o Once<T>,
-        key: Key,
+        call: &Call<'o, T>,
         token: FencingToken,
     ) -> Result<Option<Self>, OnceError<E>> {
+        let (once, key) = (call.once, call.key);
         let began = once.locks.now();
         let mut outcomes = once.outcomes.lock();
         outcomes.forget(began);
-        if outcomes.successes.contains_key(&key) {
+        if outcomes.successes.contains_key(&key) || outcomes.overdue_for(key, call.number).is_some()
+        {
             return Ok(None);
         }
         let runs = outcomes.runs.entry(key).or_default();
@@ -171,6 +238,7 @@ impl<'o, T: Clone> Run<'o, T> {
                 token: self.token,
                 fingerprint: self.once.fingerprint.clone(),
                 until: None,
+                first_later_call: 0,
                 timeout: expected.saturating_add(self.once.ttl),
                 is_overtaken: newest > Some(self.token),
             };

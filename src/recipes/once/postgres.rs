@@ -168,6 +168,7 @@ impl<T: FromSqlOwned + ToSql + Sync> Once<T> {
         if self.fingerprint.is_some() {
             self.check(row.try_get(1).map_err(failed)?)?;
         }
-        row.try_get(0).map_err(failed)
+        row.try_get(0)
+            .map_err(|error| OnceError::Unreadable(E::from(error)))
     }
 }

@@ -194,7 +194,9 @@ impl<T: FromSql + ToSql> Once<T> {
             let stored: Option<Vec<u8>> = row.get(1).map_err(failed)?;
             self.check(stored.as_deref())?;
         }
-        row.get(0).map(Some).map_err(failed)
+        row.get(0)
+            .map(Some)
+            .map_err(|error| OnceError::Unreadable(E::from(error)))
     }
 }
 
