@@ -107,6 +107,11 @@ impl Detector {
         }
     }
 
+    /// Whether a cycle of two with this request is left to the search, which may let the other waiter give way.
+    pub(super) fn chooses_for(&self, request: &Request) -> bool {
+        request.work.is_some() || self.max_depth >= 2 && self.victim != Victim::Requester
+    }
+
     /// The place of the waiter that gives way. The first one has closed the cycle.
     fn choose(&self, cycle: &[Arc<Waiter>]) -> usize {
         let begun = |waiter: &Waiter| {

@@ -6,7 +6,7 @@
 use super::Engine;
 use super::restore::nanos;
 use super::thread_state::{self, ThreadState};
-use crate::queue::{Holder, LeaveOutcome};
+use crate::queue::Holder;
 use crate::sync::hint::unlikely;
 use crate::table::{
     Cell, Contents, Ended, FEW, FIRST_ENTRY, Found, Handle, Layout, Name, Table, Unrenewed, Wanted,
@@ -278,28 +278,6 @@ impl<L: Layout> Engine<L> {
                 self.table.release_by_key(thread, name)
             });
             self.or_queued(thread, name, released, false)
-        })
-    }
-
-    /// Releases a lease unless it has another owner by now. False if it has, or was over.
-    #[inline(never)]
-    pub(crate) fn release_of_owner(&self, name: &Name, owner: u64) -> bool {
-        self.with(self.time.now(), |thread| {
-            let released = self.guarded(thread, (name.key, name.hash), |thread| {
-                self.table
-                    .release_if(thread, name, |lease| lease.owner == owner)
-            });
-            if released != Err(Ended::Queued) {
-                return released.is_ok();
-            }
-            let left = self.with_holder(thread, name, |engine, thread, queue| {
-                queue
-                    .holders
-                    .get(name.token)
-                    .is_some_and(|it| it.owner == owner)
-                    && engine.leave_entry(thread, queue, name, false) != LeaveOutcome::Lapsed
-            });
-            left == Some(true)
         })
     }
 

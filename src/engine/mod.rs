@@ -92,7 +92,6 @@ pub(crate) use self::grant::{Denied, Located, MAX_AT_LEAST};
 pub(crate) use self::interventions::{InterventionCounter, Interventions, KeyWatch};
 pub(crate) use self::lease_ops::Seen;
 pub(crate) use self::raise::Unraised;
-pub(crate) use self::reassign::Reassigned;
 
 use self::metrics::Metrics;
 use self::observe::Observers;

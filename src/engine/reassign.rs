@@ -1,78 +1,157 @@
 //! Changes that a holder or an operator makes to a lease against the usual rules: an earlier deadline, another owner, or
 //! another lease in its place.
+//!
+//! A transferred lease is held by its key's queue, which marks it for the rest of its life. Transactions and recipes go
+//! by that mark and not by the owner: a lease that has come back was another owner's in between, with the same token.
+
+use std::time::Duration;
 
 use scopeguard::ScopeGuard;
 
+use super::Engine;
 use super::enqueue::{Arrival, Obstacle};
 use super::grant::{Denied, MAX_AT_LEAST};
 use super::thread_state::ThreadState;
-use super::{Engine, Seen};
 use crate::error::AcquireError;
-use crate::queue::{Acquired, Holder, KeyQueue, Request};
-use crate::table::{Contents, Ended, Layout, Name, Unrenewed};
+use crate::queue::{Acquired, Holder, KeyQueue, LeaveOutcome, Request, Signal};
+use crate::sync::Arc;
+use crate::table::{BY_TOKEN, Contents, Ended, Layout, Name, Unrenewed};
 use crate::types::{Key, Loss};
 
-/// What a lease gets; `None` for what stays.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Reassigned {
-    /// In ticks. May be earlier than the present one.
-    pub(crate) deadline: Option<u64>,
-    pub(crate) owner: Option<u64>,
-}
-
 impl<L: Layout> Engine<L> {
-    /// Gives a live lease another deadline or owner, and returns its deadline. Its token stays.
-    pub(crate) fn reassign(&self, name: &Name, new: Reassigned) -> Result<u64, Unrenewed> {
+    /// Gives a live lease another deadline, which `ttl` has led to, and returns it. Its token stays.
+    pub(crate) fn set_deadline(
+        &self,
+        name: &Name,
+        deadline: u64,
+        ttl: Duration,
+    ) -> Result<u64, Unrenewed> {
         let _intervention = self.intervene(name);
-        let stays = |seen: Seen| new.owner == Some(seen.contents.owner);
-        if self.time.has_limit() && !self.find(name, self.time.now()).is_some_and(stays) {
-            self.cancel_extension(name);
-        }
-        let deadline = self.rewrite(name, new)?;
-        if let Some(owner) = new.owner {
-            self.break_cycles_of(owner);
-        }
-        Ok(deadline)
+        self.replace_extension(name, ttl);
+        self.with(self.time.now(), |thread| {
+            let tick = || self.time.tick_of(self.time.now());
+            let changed = self.guarded(thread, (name.key, name.hash), |thread| {
+                let changed = self.table.set_deadline(thread, name, deadline, tick);
+                if changed.is_some() {
+                    self.tell_renewal(thread, name, deadline);
+                }
+                changed
+            });
+            if changed.is_some() {
+                return Ok(deadline);
+            }
+            // The queue holds it, its bucket is too long, or others change that all the time.
+            self.change_in_queue(thread, name, |thread, queue| {
+                let (holder, tick) = (queue.holders.get(name.token), thread.now);
+                if holder.is_some_and(|holder| holder.session.is_some()) {
+                    return Err(Unrenewed::InSession);
+                }
+                let lease = (name.key, name.token);
+                let changed = self.change_holder(thread, queue, lease, true, |holder| {
+                    holder.set_deadline(deadline, tick);
+                    holder.deadline()
+                });
+                changed.ok_or(Unrenewed::Ended(Ended::Expired))
+            })
+        })
     }
 
-    fn rewrite(&self, name: &Name, new: Reassigned) -> Result<u64, Unrenewed> {
-        let (key, hash) = (name.key, name.hash);
+    /// Gives a live lease another owner. Its token and its deadline stay.
+    pub(crate) fn transfer(&self, name: &Name, owner: u64) -> Result<(), Unrenewed> {
+        let _intervention = self.intervene(name);
         self.with(self.time.now(), |thread| {
-            loop {
-                let tick = || self.time.tick_of(self.time.now());
-                let changed = self.guarded(thread, (key, hash), |thread| {
-                    let to = (new.deadline, new.owner);
-                    let changed = self.table.reassign(thread, name, to, tick);
-                    if let Some((lease, _)) = &changed {
-                        self.tell_renewal(thread, name, lease.deadline);
-                    }
-                    changed
-                });
-                if let Some((lease, _)) = changed {
-                    if let Some(owner) = new.owner {
-                        self.greet_owner(thread, owner, (key, hash));
-                    }
-                    return Ok(lease.deadline);
-                }
-                // If it is over, this is told before anything else about the key.
-                let valid = self.guarded(thread, (key, hash), |thread| {
-                    self.table.validate(thread, name)
-                });
-                match valid {
-                    Err(Ended::Queued) => return self.reassign_queued(thread, name, new),
-                    Err(ended) => return Err(Unrenewed::Ended(ended)),
-                    // Its bucket is too long, or others change it all the time. Its queue takes it.
-                    Ok(_) => {
-                        let mut stripe = self.queues.lock(hash);
-                        self.serve(thread, &mut stripe, key, hash);
-                        let own = |lease: &Contents| lease.token == name.token;
-                        if !self.take_over(thread, &mut stripe, (key, hash), own) {
-                            return Err(Unrenewed::NoMemory);
-                        }
+            self.change_in_queue(thread, name, |thread, queue| {
+                self.change_owner(thread, queue, name, owner)?;
+                // Subscribers hear of it as of a renewal.
+                self.change_holder(thread, queue, (name.key, name.token), true, |_| ());
+                self.admit_reentrants(thread, queue, owner, name.key, name.hash, thread.now);
+                Ok(())
+            })
+        })?;
+        self.break_cycles_of(owner);
+        Ok(())
+    }
+
+    /// Runs `change` under the lock of the key's queue, which takes the lease over if the table holds it.
+    fn change_in_queue<R>(
+        &self,
+        thread: &mut ThreadState,
+        name: &Name,
+        change: impl FnOnce(&mut ThreadState, &mut KeyQueue) -> Result<R, Unrenewed>,
+    ) -> Result<R, Unrenewed> {
+        let (key, hash) = (name.key, name.hash);
+        loop {
+            // If it is over, this is told before anything else about the key.
+            let valid = self.guarded(thread, (key, hash), |thread| {
+                self.table.validate(thread, name)
+            });
+            match valid {
+                Err(Ended::Queued) => break,
+                Err(ended) => return Err(Unrenewed::Ended(ended)),
+                Ok(_) => {
+                    let mut stripe = self.queues.lock(hash);
+                    self.serve(thread, &mut stripe, key, hash);
+                    let own = |lease: &Contents| lease.token == name.token;
+                    if !self.take_over(thread, &mut stripe, (key, hash), own) {
+                        return Err(Unrenewed::NoMemory);
                     }
                 }
             }
+        }
+        let changed = self.with_holder(thread, name, |_, thread, queue| change(thread, queue));
+        changed.unwrap_or_else(|| Err(Unrenewed::Ended(self.table.over(thread, name))))
+    }
+
+    /// A tick before which the lease, or the named entry of it, does not expire. `None` if it is over or was transferred.
+    pub(crate) fn owned_until(&self, name: &Name) -> Option<u64> {
+        let seen = self.validate(name, self.time.now()).ok()?;
+        if seen.handle.queued_code().is_none() {
+            return Some(seen.contents.deadline);
+        }
+        let mut stripe = self.queues.lock(name.hash);
+        let holder = stripe.get(name.key)?.holders.get(name.token)?;
+        let deadline = match name.entry {
+            BY_TOKEN => Some(holder.deadline()),
+            // Another entry may be left at any time, and takes its deadline along.
+            entry => holder.entry_deadline(entry),
+        };
+        deadline.filter(|_| !holder.was_transferred)
+    }
+
+    /// Releases a lease unless it was transferred. False if it was, or was over. `dropped` means that its guard was
+    /// dropped, maybe by a panic.
+    #[inline(never)]
+    pub(crate) fn release_if_owned(&self, name: &Name, dropped: bool) -> bool {
+        self.with(self.time.now(), |thread| {
+            let released = self.guarded(thread, (name.key, name.hash), |thread| {
+                self.table.release_by_key(thread, name)
+            });
+            if released != Err(Ended::Queued) {
+                return released.is_ok();
+            }
+            let left = self.with_holder(thread, name, |engine, thread, queue| {
+                let holder = queue.holders.get(name.token);
+                holder.is_some_and(|it| !it.was_transferred)
+                    && engine.leave_entry(thread, queue, name, dropped) != LeaveOutcome::Lapsed
+            });
+            left == Some(true)
         })
+    }
+
+    /// Has a transfer of the lease set the signal, too.
+    pub(crate) fn watch_transfer(&self, name: &Name, signal: &Arc<Signal>) {
+        self.with(self.time.now(), |thread| {
+            let watched = self.change_in_queue(thread, name, |_, queue| {
+                let watch = |holder: &mut Holder| holder.watch_transfer(signal);
+                Ok(queue.holders.change(name.token, watch))
+            });
+            let loss = match watched {
+                Ok(Some(false)) => Loss::Revoked,
+                Err(Unrenewed::NoMemory) => Loss::Unwatched,
+                _ => return,
+            };
+            thread.wakes.extend(signal.set(loss));
+        });
     }
 
     /// The new owner may wait for the key, and want to enter its own lease again.
@@ -86,36 +165,6 @@ impl<L: Layout> Engine<L> {
             self.admit_reentrants(thread, queue, owner, key, hash, now);
         }
         self.serve(thread, &mut stripe, key, hash);
-    }
-
-    fn reassign_queued(
-        &self,
-        thread: &mut ThreadState,
-        name: &Name,
-        new: Reassigned,
-    ) -> Result<u64, Unrenewed> {
-        let lease = (name.key, name.token);
-        let changed = self.with_holder(thread, name, |engine, thread, queue| {
-            let tick = thread.now;
-            let in_session = |holder: &Holder| holder.session.is_some();
-            if new.deadline.is_some() && queue.holders.get(name.token).is_some_and(in_session) {
-                return Err(Unrenewed::InSession);
-            }
-            if let Some(owner) = new.owner {
-                engine.change_owner(thread, queue, name, owner)?;
-            }
-            let deadline = engine.change_holder(thread, queue, lease, true, |holder| {
-                if let Some(deadline) = new.deadline {
-                    holder.set_deadline(deadline, tick);
-                }
-                holder.deadline()
-            });
-            if let Some(owner) = new.owner {
-                engine.admit_reentrants(thread, queue, owner, name.key, name.hash, tick);
-            }
-            deadline.ok_or(Unrenewed::Ended(Ended::Expired))
-        });
-        changed.unwrap_or_else(|| Err(Unrenewed::Ended(self.table.over(thread, name))))
     }
 
     /// Gives a lease of the queue another owner. It leaves its session, and keeps the deadline that it has there.
@@ -132,7 +181,8 @@ impl<L: Layout> Engine<L> {
         if let Some(deadline) = holder.map(|holder| self.told_deadline(holder))
             && let Some(mut holder) = queue.holders.remove(name.token)
         {
-            holder.owner = owner;
+            self.cancel_extension(name);
+            Self::tell_loss(thread, &holder.transfer(owner), Loss::Revoked);
             if let Some(session) = holder.session.take() {
                 // An unfinished `acquire_all` has no deadline that the authority has allowed.
                 let limit = if session.deadline() < self.time.last_tick() {

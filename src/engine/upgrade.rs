@@ -99,11 +99,10 @@ impl<L: Layout> Engine<L> {
         };
         let token = queue.holders.current(token);
         // A lease that was transferred meanwhile keeps its token.
-        let Some(old) = queue
-            .holders
-            .get(token)
-            .filter(|it| it.owner == plain.owner)
-        else {
+        let is_own = |it: &&Holder| {
+            it.owner == plain.owner && !(it.was_transferred && request.work.is_some())
+        };
+        let Some(old) = queue.holders.get(token).filter(is_own) else {
             return Some(Err(lapsed));
         };
         if !old.is_good(request.entry, thread.now) || !old.may_go_on(request.entry, thread.now) {
@@ -149,6 +148,10 @@ impl<L: Layout> Engine<L> {
         let (entry, others) =
             holder.upgrade(request.entry, (issued, mode, deadline), thread.now, after)?;
         Self::tell_loss(thread, &others, Loss::Released);
+        if request.work.is_some() {
+            // The transaction may learn its new token only after a term.
+            self.record_extension(&self.name(plain.key, issued), plain.ttl);
+        }
         // The upgraded lease is a new grant, and its time begins now.
         holder.granted = Some(now);
         // For the counts, the old lease has ended, and the new one was granted.
@@ -204,9 +207,14 @@ impl<L: Layout> Engine<L> {
                 request.plain.owner = holder.owner;
             }
             let request = &request;
-            // Of two transactions, the search below chooses one.
+            // The search below chooses the victim if it finds the cycle. It follows no wait for a permit.
+            let is_searched = |request: &Request| {
+                let held = request.upgrade.and_then(|token| queue.holders.get(token));
+                self.detector.chooses_for(request)
+                    && !held.is_some_and(|it| matches!(it.mode, Mode::Permit { .. }))
+            };
             let is_known =
-                |other: &&Arc<Waiter>| request.work.is_none() || other.request.work.is_none();
+                |other: &&Arc<Waiter>| !(is_searched(request) && is_searched(&other.request));
             if let Some(other) = queue.deadlocked_upgrader(request).filter(is_known) {
                 // Each would wait for the other one to leave.
                 let owners = [request.plain.owner, other.request.plain.owner];

@@ -33,6 +33,7 @@ use std::fmt;
 use std::future::Future;
 use std::ops::Range;
 use std::pin::Pin;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
@@ -121,7 +122,7 @@ pub struct AcquireAll<'m> {
     owner: OwnerId,
     ttl: Duration,
     state: State<'m>,
-    /// An address that belongs to the thread that blocks on it. A task is known by its waker instead.
+    /// The number of the thread that blocks on it. A task is known by the address of its waker instead.
     thread: Option<usize>,
 }
 
@@ -209,9 +210,11 @@ impl<'m> AcquireAll<'m> {
     }
 
     fn block(&mut self, deadline: Option<Instant>) -> Result<MultiLease<'m>, AcquireError> {
-        thread_local!(static THREAD: u8 = const { 0 });
+        // Counts down, so that no waker has such an address. A thread's own addresses pass to later threads.
+        static NEXT: AtomicUsize = AtomicUsize::new(usize::MAX);
+        thread_local!(static THREAD: usize = NEXT.fetch_sub(1, Ordering::Relaxed));
         let engine = self.engine.clone();
-        self.thread = Some(THREAD.with(|it| std::ptr::from_ref(it).addr()));
+        self.thread = Some(THREAD.with(|it| *it));
         let answer = block_on(self, deadline, Some(engine.get()));
         answer.unwrap_or(Err(AcquireError::TimedOut))
     }

@@ -572,6 +572,9 @@ impl LockManager {
 
     /// Returns the key as this manager stores it, and as [`Holder::key`] and [`Lease::key`] return
     /// it.
+    ///
+    /// Long names and tuples are hashed. In a manager with another
+    /// [`hash_seed`](Builder::hash_seed), the result names another lock: pass the name there.
     #[must_use]
     pub fn key(&self, key: impl ToKey) -> Key {
         key.to_key(&self.engine.seed)

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{LockManager, bad_ttl, renew_error};
-use crate::engine::{Reassigned, Unraised};
+use crate::engine::Unraised;
 use crate::error::{AcquireError, RenewError};
 use crate::manager::Lease;
 use crate::queue::{PlainRequest, Request};
@@ -47,12 +47,11 @@ impl LockManager {
         let time = &self.engine.time;
         let deadline = time.deadline(time.now(), ttl);
         let deadline = deadline.map_err(|bad| bad_ttl(ttl, bad))?;
-        let new = Reassigned {
-            deadline: Some(deadline),
-            owner: None,
-        };
-        let deadline = self.reassign(&key, token, new)?;
-        Ok(time.start_of(deadline))
+        let name = self.engine.name(self.key(key), token.get());
+        let deadline = self.engine.set_deadline(&name, deadline, ttl);
+        deadline
+            .map(|deadline| time.start_of(deadline))
+            .map_err(|unchanged| renew_error(unchanged, token))
     }
 
     /// Renews a lease like [`renew`](Self::renew), and raises the tokens of its key: every later
@@ -102,10 +101,14 @@ impl LockManager {
     /// Writes under the old owner's token are accepted as before: a resource does not know of
     /// owners. If the old owner may still be at work, use [`replace`](Self::replace).
     ///
-    /// The lease leaves its [`Session`](crate::Session), [`MultiLease`](crate::MultiLease) or
-    /// [`Transaction`](crate::Transaction), and outlives it. The last two count it as lost. Its
-    /// entries, options and [`Lease`] guards go with it: pass each guard to the new owner, or
-    /// [`detach`](Lease::detach) it, since its drop still releases the lease.
+    /// The lease leaves its [`Session`](crate::Session), [`MultiLease`](crate::MultiLease),
+    /// [`Transaction`](crate::Transaction), [`Leadership`](crate::recipes::Leadership) or
+    /// [`Member`](crate::recipes::Member), and outlives it. All but the session count it as lost,
+    /// even if it is transferred back. Its entries, options and [`Lease`] guards go with it: pass
+    /// each guard to the new owner, or [`detach`](Lease::detach) it, since its drop still releases
+    /// the lease.
+    ///
+    /// From now on the key's queue holds the lease, so calls for it take a mutex.
     ///
     /// If the transfer closes a cycle that [deadlock detection](AcquireError::Deadlock) covers, one of
     /// the waiters fails with `Deadlock`.
@@ -138,23 +141,9 @@ impl LockManager {
         if self.life.spaces.has_claim_key(key) {
             return Err(RenewError::OfRange { token });
         }
-        let new = Reassigned {
-            deadline: None,
-            owner: Some(owner.into().0),
-        };
-        self.reassign(&key, token, new).map(drop)
-    }
-
-    fn reassign(
-        &self,
-        key: &impl ToKey,
-        token: FencingToken,
-        new: Reassigned,
-    ) -> Result<u64, RenewError> {
-        let engine = &*self.engine;
-        let name = engine.name(key.to_key(&engine.seed), token.get());
-        let changed = engine.reassign(&name, new);
-        changed.map_err(|unchanged| renew_error(unchanged, token))
+        let name = self.engine.name(key, token.get());
+        let transferred = self.engine.transfer(&name, owner.into().0);
+        transferred.map_err(|unchanged| renew_error(unchanged, token))
     }
 
     /// Ends all leases of `key` and acquires a new one for `owner`, in one step.

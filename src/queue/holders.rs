@@ -14,6 +14,9 @@ use crate::types::{KINDS, Loss, Mode, are_compatible};
 /// From this many leases on, an index finds what is due. Fewer are searched one by one.
 const MANY: usize = 16;
 
+/// In place of the number of an entry: the watch is for a transfer.
+const TRANSFER: u64 = BY_TOKEN - 1;
+
 /// A lease that a queue holds.
 #[derive(Debug)]
 pub(crate) struct Holder {
@@ -27,6 +30,8 @@ pub(crate) struct Holder {
     pub(crate) deadline: u64,
     /// Its deadline is the end of `max_hold`.
     capped: bool,
+    /// It has had another owner than the one to which it was granted.
+    pub(crate) was_transferred: bool,
     /// The next tick at which [`tend`](Self::tend) has something to do.
     look: Option<u64>,
     pub(crate) session: Option<Arc<SessionCore>>,
@@ -66,6 +71,7 @@ impl Holder {
             mode: entry.mode,
             deadline: entry.deadline,
             capped: false,
+            was_transferred: false,
             look: None,
             session: None,
             entries: Entries::One(FIRST_ENTRY, entry),
@@ -415,6 +421,19 @@ impl Holder {
     pub(crate) fn watch(&mut self, number: u64, signal: &Arc<Signal>) {
         let watch = (number, Arc::downgrade(signal));
         super::add_watch(&mut self.watches, watch, |watch| &watch.1);
+    }
+
+    /// Adds a signal that a transfer sets. False if there has been one already.
+    pub(crate) fn watch_transfer(&mut self, signal: &Arc<Signal>) -> bool {
+        self.watch(TRANSFER, signal);
+        !self.was_transferred
+    }
+
+    /// Gives the lease another owner, and takes the signals that watch for that.
+    pub(crate) fn transfer(&mut self, owner: u64) -> Vec<Weak<Signal>> {
+        (self.owner, self.was_transferred) = (owner, true);
+        let watches = self.watches.extract_if(.., |watch| watch.0 == TRANSFER);
+        watches.map(|watch| watch.1).collect()
     }
 
     /// The signals that are set when the lease ends.

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::future::Future;
 use std::pin::Pin;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -21,7 +20,8 @@ use crate::{
 /// The leader holds a lease on the election's key. Its term ends when it resigns, when its lease
 /// expires because [`keep_alive`](Leadership::keep_alive) was not called in time, or when it is
 /// [deposed](Self::depose). Then the next candidate in the queue leads, with a higher fencing
-/// token.
+/// token. A [transfer](LockManager::transfer) of the lease ends the term too, and the new owner
+/// leads by the token.
 ///
 /// Elections of the same name on the same manager are the same election, and so are clones.
 ///
@@ -281,8 +281,6 @@ impl fmt::Debug for Campaign {
 pub struct Leadership {
     lease: Lease<'static>,
     ttl: Duration,
-    /// The latest deadline that the leader has asked for, in nanoseconds.
-    wanted: AtomicU64,
     announcer: Announcer,
 }
 
@@ -295,7 +293,6 @@ impl Leadership {
         let leadership = Self {
             lease: lease?,
             ttl,
-            wanted: AtomicU64::new(0),
             announcer: Announcer(election.clone()),
         };
         leadership.extend(ttl);
@@ -304,13 +301,8 @@ impl Leadership {
 
     /// Has the manager make up for the part of `ttl` that its authority cuts off.
     fn extend(&self, ttl: Duration) {
-        let locks = &self.announcer.0.locks;
-        if locks.engine().time.has_limit() {
-            let wanted = locks.now().saturating_add(ttl).as_nanos();
-            // The manager keeps the last request, and a shorter one must not replace a longer one.
-            if self.wanted.fetch_max(wanted, Ordering::Relaxed) < wanted {
-                self.lease.extend(ttl);
-            }
+        if self.announcer.0.locks.engine().time.has_limit() {
+            self.lease.extend(ttl);
         }
     }
 
@@ -336,20 +328,21 @@ impl Leadership {
     /// Returns how long the term still lasts, or zero if it is over.
     #[must_use]
     pub fn remaining(&self) -> Duration {
-        self.lease.remaining()
+        let own = self.lease.owned_until();
+        own.map_or(Duration::ZERO, |_| self.lease.remaining())
     }
 
     /// Returns `true` if the term is in force. The answer may be out of date as soon as it is
     /// returned; see [`Leadership`].
     #[must_use]
     pub fn is_leader(&self) -> bool {
-        self.lease.is_live()
+        self.lease.is_live() && self.lease.owned_until().is_some()
     }
 
     /// Makes the term last for the campaign's TTL from now, and returns its deadline.
     ///
-    /// Never shortens the term. Call it at least three times in a TTL. Costs as much as
-    /// [`Lease::renew`].
+    /// Never shortens the term. Call it at least three times in a TTL. Costs a look-up and
+    /// a [`Lease::renew`].
     ///
     /// The deadline is never beyond the manager's [authority](crate::reservation). The manager then
     /// extends it with each renewal of the authority, until the TTL is reached.
@@ -368,13 +361,17 @@ impl Leadership {
     ///
     /// Those of [`Lease::renew`].
     pub fn renew(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
+        if self.lease.is_live() && self.lease.owned_until().is_none() {
+            let token = self.token();
+            return Err(RenewError::Expired { token });
+        }
         self.lease.renew(ttl).inspect(|_| self.extend(ttl))
     }
 
     /// Returns a future that resolves when the term is over, to the way in which it ended; see
-    /// [`Lease::lost`].
+    /// [`Lease::lost`]. A transfer counts as [`Revoked`](crate::Loss::Revoked).
     pub fn lost(&self) -> Lost {
-        self.lease.lost()
+        self.lease.lost_or_transferred()
     }
 
     /// Resigns: the next candidate in the queue leads, if there is one.
@@ -385,10 +382,15 @@ impl Leadership {
     ///
     /// [`ReleaseError::Expired`] if the term was over before. There may have been another leader
     /// since the deadline, so check what was done since then.
-    pub fn resign(self) -> Result<(), ReleaseError> {
-        let released = self.lease.release();
-        drop(self.announcer);
-        released
+    pub fn resign(mut self) -> Result<(), ReleaseError> {
+        self.lease.release_lock(false)
+    }
+}
+
+impl Drop for Leadership {
+    fn drop(&mut self) {
+        // An error says that the term is over already.
+        let _ = self.lease.release_lock(true);
     }
 }
 

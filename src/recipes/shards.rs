@@ -232,6 +232,12 @@ impl ShardPool {
         words.fold(0, |hash, word| mix((hash ^ word).wrapping_add(GAMMA)))
     }
 
+    /// Whether that lease is in force, and was not transferred.
+    fn is_owned(&self, key: Key, token: FencingToken) -> bool {
+        let engine = self.locks.engine();
+        engine.owned_until(&engine.name(key, token.get())).is_some()
+    }
+
     fn derived(&self, kind: &str, number: u64) -> Key {
         derived(&self.locks, kind, self.name, number)
     }
@@ -323,7 +329,7 @@ impl Member {
     #[must_use]
     pub fn is_live(&self) -> bool {
         let (key, token) = self.slot_lease();
-        self.session.is_live() && self.pool.locks.validate(key, token).is_ok()
+        self.session.is_live() && self.pool.is_owned(key, token)
     }
 
     /// The lease on the member's slot. If it is revoked, the other members no longer count this one.
@@ -384,10 +390,10 @@ impl Member {
         // An error must come before the first change: the worker would not be told of that.
         let share = self.share()?;
         let mut changes = Changes::default();
-        let (pool, locks) = (&self.pool, &self.pool.locks);
-        // The lease of a shard may have been revoked.
+        let pool = &self.pool;
+        // The lease of a shard may have been revoked or transferred.
         self.held.retain(|shard, held| {
-            let owned = locks.validate(pool.key(*shard), held.token).is_ok();
+            let owned = pool.is_owned(pool.key(*shard), held.token);
             if !owned {
                 changes.lost.push(*shard);
             }
@@ -416,8 +422,8 @@ impl Member {
         let pool = &self.pool;
         self.held.retain(|shard, held| {
             if held.surplus {
-                // An error means that the lease is over already.
-                let _ = pool.locks.release(pool.key(*shard), held.token);
+                let engine = pool.locks.engine();
+                engine.release_if_owned(&engine.name(pool.key(*shard), held.token.get()), false);
             }
             !held.surplus
         });
@@ -430,7 +436,9 @@ impl Member {
     ///
     /// [`SessionError::Over`] if the membership was over before.
     pub fn leave(self) -> Result<(), SessionError> {
-        self.session.close()
+        let was_live = self.is_live();
+        self.session.close()?;
+        was_live.then_some(()).ok_or(SessionError::Over)
     }
 
     /// Returns the number of shards that the member should have.

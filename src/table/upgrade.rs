@@ -47,23 +47,18 @@ impl<L: Layout> Table<L> {
         self.rewrite(local, name, tick, true, new)
     }
 
-    /// Gives a live lease another deadline, which may be earlier, and another owner if there is one. `None` if the case is
-    /// not that simple; then the lease stays as it was.
-    pub(crate) fn reassign(
+    /// Gives a live lease another deadline, which may be earlier. `None` if the case is not that simple; then the lease
+    /// stays as it was.
+    pub(crate) fn set_deadline(
         &self,
         local: &mut Local,
         name: &Name,
-        (deadline, owner): (Option<u64>, Option<u64>),
+        deadline: u64,
         tick: impl Fn() -> u64,
     ) -> Option<(Contents, Handle)> {
         self.rewrite(local, name, tick, false, |word| {
             let old = self.lease_in(word, name)?;
-            let new = Contents {
-                deadline: deadline.unwrap_or(old.deadline),
-                owner: owner.unwrap_or(old.owner),
-                ..old
-            };
-            Some((old.deadline, new))
+            Some((old.deadline, Contents { deadline, ..old }))
         })
     }
 

@@ -423,3 +423,23 @@ fn an_owner_enters_a_lease_that_it_has_got_by_a_replacement() {
     let entry = enters.poll().expect("its own lease").expect("in force");
     assert_eq!(entry.token(), new.token());
 }
+
+/// The other owner may have written under the same token, whether the transaction has looked meanwhile or not.
+#[test]
+fn a_lock_that_is_transferred_and_given_back_stays_lost() {
+    for looks in [false, true] {
+        let (manager, _) = manual();
+        let mut work = manager.transaction(1, HOUR);
+        let token = work.try_lock("a", Mode::Exclusive).expect("free");
+        let lapsed = Err(AcquireError::Lapsed { token });
+        manager.transfer("a", token, 1).expect("in force");
+        work.try_lock("b", Mode::Shared).expect("nothing is lost");
+        manager.transfer("a", token, 2).expect("in force");
+        assert!(!looks || work.try_lock("c", Mode::Exclusive) == lapsed);
+        manager.transfer("a", token, 1).expect("in force");
+        assert_eq!(work.try_lock("c", Mode::Exclusive), lapsed);
+        assert!(work.keep_alive().is_err());
+        assert!(work.commit().is_err());
+        assert!(manager.validate("a", token).is_ok());
+    }
+}

@@ -297,3 +297,17 @@ fn threads_and_tasks_of_one_owner_take_turns_but_none_waits_for_itself() {
         Some(Err(AcquireError::Deadlock { .. }))
     ));
 }
+
+#[test]
+fn a_new_thread_is_not_taken_for_one_that_has_ended() {
+    let (manager, _) = manual();
+    let in_a_thread = || {
+        let all = manager.acquire_all(["a"], 1, ms(100)).into_owned();
+        let thread = std::thread::spawn(|| all.wait_timeout(ms(1)));
+        thread.join().expect("it does not panic")
+    };
+    let _held = in_a_thread().expect("free");
+    for _ in 0..5 {
+        assert_eq!(in_a_thread().map(drop), Err(AcquireError::TimedOut));
+    }
+}

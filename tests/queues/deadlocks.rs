@@ -414,3 +414,29 @@ fn of_two_waiters_of_one_tick_the_later_is_the_youngest() {
     assert!(is_deadlock(Task::new(lease.upgrade(ms(100))).poll()));
     assert!(first.poll().is_none());
 }
+
+#[test]
+fn of_a_transaction_and_a_lease_that_upgrade_the_younger_gives_way() {
+    let builder = LockManager::builder().deadlock_detection(8);
+    let (manager, _) = manual_with(builder.deadlock_victim(Victim::Youngest));
+    let mut old = manager.transaction(1, ms(100));
+    old.try_lock("a", tenure::Mode::Shared).expect("free");
+    let young = manager.acquire("a", 2, ms(100)).shared().try_now();
+    let mut young = young.expect("shared");
+    let mut upgrade = Task::pending(young.upgrade(ms(100)));
+    let _waits = Task::pending(old.lock("a", tenure::Mode::Exclusive));
+    assert!(is_deadlock(upgrade.poll()));
+}
+
+#[test]
+fn two_transactions_that_upgrade_their_permits_are_a_deadlock() {
+    let manager = detecting(0);
+    let [mut one, mut two] = [1, 2].map(|owner| manager.transaction(owner, ms(100)));
+    for work in [&mut one, &mut two] {
+        let permit = tenure::Mode::Permit { of: 2 };
+        work.try_lock("a", permit).expect("there is room");
+    }
+    let _waits = Task::pending(one.lock("a", tenure::Mode::Exclusive));
+    let closes = Task::new(two.lock("a", tenure::Mode::Exclusive)).poll();
+    assert!(is_deadlock(closes));
+}

@@ -391,3 +391,28 @@ fn an_observer_reports_a_leadership_that_was_transferred() {
     let seen = observer.wait_timeout(ms(0)).unwrap();
     assert_eq!(seen.map(|leader| leader.owner.0), Some(2));
 }
+
+#[test]
+fn a_transfer_ends_the_term_and_outlives_its_guard() {
+    for resigns in [false, true] {
+        let (locks, _clock) = manual();
+        let election = Election::new(&locks, "leader");
+        let leader = election.campaign(1, ms(5_000)).try_now().unwrap();
+        let (token, before) = (leader.token(), leader.lost());
+        let of_the_lease = locks.lost(election.key(), token);
+        assert_eq!(before.now(), None);
+        locks.transfer(election.key(), token, 2).unwrap();
+        assert!(!leader.is_leader() && leader.remaining().is_zero());
+        assert!(leader.keep_alive().is_err());
+        for lost in [before, leader.lost()] {
+            assert_eq!(lost.now(), Some(tenure::Loss::Revoked));
+        }
+        if resigns {
+            assert!(leader.resign().is_err());
+        } else {
+            drop(leader);
+        }
+        assert_eq!(election.leader().map(|it| it.owner.0), Some(2));
+        assert_eq!(of_the_lease.now(), None);
+    }
+}

@@ -424,4 +424,24 @@ fn a_member_whose_leases_were_revoked_is_over() {
     assert!(!member.is_live());
     assert_eq!(member.keep_alive(), Err(tenure::SessionError::Over));
     assert!(lost.now().is_some());
+    assert_eq!(member.leave(), Err(tenure::SessionError::Over));
+}
+
+#[test]
+fn a_member_loses_a_transferred_shard_and_leaves_it_alone() {
+    let (locks, _clock) = manual();
+    let pool = ShardPool::new(&locks, "orders", 2);
+    let mut member = pool.join(1, ms(5_000)).unwrap();
+    let gained = member.rebalance().unwrap().gained;
+    let _other = pool.join(2, ms(5_000)).unwrap();
+    let surplus = member.rebalance().unwrap().lost[0];
+    for (shard, token) in gained {
+        locks.transfer(pool.key(shard), token, 9).unwrap();
+    }
+    assert_eq!(member.rebalance().unwrap().lost, [1 - surplus]);
+    assert_eq!(member.shards().count(), 0);
+    member.leave().unwrap();
+    for shard in 0..2 {
+        assert_eq!(pool.owner(shard).map(|it| it.owner.0), Some(9));
+    }
 }

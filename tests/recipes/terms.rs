@@ -97,3 +97,22 @@ fn a_member_stays_with_three_keep_alives_in_a_ttl() {
     ledger.pass(TTL + SECOND, &[&locks]);
     assert!(pool.owner(0).is_none());
 }
+
+#[test]
+fn a_leader_is_extended_again_after_its_term_was_shortened() {
+    let ledger = Ledger::new();
+    let locks = ledger.manager(Some(TERM), 1_000);
+    let election = Election::new(&locks, "leader");
+    let leader = election.campaign(1, TTL).try_now().unwrap();
+    leader.renew(60 * TTL).unwrap();
+    locks
+        .set_ttl(election.key(), leader.token(), SECOND)
+        .unwrap();
+    leader.keep_alive().unwrap();
+    // A shorter renewal shortens nothing.
+    leader.renew(2 * TERM).unwrap();
+    ledger.pass(TTL.saturating_sub(SECOND), &[&locks]);
+    assert!(leader.is_leader());
+    ledger.pass(2 * SECOND, &[&locks]);
+    assert!(!leader.is_leader());
+}

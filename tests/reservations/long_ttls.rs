@@ -96,3 +96,29 @@ fn a_lock_that_was_shortened_or_transferred_is_not_extended() {
     let left: Vec<_> = locks.iter().map(|lease| lease.key).collect();
     assert_eq!(left, [locks.key("c")]);
 }
+
+#[test]
+fn a_ttl_that_is_set_is_not_cut_to_the_term() {
+    let ledger = Ledger::new();
+    let locks = ledger.manager(Some(TERM), 1_000);
+    let mut work = locks.transaction(1, TTL);
+    let token = work.try_lock("a", Mode::Exclusive).unwrap();
+    locks.set_ttl("a", token, 2 * TTL).unwrap();
+    ledger.pass(TTL + TERM, &[&locks]);
+    assert!(locks.validate("a", token).is_ok());
+    ledger.pass(TTL, &[&locks]);
+    assert!(locks.is_empty());
+}
+
+#[test]
+fn an_upgrade_that_is_polled_after_a_term_has_its_ttl() {
+    let ledger = Ledger::new();
+    let locks = ledger.manager(Some(TERM), 1_000);
+    let [mut writer, mut reader] = [1, 2].map(|owner| locks.transaction(owner, TTL));
+    writer.try_lock("a", Mode::Shared).unwrap();
+    reader.try_lock("a", Mode::Shared).unwrap();
+    let mut upgrade = Task::pending(writer.lock("a", Mode::Exclusive));
+    drop(reader);
+    ledger.pass(2 * TERM, &[&locks]);
+    upgrade.poll().unwrap().unwrap();
+}

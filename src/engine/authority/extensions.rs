@@ -56,20 +56,41 @@ impl<L: Layout> Engine<L> {
     /// The same for a lock that has just been given that deadline. True if there is a record to
     /// [cancel](Self::cancel_extension) at its release.
     pub(crate) fn extend_lock(&self, name: &Name, deadline: u64, ttl: Duration) -> bool {
-        let wanted = self.time.resumed(self.time.now(), nanos(ttl)).unwrap_or(0);
-        let is_cut = wanted > self.time.limit_tick();
-        if is_cut {
-            self.authority
-                .extensions
-                .lock(name)
-                .insert((name.key, name.token), wanted);
-        }
+        let (wanted, is_cut) = self.record_extension(name, ttl);
         let allowed = wanted.min(self.time.limit_tick());
         if allowed > deadline {
             // The transaction finds a lost lock by itself.
             let _ = self.renew_by_key(name, allowed, self.time.now());
         }
         is_cut
+    }
+
+    /// Records that a lock is to last for `ttl` from now, if the limit is earlier. Returns that deadline, and whether it
+    /// is. Like a renewal, it shortens nothing.
+    pub(crate) fn record_extension(&self, name: &Name, ttl: Duration) -> (u64, bool) {
+        let wanted = self.wanted(ttl);
+        let is_cut = self.time.has_limit() && wanted > self.time.limit_tick();
+        if is_cut {
+            let mut shard = self.authority.extensions.lock(name);
+            let record = shard.entry((name.key, name.token)).or_default();
+            *record = wanted.max(*record);
+        }
+        (wanted, is_cut)
+    }
+
+    /// If the lease is being extended, makes that end `ttl` from now, be that earlier or later.
+    pub(crate) fn replace_extension(&self, name: &Name, ttl: Duration) {
+        if self.time.has_limit() {
+            let wanted = self.wanted(ttl);
+            let mut shard = self.authority.extensions.lock(name);
+            shard
+                .entry((name.key, name.token))
+                .and_modify(|record| *record = wanted);
+        }
+    }
+
+    fn wanted(&self, ttl: Duration) -> u64 {
+        self.time.resumed(self.time.now(), nanos(ttl)).unwrap_or(0)
     }
 
     /// Leaves a lease with the deadline that it has.

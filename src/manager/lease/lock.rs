@@ -1,9 +1,12 @@
-//! A lease as a lock of a transaction. Unlike a guard of the user's, a lock is lost when the lease is transferred.
+//! A lease as a lock of a transaction or of a leader. Unlike a guard of the user's, a lock is lost when the lease is transferred.
 
 use std::time::Duration;
 
 use super::Lease;
+use crate::error::ReleaseError;
+use crate::manager::Lost;
 use crate::sync::Ordering;
+use crate::types::FencingToken;
 
 impl Lease<'_> {
     /// The deadline in ticks, as this guard last saw it.
@@ -14,14 +17,15 @@ impl Lease<'_> {
 
     /// A tick before which the lock does not expire. `None` if it is lost.
     pub(crate) fn owned_until(&self) -> Option<u64> {
+        self.engine.get().owned_until(&self.name())
+    }
+
+    /// Like [`lost`](Self::lost), but a transfer counts as a revocation.
+    pub(crate) fn lost_or_transferred(&self) -> Lost {
         let (engine, name) = (self.engine.get(), self.name());
-        let seen = engine.validate(&name, engine.time.now()).ok();
-        let seen = seen.filter(|seen| seen.contents.owner == self.owner.0)?;
-        match seen.handle.queued_code() {
-            // Another entry may be left at any time, and takes its deadline along.
-            Some(_) => engine.entry_deadline(&name),
-            None => Some(seen.contents.deadline),
-        }
+        let signal = engine.signal(&name, self.known_deadline());
+        engine.watch_transfer(&name, &signal);
+        Lost::new(signal).of(engine)
     }
 
     /// Has the manager make up for the part of `ttl` that its authority has cut off. False if there is none.
@@ -38,10 +42,23 @@ impl Lease<'_> {
         // A transfer changes the bucket, so the fast path fails after it.
         let mut released = engine.release_fast(*now, place, self.known_deadline(), self.token);
         if !released {
-            released = engine.release_of_owner(&self.name(), self.owner.0);
+            released = engine.release_if_owned(&self.name(), false);
             *now = engine.time.now();
         }
         self.token = 0;
         released
+    }
+
+    /// The same for a single lock, which may be released already. `dropped` means that its guard is dropped.
+    pub(crate) fn release_lock(&mut self, dropped: bool) -> Result<(), ReleaseError> {
+        let name = self.name();
+        if std::mem::take(&mut self.token) == 0 || self.engine.is_closed() {
+            return Err(ReleaseError::Closed);
+        }
+        let token = FencingToken::granted(name.token);
+        let released = self.engine.get().release_if_owned(&name, dropped);
+        released
+            .then_some(())
+            .ok_or(ReleaseError::Expired { token })
     }
 }
