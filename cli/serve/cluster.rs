@@ -107,7 +107,7 @@ impl Cluster {
         };
         let me = options.announced(listen)?;
         let registry = Registry::new(store);
-        let shards = shards(&registry, name, options.shards.into())
+        let shards = layout(&registry, name, options)
             .await
             .map_err(|error| io::Error::other(format!("--store {store}: {error}")))?;
         Ok(Some(Self {
@@ -485,17 +485,29 @@ impl std::fmt::Debug for Cluster {
     }
 }
 
-/// The number of shards, which the first node has set.
-async fn shards(registry: &Registry, name: &str, wanted: usize) -> io::Result<usize> {
+/// Agrees with the other nodes on which shard has which lock, and returns the number of shards.
+async fn layout(registry: &Registry, name: &str, options: &Options) -> io::Result<usize> {
+    // A name that ends in the suffix belongs to the shard of the name without it.
+    let key = format!("{name}/token-suffix");
+    let suffix = setting(registry, &key, &options.token_suffix).await?;
+    if suffix != options.token_suffix {
+        return Err(io::Error::other(format!(
+            "the cluster has the token suffix {suffix:?}, and a node with another one would grant locks twice: set \
+             --token-suffix to that"
+        )));
+    }
     let key = format!("{name}/shards");
-    registry
-        .put_first(&key, wanted.to_string().as_bytes())
-        .await?;
-    let found = registry.list(&key).await?;
-    let found = found.first().map_or(&[][..], |(_, found)| found);
-    let number = String::from_utf8_lossy(found).parse();
-    let number = number.ok().filter(|number| (1..=SLOTS).contains(number));
+    let number = setting(registry, &key, &options.shards.to_string()).await?;
+    let number = number.parse().ok().filter(|it| (1..=SLOTS).contains(it));
     number.ok_or_else(|| io::Error::other(format!("the store has no number of shards at {key}")))
+}
+
+/// The value that the first node has set.
+async fn setting(registry: &Registry, key: &str, own: &str) -> io::Result<String> {
+    registry.put_first(key, own.as_bytes()).await?;
+    let found = registry.list(key).await?;
+    let found = found.first().map_or(&[][..], |(_, found)| found);
+    Ok(String::from_utf8_lossy(found).into_owned())
 }
 
 /// Whether the authority over the shard is gone.

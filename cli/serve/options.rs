@@ -13,6 +13,7 @@
 //! address.rs       hosts and ports
 //! store_url.rs     the store of a cluster
 //! credentials.rs   users and passwords
+//! storage.rs       mistakes by which a server would forget its tokens and locks
 //! ```
 
 mod address;
@@ -20,6 +21,7 @@ mod credentials;
 mod file;
 mod flags;
 mod layer;
+mod storage;
 #[cfg(feature = "cluster")]
 mod store_url;
 #[cfg(test)]
@@ -38,6 +40,7 @@ pub(crate) use self::flags::Flags;
 use self::layer::Layer;
 #[cfg(feature = "cluster")]
 pub(super) use self::store_url::{Backend, StoreUrl};
+use crate::secrets::HIDDEN;
 
 /// Run a lock server that Redis clients can use
 ///
@@ -266,7 +269,11 @@ impl Error {
 impl fmt::Display for Error {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::File { path, cause } => write!(f, "--config {}: {cause}", path.display()),
+            // A line of the file may stand in the place of its name.
+            Self::File { path, cause } => match path.to_string_lossy().split_once('=') {
+                Some((start, _)) => write!(f, "--config {start}={HIDDEN}: {cause}"),
+                None => write!(f, "--config {}: {cause}", path.display()),
+            },
             Self::Invalid { origin, cause } => write!(f, "{origin}: {cause}"),
         }
     }
@@ -283,7 +290,8 @@ impl Options {
         let declared = flags::declared();
         let mut warnings = vec![];
         let flags = flags.layer(&declared, &mut warnings)?;
-        let variables = variables::layer(&declared, environment, &mut warnings)?;
+        let environment: Vec<_> = environment.into_iter().collect();
+        let variables = variables::layer(&declared, &environment, &mut warnings)?;
         let mut layers = vec![Layer::defaults(&declared)?, variables, flags];
         let mut options: Self = layer::merge(&declared, &layers)?;
         if let Some(path) = &options.config {
@@ -291,6 +299,7 @@ impl Options {
             options = layer::merge(&declared, &layers)?;
         }
         options.check()?;
+        warnings.extend(storage::check(&options, &layers, &environment)?);
         warnings.extend(options.exposure());
         Ok(Self {
             warnings,
@@ -314,16 +323,22 @@ impl Options {
             ("--cluster", self.cluster.is_some()),
             ("--store", self.store.is_some()),
         )?;
-        let uses_data = !self.in_memory;
-        #[cfg(feature = "cluster")]
-        let uses_data = uses_data && self.cluster.is_none();
-        if self.repair.is_some() && !uses_data {
+        if self.repair.is_some() && (self.in_memory || self.is_node()) {
             return Err(Error::invalid(
                 "--repair",
                 "with --in-memory or --cluster there is no data directory",
             ));
         }
         credentials::check(self.password.as_ref(), self.users.as_deref())
+    }
+
+    /// Whether the server is a node of a cluster.
+    #[cfg_attr(not(feature = "cluster"), expect(clippy::unused_self))]
+    fn is_node(&self) -> bool {
+        #[cfg(feature = "cluster")]
+        return self.cluster.is_some();
+        #[cfg(not(feature = "cluster"))]
+        false
     }
 
     /// A warning if other machines reach a port that asks for no password.

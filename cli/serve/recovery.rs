@@ -159,11 +159,23 @@ fn refusal(path: &Path, found: &Found) -> io::Error {
         ("", "")
     };
     lines.push(format!(
-        "To repair it, run:\n  tenure serve --data {} --repair LONGEST_TTL{flag}\n\
+        "To repair it, run this as the user of the server:\n  tenure serve --data {} --repair LONGEST_TTL{flag}\n\
          LONGEST_TTL is the longest TTL that clients use, such as 30s or 1h. No lock is granted for that time.{token}",
-        path.display()
+        quoted(&path.to_string_lossy())
     ));
     io::Error::new(io::ErrorKind::InvalidData, lines.join("\n"))
+}
+
+/// The text as one word of a shell.
+fn quoted(text: &str) -> String {
+    let is_plain = |it: char| it.is_alphanumeric() || "/._-".contains(it);
+    if text.chars().all(is_plain) {
+        text.to_owned()
+    } else if cfg!(windows) {
+        format!("\"{text}\"")
+    } else {
+        format!("'{}'", text.replace('\'', r"'\''"))
+    }
 }
 
 /// Rewrites the data directory from what can be read of it, and from the operator's bounds for the rest.

@@ -106,6 +106,10 @@ pub(super) struct Store {
 impl Store {
     pub(super) fn new(locks: LockManager, quiet: Duration) -> Self {
         let until = locks.now().saturating_add(quiet);
+        let unconfirmed = Unconfirmed::default();
+        if !quiet.is_zero() {
+            unconfirmed.note_end_of_doubt(Duration::from_nanos(until.as_nanos()));
+        }
         Self {
             quiet: (!quiet.is_zero()).then_some(until),
             locks,
@@ -115,7 +119,7 @@ impl Store {
             waiting: Mutex::default(),
             directory: None,
             watches: Arc::default(),
-            unconfirmed: Unconfirmed::default(),
+            unconfirmed,
             least: Duration::ZERO,
         }
     }
@@ -210,7 +214,6 @@ impl Store {
     }
 
     /// Has all clients that wait for a signal look again.
-    #[cfg(feature = "cluster")]
     pub(super) fn wake_all(&self) {
         self.waiting.lock().clear();
     }
@@ -236,6 +239,7 @@ impl Store {
             }
         }
         self.forget_signals();
+        self.wake_after_doubt();
     }
 
     /// Renews the leases of locks that last longer than their leases. To be called now and then.

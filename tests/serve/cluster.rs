@@ -169,3 +169,14 @@ fn a_transaction_has_one_slot_and_its_watch_ends_when_the_shard_moves() {
     }
     assert_eq!(transact(&mut client, &["DEL a"]), Nil);
 }
+
+/// I1: the suffix decides which shard has a lock whose name ends in it.
+#[test]
+fn a_node_with_another_token_suffix_is_refused() {
+    let (etcd, name) = (Etcd::shared(), unique("cluster"));
+    let store = etcd.endpoint();
+    let node = || super::options::Launch::after("").flags(&["--cluster", &name, "--store", &store]);
+    node().start().end();
+    let other = node().flags(&["--token-suffix", ":fence"]);
+    other.exits(1, r#"has the token suffix ":token""#);
+}

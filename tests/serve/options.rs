@@ -92,7 +92,7 @@ impl Launch {
     }
 
     /// The process exits with this code, says `expected`, and shows no secret.
-    fn exits(mut self, code: i32, expected: &str) {
+    pub(super) fn exits(mut self, code: i32, expected: &str) {
         let Err((found, output)) = self.run() else {
             panic!("it has started, instead of saying {expected}");
         };
@@ -203,6 +203,16 @@ fn a_doubt_about_credentials_stops_the_start() {
     ] {
         file(content).exits(2, expected);
     }
+    for left in [
+        "$PASSWORD",
+        "%REDIS_PASSWORD%",
+        "<no value>",
+        "\"${PASSWORD}\"",
+        "${PASSWORD} ",
+    ] {
+        variable("TENURE_PASSWORD", left).exits(2, "placeholder");
+    }
+    variable("TENURE_PASSWORD", "$ecret%").admits(&["$ecret%"], &["other"]);
     variable("TENURE_PASSWORD", "hunter2\n").exits(2, "line break");
     variable("TENURE_PASSWORD", OsStr::from_bytes(b"hunter2\xff")).exits(2, "UTF-8");
     variable("TENURE_USERS", "a:1, b:hunter2").exits(2, "user 2 of 2");
@@ -236,7 +246,7 @@ fn a_second_file_of_options_is_not_ignored() {
 fn a_misspelt_variable_for_credentials_stops_the_start() {
     let names = "TENURE_PASWORD TENURE_PASS TENURE_PASSWORD_FILE TENURE_REQUIREPASS tenure_password TENUR_PASSWORD \
         TENURE__PASSWORD TENURE_USERNAME TENURE_UESR TENURE_AUTH TENURE_TLS TENURE_TSL_CERT TENURE_SSL_KEY \
-        TENURE_CONFIG_FILE TENURE_CLUSTR";
+        TENURE_CONFIG_FILE TENURE_CLUSTR TENURE_REDISPASSWORD TENURE_DATA_DIR TENURE_CLUSTER_NAME TENURE_STORE_URL";
     for name in names.split(' ') {
         variable(name, SECRET).exits(2, name);
     }
@@ -254,7 +264,7 @@ fn unrelated_variables_do_not_stop_the_start() {
     let names = "TENURE_TEST_PASSWORD TENURE_BIN TENURE_CLUSTER_SECONDS TENURE_CLIENTS_APART TENURE_POSTGRES \
         TENURE_SERVERS TENURE_PORT TENURE_SERVICE_HOST TENURE_SERVICE_PORT_TLS TENURE_PORT_7379_TCP_ADDR \
         TENURE_TLS_PORT TENURE_AUTH_SERVICE_HOST TENURE_TLS_PORT_7379_TCP SECURE_PASSWORD TENURE_DATA_DIR";
-    let mut launch = variable("OTHER", OsStr::from_bytes(b"\xff"));
+    let mut launch = variable("OTHER", OsStr::from_bytes(b"\xff")).flags(&["--data", "data"]);
     launch
         .command
         .envs(names.split(' ').map(|name| (name, "tcp://hunter2")));
@@ -262,6 +272,33 @@ fn unrelated_variables_do_not_stop_the_start() {
     let log = launch.log();
     assert!(log.contains("TENURE_DATA_DIR is ignored"), "{log}");
     assert!(!log.contains("PORT") && !log.contains(SECRET), "{log}");
+}
+
+/// I2.
+#[test]
+fn a_used_directory_is_not_ignored_by_mistake() {
+    let used = tempfile::tempdir().expect("a directory");
+    Server::start(used.path(), &[]).end();
+    let data = used.path().to_str().expect("text");
+    let cause = "tokens and locks of an earlier server";
+    file("in-memory = true")
+        .flags(&["--data", data])
+        .exits(2, cause);
+    #[cfg(feature = "cluster")]
+    variable("TENURE_DATA", data)
+        .flags(&["--cluster", "new", "--store", "etcd://127.0.0.1:1"])
+        .exits(2, cause);
+    let mut on_purpose = variable("TENURE_DATA", data).flags(&["--in-memory"]);
+    drop(on_purpose.start());
+    assert!(on_purpose.log().contains(cause));
+}
+
+#[test]
+fn a_password_in_the_place_of_a_name_is_not_shown() {
+    variable("TENURE_CONFIG", "password = 'hunter2'").exits(1, "--config password =***");
+    // A shell drops such a variable.
+    let launch = Launch::after(r#"set -- /usr/bin/env 'TENURE_PASSWORD: hunter2=' "$@""#);
+    launch.exits(2, "TENURE_PASSWORD ***");
 }
 
 #[test]

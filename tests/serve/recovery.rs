@@ -444,3 +444,61 @@ fn a_command_that_can_not_be_stored_has_no_effect() {
         assert_eq!(client.ask("DBSIZE"), Number(21), "{command}");
     }
 }
+
+#[cfg(target_os = "linux")]
+#[test]
+fn a_disk_that_fills_up_changes_all_holders_of_a_lock_or_none() {
+    use rustix::process::{Pid, Resource, Rlimit, prlimit};
+
+    let data = tempfile::tempdir().expect("a directory");
+    let server = Server::start(data.path(), &["--snapshot-every", "3600"]);
+    let mut client = server.client();
+    for holder in ["a", "b", "c"] {
+        client.token(&format!("TENURE.LOCK table {holder} PX 600000 SHARED"));
+    }
+    for size in (0..1000).step_by(5) {
+        let limit = Rlimit {
+            current: Some(size),
+            maximum: None,
+        };
+        let pid = Pid::from_child(&server.process);
+        prlimit(Some(pid), Resource::Fsize, limit).expect("it is a child");
+        let is_stored = client.ask("PERSIST table") == Number(1);
+        assert_eq!(client.ask("PTTL table") == Number(-1), is_stored, "{size}");
+        if is_stored {
+            return;
+        }
+    }
+    panic!("it was never stored");
+}
+
+/// As python-redis-lock does: it waits for a signal after a refusal, and no release will give one.
+#[test]
+fn a_client_that_waits_for_a_signal_after_a_crash_is_woken_when_locks_are_granted_again() {
+    let data = tempfile::tempdir().expect("a directory");
+    let server = Server::start(data.path(), &[]);
+    server.client().ask("SET other a NX PX 2000");
+    server.kill();
+    let server = Server::start(data.path(), &[]);
+    let mut client = server.client();
+    while client.ask("SET lock:job a NX") == Nil {
+        assert!(matches!(client.ask("BLPOP lock-signal:job 0"), Array(_)));
+    }
+    assert_eq!(client.ask("GET lock:job"), text("a"));
+}
+
+#[test]
+fn the_advised_repair_runs_in_a_shell() {
+    let parent = tempfile::tempdir().expect("a directory");
+    let data = parent.path().join("Ann's data");
+    Server::start(&data, &[]).end();
+    fs::remove_file(data.join("locks")).expect("it is there");
+    let advice = run(&data, &[]).expect_err("a file is missing");
+    let command = advice.lines().find_map(|it| it.strip_prefix("  tenure "));
+    let command = command.expect("a command").replace("LONGEST_TTL", "1s");
+    let script = format!("\"$0\" {command}");
+    let arguments = ["-c", &script, env!("CARGO_BIN_EXE_tenure")];
+    let output = Command::new("sh").args(arguments).output();
+    assert!(output.expect("a shell").status.success());
+    Server::start(&data, &[]).end();
+}

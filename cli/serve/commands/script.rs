@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use smallvec::SmallVec;
 use tenure::{Mode, OwnerId};
 
 use super::arguments::{
@@ -360,10 +361,9 @@ fn renew_all(
     value: &[u8],
     ttl: Option<Duration>,
 ) -> Result<Outcome, Failed> {
-    for key in keys {
-        if !view.set_ttl(key, value, ttl)? {
-            return Ok(Outcome::Free);
-        }
+    let locks: SmallVec<[_; 1]> = keys.iter().map(|key| (*key, value)).collect();
+    if view.set_ttls(&locks, ttl)? < keys.len() {
+        return Ok(Outcome::Free);
     }
     Ok(Outcome::done(keys))
 }

@@ -23,6 +23,11 @@ impl Layer {
         Ok(layer)
     }
 
+    /// The flag, variable or line that sets the field of that name.
+    pub(super) fn origin(&self, field: &str) -> Option<&str> {
+        self.0.get(field)?.origin()
+    }
+
     /// Sets an option, which this source must not have set under another spelling.
     pub(super) fn set(
         &mut self,

@@ -158,19 +158,27 @@ pub(super) fn name<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>,
 
 /// Refuses what a failed template or a file of variables leaves in the place of a value.
 pub(super) fn check_literal(text: &str) -> Result<(), &'static str> {
-    let is_between = |(open, close): &(&str, &str)| text.starts_with(open) && text.ends_with(close);
     if ["", "\"\"", "''"].contains(&text.trim()) {
         Err("is empty: give one, or leave the option out")
     } else if text.contains(['\n', '\r']) {
         Err("contains a line break: remove it")
-    } else if [("${", "}"), ("$(", ")"), ("{{", "}}")]
-        .iter()
-        .any(is_between)
-    {
+    } else if is_placeholder(text.trim().trim_matches(['"', '\''])) {
         Err("is a placeholder that was not replaced: give the value itself")
     } else {
         Ok(())
     }
+}
+
+/// Whether the text is what shells, Windows or templates leave of a variable that they have not replaced.
+fn is_placeholder(text: &str) -> bool {
+    let between = |open, close| text.strip_prefix(open)?.strip_suffix(close);
+    let is_variable =
+        |name: &str| name.len() > 1 && name.bytes().all(|it| it.is_ascii_uppercase() || it == b'_');
+    let names = [between("$", ""), between("%", "%")];
+    let expressions = [between("${", "}"), between("$(", ")"), between("{{", "}}")];
+    text == "<no value>"
+        || names.into_iter().flatten().any(is_variable)
+        || expressions.iter().any(Option::is_some)
 }
 
 /// Whether the content of a file, such as a private key, stands in the place of its name.

@@ -9,6 +9,7 @@ use clap::Arg;
 
 use super::layer::{Layer, advice, find, refuse_action};
 use super::{Error, credentials};
+use crate::secrets::HIDDEN;
 
 const PREFIX: &str = "TENURE_";
 /// A name is suspicious if one of its words begins with one of these.
@@ -44,7 +45,7 @@ const GUARDED: [(&str, usize); 9] = [
 
 pub(super) fn layer(
     declared: &[Arg],
-    environment: impl IntoIterator<Item = (OsString, OsString)>,
+    environment: &[(OsString, OsString)],
     warnings: &mut Vec<String>,
 ) -> Result<Layer, Error> {
     let spell = |option: &str| format!("{PREFIX}{}", option.to_uppercase().replace('-', "_"));
@@ -58,8 +59,13 @@ pub(super) fn layer(
         let option = rest.and_then(|rest| find(declared, &rest.to_lowercase()));
         if let Some(option) = option.filter(|_| name == normal || cfg!(windows)) {
             refuse_action(option, &name)?;
-            layer.set(option, name.into_owned(), &texts(&normal, &value)?)?;
-        } else if !is_foreign(&normal, &value) {
+            layer.set(option, name.into_owned(), &texts(&normal, value)?)?;
+        } else if !is_foreign(&normal, value) {
+            // With a colon or a space in the place of `=`, the value is part of the name.
+            let name = match name.trim().split_once([':', ' ', '\t']) {
+                Some((start, _)) => format!("{start} {HIDDEN}").into(),
+                None => name,
+            };
             let advice = || advice(declared, rest.unwrap_or(&normal), spell);
             if is_suspicious(&normal) {
                 let origin = format!("the variable {name:?} must be corrected or unset");
@@ -106,6 +112,7 @@ fn is_suspicious(name: &str) -> bool {
                 errors.min(1)
             }
     };
-    rest.is_some_and(|rest| rest.split('_').any(has_stem) || rest.ends_with("_KEY"))
-        || GUARDED.iter().any(is_near)
+    rest.is_some_and(|rest| {
+        rest.split('_').any(has_stem) || rest.contains("PASSW") || rest.ends_with("_KEY")
+    }) || GUARDED.iter().any(is_near)
 }

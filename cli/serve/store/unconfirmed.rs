@@ -2,9 +2,13 @@
 //!
 //! Such a lock has a lease, which keeps other clients out, but no entry. So no command finds its value or its token, and
 //! none can renew it. It ends at its deadline, or when it is released or deleted.
+//!
+//! A client that was refused because of such a lock, or during the wait after a crash, may wait for a signal that no
+//! release gives. So all such waits are ended when a doubt ends, and the clients try again.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use tenure::Key;
@@ -13,12 +17,24 @@ use super::record::{Record, Text};
 use super::{Refused, Store, ends_of};
 use crate::serve::durable::{Change, Saved};
 
+/// A refused client may take so long to begin its wait.
+const WAKE_FOR: Duration = Duration::from_secs(1);
+
 /// The unconfirmed locks of a store. All are added before the first client connects.
 #[derive(Debug, Default)]
 pub(super) struct Unconfirmed {
     /// False once the map is empty: commands skip its mutex then.
     has_any: AtomicBool,
     locks: Mutex<HashMap<Key, Vec<Record>>>,
+    /// When the last doubt ends or has ended, until the waiting clients were woken for it.
+    doubt_ends: Mutex<Option<Duration>>,
+}
+
+impl Unconfirmed {
+    pub(super) fn note_end_of_doubt(&self, at: Duration) {
+        let mut ends = self.doubt_ends.lock();
+        *ends = Some(at).max(*ends);
+    }
 }
 
 impl Store {
@@ -73,6 +89,7 @@ impl Store {
         };
         for lock in locks.extract_if(.., |lock| is_meant(lock)) {
             self.release(key, &lock);
+            self.unconfirmed.note_end_of_doubt(self.now());
         }
         if !locks.is_empty() {
             return true;
@@ -83,6 +100,16 @@ impl Store {
             self.unconfirmed.has_any.store(false, Ordering::Relaxed);
         }
         false
+    }
+
+    /// To be called now and then.
+    pub(super) fn wake_after_doubt(&self) {
+        let (now, mut ends) = (self.now(), self.unconfirmed.doubt_ends.lock());
+        if ends.is_some_and(|ends| ends <= now) {
+            ends.take_if(|ends| *ends + WAKE_FOR <= now);
+            drop(ends);
+            self.wake_all();
+        }
     }
 
     pub(super) fn for_each_unconfirmed(&self, mut visit: impl FnMut(Key, &Record)) {

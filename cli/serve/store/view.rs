@@ -335,43 +335,88 @@ impl<'s> View<'s> {
         value: &[u8],
         ttl: Option<Duration>,
     ) -> Result<bool, Refused> {
+        Ok(self.set_ttls(&[(name, value)], ttl)? == 1)
+    }
+
+    /// The same for several names and values, or for none if that can't be stored. The number of locks that are there.
+    pub(in crate::serve) fn set_ttls(
+        &mut self,
+        locks: &[(&[u8], &[u8])],
+        ttl: Option<Duration>,
+    ) -> Result<usize, Refused> {
         let store = self.store;
-        let key = self.key(name);
-        let locks = self.entry(name).and_then(Entry::locks_mut);
-        let mut locks = locks.unwrap_or_default().iter_mut();
-        let Some(lock) = locks.find(|lock| lock.value() == value) else {
-            return Ok(false);
-        };
+        if !locks.iter().any(|lock| self.lock(*lock).is_some()) {
+            return Ok(0);
+        }
         store.cover(ttl)?;
-        let was = lock.ends();
         let ends = ttl.map(|ttl| store.now() + ttl);
         // The journal must not show a lock that can expire: its end is noted before the change, its beginning after.
-        if was.is_none() && ends.is_some() {
-            store.note(|| gone(lock))?;
+        if ends.is_some() {
+            store.note_all(|| {
+                let end = |lock: &_| {
+                    self.lock(*lock)
+                        .filter(|it| it.ends().is_none())
+                        .map(|it| gone(it))
+                };
+                locks.iter().filter_map(end).collect()
+            })?;
         }
-        let length = lease_length(ttl);
-        let is_longer =
-            was.is_some_and(|was| ends.is_none_or(|ends| millis_up(ends) >= millis_up(was)));
+        let (length, mut changed) = (lease_length(ttl), SmallVec::<[_; 1]>::new());
         let least = store.least_end(length);
-        let changed = if is_longer {
-            store.locks.renew(key, lock.token(), length)
-        } else {
-            store.locks.set_ttl(key, lock.token(), length)
-        };
-        let Ok(end) = changed else {
-            return Ok(false);
-        };
-        check(least, || end)?;
-        if was.is_some()
-            && ends.is_none()
-            && let Err(error) = store.note(|| Change::Taken(saved_of(lock)))
-        {
-            self.fit_leases(name);
-            return Err(error.into());
+        for &(name, value) in locks {
+            let key = self.key(name);
+            let Some(lock) = self.lock((name, value)) else {
+                continue;
+            };
+            let is_longer = |was| ends.is_none_or(|ends| millis_up(ends) >= millis_up(was));
+            let end = if lock.ends().is_some_and(is_longer) {
+                store.locks.renew(key, lock.token(), length)
+            } else {
+                store.locks.set_ttl(key, lock.token(), length)
+            };
+            let Ok(end) = end else { continue };
+            check(least, || end)?;
+            if ends.is_some() {
+                lock.set_ends(ends);
+                store.watches.touch(key);
+            }
+            changed.push((name, value));
         }
-        lock.set_ends(ends);
-        store.watches.touch(key);
-        Ok(true)
+        if ends.is_none() {
+            self.make_endless(&changed)?;
+        }
+        Ok(changed.len())
+    }
+
+    /// Takes the TTLs off locks whose leases were prolonged for that.
+    fn make_endless(&mut self, locks: &[(&[u8], &[u8])]) -> io::Result<()> {
+        let store = self.store;
+        let noted = store.note_all(|| {
+            let beginning = |lock: &_| {
+                let lock = self.lock(*lock).filter(|it| it.ends().is_some())?;
+                Some(Change::Taken(saved_of(lock)))
+            };
+            locks.iter().filter_map(beginning).collect()
+        });
+        if noted.is_err() {
+            for of_one_name in locks.chunk_by(|one, other| one.0 == other.0) {
+                self.fit_leases(of_one_name[0].0);
+            }
+            return noted;
+        }
+        for &(name, value) in locks {
+            if let Some(lock) = self.lock((name, value)) {
+                lock.set_ends(None);
+                self.touch(name);
+            }
+        }
+        Ok(())
+    }
+
+    /// The lock with that name and value.
+    fn lock(&mut self, (name, value): (&[u8], &[u8])) -> Option<&mut Record> {
+        let mut locks = self.entry(name)?.locks_mut()?.iter_mut();
+        locks.find(|lock| lock.value() == value)
     }
 
     /// The same for all holders, or for a value that is no lock. False if the name is free.
@@ -389,11 +434,8 @@ impl<'s> View<'s> {
             return Ok(true);
         };
         let values: Vec<Vec<u8>> = held.iter().map(|held| held.value().to_vec()).collect();
-        let mut changed = false;
-        for value in values {
-            changed |= self.set_ttl(name, &value, ttl)?;
-        }
-        Ok(changed)
+        let locks: Vec<_> = values.iter().map(|value| (name, &**value)).collect();
+        Ok(self.set_ttls(&locks, ttl)? > 0)
     }
 
     /// Makes leases that were prolonged end at the deadlines of their locks again.
