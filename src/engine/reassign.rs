@@ -102,7 +102,7 @@ impl<L: Layout> Engine<L> {
         changed.unwrap_or_else(|| Err(Unrenewed::Ended(self.table.over(thread, name))))
     }
 
-    /// A tick before which the lease, or the named entry of it, does not expire. `None` if it is over or was transferred.
+    /// A tick before which the lease, or its named entry, does not expire. `None` if it is over or was transferred.
     pub(crate) fn owned_until(&self, name: &Name) -> Option<u64> {
         let seen = self.validate(name, self.time.now()).ok()?;
         if seen.handle.queued_code().is_none() {

@@ -210,8 +210,9 @@ impl<L: Layout> Engine<L> {
             // The search below chooses the victim if it finds the cycle. It follows no wait for a permit.
             let is_searched = |request: &Request| {
                 let held = request.upgrade.and_then(|token| queue.holders.get(token));
+                let mut modes = held.map(|it| it.mode).into_iter().chain([request.mode]);
                 self.detector.chooses_for(request)
-                    && !held.is_some_and(|it| matches!(it.mode, Mode::Permit { .. }))
+                    && !modes.any(|mode| matches!(mode, Mode::Permit { .. }))
             };
             let is_known =
                 |other: &&Arc<Waiter>| !(is_searched(request) && is_searched(&other.request));

@@ -10,6 +10,7 @@ use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::queue::Signal;
 use crate::sync::Arc;
+use crate::table::Name;
 use crate::types::Loss;
 
 /// A future that resolves when a lease or a session is over, to the way in which it ended.
@@ -48,6 +49,12 @@ impl Lost {
             engine: engine.weak_share(),
             ..self
         }
+    }
+
+    /// Makes a transfer of the watched lease count as its revocation.
+    pub(crate) fn or_transferred(self, engine: &Engine, name: &Name) -> Self {
+        engine.watch_transfer(name, &self.signal);
+        self
     }
 
     /// Returns how the lease or session ended, or `None` if it is still in force.

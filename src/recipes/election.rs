@@ -301,7 +301,7 @@ impl Leadership {
 
     /// Has the manager make up for the part of `ttl` that its authority cuts off.
     fn extend(&self, ttl: Duration) {
-        if self.announcer.0.locks.engine().time.has_limit() {
+        if self.announcer.0.locks.engine().time.has_limit() && self.lease.owned_until().is_some() {
             self.lease.extend(ttl);
         }
     }

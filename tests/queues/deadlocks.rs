@@ -429,14 +429,16 @@ fn of_a_transaction_and_a_lease_that_upgrade_the_younger_gives_way() {
 }
 
 #[test]
-fn two_transactions_that_upgrade_their_permits_are_a_deadlock() {
-    let manager = detecting(0);
-    let [mut one, mut two] = [1, 2].map(|owner| manager.transaction(owner, ms(100)));
-    for work in [&mut one, &mut two] {
-        let permit = tenure::Mode::Permit { of: 2 };
-        work.try_lock("a", permit).expect("there is room");
+fn two_transactions_that_upgrade_from_or_to_permits_are_a_deadlock() {
+    use tenure::Mode::{Exclusive, Permit, Shared};
+
+    for (held, wanted) in [(Permit { of: 2 }, Exclusive), (Shared, Permit { of: 2 })] {
+        let manager = detecting(0);
+        let [mut one, mut two] = [1, 2].map(|owner| manager.transaction(owner, ms(100)));
+        for work in [&mut one, &mut two] {
+            work.try_lock("a", held).expect("there is room");
+        }
+        let _waits = Task::pending(one.lock("a", wanted));
+        assert!(is_deadlock(Task::new(two.lock("a", wanted)).poll()));
     }
-    let _waits = Task::pending(one.lock("a", tenure::Mode::Exclusive));
-    let closes = Task::new(two.lock("a", tenure::Mode::Exclusive)).poll();
-    assert!(is_deadlock(closes));
 }

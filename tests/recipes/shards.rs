@@ -445,3 +445,17 @@ fn a_member_loses_a_transferred_shard_and_leaves_it_alone() {
         assert_eq!(pool.owner(shard).map(|it| it.owner.0), Some(9));
     }
 }
+
+#[test]
+fn a_member_whose_leases_were_transferred_is_over() {
+    let (locks, _clock) = manual();
+    let member = ShardPool::new(&locks, "orders", 2)
+        .join(1, ms(5_000))
+        .unwrap();
+    let lost = member.lost();
+    for lease in locks.iter().collect::<Vec<_>>() {
+        locks.transfer(lease.key, lease.token, 9).unwrap();
+    }
+    assert!(!member.is_live());
+    assert!(lost.now().is_some() && member.lost().now().is_some());
+}

@@ -116,3 +116,18 @@ fn a_leader_is_extended_again_after_its_term_was_shortened() {
     ledger.pass(2 * SECOND, &[&locks]);
     assert!(!leader.is_leader());
 }
+
+#[test]
+fn a_candidate_does_not_extend_a_lease_that_was_transferred_before_its_poll() {
+    let ledger = Ledger::new();
+    let locks = ledger.manager(Some(TERM), 1_000);
+    let election = Election::new(&locks, "leader");
+    let first = election.campaign(1, TTL).try_now().unwrap();
+    let mut second = Task::pending(election.campaign(2, TTL));
+    drop(first);
+    let token = election.leader().unwrap().token;
+    locks.transfer(election.key(), token, 9).unwrap();
+    assert!(!second.poll().unwrap().unwrap().is_leader());
+    ledger.pass(2 * TERM, &[&locks]);
+    assert_eq!(election.leader(), None);
+}

@@ -65,8 +65,8 @@ impl<L: Layout> Engine<L> {
         is_cut
     }
 
-    /// Records that a lock is to last for `ttl` from now, if the limit is earlier. Returns that deadline, and whether it
-    /// is. Like a renewal, it shortens nothing.
+    /// Records that a lock is to last for `ttl` from now, if the limit is earlier. Returns that deadline, and
+    /// whether it is. Like a renewal, it shortens nothing.
     pub(crate) fn record_extension(&self, name: &Name, ttl: Duration) -> (u64, bool) {
         let wanted = self.wanted(ttl);
         let is_cut = self.time.has_limit() && wanted > self.time.limit_tick();
@@ -111,15 +111,16 @@ impl<L: Layout> Engine<L> {
         let limit = self.time.limit_tick();
         for shard in &self.authority.extensions.0 {
             // A copy, because a renewal may run the user's code (I10).
-            let records = shard.lock().clone();
-            for ((key, token), wanted) in records {
+            let leases: Vec<_> = shard.lock().keys().copied().collect();
+            for (key, token) in leases {
                 let name = Name {
                     entry: FIRST_ENTRY,
                     ..self.name(key, token)
                 };
-                if !shard.lock().contains_key(&(key, token)) {
+                // Read now, since `set_ttl` may have shortened it since the copy.
+                let Some(wanted) = shard.lock().get(&(key, token)).copied() else {
                     continue;
-                }
+                };
                 let renewed = self.renew_by_key(&name, wanted.min(limit), self.time.now());
                 let is_done = wanted <= limit || matches!(renewed, Err(Unrenewed::Ended(_)));
                 let mut shard = shard.lock();

@@ -1,4 +1,4 @@
-//! A lease as a lock of a transaction or of a leader. Unlike a guard of the user's, a lock is lost when the lease is transferred.
+//! A lease as a lock of a transaction or of a leader. Unlike a guard of the user's, a lock is lost by a transfer.
 
 use std::time::Duration;
 
@@ -22,10 +22,7 @@ impl Lease<'_> {
 
     /// Like [`lost`](Self::lost), but a transfer counts as a revocation.
     pub(crate) fn lost_or_transferred(&self) -> Lost {
-        let (engine, name) = (self.engine.get(), self.name());
-        let signal = engine.signal(&name, self.known_deadline());
-        engine.watch_transfer(&name, &signal);
-        Lost::new(signal).of(engine)
+        self.lost().or_transferred(self.engine.get(), &self.name())
     }
 
     /// Has the manager make up for the part of `ttl` that its authority has cut off. False if there is none.

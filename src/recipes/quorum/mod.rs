@@ -282,7 +282,7 @@ impl<N: Node> Quorum<N> {
         }
     }
 
-    /// The first step: asks all nodes for the lock. Once a majority has granted it, the others have `patience` to answer.
+    /// The first step: asks all nodes for the lock. After a majority of grants, it waits for `patience`.
     async fn request(
         &self,
         claim: &Claim,
@@ -309,7 +309,7 @@ impl<N: Node> Quorum<N> {
     }
 
     /// The second step: chooses the token, and has the nodes raise their counters to it. Returns it if a majority has
-    /// confirmed it. A refusal of the last token that was tried replaces the node's answer to the first step.
+    /// confirmed it. A refusal replaces the node's answer to the first step, unless a lower token is agreed on.
     async fn agree(
         &self,
         claim: &Claim,
@@ -328,21 +328,27 @@ impl<N: Node> Quorum<N> {
         // Each of these is the highest answer of a majority.
         let mut candidates = tokens.split_off(majority - 1);
         candidates.dedup();
-        while let Some(token) = candidates.pop() {
+        let mut refusals = vec![];
+        let mut agreed = None;
+        while agreed.is_none()
+            && let Some(token) = candidates.pop()
+        {
             let confirmed = self.raise(claim, answers, token, end).await;
-            let is_agreed = granted(&confirmed).count() >= majority;
-            if is_agreed || candidates.is_empty() {
-                for (answer, confirmed) in answers.iter_mut().zip(confirmed) {
-                    if let (Some(Ok(grant)), Some(Err(error))) = (&*answer, confirmed)
-                        && grant.token < token
-                    {
-                        *answer = Some(Err(error));
-                    }
+            if granted(&confirmed).count() >= majority {
+                (agreed, refusals) = (Some(token), vec![]);
+            }
+            for (node, confirmed) in confirmed.into_iter().enumerate() {
+                if let (Some(Ok(own)), Some(Err(error))) = (&answers[node], confirmed)
+                    && own.token < token
+                {
+                    refusals.push((node, error));
                 }
-                return is_agreed.then_some(token);
             }
         }
-        None
+        for (node, error) in refusals {
+            answers[node] = Some(Err(error));
+        }
+        agreed
     }
 
     /// Has the nodes with lower answers raise their counters to `token`. A node with a higher answer can't confirm it.
