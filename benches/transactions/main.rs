@@ -7,6 +7,8 @@
 //! cargo bench -p tenure-benches --bench transactions -- --test               each row once, unmeasured
 //! ```
 //!
+//! `--markdown results/transactions.md` also replaces the recorded results. The path is relative to benches/.
+//!
 //! With `--features rocksdb` it needs the system's library, as `versus` does. The contenders take turns, and a ratio is
 //! the median of the ratios within a round: see [`tenure_benches::measure`].
 //!
@@ -32,6 +34,8 @@ mod contenders;
 #[allow(dead_code)]
 mod format;
 mod honesty;
+#[path = "../versus/report/machine.rs"]
+mod machine;
 #[cfg(feature = "rocksdb")]
 mod rocksdb;
 #[path = "../versus/rows.rs"]
@@ -46,11 +50,14 @@ mod sharded;
 mod time;
 mod workload;
 
+use std::path::PathBuf;
 use std::time::Duration;
+use std::{fs, io};
 
 use clap::Parser;
 use tenure_benches::measure::{Budget, interleave};
 
+use machine::Run;
 use rows::{NS, Row, SUCCEEDED, series_of};
 use sections::{Column, Section};
 use workload::{P99, Workload};
@@ -89,6 +96,10 @@ struct Options {
     #[arg(short, long, default_value_t = 0.25)]
     seconds: f64,
 
+    /// Also write the tables to that Markdown file, which is replaced.
+    #[arg(long, value_name = "FILE")]
+    markdown: Option<PathBuf>,
+
     /// Run each row once, small: shows that it works, measures nothing.
     #[arg(long)]
     test: bool,
@@ -98,10 +109,12 @@ struct Options {
     bench: bool,
 }
 
-fn main() {
+fn main() -> io::Result<()> {
     let mut options = Options::parse();
     options.test |= !options.bench;
-    println!("Columns: locks of a transaction, and how many of them are shared.");
+    let mut report = Run::this().markdown();
+    report += "\nColumns: locks of a transaction, and how many of them are shared.\n";
+    print!("{report}");
     for (spread, exponent) in [("uniform", 0.0), ("zipf", 1.0)] {
         for threads in [1, 2] {
             let group = format!("{spread}/{threads}t");
@@ -113,8 +126,14 @@ fn main() {
                     rows.push(measure(&name, &workload, threads, &options));
                 }
             }
-            print(&group, &rows);
+            let tables = tables(&group, &rows);
+            print!("{tables}");
+            report += &tables;
         }
+    }
+    match &options.markdown {
+        Some(file) => fs::write(file, report),
+        None => Ok(()),
     }
 }
 
@@ -146,13 +165,14 @@ fn measure(name: &str, workload: &Workload, threads: u64, options: &Options) -> 
     row
 }
 
-/// Prints a table for each metric, with a column for each row and a line for each contender.
-fn print(group: &str, rows: &[Row]) {
+/// A table for each metric, with a column for each row and a line for each contender.
+fn tables(group: &str, rows: &[Row]) -> String {
     let metrics = [
         (NS, "nanoseconds a lock (times as long as tenure)"),
         (P99, "99th percentile of a transaction, nanoseconds a lock"),
         (ABORTED, "aborted transactions, %"),
     ];
+    let mut tables = vec![];
     for (metric, title) in metrics {
         let columns = rows.iter().map(|row| Column {
             head: row.name[group.len() + 1..].to_owned(),
@@ -167,15 +187,10 @@ fn print(group: &str, rows: &[Row]) {
         if rows.is_empty() || (metric == ABORTED && !rows.iter().any(aborted)) {
             continue;
         }
-        println!("\n{}\n", section.name);
-        let heads = section.columns.iter().map(|column| column.head.clone());
-        line(&[String::new()].into_iter().chain(heads).collect::<Vec<_>>());
-        line(&vec!["---:".to_owned(); rows.len() + 1]);
-        section.lines().iter().for_each(|cells| line(cells));
+        let heads = section.columns.iter().map(|column| column.head.as_str());
+        let heads: Vec<&str> = [""].into_iter().chain(heads).collect();
+        let table = format::table(&heads, &section.lines());
+        tables.push(format!("\n### {}\n\n{table}", section.name));
     }
-}
-
-fn line(cells: &[String]) {
-    let cells: Vec<String> = cells.iter().map(|cell| format!("{cell:>14}")).collect();
-    println!("| {} |", cells.join(" | "));
+    tables.concat()
 }

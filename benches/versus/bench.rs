@@ -1,7 +1,5 @@
 //! Measures the rows.
 
-use std::time::Duration;
-
 use tenure_benches::measure::{Budget, Kind, Lane, interleave};
 
 use crate::options::Options;
@@ -26,8 +24,7 @@ impl Bench {
         self.options.wants_row(name)
     }
 
-    /// Measures operations of so many threads, on a quiet core and on a busy one: two rows. The contenders take
-    /// turns of some milliseconds.
+    /// Measures operations of so many threads. The contenders take turns of some milliseconds.
     pub(crate) fn slices(
         &mut self,
         name: &str,
@@ -36,20 +33,14 @@ impl Bench {
         lanes: &[Lane<'_>],
     ) {
         eprintln!("Measuring {name}");
-        let (quiet, busy) = if self.options.test {
-            (
-                Budget::Operations(100),
-                Budget::BusyTime(Duration::from_millis(1)),
-            )
+        let budget = if self.options.test {
+            Budget::Operations(100)
         } else {
-            let time = self.options.slice(lanes.len());
-            (Budget::Time(time), Budget::BusyTime(time))
+            Budget::Time(self.options.slice(lanes.len()))
         };
-        for (name, budget) in [(name, quiet), (&format!("{name}, busy"), busy)] {
-            let tracks = interleave(lanes, threads, self.options.rounds(), budget);
-            self.rows
-                .push(Row::new(name, operation, &series_of(&tracks)));
-        }
+        let tracks = interleave(lanes, threads, self.options.rounds(), budget);
+        self.rows
+            .push(Row::new(name, operation, &series_of(&tracks)));
     }
 
     /// Measures longer tasks. The contenders take turns, so many rounds.

@@ -8,8 +8,7 @@
 //! cargo bench -p tenure-benches --bench versus -- --help               all options
 //! ```
 //!
-//! `--markdown ../docs/performance.md` also writes the tables into the documentation, and `--plots DIR` says where
-//! their plots go. Paths begin at benches/.
+//! `--markdown results/versus.md --plots plots` also replaces the recorded results. Paths are relative to benches/.
 //!
 //! `rocksdb` is a contender only if it is built in, against the system's library (here Debian's librocksdb-dev,
 //! and libclang-dev for the binding):
@@ -36,7 +35,6 @@ mod keys;
 mod options;
 mod report;
 mod rows;
-mod targets;
 mod tasks;
 mod weights;
 mod workloads;

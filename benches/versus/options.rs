@@ -40,7 +40,7 @@ pub(crate) struct Options {
     pub(crate) json: bool,
 
     /// Also write the tables into that Markdown file, between the lines "<!-- versus: begin -->" and
-    /// "<!-- versus: end -->". Cargo runs benchmarks in benches/, so name it ../docs/performance.md.
+    /// "<!-- versus: end -->". Cargo runs benchmarks in benches/, so the recorded results are results/versus.md.
     #[arg(long, value_name = "FILE")]
     pub(crate) markdown: Option<PathBuf>,
 

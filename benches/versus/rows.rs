@@ -116,12 +116,6 @@ impl Row {
         }
     }
 
-    /// The crate's own entry of that metric.
-    pub(crate) fn tenure(&self, metric: &str) -> Option<&Entry> {
-        self.of_metric(metric)
-            .find(|entry| entry.kind == Kind::Tenure)
-    }
-
     pub(crate) fn of_metric(&self, metric: &str) -> impl Iterator<Item = &Entry> {
         let entries = self.entries.iter();
         entries.filter(move |entry| entry.metric == metric)

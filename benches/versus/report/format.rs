@@ -1,4 +1,4 @@
-//! How numbers and names are written.
+//! Formatting of numbers, names and tables.
 
 /// In the place of a number that is missing.
 pub(super) const NONE: &str = "–";
@@ -39,4 +39,26 @@ pub(super) fn metric(name: &str) -> String {
         Some(share) => format!("{}, %", share.replace('_', " ")),
         None => name.replace('_', " "),
     }
+}
+
+/// A table whose columns are aligned in the source too: the first to the left, the others to the right.
+pub(super) fn table(heads: &[&str], lines: &[Vec<String>]) -> String {
+    let width = |column: usize| {
+        let cells = lines.iter().map(|line| line[column].chars().count());
+        cells.chain([heads[column].chars().count(), 3]).max()
+    };
+    let widths: Vec<usize> = (0..heads.len()).filter_map(width).collect();
+    let rule = |column: usize| "-".repeat(widths[column] - 1) + if column == 0 { "-" } else { ":" };
+    let heads = heads.iter().map(|head| (*head).to_owned()).collect();
+    let rules = (0..widths.len()).map(rule).collect();
+    let line = |line: &Vec<String>| {
+        let cells = line.iter().zip(&widths).enumerate();
+        let cells = cells.map(|(column, (cell, width))| match column {
+            0 => format!("{cell:<width$}"),
+            _ => format!("{cell:>width$}"),
+        });
+        format!("| {} |\n", cells.collect::<Vec<_>>().join(" | "))
+    };
+    let all = [&heads, &rules].into_iter().chain(lines);
+    all.map(line).collect()
 }

@@ -7,6 +7,8 @@ use std::{env, fs, thread};
 use jiff::Timestamp;
 use serde::Serialize;
 
+use super::format::table;
+
 /// The machine of a run.
 #[derive(Clone, Debug, Serialize)]
 pub(crate) struct Machine {
@@ -42,7 +44,15 @@ impl Run {
                 one
             }
         };
-        let command = ["cargo bench -p tenure-benches --bench versus --".to_owned()];
+        let features = if cfg!(feature = "rocksdb") {
+            " --features rocksdb"
+        } else {
+            ""
+        };
+        let name = env!("CARGO_CRATE_NAME");
+        let command = [format!(
+            "cargo bench -p tenure-benches{features} --bench {name} --"
+        )];
         let command: Vec<_> = command.into_iter().chain(arguments.map(quote)).collect();
         Self {
             date: Timestamp::now().strftime("%FT%TZ").to_string(),
@@ -52,8 +62,18 @@ impl Run {
         }
     }
 
+    /// The command and the hardware, as the head of a report.
+    pub(crate) fn markdown(&self) -> String {
+        let facts = self.facts().map(|(label, value)| vec![label.into(), value]);
+        format!(
+            "```sh\n{}\n```\n\n{}",
+            self.command,
+            table(&["", ""], &facts)
+        )
+    }
+
     /// Its labels and values.
-    pub(crate) fn facts(&self) -> [(&'static str, String); 7] {
+    fn facts(&self) -> [(&'static str, String); 7] {
         let machine = &self.machine;
         let known = |fact: &Option<String>| fact.clone().unwrap_or_else(|| "not known".into());
         let memory = machine.memory_gib.map(|gib| format!("{gib:.1} GiB"));

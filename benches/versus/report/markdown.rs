@@ -6,11 +6,9 @@ use std::path::Path;
 use std::{fs, io};
 
 use super::Report;
-use super::format::{metric, number};
+use super::format::table;
 use super::plot::plot;
 use super::sections::{Section, sections};
-use crate::rows::NS;
-use crate::targets::Verdict;
 
 /// The lines around the report in a file.
 const BEGIN: &str = "<!-- versus: begin -->";
@@ -24,10 +22,7 @@ pub(super) fn text(
     report: &Report,
     mut plot: impl FnMut(&Section<'_>) -> Result<String, Box<dyn Error>>,
 ) -> Result<String, Box<dyn Error>> {
-    let run = &report.run;
-    let facts = run.facts().map(|(label, value)| vec![label.into(), value]);
-    let mut text = format!("```sh\n{}\n```\n\n", run.command);
-    text += &table(&["", ""], &facts);
+    let mut text = report.run.markdown();
     text += "\nTimes are nanoseconds of one thread for one operation, if the column names no other unit. ";
     text += "The ratios in brackets are to `tenure`. Bars are logarithmic.\n";
     for section in sections(&report.rows) {
@@ -45,27 +40,7 @@ pub(super) fn text(
         let heads: Vec<&str> = [""].into_iter().chain(heads).collect();
         text += &table(&heads, &section.lines());
     }
-    if !report.targets.is_empty() {
-        let heads = ["Target", "", "measured", "bound", "verdict"];
-        let targets: Vec<_> = report.targets.iter().map(target).collect();
-        write!(text, "\n### Targets\n\n{}", table(&heads, &targets))?;
-    }
     Ok(text)
-}
-
-fn target(verdict: &Verdict) -> Vec<String> {
-    let mut ratio = verdict.ratio.clone();
-    if verdict.metric != NS {
-        ratio = format!("{ratio}, {}", metric(verdict.metric));
-    }
-    let measured = number(verdict.value);
-    vec![
-        verdict.row.into(),
-        ratio,
-        measured,
-        verdict.target.clone(),
-        verdict.word().into(),
-    ]
 }
 
 /// Writes the tables between the markers in that file, or at its end, and the plots into a directory.
@@ -102,26 +77,4 @@ pub(super) fn write(
     let (before, after) = marked.unwrap_or((&old, "\n"));
     fs::write(file, format!("{before}{BEGIN}\n\n{new}\n{END}{after}"))?;
     Ok(())
-}
-
-/// A table whose columns are aligned in the source too: the first to the left, the others to the right.
-fn table(heads: &[&str], lines: &[Vec<String>]) -> String {
-    let width = |column: usize| {
-        let cells = lines.iter().map(|line| line[column].chars().count());
-        cells.chain([heads[column].chars().count(), 3]).max()
-    };
-    let widths: Vec<usize> = (0..heads.len()).filter_map(width).collect();
-    let rule = |column: usize| "-".repeat(widths[column] - 1) + if column == 0 { "-" } else { ":" };
-    let heads = heads.iter().map(|head| (*head).to_owned()).collect();
-    let rules = (0..widths.len()).map(rule).collect();
-    let line = |line: &Vec<String>| {
-        let cells = line.iter().zip(&widths).enumerate();
-        let cells = cells.map(|(column, (cell, width))| match column {
-            0 => format!("{cell:<width$}"),
-            _ => format!("{cell:>width$}"),
-        });
-        format!("| {} |\n", cells.collect::<Vec<_>>().join(" | "))
-    };
-    let all = [&heads, &rules].into_iter().chain(lines);
-    all.map(line).collect()
 }

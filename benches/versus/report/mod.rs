@@ -13,7 +13,6 @@ use serde::Serialize;
 
 use crate::options::Options;
 use crate::rows::Row;
-use crate::targets::{Verdict, verdicts};
 use machine::Run;
 
 /// A whole run.
@@ -22,7 +21,6 @@ pub(crate) struct Report {
     #[serde(flatten)]
     run: Run,
     rows: Vec<Row>,
-    targets: Vec<Verdict>,
 }
 
 impl Report {
@@ -30,7 +28,6 @@ impl Report {
     pub(crate) fn new(rows: Vec<Row>) -> Self {
         Self {
             run: Run::this(),
-            targets: verdicts(&rows),
             rows,
         }
     }

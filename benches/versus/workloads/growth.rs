@@ -6,7 +6,7 @@
 
 use std::time::Instant;
 
-use tenure_benches::measure::processor::all_busy;
+use tenure_benches::measure::cpu_time;
 use tenure_benches::measure::waited;
 
 use super::large::{Large, Metrics, rounds, trials};
@@ -49,7 +49,7 @@ impl Large for Growth {
         let chunks = self.keys / CHUNK;
         let first = round * self.keys + 1;
         let mut micros = Vec::with_capacity(chunks as usize);
-        let (waited_before, busy_before) = (waited(), all_busy());
+        let (waited_before, cpu_before) = (waited(), cpu_time::of_process());
         let start = Instant::now();
         let mut before = start;
         for chunk in 0..chunks {
@@ -63,13 +63,13 @@ impl Large for Growth {
         }
         let waited = waited().saturating_sub(waited_before);
         let ran = (before - start).saturating_sub(waited);
-        let busy = all_busy().saturating_sub(busy_before);
+        let cpu = cpu_time::of_process().saturating_sub(cpu_before);
         let grants = (chunks * CHUNK) as f64;
         micros.sort_by(f64::total_cmp);
         let exceeded_by = |one_in: usize| micros[micros.len() - 1 - micros.len() / one_in];
         vec![
             (NS, ran.as_nanos() as f64 / grants),
-            ("processor_ns", busy.as_nanos() as f64 / grants),
+            ("processor_ns", cpu.as_nanos() as f64 / grants),
             ("64_grants_p50_us", exceeded_by(2)),
             ("64_grants_p99.9_us", exceeded_by(1_000)),
             ("64_grants_p99.99_us", exceeded_by(10_000)),

@@ -8,7 +8,7 @@
 //! The crate's driver ends its leases as it does by default, and moves a million timers closer in the
 //! run-up: so many due at once are more than it expects, and it hurries in the last 128 ticks. A hand-rolled
 //! table is swept by a thread, once, just when all are due: the best that it could do. (Swept every so often,
-//! it would be visited whole each time.) The time of an expiry is the processor time of the
+//! it would be visited whole each time.) The time of an expiry is the CPU time of the
 //! thread that ended it, the run-up included.
 //!
 //! The work needs two processors. If other programs use one of them, the latencies show it.
@@ -19,7 +19,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
-use tenure_benches::measure::processor::busy_of;
+use tenure_benches::measure::cpu_time;
 use tenure_benches::measure::waited;
 
 use super::large::{Large, Metrics, rounds, trials};
@@ -75,7 +75,7 @@ const OTHERS: u64 = 1_000;
 struct Ended {
     leases: u64,
     /// Of a processor.
-    busy: Duration,
+    cpu: Duration,
     /// Of the clock on the wall, from when they were due or the sweep began.
     took: Duration,
 }
@@ -104,7 +104,7 @@ impl Large for Storm {
         vec![
             (
                 "ns_per_expiry",
-                ended.busy.as_nanos() as f64 / self.leases as f64,
+                ended.cpu.as_nanos() as f64 / self.leases as f64,
             ),
             ("took_ms", ended.took.as_secs_f64() * 1e3),
             ("p50_before_ns", of(calm, 0.5)),
@@ -177,19 +177,19 @@ impl Storm {
 
     fn watch_driver<T: LeaseTable>(&self, table: &T, begin: impl FnOnce()) -> Ended {
         let expired = || table.expired_by_itself().unwrap_or(0);
-        let before = busy_of(DRIVER);
+        let before = cpu_time::of_threads(DRIVER);
         begin();
         let start = Instant::now();
         while expired() < self.leases && start.elapsed() < self.patience() {
             thread::sleep(Duration::from_micros(200));
         }
         let took = start.elapsed();
-        // The system updates a thread's processor time when the thread stops.
+        // The system updates a thread's CPU time when the thread stops.
         thread::sleep(Duration::from_millis(2));
         Ended {
             leases: expired(),
             took,
-            busy: busy_of(DRIVER).saturating_sub(before),
+            cpu: cpu_time::of_threads(DRIVER).saturating_sub(before),
         }
     }
 
@@ -198,13 +198,13 @@ impl Storm {
         let start = Instant::now();
         let mut ended = Ended {
             leases: 0,
-            busy: Duration::ZERO,
+            cpu: Duration::ZERO,
             took: Duration::ZERO,
         };
         while ended.leases < self.leases && start.elapsed() < self.patience() {
             let (start, waited_before) = (Instant::now(), waited());
             ended.leases += table.sweep();
-            ended.busy += start
+            ended.cpu += start
                 .elapsed()
                 .saturating_sub(waited().saturating_sub(waited_before));
         }

@@ -7,8 +7,7 @@
 //! a calm one; waiting doesn't count as the contender's time; and the report says how much
 //! disturbance was left.
 
-mod busy;
-pub mod processor;
+pub mod cpu_time;
 pub mod statistics;
 
 use std::fs;
@@ -22,8 +21,6 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use tenure::{Clock, CoarseClock};
 
-use self::busy::{Probes, fill_ports};
-
 /// How long a slice goes on.
 #[derive(Clone, Copy, Debug)]
 pub enum Budget {
@@ -31,8 +28,6 @@ pub enum Budget {
     Operations(u64),
     /// For that long, after a tenth of it to warm the caches.
     Time(Duration),
-    /// The same on a busy core: other work fills its execution ports between any two calls.
-    BusyTime(Duration),
 }
 
 /// Where the threads of a slice meet. They don't sleep there, so that all of them have a processor
@@ -94,13 +89,11 @@ pub struct Sample {
     pub elapsed: Duration,
     /// How much of it the thread was ready to run and had no processor.
     waited: Duration,
-    /// How much of it the other work of a busy core would take by itself.
-    other_work: Duration,
 }
 
 impl Sample {
     fn nanos_per_operation(&self) -> f64 {
-        let ran = self.elapsed.saturating_sub(self.waited + self.other_work);
+        let ran = self.elapsed.saturating_sub(self.waited);
         // Ratios divide by it.
         let ran = ran.max(Duration::from_nanos(1));
         ran.as_nanos() as f64 / self.operations as f64
@@ -133,15 +126,13 @@ impl Seat<'_> {
     pub fn measure_many(self, at_once: u64, call: impl FnMut() -> u64) -> Sample {
         let (operations, time) = match self.budget {
             Budget::Operations(operations) => (operations, Duration::ZERO),
-            Budget::Time(time) | Budget::BusyTime(time) => (0, time),
+            Budget::Time(time) => (0, time),
         };
-        let busy = matches!(self.budget, Budget::BusyTime(_));
         let clock = CoarseClock::shared();
         let warm_up = Stretch {
             calls: 0,
             time: time / 10,
             chunk: 1,
-            busy,
         };
         let (_, chunk, call) = repeat(call, &clock, at_once, warm_up);
         wake(&clock);
@@ -150,7 +141,6 @@ impl Seat<'_> {
             calls: operations.div_ceil(at_once),
             time,
             chunk,
-            busy,
         };
         repeat(call, &clock, at_once, stretch).0
     }
@@ -165,8 +155,6 @@ struct Stretch {
     time: Duration,
     /// How many calls to make then before the next look.
     chunk: u64,
-    /// With other work after each call.
-    busy: bool,
 }
 
 /// Repeats the call, and says how large the chunks were in the end. Owns it meanwhile, so that its state
@@ -190,24 +178,12 @@ fn repeat<F: FnMut() -> u64>(
         start: Instant::now(),
         elapsed: Duration::ZERO,
         waited: Duration::ZERO,
-        other_work: Duration::ZERO,
     };
-    let mut probes = Probes::default();
     let (mut calls, mut chunk) = (stretch.calls, stretch.chunk);
     loop {
         let mut succeeded = 0;
-        // One place for the call, so that it is inlined; and no test for each call on a quiet core.
-        let (runs, in_a_row) = black_box(if stretch.busy { (calls, 1) } else { (1, calls) });
-        for _ in 0..runs {
-            for _ in 0..in_a_row {
-                succeeded += call();
-            }
-            if stretch.busy {
-                fill_ports();
-            }
-        }
-        if stretch.busy {
-            probes.take();
+        for _ in 0..calls {
+            succeeded += call();
         }
         sample.succeeded += succeeded;
         sample.operations += calls * at_once;
@@ -216,7 +192,6 @@ fn repeat<F: FnMut() -> u64>(
         sample.elapsed = sample.start.elapsed();
         if sample.elapsed >= stretch.time && sample.operations > 0 {
             sample.waited = waited().saturating_sub(waited_before);
-            sample.other_work = probes.time_with(sample.operations / at_once);
             return (sample, chunk, call);
         }
         if calls == chunk && chunk < CHUNK && sample.elapsed.saturating_sub(before) < AMPLE {

@@ -1,20 +1,19 @@
-//! Processor time, where the system tells it as Linux does; zero elsewhere.
+//! CPU time, where the system reports it as Linux does; zero elsewhere.
 
 use std::fs;
 use std::time::Duration;
 
-/// How long this process has run, all threads that there are added up. One that runs now may be behind by
-/// a few milliseconds.
-pub fn all_busy() -> Duration {
-    busy(|_| true)
+/// The CPU time of all live threads of this process. That of a running thread may lag by a few milliseconds.
+pub fn of_process() -> Duration {
+    sum(|_| true)
 }
 
-/// The same of the threads with that name.
-pub fn busy_of(name: &str) -> Duration {
-    busy(|named| named == name)
+/// The CPU time of the threads with that name.
+pub fn of_threads(name: &str) -> Duration {
+    sum(|named| named == name)
 }
 
-fn busy(counts: impl Fn(&str) -> bool) -> Duration {
+fn sum(counts: impl Fn(&str) -> bool) -> Duration {
     let threads = fs::read_dir("/proc/self/task").into_iter().flatten();
     let nanos = |thread: fs::DirEntry| -> Option<u64> {
         let file = |name| fs::read_to_string(thread.path().join(name)).ok();
