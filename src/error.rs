@@ -16,7 +16,7 @@ use crate::{FencingToken, Key, OwnerId};
 pub enum AcquireError {
     /// A live lease holds the key.
     ///
-    /// If `owner` is the caller itself, an earlier request was granted and its answer was lost. The
+    /// If `owner` is the caller itself, an earlier request was granted and its response was lost. The
     /// caller then already holds the lease of that `token`.
     Held {
         /// The owner of that lease.
@@ -40,13 +40,13 @@ pub enum AcquireError {
         /// The longest TTL that this manager accepts.
         max: Duration,
     },
-    /// The manager has no room for another lease.
+    /// The manager is at capacity.
     ///
-    /// As many leases are out as [`max_keys`](crate::Builder::max_keys) allows, or there is no
+    /// As many leases are held as [`max_keys`](crate::Builder::max_keys) allows, or there is no
     /// memory for another one. No lease was evicted. The error is also returned if a reentrant
     /// lease has reached 2^32 - 1 entries.
     CapacityExceeded {
-        /// The number of leases that may be out at once, or of entries of one lease.
+        /// The number of leases that may be held at once, or of entries of one lease.
         capacity: usize,
     },
     /// The fencing token would be too high.
@@ -59,7 +59,7 @@ pub enum AcquireError {
     /// The manager has no authority over its shard at the moment, and grants no leases.
     ///
     /// Another manager has the [`Reservation`](crate::reservation::Reservation), or its backend
-    /// can't be reached. This manager keeps asking for the authority; see
+    /// is unreachable. This manager keeps campaigning for the authority; see
     /// [`wait_for_authority`](crate::LockManager::wait_for_authority).
     AuthorityLost,
     /// The fencing token would be above the reserved block.
@@ -71,12 +71,12 @@ pub enum AcquireError {
         /// The last reserved token.
         last: u64,
     },
-    /// Too many acquisitions wait already, for this key or in all.
+    /// The limit on waiters is reached, for this key or in total.
     QueueFull {
         /// The limit that was reached.
         limit: usize,
     },
-    /// The key is kept free after its last lease.
+    /// A lock-delay or minimum hold keeps the key free after its last lease.
     ///
     /// That lease ended uncleanly and had a lock-delay, or was released before its minimum hold was
     /// over.
@@ -84,12 +84,12 @@ pub enum AcquireError {
         /// How long the key is still kept free.
         remaining: Duration,
     },
-    /// The wait would never end.
+    /// Waiting would deadlock.
     ///
     /// The holder of the key waits, directly or through others, for a key that this owner holds.
-    /// The acquisition has left the queue. [Transactions](crate::Transaction) always look for
+    /// The acquisition has left the queue. [Transactions](crate::Transaction) always detect
     /// deadlocks among themselves, other acquisitions only with
-    /// [`deadlock_detection`](crate::Builder::deadlock_detection). Three deadlocks are always found: a
+    /// [`deadlock_detection`](crate::Builder::deadlock_detection). Three deadlocks are always detected: a
     /// [`reentrant`](crate::Acquire::reentrant) acquisition or an
     /// [`acquire_all`](crate::LockManager::acquire_all) that would wait for a lease of its own owner,
     /// and two holders of a key whose upgrades exclude each other.
@@ -100,7 +100,7 @@ pub enum AcquireError {
     /// The session of the acquisition is over. Open another one.
     SessionOver,
     /// The lease that was to be upgraded is over, or the transaction has lost one of its locks.
-    /// Acquire the key again, or begin the transaction again.
+    /// Acquire the key again, or retry the transaction.
     Lapsed {
         /// The token of that lease.
         token: FencingToken,
@@ -110,7 +110,7 @@ pub enum AcquireError {
         /// The requested number of permits.
         of: u32,
     },
-    /// The time to wait has passed, and the acquisition has given up its place in the queue.
+    /// The wait has timed out, and the acquisition has given up its place in the queue.
     ///
     /// [`Acquire::wait_for`](crate::Acquire::wait_for) is the exception: it keeps the place, so
     /// that you can look up the [`Acquire::holder`](crate::Acquire::holder) and wait on.
@@ -140,7 +140,7 @@ pub enum SessionError {
     /// The session is over, and so are its leases: it was closed, or its deadline passed. It stays
     /// over.
     Over,
-    /// The manager has no authority over its shard at the moment, and prolongs no session. The
+    /// The manager has no authority over its shard at the moment, and renews no session. The
     /// session lasts until its deadline.
     AuthorityLost,
     /// Every handle of the manager was dropped.
@@ -159,10 +159,10 @@ pub enum TransactionError {
         /// The fencing token of the lock.
         token: FencingToken,
     },
-    /// The manager has no authority over its shard at the moment, and prolongs no lock. The locks
+    /// The manager has no authority over its shard at the moment, and renews no lock. The locks
     /// last until their deadlines.
     AuthorityLost,
-    /// A lock could not be prolonged for want of memory. The locks last until their deadlines.
+    /// A lock could not be renewed: out of memory. The locks last until their deadlines.
     OutOfMemory,
 }
 
@@ -205,7 +205,7 @@ pub enum RenewError {
     AuthorityLost,
     /// Every handle of the manager was dropped, so the lease no longer protects the key.
     Closed,
-    /// There is no memory for the renewal.
+    /// The renewal ran out of memory.
     OutOfMemory,
     /// The tokens of the key were to be raised beyond the reserved block. The manager asks for a
     /// block that reaches that far: try again soon.
@@ -323,7 +323,7 @@ pub enum BuildError {
         /// The message of the operating system.
         reason: String,
     },
-    /// There is no memory for the first table.
+    /// Out of memory for the initial table.
     OutOfMemory,
     /// The first block of tokens could not be reserved.
     Reservation {
@@ -441,7 +441,7 @@ impl fmt::Display for TransactionError {
             ),
             Self::AuthorityLost => authority_lost(f),
             Self::OutOfMemory => f.write_str(
-                "no memory to prolong the locks, which stay as they were: free some memory and try \
+                "out of memory renewing the locks, which are unchanged: free some memory and try \
                  again",
             ),
         }
@@ -463,7 +463,7 @@ impl fmt::Display for RenewError {
             Self::AuthorityLost => authority_lost(f),
             Self::Closed => closed(f),
             Self::OutOfMemory => f.write_str(
-                "no memory to renew the lease, which stays as it was: free some memory and renew \
+                "out of memory renewing the lease, which is unchanged: free some memory and renew \
                  again",
             ),
             Self::TokensNotReserved { wanted } => write!(
@@ -565,7 +565,7 @@ impl fmt::Display for BuildError {
                  `driver(false)` and call `advance`"
             ),
             Self::OutOfMemory => f.write_str(
-                "no memory for the first table: lower `initial_capacity`, or free some memory",
+                "out of memory for the initial table: lower `initial_capacity`, or free some memory",
             ),
             Self::Reservation { error } => write!(f, "no tokens to grant: {error}"),
         }

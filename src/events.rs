@@ -11,9 +11,9 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp};
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[non_exhaustive]
 pub enum EventKind {
-    /// The lease was granted. If its owner enters it again, that is `Renewed`.
+    /// The lease was granted. If its owner re-enters it, that is `Renewed`.
     Granted,
-    /// The deadline was moved, by the holder or by the manager; or the lease was entered again, or
+    /// The deadline was moved, by the holder or by the manager; or the lease was re-entered, or
     /// downgraded. (An upgrade releases one lease and grants another.)
     Renewed,
     /// The holder released the lease, or closed its session.
@@ -91,7 +91,7 @@ impl std::error::Error for Missed {}
 #[derive(Debug)]
 pub(crate) struct Stream {
     ring: Mutex<Ring>,
-    /// The subscriber has gone.
+    /// The subscriber was dropped.
     left: AtomicBool,
 }
 
@@ -133,7 +133,7 @@ impl Stream {
         })
     }
 
-    /// Adds events, and drops the oldest ones if there is no room. The caller wakes the returned waker, when
+    /// Adds events, and drops the oldest ones if the buffer is full. The caller wakes the returned waker, when
     /// it holds no lock.
     pub(crate) fn push(&self, events: impl Iterator<Item = Event>) -> Option<Waker> {
         let mut ring = self.ring.lock();
@@ -147,7 +147,8 @@ impl Stream {
         ring.waker.take()
     }
 
-    /// Called when the subscriber goes. From now on the stream has no waker, so the manager may drop it under a lock.
+    /// Called when the subscriber is dropped. From now on the stream has no waker, so the manager may
+    /// drop it under a lock.
     pub(crate) fn leave(&self) {
         self.left.store(true, Ordering::Relaxed);
         let mut ring = self.ring.lock();
@@ -156,7 +157,7 @@ impl Stream {
         drop(rest);
     }
 
-    /// Whether the subscriber has gone.
+    /// Whether the subscriber was dropped.
     pub(crate) fn is_left(&self) -> bool {
         self.left.load(Ordering::Relaxed)
     }

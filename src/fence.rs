@@ -5,7 +5,7 @@
 //! So the resource itself remembers the highest fencing token that it has seen, and rejects lower
 //! ones (M. Kleppmann, "How to do distributed locking", 2016).
 //!
-//! The check and the write must be *one* step. If the write follows the check separately, the
+//! The check and the write must be *atomic*. If the write follows the check separately, the
 //! holder can be paused in between, and fencing is there for exactly that pause:
 //!
 //! ```text
@@ -19,7 +19,7 @@
 //!   write "A"                                                 "A"   B's write is lost
 //! ```
 //!
-//! [`Fenced`] makes the check and the write one step. [`Fence`] is the check alone; its
+//! [`Fenced`] makes the check and the write atomic. [`Fence`] is the check alone; its
 //! documentation says when that is enough.
 
 use std::fmt;
@@ -81,7 +81,7 @@ impl std::error::Error for StaleToken {}
 /// In every other case use [`Fenced`], or make the write itself conditional, as in `UPDATE … SET
 /// value = $1, token = $2 WHERE id = $3 AND token <= $2`.
 ///
-/// The fence is in memory. If the resource outlives the process, store its highest token with the
+/// The fence is in memory. If the resource is persistent, store its highest token with the
 /// data, and pass it to [`with_highest`](Self::with_highest) at the start. Otherwise a holder from
 /// before the restart is accepted.
 ///
@@ -203,7 +203,7 @@ impl Fence {
 /// must not use the same `Fenced` again: it would deadlock.
 ///
 /// If a closure panics, the panic reaches the caller and the lock is released. The value is not
-/// poisoned: it stays as the closure left it, and the token stays accepted. If a half-done write
+/// poisoned: it stays as the closure left it, and the token stays accepted. If a partial write
 /// would be wrong, build the new value first, and assign it as the last step of the closure.
 ///
 /// ```
@@ -256,7 +256,7 @@ impl<T> Fenced<T> {
     }
 
     /// Runs `f` on the value if no higher token was presented before. The check and the write are
-    /// one step.
+    /// atomic.
     ///
     /// Costs one uncontended lock (two atomic operations) and the closure. Waits while another
     /// thread runs a closure of this value. For panics in `f`, see [`Fenced`].

@@ -38,7 +38,7 @@ pub struct KeySnapshot {
     pub holders: Vec<HolderSnapshot>,
     /// The waiters, in the order in which they will be granted the key.
     pub waiters: Vec<WaiterSnapshot>,
-    /// How long the key is kept free after its last lease, if it is.
+    /// The remaining lock-delay or minimum hold after the key's last lease, if any.
     pub delayed: Option<Duration>,
 }
 
@@ -59,7 +59,7 @@ pub struct HolderSnapshot {
     pub token: FencingToken,
     /// The mode of the lease.
     pub mode: Mode,
-    /// How many times the owner has entered the lease and not left it. Entries that have outlasted their own
+    /// The reentrancy count: entries that the owner has not released. Entries that have outlasted their own
     /// deadline don't count.
     pub entries: u32,
     /// How long ago the lease was granted. For a lease that is or was a plain one, known only with
@@ -81,7 +81,7 @@ pub struct WaiterSnapshot {
     pub mode: Mode,
     /// How long it has waited.
     pub age: Duration,
-    /// Whether the owner has a lease on the key already, and waits for a stronger mode.
+    /// Whether the owner has a lease on the key already, and waits for an upgrade.
     pub upgrades: bool,
 }
 

@@ -3,11 +3,11 @@
 //! | bytes | what |
 //! |---|---|
 //! | 8 | `tenureCP` |
-//! | 4 | the number of the format, little-endian |
+//! | 4 | the format version, little-endian |
 //! | any | the content, by `postcard` |
 //! | 8 | SipHash-2-4 of all before, under a fixed key, little-endian |
 //!
-//! The checksum detects torn and damaged bytes. It is no signature: a program that can write the
+//! The checksum detects torn writes and corruption. It is not a signature: a program that can write the
 //! bytes can write the checksum. So the content is checked as well.
 
 use std::hash::Hasher;
@@ -55,7 +55,7 @@ impl Checkpoint {
 
     /// Reads a checkpoint that [`to_bytes`](Self::to_bytes) has written. Needs the feature `serde`.
     ///
-    /// Takes memory in the number of bytes, whatever their content.
+    /// Memory use is linear in the number of bytes, whatever their content.
     ///
     /// # Errors
     ///

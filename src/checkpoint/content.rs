@@ -1,4 +1,4 @@
-//! The content of a checkpoint, and its checks.
+//! The content of a checkpoint, and its validation.
 //!
 //! Times are in nanoseconds from the checkpoint's `now`. Everything is sorted, so equal states give
 //! equal bytes.
@@ -9,7 +9,7 @@
 //! | 2 | a lease with several entries has a row for each entry, in their order; all else is as before |
 //! | 3 | leases in the intention modes |
 //!
-//! A checkpoint is written in the first format that can tell what it has. So one without such leases has
+//! A checkpoint is written in the oldest format that can represent it. So one without such leases has
 //! format 1, which every version reads.
 
 use std::time::Duration;

@@ -10,18 +10,18 @@ use crate::types::{FencingToken, Key};
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum RestoreError {
-    /// The bytes do not begin like those of a checkpoint.
+    /// The bytes lack the magic number of a checkpoint.
     NotACheckpoint,
     /// The checkpoint has a format that this version of the crate does not know.
     Format {
-        /// The number of that format.
+        /// That format version.
         found: u32,
-        /// The number of the latest known format.
+        /// The latest known format version.
         known: u32,
     },
-    /// The bytes are not those that were written: some are missing or have changed.
+    /// The bytes are truncated or corrupt.
     Damaged,
-    /// The bytes are undamaged, but are no valid checkpoint.
+    /// The checksum matches, but the bytes are not a valid checkpoint.
     Malformed {
         /// A description of the fault.
         reason: String,

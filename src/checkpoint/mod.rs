@@ -1,4 +1,4 @@
-//! Checkpoints: the complete state of a manager's leases, as a value that outlives it.
+//! Checkpoints: the complete state of a manager's leases, as a value that can be persisted.
 //!
 //! A checkpoint is taken while other threads use the manager (`engine/restore.rs`). This module
 //! checks every checkpoint, whatever its source.
@@ -24,14 +24,14 @@ use crate::types::{FencingToken, HashSeed, Key, OwnerId, Timestamp};
 /// [`Builder::restore`](crate::Builder::restore) builds a manager that continues from it.
 ///
 /// With the feature `serde`, a checkpoint can be written and read in any format; `to_bytes` and
-/// `from_bytes` use a compact one with a checksum. Every checkpoint is checked when it is read. So
+/// `from_bytes` use a compact one with a checksum. Every checkpoint is validated when it is read. So
 /// an existing checkpoint can be restored, if the options of the new manager allow it.
 ///
 /// A checkpoint contains the manager's [`HashSeed`], since long keys are hashed with it. Keep it as
 /// secret as the seed.
 ///
-/// Checkpoints are stored in format 1, or in format 2 if a lease has several entries. All later
-/// versions read both.
+/// Checkpoints are stored in format 1, in format 2 if a lease has several entries, or in format 3 if
+/// one has an intention mode. All later versions read them.
 ///
 /// ```
 /// use std::time::Duration;

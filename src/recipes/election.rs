@@ -15,7 +15,7 @@ use crate::{
     ReleaseError, RenewError, Timestamp, ToKey,
 };
 
-/// An election: one of all candidates leads at a time, in the order in which they arrived.
+/// An election: one of all candidates leads at a time, in FIFO order.
 ///
 /// The leader holds a lease on the election's key. Its term ends when it resigns, when its lease
 /// expires because [`keep_alive`](Leadership::keep_alive) was not called in time, or when it is
@@ -222,7 +222,7 @@ impl Campaign {
         Leadership::new(lease, &self.announcer.0, self.ttl)
     }
 
-    /// Blocks the thread until the election is won, for `timeout` of real time at most.
+    /// Blocks the thread until the election is won, for up to `timeout` of real time.
     ///
     /// At the timeout the campaign gives up its place in the queue.
     ///

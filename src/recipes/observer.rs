@@ -143,7 +143,7 @@ impl Observer {
         self.wait_timeout(Duration::MAX)
     }
 
-    /// Blocks the thread until the leader changes, for `timeout` of real time at most.
+    /// Blocks the thread until the leader changes, for up to `timeout` of real time.
     ///
     /// # Errors
     ///

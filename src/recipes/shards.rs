@@ -351,7 +351,7 @@ impl Member {
         }
     }
 
-    /// Makes the membership and the ownership of all its shards last for the TTL from now, and
+    /// Sends a heartbeat: renews the membership and all its shards for the TTL from now, and
     /// returns the deadline.
     ///
     /// Call it at least three times in a TTL, from the loop that does the work. If another thread

@@ -62,7 +62,7 @@ impl ReplicaOptions {
         Self::default()
     }
 
-    /// Sets how many leases may be out at once, up to 1,048,576. Default: 1,048,576.
+    /// Sets how many leases may be held at once, up to 1,048,576. Default: 1,048,576.
     ///
     /// A key that is kept free after its lease counts as one.
     ///

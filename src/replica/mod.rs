@@ -17,13 +17,13 @@
 //! The leader reads its clock when it *proposes* a command, and stores the reading in the log with
 //! the command. Every replica applies the command at that time, and reads no clock.
 //!
-//! The clock of a new leader may be behind that of the old one. A replica's time never goes back:
+//! The clock of a new leader may be behind that of the old one. A replica's time is monotonic:
 //! it applies such a command at the latest time so far. So leases may last longer by the
 //! difference, and never shorter (I3).
 //!
-//! The clock of a new leader may also be ahead. Leases that are out then end earlier by the
-//! difference, as their holders see it. So let holders subtract the largest difference between two
-//! leaders' clocks from their deadlines. Let the leader refuse to propose a reading that is far
+//! The clock of a new leader may also be ahead. Leases that are held then end earlier by the
+//! difference, as their holders see it. So let holders subtract the maximum clock skew between two
+//! leaders from their deadlines. Let the leader refuse to propose a reading that is far
 //! ahead of [`Replica::now`], since a jump can't be undone.
 //!
 //! Time counts in nanoseconds from an origin of your choice, and ends at [`Replica::end`]. With the
@@ -32,14 +32,14 @@
 //! ## Expiry
 //!
 //! A lease is over for every command with a time at its deadline or later. If there are no other
-//! commands, let the leader propose [`Command::Advance`] from time to time, which frees the memory
+//! commands, let the leader propose [`Command::Advance`] periodically, which frees the memory
 //! of expired leases.
 //!
 //! ## Tokens
 //!
 //! The fencing token of a grant is the log index of its command. So all replicas agree on it,
 //! whatever their history. It rises with each grant of every key, through snapshots, restarts and
-//! changes of the leader (I2). A resource needs nothing else to reject a former holder.
+//! leader changes (I2). A resource needs nothing else to reject a former holder.
 //!
 //! ## Snapshots
 //!
@@ -47,12 +47,12 @@
 //! [`Replica::from_checkpoint`]. It also contains the options and the [`HashSeed`], on which all
 //! replicas have to agree.
 //!
-//! ## Answers to clients
+//! ## Lost responses and retries
 //!
-//! The [`Outcome`] of a command is the answer to its client. If the answer is lost, the client has
+//! The [`Outcome`] of a command is the response to its client. If the response is lost, the client has
 //! to find out what happened:
 //!
-//! - *An exclusive lease was acquired.* The client tries again under the same owner. It is
+//! - *An exclusive lease was acquired.* The client retries under the same owner. It is
 //!   [`Refused`](Outcome::Refused) as [`Held`](Refusal::Held) by itself, with the token that it
 //!   missed.
 //! - *A shared lease or a permit was acquired.* A second attempt grants another one.
@@ -60,20 +60,20 @@
 //! - *A lease was upgraded.* A second attempt returns [`NotHeld`](Outcome::NotHeld), since the
 //!   lease has a new token.
 //!
-//! In the last three cases, call [`holders`](Replica::holders) first, or make the log apply each
-//! request only once, by request numbers.
+//! In the last three cases, call [`holders`](Replica::holders) first, or deduplicate requests in
+//! the log by request ids.
 //!
 //! ## Reads
 //!
 //! [`holder`](Replica::holder) returns the state after the last command that this replica has
-//! applied. For the latest state, have the log confirm the read (a read index), or let the resource
+//! applied. For a linearizable read, have the log confirm the read (a read index), or let the resource
 //! check the token.
 //!
 //! # Cost
 //!
 //! A command takes the lock of its key's queue, and some 0.3 µs in all, whatever the number of
-//! leases. On a key with many holders it takes time in the logarithm of their number, and a
-//! revocation takes time in their number. A replica needs as much memory as a manager.
+//! leases. On a key with many holders it takes time logarithmic in their number, and a
+//! revocation takes linear time. A replica needs as much memory as a manager.
 
 mod applying;
 mod command;
@@ -253,7 +253,7 @@ impl Replica {
     /// Returns the complete state, for [`from_checkpoint`](Self::from_checkpoint).
     ///
     /// It is the same, byte for byte, on every replica that has applied the same log up to the same
-    /// index. Takes time in the number of leases and buckets.
+    /// index. Takes time linear in the number of leases and buckets.
     ///
     /// ```
     /// use tenure::HashSeed;
@@ -374,7 +374,7 @@ impl Replica {
         self.locks.holders(key)
     }
 
-    /// Returns the number of leases that are out after the last command.
+    /// Returns the number of leases that are held after the last command.
     ///
     /// ```
     /// use tenure::HashSeed;
@@ -388,7 +388,7 @@ impl Replica {
         self.locks.len()
     }
 
-    /// Returns `true` if no lease is out.
+    /// Returns `true` if no lease is held.
     ///
     /// ```
     /// use tenure::HashSeed;

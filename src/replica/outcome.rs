@@ -81,7 +81,7 @@ pub enum Refusal {
     /// A live lease is in the way. Of several, this is the one that lasts longest.
     ///
     /// If the owner is the command's own, the command asks for an exclusive lease, and the owner
-    /// has sent no other request for the key, then an earlier request was granted, and its answer
+    /// has sent no other request for the key, then an earlier request was granted, and its response
     /// was lost.
     Held {
         /// The owner of that lease.
@@ -97,9 +97,9 @@ pub enum Refusal {
         /// How long the key is kept free from the time of the command.
         remaining: Duration,
     },
-    /// As many leases are out as the replicas may hold.
+    /// The replicas are at capacity.
     CapacityExceeded {
-        /// The number of leases that may be out.
+        /// The number of leases that may be held.
         capacity: u64,
     },
     /// The lease has reached the largest number of entries.

@@ -1,4 +1,4 @@
-//! Operations that run once for each idempotency key, however often and by however many callers they are asked for.
+//! Operations that run once for each idempotency key, despite retries and concurrent callers.
 //!
 //! [`Once`] has the outcomes in memory. [`postgres`] and [`sqlite`] keep them in a table, in the transaction of the
 //! operation itself.
@@ -18,7 +18,7 @@ use self::outcomes::{Call, Outcomes, Run};
 use crate::engine::block_on::block_on;
 use crate::{Acquire, AcquireError, FencingToken, Key, Lease, LockManager, OwnerId};
 
-/// How long outcomes are known, if the user says nothing else.
+/// How long outcomes are kept by default.
 const KEPT: Duration = Duration::from_secs(24 * 3600);
 
 /// The owners of the leases are numbered from here on.
@@ -34,7 +34,7 @@ type Fingerprint = Arc<[u8]>;
 /// Runs an operation once for each idempotency key, and gives its outcome to all callers.
 ///
 /// The first caller with a key runs its operation, and holds a lease meanwhile. The others wait, and get the same
-/// outcome. So does a later caller: a client that sends its request again because the answer was lost is not
+/// outcome. So does a later caller: a client that retries because the response was lost is not
 /// charged twice.
 ///
 /// | the operation | what happens |
@@ -43,7 +43,7 @@ type Fingerprint = Arc<[u8]>;
 /// | fails or panics | nothing is kept, and the next caller runs its own |
 /// | takes longer than the TTL | the next caller runs its own as well, with a higher fencing token |
 ///
-/// In the last case two operations may be under way. So pass the token of the lease along with each write, to a
+/// In the last case two operations may run concurrently. So pass the token of the lease along with each write, to a
 /// resource that rejects lower ones ([`Fenced`](crate::Fenced)). Or [renew](Lease::renew) the lease while the operation
 /// runs, each time a third of the [remaining](Lease::remaining) time has passed.
 ///
@@ -54,7 +54,7 @@ type Fingerprint = Arc<[u8]>;
 ///
 /// If the manager's authority has a term that is shorter than the TTL, the manager renews the lease up to the TTL.
 ///
-/// An outcome that should not be tried again, such as a card that was declined, is a success for this purpose: let `T`
+/// An outcome that should not be retried, such as a card that was declined, is a success for this purpose: let `T`
 /// say so.
 ///
 /// # Where outcomes are kept
@@ -62,7 +62,7 @@ type Fingerprint = Arc<[u8]>;
 /// | function | outcomes | after a crash |
 /// |---|---|---|
 /// | [`run`](Self::run), [`run_async`](Self::run_async) | in memory, for all clones | nothing is known: all operations may run again |
-/// | [`run_in_postgres`](Self::run_in_postgres), [`run_in_sqlite`](Self::run_in_sqlite) | in a table, stored by the transaction in which the operation makes its changes | the operation is done and known, or neither |
+/// | [`run_in_postgres`](Self::run_in_postgres), [`run_in_sqlite`](Self::run_in_sqlite) | in a table, stored by the transaction in which the operation makes its changes | the changes and the outcome commit atomically |
 ///
 /// # Examples
 ///
@@ -80,7 +80,7 @@ type Fingerprint = Arc<[u8]>;
 ///     })
 /// };
 /// assert_eq!(charge("receipt 1")?, "receipt 1");
-/// // The client has not heard the answer, and asks again.
+/// // The client has missed the response, and retries.
 /// assert_eq!(charge("receipt 2")?, "receipt 1");
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
@@ -128,7 +128,7 @@ pub enum OnceError<E> {
     Failed(E),
     /// The lease that keeps other callers out could not be acquired.
     Acquire(AcquireError),
-    /// The operation took longer than its lease. Another caller has begun anew meanwhile, and has failed or hangs.
+    /// The operation took longer than its lease. Another caller has retried it meanwhile, and has failed or hangs.
     ///
     /// That run may have overwritten a part of this one's writes. The next call runs nothing, and returns the outcome
     /// of the success with the highest token.
@@ -302,7 +302,7 @@ impl<T: Clone> Once<T> {
 
     /// The same in a task.
     ///
-    /// If the future is dropped, the operation ends where it stands, and the next caller runs its own.
+    /// If the future is dropped, the operation is cancelled, and the next caller runs its own.
     ///
     /// # Errors
     ///

@@ -1,6 +1,6 @@
-//! Outcomes in memory. One mutex guards them, so each event below is one step.
+//! Outcomes in memory. One mutex guards them, so each event below is atomic.
 //!
-//! A key keeps the success with the highest token. It is *provisional* while a run with a higher token is under way,
+//! A key keeps the success with the highest token. It is *provisional* while a run with a higher token is in flight,
 //! with or without a lease, and *final* after that. Callers see only a final success.
 //!
 //! | success | a caller gets the lease | a run succeeds | a run ends in any way |
@@ -25,14 +25,14 @@ pub(super) struct Outcomes<T> {
     successes: HashMap<Key, Success<T>>,
     /// When final successes are forgotten.
     ends: BTreeSet<(Timestamp, Key)>,
-    /// The calls that are under way, and the number of the next one.
+    /// The calls that are in flight, and the number of the next one.
     calls: BTreeSet<(Key, u64)>,
     next_call: u64,
     /// By key and `first_later_call`.
     overdue: BTreeMap<(Key, u64), Success<T>>,
 }
 
-/// Exists while a run of the key is under way.
+/// Exists while a run of the key is in flight.
 #[derive(Default)]
 struct Runs {
     tokens: BTreeSet<FencingToken>,

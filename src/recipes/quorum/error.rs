@@ -9,20 +9,20 @@ use super::round::Answers;
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum QuorumError {
-    /// Another client has the lock, several ask for it at the same time and none has a majority, or some nodes need a
+    /// Another client has the lock, concurrent clients have split the vote, or some nodes need a
     /// moment.
     Held {
         /// How many nodes had to grant it.
         majority: usize,
     },
-    /// Too few nodes work.
+    /// Too few nodes are available.
     Unavailable {
         /// How many have to.
         majority: usize,
         /// What one of them has answered.
         reason: String,
     },
-    /// The nodes took so long that the lock was over again.
+    /// The nodes took so long that the lock had already expired.
     TooSlow,
     /// The lock is over: another client may have had it since.
     Lost,
@@ -67,13 +67,13 @@ impl fmt::Display for QuorumError {
             ),
             Self::Unavailable { majority, reason } => write!(
                 f,
-                "fewer than {majority} nodes work, which the lock needs: {reason}"
+                "fewer than the {majority} nodes that the lock needs are available: {reason}"
             ),
             Self::Lost => f.write_str(
                 "the lock is over: stop writing under its token, and acquire it again",
             ),
             Self::TooSlow => f.write_str(
-                "the nodes have answered after the lock was over: ask for a longer TTL, or shorten the clients' timeouts",
+                "the nodes answered after the lock had expired: ask for a longer TTL, or shorten the clients' timeouts",
             ),
         }
     }

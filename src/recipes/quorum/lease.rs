@@ -1,6 +1,6 @@
 //! A lock that a quorum has granted, and its renewal.
 //!
-//! A renewal asks each node to prolong its lease, or to grant a new one. It succeeds under two conditions.
+//! A renewal asks each node to extend its lease, or to grant a new one. It succeeds under two conditions.
 //!
 //! 1. **A majority answers before the deadline.** Until the deadline, the old majority keeps other clients out, even if
 //!    some of its nodes are down. From then on, the new majority does.
@@ -80,7 +80,7 @@ impl<N: Node> QuorumLease<N> {
 
     /// Whether the deadline has not passed, and no renewal has found the lock lost.
     ///
-    /// While the machine is suspended, this clock stands still. To protect a resource, let it check the
+    /// While the machine is suspended, this clock is stopped. To protect a resource, let it check the
     /// [`token`](Self::token).
     #[must_use]
     pub fn is_live(&self) -> bool {
@@ -91,9 +91,9 @@ impl<N: Node> QuorumLease<N> {
     ///
     /// Call it when a third of the time to the [`deadline`](Self::deadline) has passed. Nodes that had no part in the
     /// lock take the place of those that have failed. It waits for a majority until the deadline, and for the other
-    /// nodes [briefly](Quorum#nodes-that-hang).
+    /// nodes [briefly](Quorum#unresponsive-nodes).
     ///
-    /// A node that has crashed and is back has lost its lease. If only a bare majority had granted the lock, the lock
+    /// A node that has crashed and restarted has lost its lease. If only a bare majority had granted the lock, the lock
     /// may be lost with it. A revocation may go unnoticed if its node is now silent, or if a request of this client
     /// reaches another node only after the next holder has come and gone. The token still protects the resource.
     ///
@@ -101,7 +101,7 @@ impl<N: Node> QuorumLease<N> {
     ///
     /// - [`Lost`](QuorumError::Lost) if the deadline has passed, or another client may have had the lock. The nodes
     ///   have released the rest of it.
-    /// - [`Unavailable`](QuorumError::Unavailable) if too few nodes work, or if one has lost its lease and only a
+    /// - [`Unavailable`](QuorumError::Unavailable) if too few nodes are available, or if one has lost its lease and only a
     ///   silent one could rule out another holder. The deadline stays, and the lock may be renewed until then.
     ///
     /// # Cancel safety
@@ -167,7 +167,8 @@ impl<N: Node> QuorumLease<N> {
         }
     }
 
-    /// Has all nodes release the lock. Waits for a majority, and for the other nodes [briefly](Quorum#nodes-that-hang).
+    /// Has all nodes release the lock. Waits for a majority, and for the other nodes
+    /// [briefly](Quorum#unresponsive-nodes).
     pub fn release<'a>(self) -> Asking<'a, ()>
     where
         N: 'a,
@@ -204,7 +205,7 @@ struct Renewal<'t> {
 }
 
 impl Renewal<'_> {
-    /// Prolongs the node's lease or acquires a new one, and returns its token. `part` is right at each `await`, since
+    /// Extends the node's lease or acquires a new one, and returns its token. `part` is right at each `await`, since
     /// the future may be dropped there.
     async fn prolong(
         &self,

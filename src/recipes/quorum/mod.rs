@@ -2,7 +2,7 @@
 //!
 //! # The protocol
 //!
-//! Each node counts for itself, and knows nothing of the others. With N nodes, M = N / 2 + 1 is a majority.
+//! The nodes are independent, each with its own token counter. With N nodes, M = N / 2 + 1 is a majority.
 //!
 //! 1. The client asks all nodes for the lock. Each node that grants it answers with its own token.
 //! 2. If M answers are the same, that is the token T. Otherwise T is the highest answer, and the client has each node
@@ -56,31 +56,31 @@ pub use self::server::Server;
 use crate::engine::block_on::block_on;
 use crate::{FencingToken, HashSeed};
 
-/// The longest pause before the first retry. It doubles up to the last one.
+/// The longest backoff before the first retry. It doubles up to the last one.
 const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_secs(1));
 
 /// A lock that a majority of independent nodes has to grant, with one fencing token.
 ///
 /// This is Redlock with a token. The nodes are [`LockManager`](crate::LockManager)s, or [lock
-/// servers](crate::manual::server) (`recipes::Server`, with the feature `quorum-servers`). They don't know of each
-/// other. Locks are granted while a majority of them works. A holder may [lose](QuorumLease::renew) its lock when a
+/// servers](crate::manual::server) (`recipes::Server`, with the feature `quorum-servers`). They do not communicate.
+/// Locks are granted while a majority of them is available. A holder may [lose](QuorumLease::renew) its lock when a
 /// node crashes.
 ///
 /// Every acquisition gets a higher token than all that had succeeded before it began. Pass the token along with each
 /// write, to a resource that rejects lower ones ([`Fenced`](crate::Fenced)).
 ///
-/// # What it needs
+/// # Requirements
 ///
-/// - **Nodes that keep their tokens.** Give each manager a [reservation](crate::reservation) of its own, and don't run
+/// - **Persistent tokens.** Give each manager a [reservation](crate::reservation) of its own, and don't run
 ///   servers with `--in-memory`. A node that has lost its tokens must stay out for ever: with
 ///   [`FileOptions::create(false)`](crate::reservation::FileOptions::create), it does.
-/// - **Nodes that come back late.** A manager that is started again has lost its leases. Start it when the longest TTL
+/// - **Delayed restarts.** A restarted manager has lost its leases. Start it when the longest TTL
 ///   has passed. Lock servers wait by themselves.
-/// - **Always the same nodes.** A node can't be added or replaced while clients are at work.
+/// - **Fixed membership.** A node can't be added or replaced while clients are active.
 /// - For speed, the same [`hash_seed`](crate::Builder::hash_seed) in all managers. Their tokens then agree, and an
 ///   acquisition takes one round trip instead of two.
 ///
-/// # Nodes that hang
+/// # Unresponsive nodes
 ///
 /// Once a majority has answered, a call waits for the other nodes for a twentieth of the TTL, and half a second at
 /// most. For these timeouts, a quorum and its clones share one thread. It starts when a node first fails to answer at
@@ -123,7 +123,7 @@ impl<N> Clone for Quorum<N> {
     }
 }
 
-/// What a [`Quorum`] does at the moment: await it, or block on it with [`wait`](Self::wait).
+/// A pending operation of a [`Quorum`]: await it, or block on it with [`wait`](Self::wait).
 ///
 /// If it is dropped before it is ready, some nodes may have granted the lock. They keep it until its TTL is over.
 #[must_use = "nothing is asked before this is awaited or waited for"]
@@ -190,10 +190,10 @@ impl<N: Node> Quorum<N> {
         Asking(Box::pin(self.claim(name.into(), ttl)))
     }
 
-    /// Asks for the lock until it is granted, with random pauses: clients that ask again at the same moment would share
-    /// the nodes out once more.
+    /// Asks for the lock until it is granted, with jittered backoff: clients that retry at the same moment would split
+    /// the vote again.
     ///
-    /// `sleep` makes the pauses, with the timer of your runtime. To give up after some time, drop the future.
+    /// `sleep` makes the pauses, with the timer of your runtime. For a timeout, drop the future.
     ///
     /// # Errors
     ///
@@ -247,18 +247,18 @@ impl<N: Node> Quorum<N> {
     async fn claim(&self, name: Vec<u8>, ttl: Duration) -> Result<QuorumLease<N>, QuorumError> {
         let majority = self.majority();
         let spare_nodes = self.nodes.len().saturating_sub(majority);
-        let (mut retries, mut patience) = (0, Duration::ZERO);
+        let (mut retries, mut straggler_wait) = (0, Duration::ZERO);
         loop {
             let (claim, began) = (Claim::new(name.clone(), ttl), Instant::now());
             let end = began + claim.safe_ttl();
-            let mut answers = self.request(&claim, (began, end), patience).await;
+            let mut answers = self.request(&claim, (began, end), straggler_wait).await;
             let failed_before = failures(&answers).count();
             // If a node fails between the two steps, one whose answer was not awaited can take its place.
             let has_spare = retries < spare_nodes
                 && granted(&answers).count() >= majority
                 && answers.iter().any(Option::is_none);
-            patience = grace(end).max(4 * began.elapsed());
-            let timeout = has_spare.then_some(patience);
+            straggler_wait = grace(end).max(4 * began.elapsed());
+            let timeout = has_spare.then_some(straggler_wait);
             let error = match self.agree(&claim, &mut answers, timeout).await {
                 Some(token) => match QuorumLease::new(self, &claim, token, &answers) {
                     Some(lease) => return Ok(lease),
@@ -282,12 +282,12 @@ impl<N: Node> Quorum<N> {
         }
     }
 
-    /// The first step: asks all nodes for the lock. After a majority of grants, it waits for `patience`.
+    /// The first step: asks all nodes for the lock. After a majority of grants, it waits for `straggler_wait`.
     async fn request(
         &self,
         claim: &Claim,
         (began, end): (Instant, Instant),
-        patience: Duration,
+        straggler_wait: Duration,
     ) -> Vec<Option<Result<Grant, NodeError>>> {
         let majority = self.majority();
         let requests = self.each(claim).map(|(node, claim)| async move {
@@ -297,7 +297,7 @@ impl<N: Node> Quorum<N> {
         let timeout = |answers: &Answers<Grant>| {
             let (grants, answered) = (granted(answers).count(), answers.iter().flatten().count());
             if grants >= majority {
-                return Some(patience);
+                return Some(straggler_wait);
             }
             if grants + (answers.len() - answered) < majority {
                 return Some(Duration::ZERO);

@@ -93,7 +93,7 @@ impl Claim {
         self.granted.fetch_min(nanos, Ordering::Relaxed);
     }
 
-    /// How long the client may rely on it: 1 % and 2 ms less than granted, for clocks that run at different speeds.
+    /// How long the client may rely on it: 1 % and 2 ms less than granted, for clock drift.
     pub(super) fn safe_ttl(&self) -> Duration {
         let granted = Duration::from_nanos(self.granted.load(Ordering::Relaxed)).min(self.ttl);
         granted.saturating_sub(granted / 100 + Duration::from_millis(2))
@@ -110,23 +110,23 @@ pub enum NodeError {
     Over,
     /// The node can do it soon.
     NotYet,
-    /// The node can't be reached, or can't do it at the moment.
+    /// The node is unreachable, or temporarily unavailable.
     Failed(String),
 }
 
-/// A node of a [`Quorum`](super::Quorum): a lock manager that knows nothing of the others.
+/// A node of a [`Quorum`](super::Quorum): an independent lock manager.
 ///
 /// Implement it for a client of your own server. The answer of a node that can't be reached has to come too, as
-/// [`NodeError::Failed`]: give the client a timeout that is short beside the TTLs. A node that grants less than the
+/// [`NodeError::Failed`]: give the client a timeout well below the TTLs. A node that grants less than the
 /// TTL has to [report it](Claim::shorten_to).
 pub trait Node: Send + Sync {
-    /// Grants the lock, or prolongs it if this claim has it already. Returns the token of that lease.
+    /// Grants the lock, or extends it if this claim has it already. Returns the token of that lease.
     fn acquire(
         &self,
         claim: &Claim,
     ) -> impl Future<Output = Result<FencingToken, NodeError>> + Send;
 
-    /// Prolongs the lease with that `token`, and no other one of the claim. All later leases of the lock get higher
+    /// Extends the lease with that `token`, and no other one of the claim. All later leases of the lock get higher
     /// tokens than `at_least`, also after a restart of the node.
     fn renew(
         &self,

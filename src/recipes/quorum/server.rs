@@ -16,7 +16,7 @@ use crate::sync::process::Process;
 /// A [lock server](crate::manual::server) as a node of a [`Quorum`](super::Quorum), through a connection that can be
 /// cloned.
 ///
-/// Give the connection timeouts that are short beside the TTLs of the locks, and no retries. A plain Redis won't do: it
+/// Give the connection timeouts well below the TTLs of the locks, and no retries. A plain Redis won't do: it
 /// has no tokens. A request that meets a broken connection is sent once more, so take a connection that reconnects.
 ///
 /// Threads outside Tokio can [wait](super::Asking::wait) for it, or await it with another executor. The runtime in
