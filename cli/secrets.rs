@@ -4,41 +4,10 @@ use std::ffi::OsString;
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-/// Printed in place of a secret.
-pub(crate) const HIDDEN: &str = "***";
+pub(crate) use tenure::redact::{HIDDEN, redact};
+
 /// The flags whose values may contain a password.
 const FLAGS: [&str; 5] = ["--password", "--postgres", "--server", "--store", "--user"];
-
-/// A value without the parts in which a URL or a connection string has a password.
-///
-/// The value may be malformed, so it is not parsed: everything before the last `@` and after the first `=` is hidden.
-pub(crate) fn redact(text: &str) -> String {
-    let is_scheme = |at: &usize| {
-        text[..*at]
-            .chars()
-            .all(|it| it.is_alphanumeric() || it == '+')
-    };
-    let (scheme, rest) = text.split_at(text.find("://").filter(is_scheme).map_or(0, |at| at + 3));
-    let start = rest.rfind('@');
-    // In a URL whose host was forgotten, the password stands in the place of the port.
-    let no_port = rest.find(':').filter(|at| {
-        let port = rest[at + 1..].split([',', '/']).next().unwrap_or_default();
-        !scheme.is_empty()
-            && start.is_none()
-            && !rest.starts_with('[')
-            && port.parse::<u16>().is_err()
-    });
-    let end = rest.find('=').into_iter().chain(no_port).min();
-    match (start, end) {
-        (None, None) => text.to_owned(),
-        (None, Some(end)) => format!("{scheme}{}{HIDDEN}", &rest[..=end]),
-        (Some(start), None) => format!("{scheme}{HIDDEN}{}", &rest[start..]),
-        (Some(start), Some(end)) if start < end => {
-            format!("{scheme}{HIDDEN}{}{HIDDEN}", &rest[start..=end])
-        }
-        (Some(_), Some(_)) => format!("{scheme}{HIDDEN}"),
-    }
-}
 
 /// The same error about these arguments, without what may be a password.
 pub(crate) fn redact_error(mut error: clap::Error, arguments: &[OsString]) -> clap::Error {
@@ -91,7 +60,7 @@ fn follows_a_secret_flag(unknown: &str, arguments: &[OsString]) -> bool {
 /// # Errors
 ///
 /// The cause, unless it may quote a part of the password.
-#[cfg(any(feature = "cli", feature = "cluster"))]
+#[cfg(feature = "cli")]
 pub(crate) fn parse_postgres(text: &str) -> Result<tokio_postgres::Config, String> {
     use std::error::Error;
 

@@ -11,9 +11,14 @@ mod fence;
 mod manager;
 mod queue;
 pub mod recipes;
+#[cfg(any(feature = "cli", feature = "server"))]
+#[doc(hidden)]
+pub mod redact;
 pub mod replica;
 pub mod reservation;
 pub mod resources;
+#[cfg(feature = "server")]
+pub mod server;
 mod snapshot;
 mod sync;
 mod table;

@@ -5,15 +5,8 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-
-#[allow(dead_code, reason = "no name is resolved")]
-#[path = "../../cli/serve/options/address.rs"]
-mod address;
-#[allow(dead_code, reason = "no arguments are read")]
-#[path = "../../cli/secrets.rs"]
-mod secrets;
-
-use address::{Address, Host};
+use tenure::redact::redact;
+use tenure::server::syntax::{Address, Host};
 
 fuzz_target!(|text: &str| {
     // A host reads the same with a port, as a node announces it.
@@ -24,7 +17,7 @@ fuzz_target!(|text: &str| {
         let port = Some(7379);
         assert_eq!(announced, Ok(Address { host, port }));
     }
-    secrets::redact(text);
+    redact(text);
     let password = format!("hunter2{text}hunter2");
     for value in [
         format!("postgres://ann:{password}@host/locks"),
@@ -32,6 +25,6 @@ fuzz_target!(|text: &str| {
         format!("ann:{password}@host:1"),
         format!("host=host password={password}"),
     ] {
-        assert!(!secrets::redact(&value).contains("hunter2"), "{value}");
+        assert!(!redact(&value).contains("hunter2"), "{value}");
     }
 });

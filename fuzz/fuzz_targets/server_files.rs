@@ -6,29 +6,4 @@
 
 use libfuzzer_sys::fuzz_target;
 
-#[allow(dead_code, reason = "no server runs")]
-#[path = "../../cli/serve/durable/format.rs"]
-mod format;
-
-use format::{Change, HEADER, Manifest, Replay, Snapshot, frame, header};
-
-fuzz_target!(|input: (u8, &[u8])| {
-    let (offset, data) = input;
-    let _ = (
-        Snapshot::read(data),
-        Manifest::read(data),
-        Replay::read(data),
-    );
-
-    let changes = [Change::Gone {
-        db: 1,
-        name: b"name".into(),
-        value: b"value".into(),
-    }];
-    let frame = frame(&changes).expect("in memory");
-    let header = header((HEADER + frame.len()) as u64).expect("in memory");
-    let kept = &frame[..frame.len().min(offset.into())];
-    let replay = Replay::read(&[&header, kept, data].concat());
-    assert!(replay.changes.starts_with(&changes) || replay.damage == Some(HEADER));
-    assert!(kept != frame || replay.damage.is_none());
-});
+fuzz_target!(|input: (u8, &[u8])| tenure::server::fuzzing::files(input.0, input.1));

@@ -4,8 +4,9 @@ use std::fmt;
 use std::str::FromStr;
 
 use serde::{Deserialize, Deserializer, de};
+use tenure::server::syntax;
 
-use super::{Error, values};
+use super::error::Error;
 use crate::secrets::HIDDEN;
 
 /// The user of clients that send a password alone.
@@ -16,8 +17,8 @@ const DEFAULT: &str = "default";
 pub(super) struct Password(String);
 
 impl Password {
-    pub(super) fn is(&self, given: &[u8]) -> bool {
-        same(self.0.as_bytes(), given)
+    pub(super) fn reveal(&self) -> &str {
+        &self.0
     }
 }
 
@@ -25,7 +26,7 @@ impl FromStr for Password {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        values::check_literal(text).map_err(|cause| format!("the password {cause}"))?;
+        syntax::check_password(text)?;
         Ok(Self(text.to_owned()))
     }
 }
@@ -42,18 +43,19 @@ pub(super) struct User {
     password: Password,
 }
 
+impl User {
+    /// The name and the password.
+    pub(super) fn reveal(&self) -> (&str, &str) {
+        (&self.name, self.password.reveal())
+    }
+}
+
 impl FromStr for User {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
         let (name, password) = text.split_once(':').ok_or("write NAME:PASSWORD")?;
-        values::check_literal(name).map_err(|cause| format!("the name {cause}"))?;
-        if name.trim() != name || name.starts_with(['[', '"', '\'']) || name.contains(',') {
-            return Err(
-                "write NAME:PASSWORD, without spaces, commas, quotes or brackets around the name"
-                    .to_owned(),
-            );
-        }
+        syntax::check_user_name(name)?;
         Ok(Self {
             name: name.to_owned(),
             password: password.parse()?,
@@ -77,18 +79,6 @@ pub(super) fn reads_as_list(text: &str) -> bool {
     text.contains(',') && text.split(',').all(|part| part.contains(':'))
 }
 
-/// The name and the password of each user.
-pub(super) fn all<'a>(
-    password: Option<&'a Password>,
-    users: Option<&'a [User]>,
-) -> impl Iterator<Item = (&'a str, &'a Password)> {
-    let named = users
-        .into_iter()
-        .flatten()
-        .map(|user| (&*user.name, &user.password));
-    named.chain(password.map(|password| (DEFAULT, password)))
-}
-
 /// Refuses credentials that leave a doubt about which clients are served.
 pub(super) fn check(password: Option<&Password>, users: Option<&[User]>) -> Result<(), Error> {
     match (password, users) {
@@ -104,13 +94,4 @@ pub(super) fn check(password: Option<&Password>, users: Option<&[User]>) -> Resu
         }
         _ => Ok(()),
     }
-}
-
-/// Takes as long for a wrong guess that begins well as for another.
-pub(super) fn same(known: &[u8], given: &[u8]) -> bool {
-    let differs = known
-        .iter()
-        .zip(given)
-        .fold(0, |differs, (one, other)| differs | one ^ other);
-    known.len() == given.len() && differs == 0
 }

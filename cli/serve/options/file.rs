@@ -8,7 +8,7 @@ use serde::Deserialize;
 use toml::Spanned;
 use toml::de::{DeTable, DeValue, ValueDeserializer};
 
-use super::Error;
+use super::error::Error;
 use super::layer::{Layer, advice, find, is_list, is_secret, refuse_action, value_name};
 
 pub(super) fn layer(

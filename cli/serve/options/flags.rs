@@ -6,17 +6,13 @@ use clap::builder::ValueParser;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 
+use super::credentials;
+use super::declaration::Options;
+use super::error::Error;
 use super::layer::{Layer, is_list};
-use super::{Error, Options, credentials};
 
 /// The flags of `tenure serve`, as texts. They are parsed after the merge, where errors can leave secrets out.
 pub(crate) struct Flags(ArgMatches);
-
-/// The declarations of all options.
-pub(super) fn declared() -> Vec<Arg> {
-    let command = Options::augment_args(Command::new("serve"));
-    command.get_arguments().cloned().collect()
-}
 
 impl Flags {
     pub(super) fn layer(

@@ -5,7 +5,8 @@ use std::ffi::OsStr;
 use clap::Arg;
 use config::{Config, ConfigError, Map, Source, Value, ValueKind};
 
-use super::{Error, Options};
+use super::declaration::Options;
+use super::error::Error;
 use crate::secrets::redact;
 
 /// Texts under the names of the fields of [`Options`]. Each has its origin: a flag, a variable or a line.

@@ -2,9 +2,12 @@
 
 use std::ffi::OsString;
 
+use super::declaration::Options;
+use super::error::Error;
 use super::layer::Layer;
-use super::{Error, Options};
-use crate::serve::durable::TOKENS;
+
+/// The file by which a used data directory is recognised.
+const TOKENS: &str = "tokens";
 
 /// Likely names for `TENURE_DATA` and for the variables of a cluster. Scripts may also use them to fill in flags.
 const FOR_DATA: [&str; 5] = [

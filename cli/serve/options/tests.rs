@@ -5,7 +5,8 @@ use std::fs;
 
 use clap::{Args, FromArgMatches};
 
-use super::*;
+use super::declaration::{self, Options};
+use super::{Flags, read};
 
 /// In the order of precedence.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +29,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("snapshot-every", "7", "snapshot_every: 7", "8"),
     #[cfg(feature = "cluster")] ("cluster", "007", r#"cluster: Some("007")"#, "two"),
     #[cfg(feature = "cluster")] ("store", "etcd://one:1", "store: Some(etcd://one:1)", "etcd://two:2"),
-    #[cfg(feature = "cluster")] ("announce", "one:1", r#"announce: Some(Address { host: Named("one")"#, "two:2"),
+    #[cfg(feature = "cluster")] ("announce", "one:1", r#"announce: Some("one:1")"#, "two:2"),
     #[cfg(feature = "cluster")] ("shards", "7", "shards: 7", "8"),
     #[cfg(feature = "cluster")] ("term", "7", "term: 7", "8"),
     ("tls-cert", "one", r#"tls_cert: Some("one")"#, "two"),
@@ -46,7 +47,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("token-suffix", "/t", r#"token_suffix: "/t""#, "/u"),
 ];
 
-fn read(given: &[(Way, &str, &str)]) -> Result<Options, String> {
+fn parse(given: &[(Way, &str, &str)]) -> Result<Options, String> {
     let (mut arguments, mut variables, mut lines) = (vec!["serve".to_owned()], vec![], vec![]);
     for (way, name, value) in given {
         let variable = format!("TENURE_{}", name.to_uppercase().replace('-', "_"));
@@ -77,19 +78,22 @@ fn read(given: &[(Way, &str, &str)]) -> Result<Options, String> {
     let matches = Flags::augment_args(clap::Command::new("serve")).try_get_matches_from(arguments);
     let flags =
         Flags::from_arg_matches(&matches.map_err(|error| error.to_string())?).expect("any texts");
-    Options::read(&flags, variables).map_err(|error| error.to_string())
+    read(&flags, variables).map_err(|error| error.to_string())
 }
 
 /// Whether the options have this field.
 fn gives(given: &[(Way, &str, &str)], field: &str) -> bool {
-    let options = read(given).unwrap_or_else(|error| panic!("{error}"));
-    let admits = !options.is_open() && options.admits(b"default", b"007");
+    let options = parse(given).unwrap_or_else(|error| panic!("{error}"));
+    let admits = options
+        .password
+        .as_ref()
+        .is_some_and(|it| it.reveal() == "007");
     format!("{options:?} admits 007: {admits},").contains(&format!(" {field},"))
 }
 
 #[test]
 fn every_option_has_a_case_and_a_variable_of_its_name() {
-    let declared = flags::declared();
+    let declared = declaration::declared();
     let names: BTreeSet<_> = declared.iter().filter_map(clap::Arg::get_long).collect();
     let tested_below = ["config", "repair", "tokens-above"];
     assert_eq!(
@@ -171,12 +175,12 @@ fn a_repair_is_asked_for_by_flags_only() {
         &[repair, above],
         "repair: Some(3600s), tokens_above: Some(9)"
     ));
-    let in_memory = read(&[repair, (Way::File, "in-memory", "true")]);
+    let in_memory = parse(&[repair, (Way::File, "in-memory", "true")]);
     assert!(in_memory.expect_err("no directory").contains("--in-memory"));
-    assert!(read(&[above]).expect_err("alone").contains("--repair"));
+    assert!(parse(&[above]).expect_err("alone").contains("--repair"));
     for way in [Way::Variable, Way::File] {
         for name in ["repair", "tokens-above"] {
-            let error = read(&[(way, name, "9")]).expect_err(name);
+            let error = parse(&[(way, name, "9")]).expect_err(name);
             assert!(error.contains(&format!("the flag --{name}")), "{error}");
         }
     }
@@ -261,7 +265,7 @@ fn an_error_gives_the_option_its_value_and_the_cause() {
         ("store", "https://one:1", "TLS"),
     ] {
         for way in WAYS {
-            let error = read(&[(way, name, value)]).expect_err(value);
+            let error = parse(&[(way, name, value)]).expect_err(value);
             assert!(
                 error.to_lowercase().replace('_', "-").contains(name),
                 "{error}"
@@ -274,20 +278,11 @@ fn an_error_gives_the_option_its_value_and_the_cause() {
     }
 }
 
-#[test]
-fn a_port_for_other_machines_without_a_password_is_warned_of() {
-    let warnings = |given: &[_]| read(given).expect("valid").warnings.len();
-    let (listen, password) = ((Way::Flag, "listen", ":1"), (Way::Flag, "password", "x"));
-    assert_eq!((warnings(&[]), warnings(&[listen, password])), (0, 0));
-    assert_eq!(warnings(&[listen]), 1);
-    assert_eq!(warnings(&[(Way::Flag, "metrics", ":1"), password]), 1);
-}
-
 /// A template that has failed leaves such a file.
 #[test]
 fn an_empty_file_is_warned_of() {
     let file = tempfile::NamedTempFile::new().expect("a file");
-    let options = read(&[(Way::Flag, "config", file.path().to_str().expect("text"))]);
+    let options = parse(&[(Way::Flag, "config", file.path().to_str().expect("text"))]);
     assert!(
         options
             .expect("valid")
@@ -299,7 +294,7 @@ fn an_empty_file_is_warned_of() {
 
 #[test]
 fn debug_prints_no_password() {
-    let options = read(&[
+    let options = parse(&[
         #[cfg(feature = "cluster")]
         (Way::Flag, "store", "postgres://ann:hunter2@one/locks"),
         (Way::Flag, "password", "hunter2"),
@@ -310,33 +305,6 @@ fn debug_prints_no_password() {
 
 #[cfg(feature = "cluster")]
 #[test]
-fn an_announced_address_takes_what_it_lacks_from_the_listener() {
-    let listen = "127.0.0.1:7401".parse().expect("an address");
-    for (given, announced) in [
-        ("", "127.0.0.1:7401"),
-        ("node", "node:7401"),
-        ("redis://node:1", "node:1"),
-        (":1", "127.0.0.1:1"),
-        ("::1", "[::1]:7401"),
-        ("[::1]:1", "[::1]:1"),
-        ("::1:7402", "::1:7402"),
-    ] {
-        let options = read(&[(Way::Flag, "announce", given)]).expect(given);
-        assert_eq!(options.announced(listen).expect(given), announced);
-    }
-}
-
-#[cfg(feature = "cluster")]
-#[test]
-fn endpoints_of_etcd_are_read_in_their_usual_spellings() {
-    for given in [
-        "etcd://one,[::1]:2/",
-        "ETCD://one:2379, etcd://[::1]:2",
-        "http://one:2379,http://[::1]:2",
-    ] {
-        let Backend::Etcd(endpoints) = given.parse::<StoreUrl>().expect(given).backend else {
-            panic!("{given}");
-        };
-        assert_eq!(endpoints, ["http://one:2379", "http://[::1]:2"]);
-    }
+fn an_empty_address_announces_the_listener() {
+    assert!(gives(&[(Way::Flag, "announce", "")], "announce: None"));
 }

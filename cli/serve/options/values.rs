@@ -7,16 +7,18 @@ use std::time::Duration;
 
 use clap::ValueEnum;
 use serde::{Deserialize, Deserializer, de};
+use tenure::server::syntax::{self, Address, MAX_DURATION, MAX_SIZE};
 
-use super::Log;
-use super::address::Address;
+/// How the server logs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Log {
+    /// A line of text for each event
+    Text,
+    /// A JSON object for each event
+    Json,
+}
 
-/// A longer duration means "never", and is cut to this one, so that no deadline overflows.
-const CENTURY: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
-/// A larger size means "no limit", and is cut to this one, so that the limits that are its multiples don't overflow.
-const UNLIMITED: usize = usize::MAX >> 10;
-
-fn with<'de, D: Deserializer<'de>, T>(
+pub(super) fn with<'de, D: Deserializer<'de>, T>(
     from: D,
     parse: impl FnOnce(&str) -> Result<T, String>,
 ) -> Result<T, D::Error> {
@@ -71,7 +73,7 @@ pub(super) fn parse_duration(text: &str) -> Result<Duration, String> {
     let duration = humantime::parse_duration(&text);
     let duration = duration
         .map_err(|_| "write a duration, such as 30s, 5m or 1h; a bare number is seconds")?;
-    Ok(duration.min(CENTURY))
+    Ok(duration.min(MAX_DURATION))
 }
 
 pub(super) fn duration<'de, D: Deserializer<'de>>(from: D) -> Result<Option<Duration>, D::Error> {
@@ -100,7 +102,7 @@ pub(super) fn size<'de, D: Deserializer<'de>>(from: D) -> Result<usize, D::Error
         let has_fraction = text.contains('.') && !text.contains(char::is_alphabetic);
         match units.parse_size(text.trim().trim_start_matches('+')) {
             Ok(bytes @ 1..) if !has_fraction => {
-                Ok(usize::try_from(bytes).unwrap_or(UNLIMITED).min(UNLIMITED))
+                Ok(usize::try_from(bytes).unwrap_or(MAX_SIZE).min(MAX_SIZE))
             }
             _ => Err("write a size above 0, such as 4096, 64k or 1MiB".to_owned()),
         }
@@ -122,63 +124,6 @@ pub(super) fn local_address<'de, D: Deserializer<'de>, T: From<SocketAddr>, cons
     from: D,
 ) -> Result<T, D::Error> {
     with(from, |text| text.parse::<Address>()?.resolve(PORT)).map(T::from)
-}
-
-/// An address that clients connect to. It is not resolved, since its name may be known to the clients only.
-#[cfg(feature = "cluster")]
-pub(super) fn public_address<'de, D: Deserializer<'de>>(
-    from: D,
-) -> Result<Option<Address>, D::Error> {
-    with(from, |text| {
-        if text.is_empty() {
-            return Ok(None);
-        }
-        let address: Address = text.parse()?;
-        if address.port == Some(0) || address.ip().is_some_and(|ip| ip.is_unspecified()) {
-            return Err(
-                "clients can't connect to that: write the host and the port that they use"
-                    .to_owned(),
-            );
-        }
-        Ok(Some(address))
-    })
-}
-
-/// The name of a cluster. A node with a mangled name would form a second cluster, and grant the same locks.
-#[cfg(feature = "cluster")]
-pub(super) fn name<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
-    with(from, |text| {
-        check_literal(text).map_err(|cause| format!("the name {cause}"))?;
-        if text.trim() != text {
-            return Err("the name begins or ends with a space: remove it".to_owned());
-        }
-        Ok(Some(text.to_owned()))
-    })
-}
-
-/// Refuses what a failed template or a file of variables leaves in the place of a value.
-pub(super) fn check_literal(text: &str) -> Result<(), &'static str> {
-    if ["", "\"\"", "''"].contains(&text.trim()) {
-        Err("is empty: give one, or leave the option out")
-    } else if text.contains(['\n', '\r']) {
-        Err("contains a line break: remove it")
-    } else if is_placeholder(text.trim().trim_matches(['"', '\''])) {
-        Err("is a placeholder that was not replaced: give the value itself")
-    } else {
-        Ok(())
-    }
-}
-
-/// Whether the text is what shells, Windows or templates leave of a variable that they have not replaced.
-fn is_placeholder(text: &str) -> bool {
-    let between = |open, close| text.strip_prefix(open)?.strip_suffix(close);
-    let is_variable =
-        |name: &str| name.len() > 1 && name.bytes().all(|it| it.is_ascii_uppercase() || it == b'_');
-    let names = [between("$", ""), between("%", "%")];
-    let expressions = [between("${", "}"), between("$(", ")"), between("{{", "}}")];
-    text == "<no value>"
-        || names.into_iter().flatten().any(is_variable)
-        || expressions.iter().any(Option::is_some)
 }
 
 /// Whether the content of a file, such as a private key, stands in the place of its name.
@@ -215,20 +160,12 @@ fn parse_path(text: &str) -> Result<PathBuf, String> {
     if is_content(text) {
         return Err("give the name of a file, not its content".to_owned());
     }
-    check_literal(text).map_err(|cause| format!("the path {cause}"))?;
+    syntax::check_literal_path(text)?;
     if let Ok(rest) = path.strip_prefix("~") {
         let home =
             std::env::home_dir().ok_or("the home directory is not known: write the full path")?;
         return Ok(home.join(rest));
     }
-    if text.contains("://")
-        || text.contains("${")
-        || text.starts_with(['~', '$', '"', '\''])
-        || text.trim() != text
-    {
-        return Err(
-            "write a plain path: no URL, no variable, and no quotes or spaces around it".to_owned(),
-        );
-    }
+    syntax::check_plain_path(text)?;
     Ok(path)
 }

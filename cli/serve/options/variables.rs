@@ -7,8 +7,9 @@ use std::ffi::{OsStr, OsString};
 
 use clap::Arg;
 
+use super::credentials;
+use super::error::Error;
 use super::layer::{Layer, advice, find, refuse_action};
-use super::{Error, credentials};
 use crate::secrets::HIDDEN;
 
 const PREFIX: &str = "TENURE_";
@@ -30,7 +31,7 @@ const STEMS: [&str; 15] = [
     "TLS",
     "USER",
 ];
-/// A name is suspicious if it differs from one of these by so many typing errors.
+/// A name is suspicious if it is within this edit distance of one of these.
 const GUARDED: [(&str, usize); 9] = [
     ("TENURE_CLUSTER", 1),
     ("TENURE_CONFIG", 2),

@@ -1,0 +1,320 @@
+//! The options, and the server that they describe.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::{Arg, Args, Command};
+use tenure::server::{ErrorKind, Server, ServerBuilder, ServerError, Storage};
+
+#[cfg(feature = "cluster")]
+use super::cluster::{self, StoreUrl};
+use super::credentials::{self, Password, User};
+use super::error::Error;
+use super::values::{self, Log};
+
+/// Run a lock server that Redis clients can use
+///
+/// An option can also be a variable, such as `TENURE_LISTEN`, or a line of the file that --config names, such as
+/// `listen = "127.0.0.1:7379"`. A flag comes first, then the variable, then the file.
+///
+/// A duration is a number of seconds, or has a unit: 30s, 5m, 1h.
+#[derive(Clone, Debug, clap::Args, serde::Deserialize)]
+#[command(args_override_self = true)]
+pub(crate) struct Options {
+    /// Read options from this file, in TOML
+    #[arg(long, value_name = "FILE", env = "TENURE_CONFIG", action = clap::ArgAction::Append)]
+    #[serde(default, deserialize_with = "values::path")]
+    pub(super) config: Option<PathBuf>,
+    /// Where clients connect: HOST:PORT, or :PORT for all interfaces. Other machines can't, unless this says so
+    #[arg(
+        long,
+        value_name = "ADDRESS",
+        env = "TENURE_LISTEN",
+        default_value = "127.0.0.1:7379"
+    )]
+    #[serde(deserialize_with = "values::local_address::<_, _, 7379>")]
+    listen: SocketAddr,
+    /// Listen on this socket, too
+    #[cfg(unix)]
+    #[arg(long, value_name = "FILE", env = "TENURE_UNIX_SOCKET")]
+    #[serde(default, deserialize_with = "values::path")]
+    unix_socket: Option<PathBuf>,
+    /// The permissions of that socket, in octal [default: by the umask]
+    #[cfg(unix)]
+    #[arg(long, value_name = "MODE", env = "TENURE_UNIX_SOCKET_MODE")]
+    #[serde(default, deserialize_with = "values::mode")]
+    unix_socket_mode: Option<u32>,
+    /// The directory for tokens and locks
+    #[arg(
+        long,
+        value_name = "DIRECTORY",
+        env = "TENURE_DATA",
+        default_value = "tenure-data"
+    )]
+    #[serde(deserialize_with = "values::path")]
+    pub(super) data: PathBuf,
+    /// Keep nothing: tokens and locks are gone when the server shuts down
+    #[arg(long, value_name = "BOOLEAN", env = "TENURE_IN_MEMORY", action = clap::ArgAction::Set,
+          num_args = 0..=1, default_value = "false", default_missing_value = "true")]
+    #[serde(deserialize_with = "values::boolean")]
+    pub(super) in_memory: bool,
+    /// Repair a data directory whose files are damaged or missing, and exit. The next server grants no lock for this
+    /// time: give the longest TTL that clients use
+    #[arg(long, value_name = "LONGEST_TTL", value_parser = values::parse_duration)]
+    #[serde(default, deserialize_with = "values::duration")]
+    pub(crate) repair: Option<Duration>,
+    /// With --repair, if the file of tokens is lost: a number above every token that was granted
+    #[arg(long, value_name = "TOKEN", requires = "repair")]
+    #[serde(default, deserialize_with = "values::number::<_, _, 0, { u64::MAX }>")]
+    pub(crate) tokens_above: Option<u64>,
+    /// The time between two snapshots of all locks
+    #[arg(
+        long,
+        value_name = "DURATION",
+        env = "TENURE_SNAPSHOT_EVERY",
+        default_value = "10s"
+    )]
+    #[serde(deserialize_with = "values::seconds::<_, 1, { u64::MAX }>")]
+    snapshot_every: u64,
+    /// Share the locks with other servers, as a node of the cluster of that name
+    #[cfg(feature = "cluster")]
+    #[arg(long, value_name = "NAME", env = "TENURE_CLUSTER")]
+    #[serde(default, deserialize_with = "cluster::name")]
+    cluster: Option<String>,
+    /// The store through which the nodes coordinate: `etcd://HOST:PORT,HOST:PORT` or `postgres://USER@HOST/DATABASE`
+    #[cfg(feature = "cluster")]
+    #[arg(long, value_name = "URL", env = "TENURE_STORE")]
+    #[serde(default, deserialize_with = "values::parsed")]
+    store: Option<StoreUrl>,
+    /// The address at which clients reach this node, if that is not --listen. Without a port, that of --listen
+    #[cfg(feature = "cluster")]
+    #[arg(long, value_name = "HOST:PORT", env = "TENURE_ANNOUNCE")]
+    #[serde(default, deserialize_with = "cluster::announce")]
+    announce: Option<String>,
+    /// Parts of the cluster's locks that move from node to node. The first node sets the number
+    #[cfg(feature = "cluster")]
+    #[arg(
+        long,
+        value_name = "NUMBER",
+        env = "TENURE_SHARDS",
+        default_value = "24"
+    )]
+    #[serde(deserialize_with = "values::number::<_, _, 1, 1024>")]
+    shards: u16,
+    /// The time until the shards of a node that has died are served by others
+    #[cfg(feature = "cluster")]
+    #[arg(
+        long,
+        value_name = "DURATION",
+        env = "TENURE_TERM",
+        default_value = "5s"
+    )]
+    #[serde(deserialize_with = "values::seconds::<_, 2, 3600>")]
+    term: u64,
+    /// Serve clients with TLS, with the certificates of this file, in PEM
+    #[arg(long, value_name = "FILE", env = "TENURE_TLS_CERT")]
+    #[serde(default, deserialize_with = "values::path")]
+    tls_cert: Option<PathBuf>,
+    /// The private key of the certificate, in PEM
+    #[arg(long, value_name = "FILE", env = "TENURE_TLS_KEY")]
+    #[serde(default, deserialize_with = "values::path")]
+    tls_key: Option<PathBuf>,
+    /// Serve Prometheus metrics at /metrics of this address, without a password and without TLS
+    #[arg(long, value_name = "ADDRESS", env = "TENURE_METRICS")]
+    #[serde(default, deserialize_with = "values::local_address::<_, _, 9379>")]
+    metrics: Option<SocketAddr>,
+    /// The form of the log, which goes to standard error: text or json
+    #[arg(long, env = "TENURE_LOG", default_value = "text")]
+    #[serde(deserialize_with = "values::log")]
+    pub(crate) log: Log,
+    /// The password of clients that name no user
+    #[arg(long, value_name = "PASSWORD", env = "TENURE_PASSWORD")]
+    #[serde(default, deserialize_with = "values::parsed")]
+    pub(super) password: Option<Password>,
+    /// A user and its password; may be repeated, or be a list with commas, as `TENURE_USERS` is. In the file, a comma is
+    /// part of the password
+    #[arg(
+        long = "user",
+        alias = "users",
+        value_name = "NAME:PASSWORD",
+        env = "TENURE_USER"
+    )]
+    #[serde(default, deserialize_with = "credentials::users")]
+    users: Option<Vec<User>>,
+    /// Threads that serve clients. One takes the least CPU time for each request
+    #[arg(
+        long,
+        value_name = "NUMBER",
+        env = "TENURE_THREADS",
+        default_value = "1"
+    )]
+    #[serde(deserialize_with = "values::number::<_, _, 1, 65_535>")]
+    pub(crate) threads: u16,
+    /// The number of separate keyspaces
+    #[arg(
+        long,
+        value_name = "NUMBER",
+        env = "TENURE_DATABASES",
+        default_value = "16"
+    )]
+    #[serde(deserialize_with = "values::number::<_, _, 0, 4_294_967_295>")]
+    databases: u32,
+    /// The limit of connected clients
+    #[arg(
+        long,
+        value_name = "NUMBER",
+        env = "TENURE_MAX_CLIENTS",
+        default_value = "10000"
+    )]
+    #[serde(deserialize_with = "values::number::<_, _, 1, { u64::MAX }>")]
+    max_clients: u64,
+    /// The limit of clients that wait for a lock
+    #[arg(
+        long,
+        value_name = "NUMBER",
+        env = "TENURE_MAX_WAITING",
+        default_value = "100000"
+    )]
+    #[serde(deserialize_with = "values::number::<_, _, 0, { u64::MAX }>")]
+    max_waiting: usize,
+    /// The longest name, value or script: bytes, or a number with k (1024), m or g
+    #[arg(
+        long,
+        value_name = "SIZE",
+        env = "TENURE_MAX_ARGUMENT",
+        default_value = "64k"
+    )]
+    #[serde(deserialize_with = "values::size")]
+    max_argument: usize,
+    /// The time after which an idle client is disconnected; 0 for never
+    #[arg(
+        long,
+        value_name = "DURATION",
+        env = "TENURE_IDLE_TIMEOUT",
+        default_value = "0"
+    )]
+    #[serde(deserialize_with = "values::seconds::<_, 0, { u64::MAX }>")]
+    idle_timeout: u64,
+    /// `GET name:token` returns the fencing token of the lock `name`: the part after the name
+    #[arg(
+        long,
+        value_name = "TEXT",
+        env = "TENURE_TOKEN_SUFFIX",
+        default_value = ":token"
+    )]
+    token_suffix: String,
+    /// Settings that are valid but may be mistakes. They are logged once the form of the log is known.
+    #[arg(skip)]
+    #[serde(skip)]
+    pub(crate) warnings: Vec<String>,
+}
+
+/// The declarations of all options.
+pub(super) fn declared() -> Vec<Arg> {
+    let command = Options::augment_args(Command::new("serve"));
+    command.get_arguments().cloned().collect()
+}
+
+impl Options {
+    /// Refuses options that are valid by themselves and not together.
+    pub(super) fn check(&self) -> Result<(), Error> {
+        let pair = |(one, has_one), (other, has_other)| match (has_one, has_other) {
+            (true, false) => Err(Error::invalid(one, format!("{other} is required with it"))),
+            (false, true) => Err(Error::invalid(other, format!("{one} is required with it"))),
+            _ => Ok(()),
+        };
+        pair(
+            ("--tls-cert", self.tls_cert.is_some()),
+            ("--tls-key", self.tls_key.is_some()),
+        )?;
+        #[cfg(feature = "cluster")]
+        pair(
+            ("--cluster", self.cluster.is_some()),
+            ("--store", self.store.is_some()),
+        )?;
+        if self.repair.is_some() && (self.in_memory || self.is_node()) {
+            return Err(Error::invalid(
+                "--repair",
+                "with --in-memory or --cluster there is no data directory",
+            ));
+        }
+        credentials::check(self.password.as_ref(), self.users.as_deref())
+    }
+
+    /// Whether the server is a node of a cluster.
+    #[cfg_attr(not(feature = "cluster"), expect(clippy::unused_self))]
+    pub(super) fn is_node(&self) -> bool {
+        #[cfg(feature = "cluster")]
+        return self.cluster.is_some();
+        #[cfg(not(feature = "cluster"))]
+        false
+    }
+
+    pub(crate) fn data(&self) -> &Path {
+        &self.data
+    }
+
+    fn storage(&self) -> Storage {
+        #[cfg(feature = "cluster")]
+        if let (Some(name), Some(store)) = (&self.cluster, &self.store) {
+            let mut cluster = tenure::server::ClusterOptions::new(name, store.reveal())
+                .shards(self.shards)
+                .term(Duration::from_secs(self.term));
+            if let Some(address) = &self.announce {
+                cluster = cluster.announce(address);
+            }
+            return Storage::cluster(cluster);
+        }
+        if self.in_memory {
+            Storage::in_memory()
+        } else {
+            Storage::directory(&self.data)
+        }
+    }
+
+    /// The server that the options describe.
+    pub(crate) fn server(&self) -> ServerBuilder {
+        let mut server = Server::builder(self.storage())
+            .listen(self.listen)
+            .snapshot_every(Duration::from_secs(self.snapshot_every))
+            .databases(self.databases)
+            .max_clients(self.max_clients)
+            .max_waiting(self.max_waiting)
+            .max_argument(self.max_argument)
+            .idle_timeout(Duration::from_secs(self.idle_timeout))
+            .token_suffix(&self.token_suffix);
+        #[cfg(unix)]
+        if let Some(path) = &self.unix_socket {
+            server = server.unix_socket(path, self.unix_socket_mode);
+        }
+        if let (Some(certificates), Some(key)) = (&self.tls_cert, &self.tls_key) {
+            server = server.tls(certificates, key);
+        }
+        if let Some(address) = self.metrics {
+            server = server.metrics(address);
+        }
+        if let Some(password) = &self.password {
+            server = server.password(password.reveal());
+        }
+        if let Some(users) = &self.users {
+            server = server.users(users.iter().map(User::reveal));
+        }
+        server
+    }
+
+    /// The text of the server's error, with the flag at fault.
+    #[cfg_attr(not(feature = "cluster"), expect(clippy::unused_self))]
+    pub(crate) fn explain(&self, error: &ServerError) -> String {
+        #[cfg(feature = "cluster")]
+        if let (Some("store"), Some(store)) = (error.option(), &self.store) {
+            return format!("--store {store:?}: {error}");
+        }
+        match (error.option(), error.kind()) {
+            (None, _) => error.to_string(),
+            // These begin with the path.
+            (Some(option), ErrorKind::Tls | ErrorKind::InUse) => format!("--{option} {error}"),
+            (Some(option), _) => format!("--{option}: {error}"),
+        }
+    }
+}

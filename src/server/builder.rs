@@ -1,0 +1,158 @@
+//! The options of a server.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::config::Config;
+use super::error::{ErrorKind, ServerError};
+use super::handle::Server;
+use super::storage::Storage;
+use super::syntax::{MAX_DURATION, MAX_SIZE};
+
+impl Server {
+    /// Begins to configure a server that keeps its tokens and locks in `storage`.
+    pub fn builder(storage: Storage) -> ServerBuilder {
+        ServerBuilder {
+            storage,
+            config: Config::default(),
+        }
+    }
+}
+
+/// The options of a [`Server`]. Their names and defaults are those of `tenure serve`.
+///
+/// [`start`](Self::start) checks all values.
+#[derive(Clone, Debug)]
+#[must_use = "no server runs until `start` is awaited"]
+pub struct ServerBuilder {
+    storage: Storage,
+    config: Config,
+}
+
+impl ServerBuilder {
+    /// The address at which clients connect; `127.0.0.1:7379` by default.
+    ///
+    /// With port 0 the system chooses a port, and [`Server::local_addr`] has it.
+    pub fn listen(mut self, address: impl Into<SocketAddr>) -> Self {
+        self.config.listen = address.into();
+        self
+    }
+
+    /// Also listens on a Unix socket, without TLS. Its permissions are `mode`, such as `0o660`, or follow the umask.
+    #[cfg(unix)]
+    pub fn unix_socket(mut self, path: impl Into<PathBuf>, mode: Option<u32>) -> Self {
+        self.config.unix_socket = Some((path.into(), mode));
+        self
+    }
+
+    /// Requires TLS, with the certificate chain and the private key of these PEM files.
+    pub fn tls(mut self, certificates: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
+        self.config.tls = Some((certificates.into(), key.into()));
+        self
+    }
+
+    /// Serves Prometheus metrics at `/metrics` of this address, without a password and without TLS.
+    pub fn metrics(mut self, address: impl Into<SocketAddr>) -> Self {
+        self.config.metrics = Some(address.into());
+        self
+    }
+
+    /// Requires authentication, and sets the password of clients that name no user.
+    ///
+    /// A password is refused if it is empty, has a line break, or is a placeholder such as `${PASSWORD}`.
+    pub fn password(mut self, password: impl Into<String>) -> Self {
+        self.config.credentials.password = Some(password.into());
+        self
+    }
+
+    /// Requires authentication, and adds users: pairs of a name and a password.
+    ///
+    /// A name may be repeated, so that a user has two passwords during a rotation. An empty list without a
+    /// [`password`](Self::password) is refused.
+    pub fn users(
+        mut self,
+        users: impl IntoIterator<Item = (impl Into<String>, impl Into<String>)>,
+    ) -> Self {
+        let users = users
+            .into_iter()
+            .map(|(name, password)| (name.into(), password.into()));
+        self.config
+            .credentials
+            .users
+            .get_or_insert_default()
+            .extend(users);
+        self
+    }
+
+    /// The time between two snapshots of all locks in a data directory; 10 seconds by default.
+    pub fn snapshot_every(mut self, interval: Duration) -> Self {
+        self.config.snapshot_every = interval.min(MAX_DURATION);
+        self
+    }
+
+    /// The number of databases that `SELECT` accepts; 16 by default. A cluster always has one.
+    pub fn databases(mut self, count: u32) -> Self {
+        self.config.databases = count;
+        self
+    }
+
+    /// The limit of connected clients; 10,000 by default.
+    pub fn max_clients(mut self, count: u64) -> Self {
+        self.config.max_clients = count;
+        self
+    }
+
+    /// The limit of clients that wait for a lock; 100,000 by default.
+    pub fn max_waiting(mut self, count: usize) -> Self {
+        self.config.max_waiting = count;
+        self
+    }
+
+    /// The size limit of a name, value or script, in bytes; 64 KiB by default.
+    pub fn max_argument(mut self, bytes: usize) -> Self {
+        self.config.max_argument = bytes.min(MAX_SIZE);
+        self
+    }
+
+    /// Disconnects a client that is idle for this time. Zero, the default, means never.
+    pub fn idle_timeout(mut self, timeout: Duration) -> Self {
+        self.config.idle_timeout = timeout.min(MAX_DURATION);
+        self
+    }
+
+    /// The suffix by which `GET` reads a lock's fencing token; `:token` by default.
+    pub fn token_suffix(mut self, suffix: impl Into<String>) -> Self {
+        self.config.token_suffix = suffix.into();
+        self
+    }
+
+    /// Binds the addresses, opens the storage, and serves clients in tasks of the current Tokio runtime.
+    ///
+    /// Clients can connect when it returns. A cluster node takes over its shards afterwards.
+    ///
+    /// # Errors
+    ///
+    /// See [`ErrorKind`]. An invalid option is refused before anything is written.
+    ///
+    /// # Panics
+    ///
+    /// If the runtime was built without I/O or without timers.
+    ///
+    /// # Cancel safety
+    ///
+    /// If the future is dropped, the start is completed in the background, and the server shuts down gracefully.
+    pub async fn start(self) -> Result<Server, ServerError> {
+        self.config.check()?;
+        let backend = self.storage.check()?;
+        let runtime = tokio::runtime::Handle::try_current().map_err(|_| {
+            ServerError::new(
+                ErrorKind::Runtime,
+                "there is no Tokio runtime: start the server within one",
+            )
+        })?;
+        // In a task: a start that was cancelled half-way would count as a crash.
+        let started = runtime.spawn(Server::start(backend, self.config));
+        started.await.map_err(ServerError::task)?
+    }
+}

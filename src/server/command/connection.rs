@@ -1,0 +1,163 @@
+//! The commands about the connection: authentication, protocol version, database and name.
+
+use super::arguments::{integer, upper};
+use super::call::{Call, Client, CommandResult, Next};
+use super::error::{CommandError, SYNTAX};
+use super::introspection::{REDIS_VERSION, mode};
+use crate::server::credentials::DEFAULT_USER;
+
+const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default user. Are you \
+                           sure your configuration is correct?";
+
+/// `PING [text]` and `ECHO text`.
+pub(super) fn ping(call: &mut Call<'_>) -> CommandResult {
+    match call.args {
+        [] => call.replies.simple("PONG"),
+        [text] => call.replies.bulk(text),
+        _ => return Err(CommandError::wrong_arity(call.command.name)),
+    }
+    Ok(())
+}
+
+pub(super) fn quit(call: &mut Call<'_>) -> CommandResult {
+    call.replies.ok();
+    call.next = Next::Close;
+    Ok(())
+}
+
+pub(super) fn reset(call: &mut Call<'_>) -> CommandResult {
+    *call.client = Client::new(call.client.id, call.node);
+    call.replies.is_resp3 = false;
+    call.replies.simple("RESET");
+    Ok(())
+}
+
+pub(super) fn select(call: &mut Call<'_>) -> CommandResult {
+    let number = integer(call.args[0])?;
+    let error = match u32::try_from(number) {
+        Ok(db) if db < call.node.config.databases => {
+            call.client.db = db;
+            call.replies.ok();
+            return Ok(());
+        }
+        _ if i32::try_from(number).is_err() => {
+            "ERR value is out of range, value must between -2147483648 and 2147483647"
+        }
+        _ if call.node.router.is_cluster() => "ERR SELECT is not allowed in cluster mode",
+        _ => "ERR DB index is out of range",
+    };
+    Err(error.into())
+}
+
+/// `AUTH [user] password`.
+pub(super) fn auth(call: &mut Call<'_>) -> CommandResult {
+    let (user, password) = match *call.args {
+        [_] if !call.node.config.credentials.are_required() => return Err(NO_PASSWORD.into()),
+        [password] => (DEFAULT_USER.as_bytes(), password),
+        [user, password] => (user, password),
+        _ => return Err(SYNTAX.into()),
+    };
+    authenticate(call, user, password)?;
+    call.replies.ok();
+    Ok(())
+}
+
+fn authenticate(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> CommandResult {
+    if !call.node.config.credentials.accept(user, password) {
+        // The name is not logged: it may be a password in the wrong place.
+        tracing::warn!(client = call.client.id, "authentication failed");
+        return Err("WRONGPASS invalid username-password pair or user is disabled.".into());
+    }
+    call.client.authenticated = true;
+    Ok(())
+}
+
+/// `HELLO [2 | 3 [AUTH user password] [SETNAME name]]`.
+pub(super) fn hello(call: &mut Call<'_>) -> CommandResult {
+    let mut is_resp3 = call.replies.is_resp3;
+    if let Some(version) = call.args.first() {
+        is_resp3 = match integer(version) {
+            Ok(2) => false,
+            Ok(3) => true,
+            Ok(_) => return Err("NOPROTO unsupported protocol version".into()),
+            Err(_) => {
+                return Err("ERR Protocol version is not an integer or out of range".into());
+            }
+        };
+    }
+    // Nothing changes unless all options are valid.
+    let (mut credentials, mut name) = (None, None);
+    let mut words = call.args.iter().skip(1);
+    while let Some(word) = words.next() {
+        let syntax_error = || {
+            let word = String::from_utf8_lossy(word);
+            CommandError(format!("ERR Syntax error in HELLO option '{word}'"))
+        };
+        let mut next = || words.next().copied().ok_or_else(syntax_error);
+        match &*upper(word) {
+            b"AUTH" => credentials = Some((next()?, next()?)),
+            b"SETNAME" => name = Some(client_name(next()?)?),
+            _ => return Err(syntax_error()),
+        }
+    }
+    if let Some((user, password)) = credentials {
+        authenticate(call, user, password)?;
+    }
+    if !call.client.authenticated {
+        let text = "NOAUTH HELLO must be called with the client already authenticated, otherwise the HELLO <proto> AUTH <user> <pass> option can be used to authenticate the client and select the RESP protocol version at the same time";
+        return Err(text.into());
+    }
+    if let Some(name) = name {
+        call.client.name = name;
+    }
+    let replies = &mut *call.replies;
+    replies.is_resp3 = is_resp3;
+    replies.map(7);
+    for (name, value) in [("server", "redis"), ("version", REDIS_VERSION)] {
+        replies.text(name);
+        replies.text(value);
+    }
+    replies.text("proto");
+    replies.number(if is_resp3 { 3 } else { 2 });
+    replies.text("id");
+    replies.number(call.client.id.cast_signed());
+    for (name, value) in [("mode", mode(call.node)), ("role", "master")] {
+        replies.text(name);
+        replies.text(value);
+    }
+    replies.text("modules");
+    replies.array(0);
+    Ok(())
+}
+
+pub(super) fn client_setname(call: &mut Call<'_>) -> CommandResult {
+    call.client.name = client_name(call.args[1])?;
+    call.replies.ok();
+    Ok(())
+}
+
+pub(super) fn client_getname(call: &mut Call<'_>) -> CommandResult {
+    let name = &call.client.name[..];
+    call.replies.bulk_or_nil((!name.is_empty()).then_some(name));
+    Ok(())
+}
+
+pub(super) fn client_id(call: &mut Call<'_>) -> CommandResult {
+    call.replies.number(call.client.id.cast_signed());
+    Ok(())
+}
+
+/// Names the client's library, which has no effect here.
+pub(super) fn client_setinfo(call: &mut Call<'_>) -> CommandResult {
+    call.replies.ok();
+    Ok(())
+}
+
+fn client_name(word: &[u8]) -> Result<Vec<u8>, CommandError> {
+    if !word.iter().all(u8::is_ascii_graphic) {
+        return Err(
+            "ERR Client names cannot contain spaces, newlines or special characters.".into(),
+        );
+    }
+    Ok(word.to_vec())
+}

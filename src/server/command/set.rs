@@ -1,0 +1,191 @@
+//! `SET` with its options, `EXPIRE` and `PEXPIRE`.
+
+use std::time::Duration;
+
+use super::arguments::{integer, invalid_expiry, positive, to_millis, unix_millis, upper};
+use super::call::{Call, CommandResult};
+use super::error::{CommandError, RECOVERING, SYNTAX, WRONG_TYPE};
+use crate::server::keyspace::{LockError, WrongType};
+use crate::{FencingToken, Mode};
+
+pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
+    let (name, value) = (call.args[0], call.args[1]);
+    let options = SetOptions::parse(&call.args[2..])?;
+    let mut view = call.view();
+    let owner = call.owner();
+    let mut old = None;
+    let is_set = if options.if_free && !options.get && options.ttl != Some(Duration::ZERO) {
+        // What most clients send. During the recovery wait, the lock may be held.
+        !call.shard.keyspace.is_recovering()
+            && is_granted(view.grant(name, value, owner, options.ttl, Mode::Exclusive))?
+    } else {
+        let (held, exists) = match view.holders(name) {
+            Ok(held) => (held, !held.is_empty()),
+            Err(WrongType) if options.get => return Err(WRONG_TYPE.into()),
+            Err(WrongType) => (&[][..], true),
+        };
+        let before = held.first();
+        if options.get {
+            old = before.map(|held| held.value().to_vec());
+        }
+        // A client that writes the present value again keeps the lock and its token.
+        let is_mine = held.len() == 1 && before.is_some_and(|held| held.value() == value);
+        let is_unmet = options.if_free && exists
+            || options.if_exists && !exists
+            || options
+                .if_value
+                .is_some_and(|value| before.is_none_or(|held| held.value() != value));
+        let ttl = if options.keeps_ttl {
+            view.remaining(name)
+                .map(|remaining| positive(remaining).unwrap_or_default())
+        } else {
+            options.ttl
+        };
+        // From here on a refusal is an error: nil would tell a client that has sent `GET` that it has the lock.
+        if is_unmet {
+            false
+        } else if is_mine && options.keeps_ttl {
+            view.touch(name);
+            true
+        } else if view.is_unconfirmed(name) {
+            return Err(RECOVERING.into());
+        } else if ttl == Some(Duration::ZERO) {
+            view.remove(name, None)?;
+            view.touch(name);
+            true
+        } else if options.if_free {
+            view.grant(name, value, owner, ttl, Mode::Exclusive)?;
+            true
+        } else {
+            if !(is_mine && view.set_ttl(name, value, ttl)?) {
+                view.replace(name, value, owner, ttl)?;
+            }
+            true
+        }
+    };
+    call.node.stats.granted.add(u64::from(is_set));
+    match old {
+        Some(value) => call.replies.bulk(&value),
+        None if is_set && !options.get => call.replies.ok(),
+        None => call.replies.nil(),
+    }
+    Ok(())
+}
+
+pub(super) fn expire(call: &mut Call<'_>) -> CommandResult {
+    expire_in(call, (1000, "expire"))
+}
+
+pub(super) fn pexpire(call: &mut Call<'_>) -> CommandResult {
+    expire_in(call, (1, "pexpire"))
+}
+
+/// `unit` is the number of milliseconds in the command's unit of time, and the command's name.
+fn expire_in(call: &mut Call<'_>, unit: (i64, &str)) -> CommandResult {
+    let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
+    for word in &call.args[2..] {
+        match &*upper(word) {
+            b"NX" => nx = true,
+            b"XX" => xx = true,
+            b"GT" => gt = true,
+            b"LT" => lt = true,
+            _ => {
+                let word = String::from_utf8_lossy(word);
+                return Err(CommandError(format!("ERR Unsupported option {word}")));
+            }
+        }
+    }
+    if nx && (xx || gt || lt) {
+        return Err("ERR NX and XX, GT or LT options at the same time are not compatible".into());
+    }
+    if gt && lt {
+        return Err("ERR GT and LT options at the same time are not compatible".into());
+    }
+    let millis = to_millis(integer(call.args[1])?, unit)?;
+    let mut view = call.view();
+    let is_unmet = match view.remaining(call.args[0]) {
+        Some(remaining) => nx || gt && millis <= remaining || lt && millis >= remaining,
+        None => xx || gt,
+    };
+    let changed = !is_unmet
+        && view.exists(call.args[0])
+        && match positive(millis) {
+            None => view.remove(call.args[0], None)? > 0,
+            ttl => view.set_ttl_of_all(call.args[0], ttl)?,
+        };
+    call.replies.number(i64::from(changed));
+    Ok(())
+}
+
+/// False if another client has the lock.
+fn is_granted(granted: Result<FencingToken, LockError>) -> Result<bool, LockError> {
+    match granted {
+        Ok(_) => Ok(true),
+        Err(LockError::Held) => Ok(false),
+        Err(error) => Err(error),
+    }
+}
+
+/// The options of `SET`.
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each is a word of the command"
+)]
+#[derive(Default)]
+struct SetOptions<'w> {
+    /// Zero if the deadline has passed.
+    ttl: Option<Duration>,
+    keeps_ttl: bool,
+    if_free: bool,
+    if_exists: bool,
+    if_value: Option<&'w [u8]>,
+    get: bool,
+}
+
+impl<'w> SetOptions<'w> {
+    fn parse(words: &[&'w [u8]]) -> Result<Self, CommandError> {
+        let mut options = Self::default();
+        // The option and its number. The number is read last: a syntax error comes first.
+        let mut expiry: Option<(&[u8], &[u8])> = None;
+        let mut words = words.iter().copied();
+        while let Some(word) = words.next() {
+            match &*upper(word) {
+                b"NX" => options.if_free = true,
+                b"XX" => options.if_exists = true,
+                b"GET" => options.get = true,
+                b"KEEPTTL" => options.keeps_ttl = true,
+                b"IFEQ" => options.if_value = Some(words.next().ok_or(SYNTAX)?),
+                b"EX" | b"PX" | b"EXAT" | b"PXAT"
+                    if expiry.is_none_or(|(option, _)| option.eq_ignore_ascii_case(word)) =>
+                {
+                    expiry = Some((word, words.next().ok_or(SYNTAX)?));
+                }
+                _ => return Err(SYNTAX.into()),
+            }
+        }
+        let conditions = [
+            options.if_free,
+            options.if_exists,
+            options.if_value.is_some(),
+        ];
+        if conditions.into_iter().filter(|it| *it).count() > 1
+            || options.keeps_ttl && expiry.is_some()
+        {
+            return Err(SYNTAX.into());
+        }
+        if let Some((option, number)) = expiry {
+            let option = upper(option);
+            let millis = integer(number)?.checked_mul(if option[0] == b'E' { 1000 } else { 1 });
+            let millis = millis
+                .filter(|millis| *millis > 0)
+                .ok_or_else(|| invalid_expiry("set"))?;
+            let remaining = if option.ends_with(b"AT") {
+                millis - unix_millis()
+            } else {
+                to_millis(millis, (1, "set"))?
+            };
+            options.ttl = Some(positive(remaining).unwrap_or_default());
+        }
+        Ok(options)
+    }
+}

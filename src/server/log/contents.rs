@@ -1,0 +1,183 @@
+//! Reads a data directory, and checks that its files are whole and belong together. Changes nothing.
+
+use std::fs;
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use super::files::{JOURNAL, MANIFEST, SNAPSHOT, TOKENS, TOKENS_LOCK, about, journal_path};
+use super::format::{Change, Locks, Manifest, Replay, Snapshot};
+
+/// The content of a data directory, as far as it can be read.
+#[derive(Debug, Default)]
+pub(crate) struct Contents {
+    /// No server has granted a lock in it.
+    pub(crate) is_new: bool,
+    pub(crate) locks: Locks,
+    /// No command has run after the snapshot of `locks`.
+    pub(crate) is_final: bool,
+    /// In the order in which they were made.
+    pub(crate) changes: Vec<Change>,
+    /// No lock may be granted for this time.
+    pub(crate) recovery_wait: Duration,
+    /// Tokens were reserved up to this one at least.
+    pub(crate) tokens: u64,
+    pub(crate) damage: Vec<Damage>,
+    /// The highest number that a journal has had.
+    pub(super) journal: u64,
+}
+
+/// A file that is damaged or missing.
+#[derive(Debug)]
+pub(crate) struct Damage {
+    pub(crate) lost: Lost,
+    pub(crate) text: String,
+}
+
+/// The knowledge that is lost with a file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Lost {
+    Tokens,
+    Locks,
+    /// At most, which locks with a TTL clients may hold.
+    Ttls,
+}
+
+impl Contents {
+    pub(crate) fn read(path: &Path) -> io::Result<Self> {
+        let journals = journals(path)?;
+        let (snapshot, manifest) = (read(&path.join(SNAPSHOT))?, read(&path.join(MANIFEST))?);
+        let mut contents = Self {
+            journal: journals.last().copied().unwrap_or(0),
+            ..Self::default()
+        };
+        // A first start writes the file of tokens, then the others, and only then reserves tokens.
+        let reserved = reserved(path)?;
+        let is_empty = journals.is_empty() && manifest.is_none() && reserved.is_none();
+        contents.is_new = snapshot.is_none() && (is_empty || reserved == Some(0));
+        if contents.is_new {
+            return Ok(contents);
+        }
+
+        let (snapshot, format) = match snapshot.as_deref().map(Snapshot::read) {
+            Some(Some(read)) => read,
+            // Format 1 has no snapshot for its first seconds. Only that format has a journal 0.
+            None if journals.first() == Some(&0) => (Snapshot::default(), 1),
+            unread => {
+                contents.add_damage(Lost::Locks, &path.join(SNAPSHOT), state(unread.is_some()));
+                let journal = journals.first().copied().unwrap_or(0);
+                (
+                    Snapshot {
+                        journal,
+                        ..Snapshot::default()
+                    },
+                    1,
+                )
+            }
+        };
+        let manifest = match manifest.as_deref().map(Manifest::read) {
+            Some(Some(manifest)) if format == 1 || manifest.journal >= snapshot.journal => manifest,
+            // Format 1 has none before its first lock with a TTL.
+            None if format == 1 && snapshot.locks.held.iter().all(|it| it.left.is_none()) => {
+                Manifest::default()
+            }
+            unread => {
+                contents.add_damage(Lost::Ttls, &path.join(MANIFEST), state(unread.is_some()));
+                Manifest::default()
+            }
+        };
+
+        contents.journal = contents.journal.max(snapshot.journal).max(manifest.journal);
+        if let Some(number) =
+            (snapshot.journal..=contents.journal).find(|it| journals.binary_search(it).is_err())
+        {
+            contents.add_damage(Lost::Locks, &journal_path(path, number), "is missing");
+        }
+        let mut of_format_1 = 0;
+        for number in journals.into_iter().filter(|it| *it >= snapshot.journal) {
+            let file = journal_path(path, number);
+            let journal = Replay::read(&read(&file)?.unwrap_or_default());
+            of_format_1 += usize::from(!journal.has_header);
+            if let Some(offset) = (format > 1 && !journal.has_header)
+                .then_some(0)
+                .or(journal.damage)
+            {
+                contents.add_damage(
+                    Lost::Locks,
+                    &file,
+                    &format!("is damaged at offset {offset}"),
+                );
+            }
+            contents.changes.extend(journal.changes);
+        }
+
+        if reserved.is_some_and(|reserved| reserved < snapshot.tokens) {
+            contents.add_damage(
+                Lost::Tokens,
+                &path.join(TOKENS),
+                "is damaged or an old copy",
+            );
+        }
+        if !path.join(TOKENS_LOCK).try_exists()? {
+            contents.add_damage(Lost::Ttls, &path.join(TOKENS_LOCK), "is missing");
+        }
+        // Format 1 does not say how its server has ended. But it shows that no lock was granted after the snapshot, so
+        // none of these can have had another holder.
+        let is_unchanged = of_format_1 == 1 && manifest.longest == 0 && contents.changes.is_empty();
+        contents.is_final =
+            snapshot.is_final || format == 1 && is_unchanged && contents.damage.is_empty();
+        contents.recovery_wait = Duration::from_millis(manifest.longest);
+        (contents.locks, contents.tokens) = (snapshot.locks, snapshot.tokens);
+        Ok(contents)
+    }
+
+    fn add_damage(&mut self, lost: Lost, file: &Path, what: &str) {
+        let text = format!("{} {what}", file.display());
+        self.damage.push(Damage { lost, text });
+    }
+
+    /// Notes that the file of tokens does not open.
+    pub(crate) fn lose_tokens(&mut self, path: &Path) {
+        if !self.has_lost(Lost::Tokens) {
+            let file = path.join(TOKENS);
+            self.add_damage(Lost::Tokens, &file, state(file.exists()));
+        }
+    }
+
+    pub(crate) fn has_lost(&self, lost: Lost) -> bool {
+        self.damage.iter().any(|damage| damage.lost == lost)
+    }
+}
+
+fn state(exists: bool) -> &'static str {
+    if exists { "is damaged" } else { "is missing" }
+}
+
+/// The numbers of the journals, in order.
+pub(super) fn journals(path: &Path) -> io::Result<Vec<u64>> {
+    let mut numbers = vec![];
+    for entry in fs::read_dir(path).map_err(about(path))? {
+        let name = entry?.file_name();
+        let number = name
+            .to_str()
+            .and_then(|name| name.strip_prefix(JOURNAL)?.parse::<u64>().ok());
+        numbers.extend(number.filter(|number| journal_path(path, *number) == path.join(&name)));
+    }
+    numbers.sort_unstable();
+    Ok(numbers)
+}
+
+/// The highest reserved token: the third word of the file of tokens. `reservation::File` checks the rest of it.
+pub(crate) fn reserved(path: &Path) -> io::Result<Option<u64>> {
+    let line = read(&path.join(TOKENS))?.unwrap_or_default();
+    Ok(str::from_utf8(&line)
+        .ok()
+        .and_then(|line| line.split(' ').nth(2)?.parse().ok()))
+}
+
+fn read(path: &Path) -> io::Result<Option<Vec<u8>>> {
+    match fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        read => read.map(Some).map_err(about(path)),
+    }
+}

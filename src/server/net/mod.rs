@@ -1,0 +1,12 @@
+//! Listeners and connections.
+
+mod connection;
+mod listeners;
+mod metrics;
+mod tls;
+#[cfg(unix)]
+mod unix;
+
+pub(super) use self::connection::Shutdown;
+pub(super) use self::listeners::{Listeners, bind};
+pub(super) use self::metrics::serve_metrics;

@@ -1,0 +1,449 @@
+//! RESP2 and RESP3, the protocol of Redis: a parser of commands, and an encoder of replies.
+
+use std::fmt;
+use std::ops::Range;
+
+/// The size limits of a command.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    /// The number of arguments, the name of the command included.
+    pub(super) arguments: usize,
+    /// The bytes of one argument.
+    pub(super) argument: usize,
+    /// The bytes of the whole command.
+    pub(super) command: usize,
+}
+
+/// The result of parsing the start of the input.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Parsed {
+    /// A complete command of this length. Its arguments are in the list.
+    Command(usize),
+    /// An incomplete command. Parse again when the input has this length.
+    Incomplete(usize),
+}
+
+/// A protocol error. The connection has to close, since the start of the next command is unknown.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Malformed {
+    Arguments { max: usize },
+    Argument { max: usize },
+    Command { max: usize },
+    Count,
+    Length,
+    Quotes,
+    Expected { found: u8 },
+    Line,
+}
+
+impl fmt::Display for Malformed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ERR Protocol error: ")?;
+        match self {
+            Self::Arguments { max } => write!(f, "more than {max} arguments"),
+            Self::Argument { max } => write!(f, "an argument of more than {max} bytes"),
+            Self::Command { max } => write!(f, "a command of more than {max} bytes"),
+            Self::Count => f.write_str("invalid multibulk length"),
+            Self::Length => f.write_str("invalid bulk length"),
+            Self::Quotes => f.write_str("unbalanced quotes in request"),
+            Self::Expected { found } => {
+                write!(f, "expected '$', got '{}'", found.escape_ascii())
+            }
+            Self::Line => f.write_str("too big inline request"),
+        }
+    }
+}
+
+/// Longer lines can only be a mistake.
+const MAX_LINE: usize = 64 * 1024;
+/// A number with its sign.
+const MAX_DIGITS: usize = 20;
+
+/// Reads the first command of `input`, and puts the ranges of its arguments into the list. Those of an inline
+/// command have yet to be [unquoted](unquote).
+pub(super) fn parse(
+    input: &[u8],
+    arguments: &mut Vec<Range<usize>>,
+    limits: Limits,
+) -> Result<Parsed, Malformed> {
+    arguments.clear();
+    match input.first() {
+        None => Ok(Parsed::Incomplete(1)),
+        Some(b'*') => parse_array(input, arguments, limits),
+        Some(_) => parse_line(input, arguments, limits),
+    }
+}
+
+fn parse_array(
+    input: &[u8],
+    arguments: &mut Vec<Range<usize>>,
+    limits: Limits,
+) -> Result<Parsed, Malformed> {
+    let Some((count, mut at)) = number(input, 1).map_err(|_| Malformed::Count)? else {
+        return Ok(Parsed::Incomplete(input.len() + 1));
+    };
+    // No arguments are no command, which is allowed.
+    let count = usize::try_from(count).unwrap_or(0);
+    if count > limits.arguments {
+        let max = limits.arguments;
+        return Err(Malformed::Arguments { max });
+    }
+    for _ in 0..count {
+        match input.get(at) {
+            Some(b'$') => {}
+            Some(&found) => return Err(Malformed::Expected { found }),
+            None => return Ok(Parsed::Incomplete(at + 1)),
+        }
+        let Some((length, begin)) = number(input, at + 1)? else {
+            return Ok(Parsed::Incomplete(input.len() + 1));
+        };
+        let length = usize::try_from(length).map_err(|_| Malformed::Length)?;
+        if length > limits.argument {
+            let max = limits.argument;
+            return Err(Malformed::Argument { max });
+        }
+        let end = begin + length;
+        if end > limits.command {
+            let max = limits.command;
+            return Err(Malformed::Command { max });
+        }
+
+        if input.len() < end + 2 {
+            return Ok(Parsed::Incomplete(end + 2));
+        }
+        if input[end..end + 2] != *b"\r\n" {
+            return Err(Malformed::Length);
+        }
+        arguments.push(begin..end);
+        at = end + 2;
+    }
+    Ok(Parsed::Command(at))
+}
+
+/// A number that ends its line, and where the next line begins. `None` if the line has no end yet.
+#[inline]
+fn number(input: &[u8], begin: usize) -> Result<Option<(i64, usize)>, Malformed> {
+    let line = &input[begin..];
+    // Most have one or two digits.
+    match *line {
+        [one @ b'0'..=b'9', b'\r', b'\n', ..] => Ok(Some((i64::from(one - b'0'), begin + 3))),
+        [ten @ b'1'..=b'9', one @ b'0'..=b'9', b'\r', b'\n', ..] => {
+            let number = i64::from(ten - b'0') * 10 + i64::from(one - b'0');
+            Ok(Some((number, begin + 4)))
+        }
+        _ => long_number(line, begin),
+    }
+}
+
+#[cold]
+fn long_number(line: &[u8], begin: usize) -> Result<Option<(i64, usize)>, Malformed> {
+    let line = &line[..line.len().min(MAX_DIGITS + 2)];
+    let Some(end) = line.iter().position(|&byte| byte == b'\r') else {
+        return if line.len() > MAX_DIGITS {
+            Err(Malformed::Length)
+        } else {
+            Ok(None)
+        };
+    };
+    match line.get(end + 1) {
+        Some(b'\n') => {}
+        Some(_) => return Err(Malformed::Length),
+        None => return Ok(None),
+    }
+    let number = integer(&line[..end]).ok_or(Malformed::Length)?;
+    Ok(Some((number, begin + end + 2)))
+}
+
+/// An integer in canonical form: no plus sign, no leading zero, no space.
+pub(super) fn integer(word: &[u8]) -> Option<i64> {
+    match word {
+        [b'0'] | [b'1'..=b'9', ..] | [b'-', b'1'..=b'9', ..] => {
+            str::from_utf8(word).ok()?.parse().ok()
+        }
+        _ => None,
+    }
+}
+
+/// An inline command: words, until the end of the line.
+fn parse_line(
+    input: &[u8],
+    arguments: &mut Vec<Range<usize>>,
+    limits: Limits,
+) -> Result<Parsed, Malformed> {
+    let Some(end) = input.iter().take(MAX_LINE).position(|&byte| byte == b'\n') else {
+        return if input.len() >= MAX_LINE {
+            Err(Malformed::Line)
+        } else {
+            Ok(Parsed::Incomplete(input.len() + 1))
+        };
+    };
+    let mut at = 0;
+    while at < end {
+        let is_space = |byte: &u8| byte.is_ascii_whitespace();
+        let word = input[at..end].iter().position(|byte| !is_space(byte));
+        let Some(begin) = word.map(|skipped| at + skipped) else {
+            break;
+        };
+        let mut bytes = 0;
+        at = begin + inline_word(&input[begin..end], |_| bytes += 1)?;
+        if bytes > limits.argument {
+            let max = limits.argument;
+            return Err(Malformed::Argument { max });
+        }
+        if arguments.len() == limits.arguments {
+            let max = limits.arguments;
+            return Err(Malformed::Arguments { max });
+        }
+        arguments.push(begin..at);
+    }
+    Ok(Parsed::Command(end + 1))
+}
+
+/// Reads the word at the beginning of `line`, passes on the bytes that it stands for, and returns its length.
+fn inline_word(line: &[u8], mut put: impl FnMut(u8)) -> Result<usize, Malformed> {
+    let digit = |byte: &u8| char::from(*byte).to_digit(16).unwrap_or(0) as u8;
+    let is_end = |rest: &[u8]| rest.first().is_none_or(u8::is_ascii_whitespace);
+    let (mut at, mut quote) = (0, None);
+    loop {
+        let (byte, length) = match (quote, &line[at..]) {
+            (None, rest) if is_end(rest) => return Ok(at),
+            (None, [open @ (b'"' | b'\''), ..]) => {
+                (at, quote) = (at + 1, Some(*open));
+                continue;
+            }
+            (Some(b'"'), [b'\\', b'x', high, low, ..])
+                if high.is_ascii_hexdigit() && low.is_ascii_hexdigit() =>
+            {
+                (digit(high) * 16 + digit(low), 4)
+            }
+            (Some(b'"'), [b'\\', escaped, ..]) => {
+                let known = b"nrtba".iter().position(|letter| letter == escaped);
+                (known.map_or(*escaped, |at| b"\n\r\t\x08\x07"[at]), 2)
+            }
+            (Some(b'\''), [b'\\', b'\'', ..]) => (b'\'', 2),
+            (Some(quote), [close, rest @ ..]) if *close == quote => {
+                return is_end(rest).then_some(at + 1).ok_or(Malformed::Quotes);
+            }
+            (_, [byte, ..]) => (*byte, 1),
+            (_, []) => return Err(Malformed::Quotes),
+        };
+        put(byte);
+        at += length;
+    }
+}
+
+/// Removes quotes and escapes from the arguments that [`parse`] has found, in place, if the command is an inline one.
+pub(super) fn unquote(command: &mut [u8], arguments: &mut [Range<usize>]) {
+    if command.starts_with(b"*") {
+        return;
+    }
+    for range in arguments {
+        let mut word = vec![];
+        // `parse` has checked it.
+        let _ = inline_word(&command[range.clone()], |byte| word.push(byte));
+        range.end = range.start + word.len();
+        command[range.clone()].copy_from_slice(&word);
+    }
+}
+
+/// Replies that have yet to be sent.
+#[derive(Debug, Default)]
+pub(super) struct Replies {
+    pub(super) bytes: Vec<u8>,
+    /// The client has asked for RESP3.
+    pub(super) is_resp3: bool,
+}
+
+impl Replies {
+    fn line(&mut self, kind: u8, text: &str) {
+        self.bytes.push(kind);
+        // A line break would end the reply.
+        let text = text.bytes().map(|byte| {
+            if matches!(byte, b'\r' | b'\n') {
+                b' '
+            } else {
+                byte
+            }
+        });
+        self.bytes.extend(text);
+        self.bytes.extend_from_slice(b"\r\n");
+    }
+
+    fn header(&mut self, kind: u8, number: &impl ToString) {
+        self.line(kind, &number.to_string());
+    }
+
+    pub(super) fn ok(&mut self) {
+        self.bytes.extend_from_slice(b"+OK\r\n");
+    }
+
+    pub(super) fn simple(&mut self, text: &str) {
+        self.line(b'+', text);
+    }
+
+    /// The first word is a code that clients know.
+    pub(super) fn error(&mut self, text: &str) {
+        self.line(b'-', text);
+    }
+
+    pub(super) fn number(&mut self, number: i64) {
+        match number {
+            0 => self.bytes.extend_from_slice(b":0\r\n"),
+            1 => self.bytes.extend_from_slice(b":1\r\n"),
+            _ => self.header(b':', &number),
+        }
+    }
+
+    pub(super) fn count(&mut self, count: usize) {
+        self.number(i64::try_from(count).unwrap_or(i64::MAX));
+    }
+
+    pub(super) fn bulk(&mut self, bytes: &[u8]) {
+        self.header(b'$', &bytes.len());
+        self.bytes.extend_from_slice(bytes);
+        self.bytes.extend_from_slice(b"\r\n");
+    }
+
+    pub(super) fn text(&mut self, text: &str) {
+        self.bulk(text.as_bytes());
+    }
+
+    pub(super) fn nil(&mut self) {
+        let nil: &[u8] = if self.is_resp3 { b"_\r\n" } else { b"$-1\r\n" };
+        self.bytes.extend_from_slice(nil);
+    }
+
+    /// The nil of a command that replies with an array otherwise.
+    pub(super) fn nil_array(&mut self) {
+        let nil: &[u8] = if self.is_resp3 { b"_\r\n" } else { b"*-1\r\n" };
+        self.bytes.extend_from_slice(nil);
+    }
+
+    /// A verbatim string.
+    pub(super) fn verbatim(&mut self, text: &str) {
+        if self.is_resp3 {
+            self.bytes
+                .extend(format!("={}\r\ntxt:{text}\r\n", text.len() + 4).bytes());
+        } else {
+            self.text(text);
+        }
+    }
+
+    pub(super) fn bulks(&mut self, all: impl ExactSizeIterator<Item: AsRef<[u8]>>) {
+        self.array(all.len());
+        for bytes in all {
+            self.bulk(bytes.as_ref());
+        }
+    }
+
+    pub(super) fn bulk_or_nil(&mut self, bytes: Option<&[u8]>) {
+        match bytes {
+            Some(bytes) => self.bulk(bytes),
+            None => self.nil(),
+        }
+    }
+
+    /// The header of an array. Its elements follow.
+    pub(super) fn array(&mut self, length: usize) {
+        self.header(b'*', &length);
+    }
+
+    /// The header of a map. Its pairs follow; RESP2 has them as a flat array.
+    pub(super) fn map(&mut self, length: usize) {
+        if self.is_resp3 {
+            self.header(b'%', &length);
+        } else {
+            self.array(2 * length);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LIMITS: Limits = Limits {
+        arguments: 4,
+        argument: 10,
+        command: 4096,
+    };
+
+    /// The words of a command, and its length.
+    type Read<'i> = Option<(Vec<&'i [u8]>, usize)>;
+
+    fn read(input: &[u8]) -> Result<Read<'_>, Malformed> {
+        let mut arguments = vec![];
+        let parsed = parse(input, &mut arguments, LIMITS)?;
+        let words = || {
+            arguments
+                .iter()
+                .map(|range| &input[range.clone()])
+                .collect()
+        };
+        Ok(match parsed {
+            Parsed::Command(length) => Some((words(), length)),
+            Parsed::Incomplete(needed) => {
+                assert!(needed > input.len(), "{input:?}");
+                None
+            }
+        })
+    }
+
+    /// No prefix of a command is parsed as a command.
+    #[test]
+    fn a_command_is_read_when_it_is_whole() {
+        let commands: [(&[u8], &[&[u8]]); 5] = [
+            (b"*2\r\n$3\r\nGET\r\n$1\r\na\r\n", &[b"GET", b"a"]),
+            (b"*1\r\n$6\r\n\r\n$1\r\n\r\n", &[b"\r\n$1\r\n"]),
+            (b"*1\r\n$0\r\n\r\n", &[b""]),
+            (b"*0\r\n", &[]),
+            (b"  get  a \r\n", &[b"get", b"a"]),
+        ];
+        for (input, words) in commands {
+            for length in 0..input.len() {
+                assert_eq!(read(&input[..length]), Ok(None), "{length} of {input:?}");
+            }
+            let more = [input, b"*1\r\n"].concat();
+            assert_eq!(read(&more), Ok(Some((words.to_vec(), input.len()))));
+        }
+    }
+
+    #[test]
+    fn what_is_no_command_is_refused_before_it_is_whole() {
+        for (input, error) in [
+            ("*5\r\n", Malformed::Arguments { max: 4 }),
+            ("a b c d e\n", Malformed::Arguments { max: 4 }),
+            ("*1\r\n$11\r\n", Malformed::Argument { max: 10 }),
+            ("*1\r\n:1\r\n", Malformed::Expected { found: b':' }),
+            ("*1\r\n$-1\r\n", Malformed::Length),
+            ("*1\r\n$x\r\n", Malformed::Length),
+            ("*1\r\n$1\r\nab\r\n", Malformed::Length),
+            ("*99999999999999999999999", Malformed::Count),
+            ("*1\rx", Malformed::Count),
+        ] {
+            assert_eq!(read(input.as_bytes()), Err(error), "{input:?}");
+            assert!(error.to_string().starts_with("ERR "));
+        }
+        let long = vec![b'a'; MAX_LINE];
+        assert_eq!(read(&long), Err(Malformed::Line));
+    }
+
+    #[test]
+    fn replies_are_those_of_the_version_that_was_asked_for() {
+        let mut replies = Replies::default();
+        replies.nil();
+        replies.map(1);
+        replies.text("a");
+        replies.number(-2);
+        replies.error("ERR two\r\nlines");
+        assert_eq!(
+            replies.bytes,
+            b"$-1\r\n*2\r\n$1\r\na\r\n:-2\r\n-ERR two  lines\r\n"
+        );
+        replies.bytes.clear();
+        replies.is_resp3 = true;
+        replies.nil();
+        replies.map(1);
+        assert_eq!(replies.bytes, b"_\r\n%1\r\n");
+    }
+}

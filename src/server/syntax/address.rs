@@ -1,0 +1,124 @@
+//! Hosts and ports, in the spellings that other servers take.
+
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
+use std::str::FromStr;
+
+const EXPECTED: &str = "write HOST:PORT, such as localhost:7379, 10.0.0.1:7379 or [::1]:7379";
+
+/// A host, a port, or both.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Address {
+    pub host: Host,
+    pub port: Option<u16>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Host {
+    /// `7379`
+    Omitted,
+    /// `:7379` or `*:7379`
+    All,
+    /// A name or an IP address, to which `:PORT` can be appended.
+    Named(String),
+}
+
+impl FromStr for Address {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let text = match text.trim().split_once("://") {
+            None => text.trim(),
+            Some(("redis" | "tcp" | "http", rest)) => rest.trim_end_matches('/'),
+            Some(("rediss" | "tls" | "https", _)) => {
+                return Err(format!("a URL does not turn TLS on: {EXPECTED}"));
+            }
+            Some(_) => return Err(EXPECTED.to_owned()),
+        };
+        if text.contains('@') {
+            return Err(format!(
+                "a user or a password has no effect here: {EXPECTED}"
+            ));
+        }
+        if text.is_empty() || text.contains(['/', ',']) {
+            return Err(EXPECTED.to_owned());
+        }
+        let is_ipv6 = |text: &str| text.parse::<Ipv6Addr>().is_ok();
+        let (host, port) = match text.rsplit_once(':') {
+            // Redis writes IPv6 without brackets. A short number is as likely the end of the address.
+            Some((host, port)) if is_ipv6(host) && is_number(port) => {
+                if port.len() < 4 && is_ipv6(text) {
+                    return Err(
+                        "the last number may be a port: put the IPv6 address in brackets"
+                            .to_owned(),
+                    );
+                }
+                (Host::Named(host.to_owned()), Some(port))
+            }
+            _ if is_ipv6(text) => (Host::Named(format!("[{text}]")), None),
+            Some(("" | "*", port)) => (Host::All, Some(port)),
+            Some((host, port)) if !text.ends_with(']') => (named(host)?, Some(port)),
+            _ if is_number(text) => (Host::Omitted, Some(text)),
+            _ => (named(text)?, None),
+        };
+        let port = port
+            .map(str::parse)
+            .transpose()
+            .map_err(|_| "the port must be a number up to 65535")?;
+        Ok(Self { host, port })
+    }
+}
+
+fn is_number(text: &str) -> bool {
+    text.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+fn named(host: &str) -> Result<Host, &'static str> {
+    // The resolver would take `0` for 0.0.0.0, and `10.1` for 10.0.0.1.
+    let is_name = host
+        .chars()
+        .all(|it| it.is_alphanumeric() || "-._".contains(it))
+        && !host.split('.').all(is_number);
+    if is_name || format!("{host}:0").parse::<SocketAddr>().is_ok() {
+        Ok(Host::Named(host.to_owned()))
+    } else {
+        Err(EXPECTED)
+    }
+}
+
+impl Address {
+    /// The host, if it is an IP address.
+    #[must_use]
+    pub fn ip(&self) -> Option<IpAddr> {
+        let Host::Named(host) = &self.host else {
+            return None;
+        };
+        host.trim_matches(['[', ']']).parse().ok()
+    }
+
+    /// The address to listen on. Of the addresses of a name, it is the first in IPv4, which all clients try.
+    pub fn resolve(&self, default_port: u16) -> Result<SocketAddr, String> {
+        let port = self.port.unwrap_or(default_port);
+        match (&self.host, self.ip()) {
+            (_, Some(ip)) => Ok((ip, port).into()),
+            (Host::Omitted, _) => Ok((Ipv4Addr::LOCALHOST, port).into()),
+            (Host::All, _) => Ok((Ipv4Addr::UNSPECIFIED, port).into()),
+            (Host::Named(host), _) => format!("{host}:{port}")
+                .to_socket_addrs()
+                .map_err(|error| error.to_string())?
+                .min_by_key(SocketAddr::is_ipv6)
+                .ok_or_else(|| "the host has no address".to_owned()),
+        }
+    }
+}
+
+/// An address that clients connect to. It is not resolved, since its name may be known to the clients only.
+pub fn parse_announce(text: &str) -> Result<Address, String> {
+    let address: Address = text.parse()?;
+    if address.port == Some(0) || address.ip().is_some_and(|ip| ip.is_unspecified()) {
+        return Err(
+            "clients can't connect to that address: write the host and the port that they use"
+                .to_owned(),
+        );
+    }
+    Ok(address)
+}

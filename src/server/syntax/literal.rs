@@ -1,0 +1,66 @@
+//! Refuses what a failed template, or a file of variables, leaves in the place of a value.
+
+pub fn check_password(text: &str) -> Result<(), String> {
+    check_literal(text).map_err(|cause| format!("the password {cause}"))
+}
+
+pub fn check_user_name(text: &str) -> Result<(), String> {
+    check_literal(text).map_err(|cause| format!("the name {cause}"))?;
+    if text.trim() != text || text.starts_with(['[', '"', '\'']) || text.contains(',') {
+        return Err(
+            "write the name without spaces, commas, quotes or brackets around it".to_owned(),
+        );
+    }
+    Ok(())
+}
+
+/// A node with a mangled name would form a second cluster, and grant the same locks.
+pub fn check_cluster_name(text: &str) -> Result<(), String> {
+    check_literal(text).map_err(|cause| format!("the name {cause}"))?;
+    if text.trim() != text {
+        return Err("the name begins or ends with a space: remove it".to_owned());
+    }
+    Ok(())
+}
+
+pub fn check_literal_path(text: &str) -> Result<(), String> {
+    check_literal(text).map_err(|cause| format!("the path {cause}"))
+}
+
+/// Refuses a path that a shell has not expanded or unquoted.
+pub fn check_plain_path(text: &str) -> Result<(), String> {
+    if text.contains("://")
+        || text.contains("${")
+        || text.starts_with(['~', '$', '"', '\''])
+        || text.trim() != text
+    {
+        return Err(
+            "write a plain path: no URL, no variable, and no quotes or spaces around it".to_owned(),
+        );
+    }
+    Ok(())
+}
+
+fn check_literal(text: &str) -> Result<(), &'static str> {
+    if ["", "\"\"", "''"].contains(&text.trim()) {
+        Err("is empty: give one, or leave the option out")
+    } else if text.contains(['\n', '\r']) {
+        Err("contains a line break: remove it")
+    } else if is_placeholder(text.trim().trim_matches(['"', '\''])) {
+        Err("is a placeholder that was not replaced: give the value itself")
+    } else {
+        Ok(())
+    }
+}
+
+/// Whether the text is what shells, Windows or templates leave of a variable that they have not replaced.
+fn is_placeholder(text: &str) -> bool {
+    let between = |open, close| text.strip_prefix(open)?.strip_suffix(close);
+    let is_variable =
+        |name: &str| name.len() > 1 && name.bytes().all(|it| it.is_ascii_uppercase() || it == b'_');
+    let names = [between("$", ""), between("%", "%")];
+    let expressions = [between("${", "}"), between("$(", ")"), between("{{", "}}")];
+    text == "<no value>"
+        || names.into_iter().flatten().any(is_variable)
+        || expressions.iter().any(Option::is_some)
+}

@@ -1,0 +1,23 @@
+//! The syntax and the limits of option values. No part of what versions promise.
+//!
+//! [`ServerBuilder`](super::ServerBuilder) applies these rules. `tenure serve` applies them earlier, to name the flag,
+//! variable or line at fault.
+
+mod address;
+mod literal;
+#[cfg(feature = "cluster")]
+pub(super) mod store_url;
+
+use std::time::Duration;
+
+pub use self::address::{Address, Host, parse_announce};
+pub use self::literal::{
+    check_cluster_name, check_literal_path, check_password, check_plain_path, check_user_name,
+};
+#[cfg(feature = "cluster")]
+pub use self::store_url::check_store;
+
+/// A longer duration means "never", and is cut to this century, so that no deadline overflows.
+pub const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
+/// A larger size means "no limit", and is cut to this one, so that the limits that are its multiples don't overflow.
+pub const MAX_SIZE: usize = usize::MAX >> 10;
