@@ -1,4 +1,4 @@
-//! Nodes of a cluster that meet in a real store: locks go with their shards, whatever an old node has left there.
+//! Nodes of a cluster that coordinate through a real store: locks go with their shards, whatever an old node has left there.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -11,7 +11,7 @@ const LOCKS: usize = 20;
 const SHARDS: usize = 4;
 
 /// The reply of a node that serves all shards, or will do so soon.
-fn ask(client: &mut Client, command: &str) -> Reply {
+pub(super) fn ask(client: &mut Client, command: &str) -> Reply {
     let began = Instant::now();
     loop {
         match client.ask(command) {

@@ -2,6 +2,7 @@
 
 #[cfg(feature = "cluster")]
 mod cluster;
+mod embedded;
 mod killed;
 mod like_redis;
 mod options;

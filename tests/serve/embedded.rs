@@ -1,0 +1,387 @@
+//! `tenure::server` in a program's own process, with clients over the network. Real time.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::{TcpListener, TcpStream};
+use std::path::Path;
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use tenure::server::{ErrorKind, Server, ServerBuilder, ServerError, Storage, repair};
+use tokio::runtime::{Builder, Runtime};
+
+use super::options::eventually;
+use super::{Client, Error, Nil, Number, Text, text};
+
+const SECRET: &str = "hunter2";
+
+fn runtime() -> Runtime {
+    Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .expect("a runtime")
+}
+
+fn builder(storage: Storage) -> ServerBuilder {
+    Server::builder(storage).listen(([127, 0, 0, 1], 0))
+}
+
+fn start(runtime: &Runtime, directory: &Path) -> Result<Server, ServerError> {
+    runtime.block_on(builder(Storage::directory(directory)).start())
+}
+
+fn client(server: &Server) -> Client {
+    Client::connect(server.local_addr())
+}
+
+fn is_closed(client: Client) -> bool {
+    std::io::read_to_string(client.replies).is_ok_and(|rest| rest.is_empty())
+}
+
+#[test]
+fn two_servers_in_one_process_share_nothing() {
+    let runtime = runtime();
+    let [one, other] = [(); 2].map(|()| {
+        runtime
+            .block_on(builder(Storage::in_memory()).start())
+            .expect("it starts")
+    });
+    assert_eq!(client(&one).ask("SET lock a NX PX 60000"), text("OK"));
+    assert_eq!(client(&other).ask("SET lock b NX PX 60000"), text("OK"));
+    runtime.block_on(one.shutdown()).expect("it stops");
+    assert_eq!(client(&other).ask("GET lock"), text("b"));
+}
+
+#[test]
+fn a_current_thread_runtime_serves_waiters_and_saves_locks() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let runtime = Builder::new_current_thread()
+        .enable_all()
+        .build()
+        .expect("a runtime");
+    let server = start(&runtime, directory.path()).expect("it starts");
+    let (mut a, mut b) = (client(&server), client(&server));
+    let clients = runtime.spawn_blocking(move || {
+        let first = a.token("TENURE.LOCK lock a PX 50");
+        assert!(
+            b.token("TENURE.LOCK lock b PX 60000 WAIT 30000") > first,
+            "I2"
+        );
+    });
+    let done = async { clients.await.expect("no panic") };
+    runtime.block_on(server.run_until(done)).expect("saved");
+    let server = start(&runtime, directory.path()).expect("it starts again");
+    assert_eq!(server.recovery_wait(), Duration::ZERO);
+}
+
+#[test]
+fn a_shutdown_frees_addresses_and_directory_for_a_restart() {
+    let (runtime, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
+    let (data, socket) = (
+        directory.path().join("data"),
+        directory.path().join("socket"),
+    );
+    let builder = builder(Storage::directory(&data))
+        .unix_socket(&socket, None)
+        .metrics(([127, 0, 0, 1], 0))
+        // So that the shutdown meets a running snapshot.
+        .snapshot_every(Duration::from_millis(1));
+    let mut last = 0;
+    for round in 0..5 {
+        let server = runtime
+            .block_on(builder.clone().start())
+            .expect("it starts");
+        assert_eq!(server.recovery_wait(), Duration::ZERO);
+        let (mut holder, mut waiter) = (client(&server), client(&server));
+        assert_eq!(holder.ask("EXISTS lock"), Number((round > 0).into()));
+        let token = holder.token("TENURE.LOCK lock mine PX 600000");
+        assert!(token > last, "I2");
+        last = token;
+        assert_eq!(
+            start(&runtime, &data).expect_err("in use").kind(),
+            ErrorKind::InUse
+        );
+
+        waiter.send("TENURE.LOCK lock other PX 1000 WAIT 600000");
+        eventually(|| {
+            matches!(holder.ask("INFO"), Text(info) if info.contains("blocked_clients:1\r"))
+                .then_some(())
+        });
+        let metrics = server.metrics_addr().expect("they are served");
+        let [_idle, mut scraper] =
+            [(); 2].map(|()| TcpStream::connect(metrics).expect("it listens"));
+        scraper
+            .write_all(b"GET /metrics HTTP/1.1\r\n\r\n")
+            .expect("connected");
+        let mut reply = String::new();
+        scraper.read_to_string(&mut reply).expect("text");
+        assert!(reply.contains("\ntenure_locks 1\n"), "{reply}");
+
+        runtime.block_on(server.shutdown()).expect("saved");
+        assert!(is_closed(holder) && is_closed(waiter) && !socket.exists());
+    }
+    eventually(|| (runtime.metrics().num_alive_tasks() == 0).then_some(()));
+}
+
+#[test]
+fn dropping_the_handle_shuts_down_gracefully() {
+    let (runtime, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
+    let server = start(&runtime, directory.path()).expect("it starts");
+    let mut holder = client(&server);
+    assert_eq!(holder.ask("SET lock mine NX PX 600000"), text("OK"));
+    drop(server);
+    assert!(is_closed(holder));
+    eventually(|| (runtime.metrics().num_alive_tasks() == 0).then_some(()));
+    let server = start(&runtime, directory.path()).expect("it starts again");
+    assert_eq!(server.recovery_wait(), Duration::ZERO);
+    assert_eq!(client(&server).ask("GET lock"), text("mine"));
+}
+
+#[test]
+fn a_cancelled_start_is_no_crash() {
+    let (runtime, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
+    let server = start(&runtime, directory.path()).expect("it starts");
+    assert_eq!(
+        client(&server).ask("SET lock mine NX PX 600000"),
+        text("OK")
+    );
+    runtime.block_on(server.shutdown()).expect("saved");
+    {
+        let _runtime = runtime.enter();
+        let started = pin!(builder(Storage::directory(directory.path())).start());
+        let _ = started.poll(&mut Context::from_waker(Waker::noop()));
+    }
+    eventually(|| (runtime.metrics().num_alive_tasks() == 0).then_some(()));
+    let server = start(&runtime, directory.path()).expect("it starts again");
+    assert_eq!(client(&server).ask("GET lock"), text("mine"));
+}
+
+#[test]
+fn a_runtime_that_ends_first_is_a_crash() {
+    let (first, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
+    let server = start(&first, directory.path()).expect("it starts");
+    assert_eq!(
+        client(&server).ask("SET lock mine NX PX 600000"),
+        text("OK")
+    );
+    drop(first);
+    let second = runtime();
+    let error = second.block_on(server.shutdown()).expect_err("too late");
+    assert_eq!(error.kind(), ErrorKind::Runtime);
+    let server = start(&second, directory.path()).expect("it recovers");
+    assert!(server.recovery_wait() >= Duration::from_secs(600));
+    assert_eq!(client(&server).ask("SET lock other NX PX 1000"), Nil, "I1");
+}
+
+#[test]
+fn a_damaged_directory_is_refused_until_it_is_repaired() {
+    let (runtime, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
+    let path = directory.path();
+    let server = start(&runtime, path).expect("it starts");
+    let before = client(&server).token("TENURE.LOCK lock mine PX 1");
+    assert_eq!(
+        repair(path, Duration::ZERO, None)
+            .expect_err("it runs")
+            .kind(),
+        ErrorKind::InUse
+    );
+    runtime.block_on(server.shutdown()).expect("saved");
+
+    fs::remove_file(path.join("tokens")).expect("removed");
+    let error = start(&runtime, path).expect_err("tokens would restart");
+    assert_eq!(error.kind(), ErrorKind::Damaged);
+    assert!(
+        error.to_string().contains("tenure::server::repair"),
+        "{error}"
+    );
+    assert_eq!(
+        repair(path, Duration::ZERO, None)
+            .expect_err("no bound")
+            .kind(),
+        ErrorKind::Damaged
+    );
+    let report = repair(path, Duration::ZERO, Some(before.cast_unsigned())).expect("repaired");
+    assert!(report.contains("tokens is missing"), "{report}");
+    let server = start(&runtime, path).expect("it starts");
+    assert!(
+        client(&server).token("TENURE.LOCK lock next PX 1 WAIT 30000") > before,
+        "I2"
+    );
+}
+
+#[test]
+fn credentials_are_required_and_never_shown() {
+    let runtime = runtime();
+    let builder = builder(Storage::in_memory())
+        .password(SECRET)
+        .users([("ann", "old"), ("ann", "new")]);
+    assert!(!format!("{builder:?}").contains(SECRET));
+    let server = runtime.block_on(builder.start()).expect("it starts");
+    assert!(matches!(client(&server).ask("GET lock"), Error(why) if why.starts_with("NOAUTH")));
+    for (credentials, is_accepted) in [
+        (SECRET, true),
+        ("ann old", true),
+        ("ann new", true),
+        ("hunter", false),
+        ("hunter22", false),
+        ("ann hunter2", false),
+        ("old", false),
+    ] {
+        let reply = client(&server).ask(&format!("AUTH {credentials}"));
+        assert_eq!(reply == text("OK"), is_accepted, "{credentials}");
+    }
+}
+
+#[test]
+fn a_bad_option_is_a_typed_error_that_says_what_to_do() {
+    use ErrorKind::{InvalidOption, Listen, Tls};
+
+    let (runtime, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
+    let data = directory.path().join("data");
+    let good = || builder(Storage::directory(&data));
+    let taken = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = taken.local_addr().expect("it is bound");
+    let missing = directory.path().join("missing/file");
+    let refuses = |builder: ServerBuilder, kind, option, advice| {
+        let error = runtime.block_on(builder.start()).expect_err(option);
+        assert_eq!(
+            (error.kind(), error.option()),
+            (kind, Some(option)),
+            "{error}"
+        );
+        let shown = format!("{error} {error:?}");
+        assert!(shown.contains(advice) && !shown.contains(SECRET), "{shown}");
+        assert!(!data.exists(), "{option}");
+    };
+    for (builder, option, advice) in [
+        (good().password(""), "password", "give one"),
+        (good().password("hunter2\n"), "password", "remove it"),
+        (good().password("${PASSWORD}"), "password", "placeholder"),
+        (good().users([("", ""); 0]), "user", "add one"),
+        (
+            good().users([("ann", "a"), (SECRET, "")]),
+            "user",
+            "user 2 of 2",
+        ),
+        (
+            good().users([("default", "a")]).password(SECRET),
+            "user",
+            "keep one",
+        ),
+        (good().max_clients(0), "max-clients", "raise it"),
+        (good().max_argument(0), "max-argument", "raise it"),
+        (
+            good().snapshot_every(Duration::ZERO),
+            "snapshot-every",
+            "raise it",
+        ),
+        (
+            good().unix_socket(&missing, Some(660)),
+            "unix-socket-mode",
+            "octal",
+        ),
+        (builder(Storage::directory("")), "data", "empty"),
+        (builder(Storage::directory("~/locks")), "data", "plain path"),
+        (
+            builder(Storage::directory("$DATA/locks")),
+            "data",
+            "plain path",
+        ),
+    ] {
+        refuses(builder, InvalidOption, option, advice);
+    }
+    refuses(good().listen(address), Listen, "listen", "can't listen");
+    refuses(good().metrics(address), Listen, "metrics", "can't listen");
+    refuses(
+        good().unix_socket(&missing, None),
+        Listen,
+        "unix-socket",
+        "missing/file",
+    );
+    refuses(
+        good().tls(&missing, &missing),
+        Tls,
+        "tls-cert",
+        "missing/file",
+    );
+
+    #[cfg(feature = "cluster")]
+    {
+        use tenure::server::ClusterOptions;
+
+        let store = format!("postgres://ann:{SECRET}@{address}/locks");
+        let cluster = || ClusterOptions::new("name", &store);
+        assert!(!format!("{:?}", Storage::cluster(cluster())).contains(SECRET));
+        for (cluster, option, advice) in [
+            (ClusterOptions::new("name ", &store), "cluster", "remove it"),
+            (
+                ClusterOptions::new("name", format!("etcd://ann:{SECRET}@{address}")),
+                "store",
+                "not supported",
+            ),
+            (
+                cluster().announce("0.0.0.0:1"),
+                "announce",
+                "write the host",
+            ),
+            (cluster().shards(0), "shards", "from 1 to"),
+            (cluster().term(Duration::from_secs(1)), "term", "from 2 to"),
+        ] {
+            refuses(
+                builder(Storage::cluster(cluster)),
+                InvalidOption,
+                option,
+                advice,
+            );
+        }
+    }
+}
+
+#[test]
+fn the_largest_limits_mean_no_limit() {
+    let (runtime, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
+    let builder = builder(Storage::directory(directory.path()))
+        .snapshot_every(Duration::MAX)
+        .idle_timeout(Duration::MAX)
+        .max_argument(usize::MAX)
+        .max_waiting(usize::MAX);
+    let server = runtime.block_on(builder.start()).expect("it starts");
+    assert_eq!(client(&server).ask("SET lock mine"), text("OK"));
+    runtime.block_on(server.shutdown()).expect("saved");
+}
+
+#[test]
+fn a_start_outside_of_a_runtime_is_an_error() {
+    let started = pin!(builder(Storage::in_memory()).start());
+    let Poll::Ready(Err(error)) = started.poll(&mut Context::from_waker(Waker::noop())) else {
+        panic!("it has not failed");
+    };
+    assert_eq!(error.kind(), ErrorKind::Runtime);
+}
+
+#[cfg(feature = "cluster")]
+#[test]
+fn a_node_hands_its_locks_to_another_one_in_the_same_process() {
+    use super::cluster::ask;
+    use super::servers::{Etcd, unique};
+
+    let (runtime, etcd) = (runtime(), Etcd::shared());
+    let cluster =
+        tenure::server::ClusterOptions::new(unique("embedded"), etcd.endpoint()).shards(2);
+    let start = || {
+        runtime
+            .block_on(builder(Storage::cluster(cluster.clone())).start())
+            .expect("it joins")
+    };
+    let first = start();
+    assert_eq!(
+        ask(&mut client(&first), "SET lock mine NX PX 600000"),
+        text("OK")
+    );
+    let second = start();
+    runtime.block_on(first.shutdown()).expect("it leaves");
+    assert_eq!(ask(&mut client(&second), "GET lock"), text("mine"));
+    runtime.block_on(second.shutdown()).expect("it leaves");
+}
