@@ -40,6 +40,9 @@ pub(crate) const FEW: usize = 4;
 /// walks past all leases of its bucket.
 pub(crate) const MOST_SHARERS: usize = 16;
 
+/// Cells that the short walks pass where a key has several leases: those, some of other keys, and some dead ones.
+pub(super) const MOST_CELLS: usize = 2 * MOST_SHARERS;
+
 /// A request for a grant.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Ask {
@@ -139,16 +142,20 @@ impl ChainGrant<'_> {
 /// the way; this part of it stays. `Err`: the lease that is in the way, or `None` if the case is not that simple.
 pub(super) type ShortWalk = Result<Head, Option<Contents>>;
 
+/// A chain in which no lease is in the way of a new one.
+pub(super) struct Room {
+    /// The part of the chain that has to stay linked.
+    pub(super) keep: Head,
+    /// So many dead cells stay behind live ones that the bucket should be rebuilt.
+    pub(super) crowded: bool,
+    marked: bool,
+    /// Leases of the key, beside which the new one may stand.
+    sharers: usize,
+}
+
 /// The result of a walk along the chain.
 pub(super) enum Walk<L: Layout> {
-    /// No lease is in the way. `keep` is the part of the chain that has to stay linked.
-    Free {
-        keep: Head,
-        crowded: bool,
-        marked: bool,
-        /// Leases of the key, beside which the new one may stand.
-        sharers: usize,
-    },
+    Free(Room),
     /// A live lease of the key that is in the way, in a bucket that has not changed since.
     Held(Contents),
     /// A lease of the key with a deadline that has passed.
@@ -275,53 +282,67 @@ impl<L: Layout> Table<L> {
             ask,
             |_| *stamp,
             #[inline(always)]
-            |_, bucket, word| self.walk_few(bucket, word, ask, is_live),
+            |_, bucket, word| {
+                self.walk_short::<false>(word, ask, |at, cell, state| {
+                    if !state.is_exclusive() {
+                        return Err(self.refuse_by_sharers((bucket, word), at, ask.key, &is_live));
+                    }
+                    let held = cell.contents_of(ask.key, state);
+                    // Rule 7: the cell may have been recycled while it was read.
+                    let stands = bucket.load_in_order::<L>() == word && is_live(held.deadline);
+                    Err(stands.then_some(held))
+                })
+            },
         )
     }
 
+    /// The walk of the short grants. `on_lease` judges each lease of the key. The walk gives up at a cell that has to be
+    /// reported or moved first, or that only the key's queue can judge.
+    ///
+    /// `BESIDE` is for keys with several leases. These end in any order and leave dead cells, so that walk goes further,
+    /// and drops the dead cells in front: its caller has to free them (rule 6).
     #[inline(always)]
-    fn walk_few(
+    pub(super) fn walk_short<const BESIDE: bool>(
         &self,
-        bucket: Bucket<'_>,
         word: BucketWord<L>,
         ask: &Ask,
-        is_live: impl Fn(u64) -> bool,
+        mut on_lease: impl FnMut(u32, Cell<'_>, State<L>) -> Result<(), Option<Contents>>,
     ) -> ShortWalk {
         if !word.is_normal() {
             return Err(None);
         }
-        let mut at = word.head();
-        // Rule M: the last cell is not read if it is of another key.
-        let is_done = |at: Head| at.rules_out(ask.hash) || at.cell() == 0;
-        for _ in 0..FEW {
-            if is_done(at) {
-                break;
+        let (mut keep, mut at, mut dead) = (word.head(), word.head(), 0);
+        // Rule M: the last cell is not read if it is of another key. Behind sharers it seldom is.
+        if at.rules_out(ask.hash) {
+            return Ok(keep);
+        }
+        for _ in 0..if BESIDE { MOST_CELLS } else { FEW } {
+            if at.cell() == 0 {
+                return Ok(keep);
             }
             let cell = self.cell(at.cell());
             let state = cell.state::<L>();
-            if !state.is_held() {
-                // A dead cell in front has to be unlinked. So few behind another need no rebuild.
-                let stays_dead = state.tag() == DEAD && at != word.head();
-                if !stays_dead && (!state.is_in_session() || cell.key() == ask.key) {
+            if state.is_held() {
+                if cell.key() == ask.key {
+                    on_lease(at.cell(), cell, state)?;
+                }
+            } else if state.tag() != DEAD {
+                if !state.is_for_queue() || cell.key() == ask.key {
                     return Err(None);
                 }
-            } else if cell.key() == ask.key {
-                if !state.is_exclusive() {
-                    return Err(self.refuse_by_sharers(
-                        (bucket, word),
-                        at.cell(),
-                        ask.key,
-                        is_live,
-                    ));
-                }
-                let held = cell.contents_of(ask.key, state);
-                // Rule 7: the cell may have been recycled while it was read.
-                let stands = bucket.load_in_order::<L>() == word && is_live(held.deadline);
-                return Err(stands.then_some(held));
+            } else if at != keep && dead < DEAD_ALLOWED {
+                dead += 1;
+            } else if at == keep && BESIDE {
+                keep = cell.behind();
+            } else {
+                return Err(None);
             }
             at = cell.behind();
+            if !BESIDE && at.rules_out(ask.hash) {
+                return Ok(keep);
+            }
         }
-        is_done(at).then_some(word.head()).ok_or(None)
+        (at.cell() == 0).then_some(keep).ok_or(None)
     }
 
     /// Grants the lease if no live lease of the key stands at `local.now`: the whole of rule 1.
@@ -335,69 +356,33 @@ impl<L: Layout> Table<L> {
             None => self.cell_for_grant(local).unwrap_or(0),
         };
         let mut with = guard(&mut *local, |local| self.return_unused(local, new));
-        let (granted, first, keep, crowded) = loop {
+        let (granted, word, room) = loop {
             let local = &mut **with;
-            let bucket = local.array.bucket(ask.hash);
-            let word = bucket.load::<L>();
-            if !word.is_normal() {
-                self.help_bucket(local, ask.hash);
+            let (word, room) = self.find_room(local, ask)?;
+            if room.marked && !ask.admitted {
+                return Err(Refused::Marked);
+            }
+            if room.sharers >= MOST_SHARERS {
+                return Err(Refused::Crowded);
+            }
+            if new == 0 {
+                return Err(Refused::NoCell);
+            }
+            let Some(version) = self.version_with_token(local, word, ask)? else {
                 continue;
-            }
-            let first = word.cell();
-            let (keep, crowded, marked) = match self.walk_for_grant(local, word, ask) {
-                Walk::Free { marked: true, .. } if !ask.admitted => {
-                    drop(with);
-                    return Err(Refused::Marked);
-                }
-                Walk::Free { sharers, .. } if sharers >= MOST_SHARERS => {
-                    drop(with);
-                    return Err(Refused::Crowded);
-                }
-                Walk::Free {
-                    keep,
-                    crowded,
-                    marked,
-                    ..
-                } => (keep, crowded, marked),
-                Walk::Again => continue,
-                Walk::Expired(at, state) => {
-                    self.kill(local, ask.hash, at, state, KILLED_EXPIRED);
-                    continue;
-                }
-                Walk::Held(held) => {
-                    drop(with);
-                    return Err(Refused::Held(held));
-                }
-                Walk::InSession => {
-                    drop(with);
-                    return Err(Refused::InSession);
-                }
             };
-            let version = (word.version() + 1).max(ask.at_least.saturating_sub(local.array.base));
-            if new == 0 || version > local.array.grant_limit() {
-                let wanted = local.array.base.saturating_add(version);
-                let next = local.array.base + word.version() + 1;
-                if new != 0 && wanted <= MAX_TOKEN && self.allow(local, wanted, next) {
-                    continue;
-                }
-                drop(with);
-                return Err(if new == 0 {
-                    Refused::NoCell
-                } else {
-                    Refused::NoToken { wanted }
-                });
-            }
             let token = self.token(local, version, ask);
             let cell = self.cell(new);
             debug_assert!(has_room_for(ask.mode));
-            let state = cell.prepare::<L>(&ask.contents(token), keep);
-            let hinted = Head::over(keep, new, ask.hash);
+            let state = cell.prepare::<L>(&ask.contents(token), room.keep);
+            let hinted = Head::over(room.keep, new, ask.hash);
             // Rule M: the end of a lease in front of its key's mark has to find that mark.
-            let head = if marked {
+            let head = if room.marked {
                 hinted.without_clear()
             } else {
                 hinted
             };
+            let bucket = local.array.bucket(ask.hash);
             failpoint!("grant/filled");
             // As in `grant_with`; and the dead cells before `keep` are unlinked by the same CAS. If it fails,
             // the word has changed: walk again.
@@ -406,20 +391,87 @@ impl<L: Layout> Table<L> {
                 let handle = Handle::new(ask.hash, hinted, state).of_mode(ask.mode);
                 let granted = Granted::new(cell, handle, token);
                 ScopeGuard::into_inner(with);
-                break (granted, first, keep.cell(), crowded);
+                break (granted, word, room);
             }
         };
         let mut with = Self::unwatched(local, new, ask.deadline);
         failpoint!("grant/published");
-        // Rule 6, then rule 12.
-        if first != keep {
-            self.free_skipped(&mut with, first, keep);
-        }
-        if crowded {
-            self.shed_dead(&mut with, ask.hash);
-        }
+        self.tidy(&mut with, ask.hash, word, &room);
         ScopeGuard::into_inner(with);
         Ok(granted)
+    }
+
+    /// A `NORMAL` word of the key's bucket, under which no lease is in the way of `ask`. Ends the key's leases that are
+    /// over, and helps a bucket that is being copied. The answer counts only if a CAS on that word succeeds.
+    #[inline(always)]
+    pub(super) fn find_room(
+        &self,
+        local: &mut Local,
+        ask: &Ask,
+    ) -> Result<(BucketWord<L>, Room), Refused> {
+        loop {
+            let word = local.array.bucket(ask.hash).load::<L>();
+            if !word.is_normal() {
+                self.help_bucket(local, ask.hash);
+                continue;
+            }
+            match self.walk_for_grant(local, word, ask) {
+                Walk::Free(room) => return Ok((word, room)),
+                Walk::Held(held) => return Err(Refused::Held(held)),
+                Walk::InSession => return Err(Refused::InSession),
+                Walk::Expired(at, state) => {
+                    self.kill(local, ask.hash, at, state, KILLED_EXPIRED);
+                }
+                Walk::Again => {}
+            }
+        }
+    }
+
+    /// The version for a change of `word` that gives `ask` a token (rule K). `None`: the limit has risen, perhaps in
+    /// another array, so the caller has to load the bucket again.
+    #[inline(always)]
+    pub(super) fn version_with_token(
+        &self,
+        local: &mut Local,
+        word: BucketWord<L>,
+        ask: &Ask,
+    ) -> Result<Option<u64>, Refused> {
+        let base = local.array.base;
+        let version = (word.version() + 1).max(ask.at_least.saturating_sub(base));
+        if version <= local.array.grant_limit() {
+            return Ok(Some(version));
+        }
+        let wanted = base.saturating_add(version);
+        let allowed = wanted <= MAX_TOKEN && self.allow(local, wanted, base + word.version() + 1);
+        allowed.then_some(None).ok_or(Refused::NoToken { wanted })
+    }
+
+    /// The same for a change that hands out no token, and so ignores the token limit (rule H).
+    #[inline]
+    pub(super) fn version_without_token(
+        &self,
+        local: &mut Local,
+        word: BucketWord<L>,
+    ) -> Result<Option<u64>, Refused> {
+        let version = word.version() + 1;
+        if version <= local.array.version_limit {
+            return Ok(Some(version));
+        }
+        let wanted = local.array.base.saturating_add(version);
+        let raised = wanted <= MAX_TOKEN && self.raise_base(local, wanted);
+        raised.then_some(None).ok_or(Refused::NoToken { wanted })
+    }
+
+    /// The duties of the thread whose CAS has replaced `word`, and kept only `room.keep` of its chain: rule 6, then
+    /// rule 12.
+    #[inline(always)]
+    pub(super) fn tidy(&self, local: &mut Local, hash: u64, word: BucketWord<L>, room: &Room) {
+        if word.cell() != room.keep.cell() {
+            self.free_skipped(local, word.cell(), room.keep.cell());
+        }
+        if room.crowded {
+            self.shed_dead(local, hash);
+        }
     }
 
     /// Until the caller has looked at the cell's wheel word, the wheel may not know of the cell. If a panic
@@ -473,20 +525,9 @@ impl<L: Layout> Table<L> {
 
     /// The live lease that keeps `ask` out, if there is one. Ends those that are over.
     pub(crate) fn in_the_way(&self, local: &mut Local, ask: &Ask) -> Option<Contents> {
-        loop {
-            let word = local.array.bucket(ask.hash).load::<L>();
-            if !word.is_normal() {
-                self.help_bucket(local, ask.hash);
-                continue;
-            }
-            match self.walk_for_grant(local, word, ask) {
-                Walk::Free { .. } | Walk::InSession => return None,
-                Walk::Held(held) => return Some(held),
-                Walk::Expired(at, state) => {
-                    self.kill(local, ask.hash, at, state, KILLED_EXPIRED);
-                }
-                Walk::Again => {}
-            }
+        match self.find_room(local, ask) {
+            Err(Refused::Held(held)) => Some(held),
+            _ => None,
         }
     }
 
@@ -559,12 +600,12 @@ impl<L: Layout> Table<L> {
                 Walk::Again
             };
         }
-        Walk::Free {
+        Walk::Free(Room {
             keep,
             crowded: dead > live + DEAD_ALLOWED,
             marked,
             sharers,
-        }
+        })
     }
 }
 

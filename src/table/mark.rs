@@ -35,12 +35,14 @@
 //! A lease that the queue holds has no cell, but a token of the same counter: [`Table::issue`] raises the
 //! bucket's version without a grant.
 
+use scopeguard::{ScopeGuard, guard};
+
 use super::bucket::Head;
 use super::cell::{DEAD, EXCLUSIVE, KILLED_EXPIRED, MARK, State};
-use super::grant::{Ask, DEAD_ALLOWED, Refused, Walk};
+use super::grant::{Ask, DEAD_ALLOWED, Refused};
 use super::layout::Layout;
 use super::local::Local;
-use super::{BucketWord, Due, LeaseEnd, MAX_TOKEN, Table, WALK_CHECK};
+use super::{BucketWord, Due, LeaseEnd, Table, WALK_CHECK};
 use crate::Key;
 
 /// The result of a request for a mark.
@@ -86,15 +88,14 @@ impl<L: Layout> Table<L> {
             // The very word that the lease was found under. If a release has unlinked the lease since, the
             // word differs and the CAS below fails.
             let word = found.word;
-            let version = word.version() + 1;
-            if version > local.array.version_limit {
-                let wanted = local.array.base.saturating_add(version);
-                if wanted <= MAX_TOKEN && self.raise_base(local, wanted) {
-                    continue;
+            let version = match self.version_without_token(local, word) {
+                Ok(Some(version)) => version,
+                Ok(None) => continue,
+                Err(_) => {
+                    self.return_unused(local, new);
+                    return Marked::Full;
                 }
-                self.return_unused(local, new);
-                return Marked::Full;
-            }
+            };
             self.cell(new).prepare_mark::<L>(key, version, word.head());
             let bucket = local.array.bucket(hash);
             // Publishes: the key has a queue. From now on grants are refused, and releases look for the mark.
@@ -123,43 +124,24 @@ impl<L: Layout> Table<L> {
             return Marked::Full;
         };
         loop {
-            let bucket = local.array.bucket(ask.hash);
-            let word = bucket.load::<L>();
-            if !word.is_normal() {
-                self.help_bucket(local, ask.hash);
-                continue;
-            }
-            let first = word.cell();
-            let (keep, crowded) = match self.walk_for_grant(local, word, ask) {
-                Walk::Free { keep, crowded, .. } => (keep, crowded),
-                Walk::Again => continue,
-                Walk::Expired(at, state) => {
-                    self.kill(local, ask.hash, at, state, KILLED_EXPIRED);
-                    continue;
-                }
-                Walk::Held(_) | Walk::InSession => {
+            let Ok((word, room)) = self.find_room(local, ask) else {
+                self.return_unused(local, new);
+                return Marked::Yes;
+            };
+            let version = match self.version_without_token(local, word) {
+                Ok(Some(version)) => version,
+                Ok(None) => continue,
+                Err(_) => {
                     self.return_unused(local, new);
-                    return Marked::Yes;
+                    return Marked::Full;
                 }
             };
-            let version = word.version() + 1;
-            if version > local.array.version_limit {
-                let wanted = local.array.base.saturating_add(version);
-                if wanted <= MAX_TOKEN && self.raise_base(local, wanted) {
-                    continue;
-                }
-                self.return_unused(local, new);
-                return Marked::Full;
-            }
-            self.cell(new).prepare_mark::<L>(ask.key, version, keep);
+            self.cell(new)
+                .prepare_mark::<L>(ask.key, version, room.keep);
+            let bucket = local.array.bucket(ask.hash);
             // Publishes the mark. If a grant comes first, this fails, and the next round finds the lease.
             if bucket.change(word, BucketWord::<L>::new(version, Head::plain(new))) {
-                if first != keep.cell() {
-                    self.free_skipped(local, first, keep.cell());
-                }
-                if crowded {
-                    self.shed_dead(local, ask.hash);
-                }
+                self.tidy(local, ask.hash, word, &room);
                 return Marked::Ended;
             }
         }
@@ -246,57 +228,26 @@ impl<L: Layout> Table<L> {
         } else {
             0
         };
+        let mut with = guard(&mut *local, |local| self.return_unused(local, new));
         loop {
-            let bucket = local.array.bucket(ask.hash);
-            let word = bucket.load::<L>();
-            if !word.is_normal() {
-                self.help_bucket(local, ask.hash);
+            let local = &mut **with;
+            let (word, room) = self.find_room(local, ask)?;
+            let Some(version) = self.version_with_token(local, word, ask)? else {
                 continue;
-            }
-            let first = word.cell();
-            let (keep, crowded) = match self.walk_for_grant(local, word, ask) {
-                Walk::Free { keep, crowded, .. } => (keep, crowded),
-                Walk::Again => continue,
-                Walk::Expired(at, state) => {
-                    self.kill(local, ask.hash, at, state, KILLED_EXPIRED);
-                    continue;
-                }
-                Walk::Held(held) => {
-                    self.return_unused(local, new);
-                    return Err(Refused::Held(held));
-                }
-                Walk::InSession => {
-                    self.return_unused(local, new);
-                    return Err(Refused::InSession);
-                }
             };
-            let version = (word.version() + 1).max(ask.at_least.saturating_sub(local.array.base));
-            if version > local.array.grant_limit() {
-                let wanted = local.array.base.saturating_add(version);
-                if wanted <= MAX_TOKEN
-                    && self.allow(local, wanted, local.array.base + word.version() + 1)
-                {
-                    continue;
-                }
-                self.return_unused(local, new);
-                return Err(Refused::NoToken { wanted });
-            }
             let top = if new == 0 {
-                keep
+                room.keep
             } else {
-                self.cell(new).prepare_mark::<L>(ask.key, version, keep);
+                self.cell(new)
+                    .prepare_mark::<L>(ask.key, version, room.keep);
                 Head::plain(new)
             };
             let token = self.token(local, version, ask);
+            let bucket = local.array.bucket(ask.hash);
             // Publishes the version, and so the token: no later grant of the key gets it or a lower one. If
             // any other change of the bucket comes first, this fails: there may be a lease of the key by now.
             if bucket.change(word, BucketWord::<L>::new(version, top)) {
-                if first != keep.cell() {
-                    self.free_skipped(local, first, keep.cell());
-                }
-                if crowded {
-                    self.shed_dead(local, ask.hash);
-                }
+                self.tidy(ScopeGuard::into_inner(with), ask.hash, word, &room);
                 return Ok(token);
             }
         }

@@ -81,25 +81,24 @@ impl<L: Layout> Table<L> {
         let free = local.free.pop().or_else(|| self.cell_for_grant(local));
         let new = free.ok_or(Refused::NoCell)?;
         loop {
-            let bucket = local.array.bucket(hash);
-            let word = bucket.load::<L>();
+            let word = local.array.bucket(hash).load::<L>();
             if !word.is_normal() {
                 self.help_bucket(local, hash);
                 continue;
             }
             // As at a grant: no word of a bucket comes back.
-            let version = word.version() + 1;
-            if version > local.array.version_limit {
-                let wanted = local.array.base.saturating_add(version);
-                if wanted <= MAX_TOKEN && self.raise_base(local, wanted) {
-                    continue;
+            let version = match self.version_without_token(local, word) {
+                Ok(Some(version)) => version,
+                Ok(None) => continue,
+                Err(refused) => {
+                    self.return_unused(local, new);
+                    return Err(refused);
                 }
-                self.return_unused(local, new);
-                return Err(Refused::NoToken { wanted });
-            }
+            };
             let prepared = prepare(self.cell(new), version, word.head());
             // The chain has not been searched for a mark.
             let head = Head::over(word.head(), new, hash).without_clear();
+            let bucket = local.array.bucket(hash);
             // Publishes the cell. Fails if any other change of the bucket comes first.
             if bucket.change(word, BucketWord::<L>::new(version, head)) {
                 return Ok((new, prepared));

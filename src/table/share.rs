@@ -11,15 +11,12 @@ use scopeguard::ScopeGuard;
 
 use super::array::Bucket;
 use super::cell::{DEAD, KILLED_EXPIRED, Stamp};
-use super::grant::{Ask, DEAD_ALLOWED, Granted, MOST_SHARERS};
+use super::grant::{Ask, Granted, MOST_CELLS, MOST_SHARERS};
 use super::layout::Layout;
 use super::local::Local;
 use super::lookup::Found;
-use super::{BucketWord, Contents, Ended, Head, Name, Table};
+use super::{BucketWord, Contents, Ended, Name, Table};
 use crate::types::{Key, Mode, are_compatible};
-
-/// Cells that the short walks pass: the leases of one key, some of other keys, and some dead ones.
-pub(super) const MOST_CELLS: usize = 2 * MOST_SHARERS;
 
 impl<L: Layout> Table<L> {
     /// Grants a lease where the key has no mark, and those of its leases that there are
@@ -39,7 +36,16 @@ impl<L: Layout> Table<L> {
                 ask,
                 |_| *stamp,
                 |_, _, word| {
-                    let kept = self.walk_beside(word, ask, is_live).ok_or(None)?;
+                    let (kind, mut sharers) = (ask.mode.kind(), 0);
+                    let kept = self.walk_short::<true>(word, ask, |_, cell, state| {
+                        sharers += 1;
+                        let fits = are_compatible(kind, state.kind())
+                            && is_live(state.deadline(cell.era()));
+                        fits.then_some(()).ok_or(None)
+                    })?;
+                    if sharers >= MOST_SHARERS || ask.is_one_too_many(sharers) {
+                        return Err(None);
+                    }
                     (first, keep) = (word.cell(), kept.cell());
                     Ok(kept)
                 },
@@ -52,60 +58,6 @@ impl<L: Layout> Table<L> {
             ScopeGuard::into_inner(with);
         }
         Some(granted)
-    }
-
-    /// The part of the chain that stays behind such a lease, if it may be granted.
-    #[inline(always)]
-    fn walk_beside(
-        &self,
-        word: BucketWord<L>,
-        ask: &Ask,
-        is_live: impl Fn(u64) -> bool,
-    ) -> Option<Head> {
-        if !word.is_normal() {
-            return None;
-        }
-        let kind = ask.mode.kind();
-        let (mut sharers, mut keep, mut dead) = (0, Head::EMPTY, 0);
-        let mut at = word.head();
-        // Rule M.
-        if at.rules_out(ask.hash) {
-            (keep, at) = (at, Head::EMPTY);
-        }
-        for _ in 0..MOST_CELLS {
-            if at.cell() == 0 {
-                break;
-            }
-            let cell = self.cell(at.cell());
-            let state = cell.state::<L>();
-            let link = cell.link();
-            if state.is_held() {
-                if keep == Head::EMPTY {
-                    keep = at;
-                }
-                if cell.key() == ask.key {
-                    if !are_compatible(kind, state.kind()) || !is_live(state.deadline(link.era())) {
-                        return None;
-                    }
-                    sharers += 1;
-                }
-            } else if state.is_for_queue() {
-                if cell.key() == ask.key {
-                    return None;
-                }
-                if keep == Head::EMPTY {
-                    keep = at;
-                }
-            } else {
-                // Sharers come and go in any order, and leave dead cells behind others.
-                dead += usize::from(keep != Head::EMPTY);
-                if state.tag() != DEAD || dead > DEAD_ALLOWED {
-                    return None;
-                }
-            }
-            at = link.behind();
-        }
-        (at.cell() == 0 && sharers < MOST_SHARERS && !ask.is_one_too_many(sharers)).then_some(keep)
     }
 
     /// Refuses an exclusive lease. The cell `at` is the first of several leases of the key that may share it:

@@ -17,6 +17,7 @@
 use scopeguard::guard;
 
 use super::bucket::REBUILD;
+use super::grant::MOST_CELLS;
 use super::layout::Layout;
 use super::local::Local;
 use super::{BucketWord, Contents, Handle, Head, Name, Table};
@@ -155,7 +156,7 @@ impl<L: Layout> Table<L> {
     /// The lease in the chain of that word.
     fn lease_in(&self, word: BucketWord<L>, name: &Name) -> Option<Contents> {
         let mut at = word.cell();
-        for _ in 0..super::share::MOST_CELLS {
+        for _ in 0..MOST_CELLS {
             let cell = self.cell(at);
             let state = cell.state::<L>();
             if state.is_lease() && cell.key() == name.key && cell.token() == name.token {
@@ -180,7 +181,7 @@ impl<L: Layout> Table<L> {
         let mut found = None;
         let mut others = vec![];
         let mut at = word.cell();
-        for _ in 0..super::share::MOST_CELLS {
+        for _ in 0..MOST_CELLS {
             if at == 0 {
                 break;
             }

@@ -55,10 +55,13 @@ fn a_place_is_visited_after_the_position_and_not_after_the_tick() {
         let middle = (position + 1..position + 3 * MIDDLE_SPAN).step_by(61);
         let far = (position + 1..=horizon).step_by(4_999);
         for tick in near.chain(middle).chain(far).chain([horizon]) {
-            let place = place(tick, position);
-            assert!(place.visit > position && place.visit <= tick);
+            let destination = place(tick, position);
+            assert!(destination.visit > position && destination.visit <= tick);
             let mut passing = (0..LEVELS).map(|level| slot(level, range(level, position)));
-            assert!(passing.all(|slot| slot != place.slot), "turned through");
+            assert!(
+                passing.all(|slot| slot != destination.slot),
+                "turned through"
+            );
         }
         assert_eq!(place(position, position).visit, position);
     }

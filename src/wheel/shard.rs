@@ -48,7 +48,7 @@ pub(super) fn level(slot: usize) -> usize {
 
 /// Where a cell goes, and the tick at which the advance takes it out of there.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Place {
+pub(super) struct Destination {
     pub(super) slot: usize,
     pub(super) visit: u64,
 }
@@ -112,7 +112,7 @@ pub(super) fn clamp(tick: u64, position: u64, cell: u32) -> u64 {
 
 /// The lowest level that reaches as far as `tick`.
 #[inline(always)]
-pub(super) fn place(tick: u64, position: u64) -> Place {
+pub(super) fn place(tick: u64, position: u64) -> Destination {
     debug_assert!(
         tick <= horizon(position),
         "{tick} has no slot at {position}"
@@ -123,7 +123,7 @@ pub(super) fn place(tick: u64, position: u64) -> Place {
     };
     let level = (0..LEVELS).find(reaches).unwrap_or(LEVELS - 1);
     let range = range(level, tick);
-    Place {
+    Destination {
         slot: slot(level, range),
         visit: visit(level, range),
     }
@@ -220,28 +220,28 @@ impl Shard {
     /// advance has to come for it.
     #[inline(always)]
     pub(super) fn link(&self, cells: &impl Cells, cell: u32, tick: u64) -> u64 {
-        let place = place(tick, self.position.load(Ordering::Acquire));
+        let destination = place(tick, self.position.load(Ordering::Acquire));
         // The cell's word says that it is linked, so no other thread will link it. If a panic comes now, the
         // guard does.
         let unlinked = guard(self, |shard| {
-            shard.push(place.slot, cells, cell);
-            shard.flag(place.slot);
+            shard.push(destination.slot, cells, cell);
+            shard.flag(destination.slot);
         });
         failpoint!("wheel/registering");
         ScopeGuard::into_inner(unlinked);
-        self.push(place.slot, cells, cell);
+        self.push(destination.slot, cells, cell);
         // Partner: the fence between the position and the slots in `Turn::run`. If ours comes first, that
         // advance finds the cell in its slot. If the advance's does, we read its position. Then the slot may
         // have been taken before the cell was in it, so we flag it.
         fence_after_rmw();
         let position = self.position.load(Ordering::Relaxed);
-        if place.visit <= position {
-            self.flag(place.slot);
+        if destination.visit <= position {
+            self.flag(destination.slot);
             // The fence before the registrar's look at the driver's sleep came too early for this.
             fence(Ordering::SeqCst);
             return 0;
         }
-        place.visit
+        destination.visit
     }
 
     /// Has the next advance take `slot`, and what has been taken out of it and is still to be moved.

@@ -220,12 +220,12 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
     /// so the slot can't be passed meanwhile.
     #[inline(always)]
     fn put(&mut self, cell: u32, tick: u64) {
-        let place = place(tick, self.now);
-        self.shard.push(place.slot, self.cells, cell);
-        if place.visit <= self.now {
-            self.shard.flag(place.slot);
+        let destination = place(tick, self.now);
+        self.shard.push(destination.slot, self.cells, cell);
+        if destination.visit <= self.now {
+            self.shard.flag(destination.slot);
         }
-        self.tally.earliest = self.tally.earliest.min(place.visit);
+        self.tally.earliest = self.tally.earliest.min(destination.visit);
     }
 
     /// Looks at a cell when the tick of its slot has come. `next` comes after it in its list.

@@ -4,7 +4,7 @@ use super::*;
 use crate::sync::Ordering;
 use crate::table::bucket::{DONE, FROZEN};
 use crate::table::cell::{DEAD, KILLED_EXPIRED};
-use crate::table::grant::Walk;
+use crate::table::grant::{Room, Walk};
 use crate::table::local::KEPT;
 use crate::types::Loss;
 
@@ -238,7 +238,7 @@ fn a_bucket_is_crowded_by_more_dead_cells_than_live_ones_and_four() {
             };
             let word = bench.local.array.bucket(name.hash).load::<Narrow>();
             match bench.table.walk_for_grant(&bench.local, word, &ask) {
-                Walk::Free { crowded, .. } => {
+                Walk::Free(Room { crowded, .. }) => {
                     assert_eq!(crowded, dead > live + marks + 4, "{dead} on {live}");
                 }
                 _ => panic!("the key is free"),
