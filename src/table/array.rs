@@ -1,4 +1,10 @@
 //! An array of buckets: one generation of the table.
+//!
+//! - Any thread may change a bucket's word, by [`Bucket::change`] only. Plain stores fill the first array, before
+//!   another thread can see it.
+//! - `base`, `version_limit` and `shut` never change, so a thread that has the array needs no ordering for them.
+//! - `grant_limit` is stored without a CAS. A slow thread may put an older, lower limit back: that only sends the next
+//!   grant to `token_limit.rs` again.
 
 use crossbeam_utils::CachePadded;
 
@@ -142,8 +148,11 @@ impl Bucket<'_> {
         BucketWord::from_raw(self.0.load(Ordering::SeqCst))
     }
 
-    /// One CAS on the whole word. Success is sequentially consistent, for the pairs in "Orderings" in
-    /// `mod.rs`; it also releases what was written to a cell that the new word publishes.
+    /// One CAS on the whole word. No word comes back (`bucket.rs`), so success proves that the chain is the one that
+    /// the caller has read under `from`. It proves nothing about the states of its cells.
+    ///
+    /// Partner: the acquire in [`load`](Self::load). A thread that reads the new word sees all that was written to the
+    /// cells that it links. Success is also sequentially consistent, for the pairs in "Orderings" in `mod.rs`.
     #[inline]
     pub(crate) fn change<L: Layout>(self, from: BucketWord<L>, to: BucketWord<L>) -> bool {
         self.0

@@ -363,14 +363,18 @@ impl<'a> Cell<'a> {
         self.0[STATE].swap(state.0, Ordering::AcqRel);
     }
 
-    /// Stores a state, and returns the one that it replaces.
+    /// Stores a state, and returns the one that it replaces. A CAS of another thread either shows in the result, or
+    /// fails.
     #[inline]
     pub(crate) fn replace_state<L: Layout>(self, state: State<L>) -> State<L> {
         State(self.0[STATE].swap(state.0, Ordering::AcqRel), PhantomData)
     }
 
-    /// One CAS on the exact state. Success is sequentially consistent, for the pairs in "Orderings" in
-    /// `mod.rs`.
+    /// One CAS on the exact state. The state has the life, so success proves that key, token and owner are still those
+    /// that the caller has read after `from`. It does not prove that the cell is linked.
+    ///
+    /// Partner: the acquire in [`state`](Self::state). Success is also sequentially consistent, for the pairs in
+    /// "Orderings" in `mod.rs`.
     #[inline]
     pub(crate) fn change<L: Layout>(self, from: State<L>, to: State<L>) -> bool {
         self.0[STATE]
@@ -448,6 +452,8 @@ impl<'a> Cell<'a> {
         let state = self.state::<L>();
         let life = state.life();
         let offset = deadline & ((1 << L::ERA_SHIFT) - 1);
+        // Publishes the deadline. There is no rival: the wheel only reads timers. It is a CAS because `wheel_word`
+        // needs a read-modify-write before its fence. Partner: `Turn::look_again`.
         let set = self.change(state, State::new(life, offset, TIMER));
         debug_assert!(set, "a timer has one owner");
     }

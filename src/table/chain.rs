@@ -18,6 +18,8 @@ impl<L: Layout> Table<L> {
             let state = cell.state::<L>();
             // Rule 6: the killer may not have reported yet.
             if state.is_killed() {
+                // Rule 6: the killer may not have reported yet. Whichever of the two wins, the cell is `DEAD`
+                // afterwards, and this thread's to free.
                 self.report_once(local, at, state);
             }
             self.give_cell(local, at);
@@ -64,7 +66,9 @@ impl<L: Layout> Table<L> {
             return Some(word);
         }
         let plain = word.with_head(word.head().without_clear());
-        // Publishes: there is something to free. Decides against the end of the first lease: see `bucket.rs`.
+        // Publishes: a dead cell may be behind the first. Races with the end of the first lease, which trusts the hint.
+        // If this comes first, that CAS fails, and the end walks the chain. If any other change comes first, this
+        // fails, and the caller's cell may be in front by now.
         bucket.change(word, plain).then_some(plain)
     }
 

@@ -2,6 +2,11 @@
 //!
 //! A resize copies from one array to another; `growth.rs` has the order of the steps. A *rebuild* does the same within
 //! one bucket, with `REBUILD` in place of `FROZEN`.
+//!
+//! - The word is frozen before the states. In the other order, a grant could link a cell that no thread freezes.
+//! - Any number of threads may freeze and copy one chain. Each has copies of its own, and one CAS picks the winner.
+//! - A slow thread may copy cells that have been freed. By then the word that its CAS expects is gone.
+//! - Only the thread whose CAS retires the old chain frees it.
 
 use scopeguard::{ScopeGuard, guard};
 
@@ -24,9 +29,9 @@ impl<L: Layout> Table<L> {
                 break word;
             }
             let frozen = word.with_flag(FROZEN);
-            // Publishes: the chain is fixed. If a grant, a mark or a release comes first, this fails, and the
-            // next round freezes the new chain. If this comes first, theirs fails, and they help to move the
-            // bucket.
+            // Publishes: the chain is fixed. If a grant, a mark, a release or the end of a rebuild comes first, this
+            // fails, and the next round freezes the new chain. If another helper does, the next round finds its word.
+            // If this comes first, the others fail, and go on in the newest array.
             if bucket.change(word, frozen) {
                 break frozen;
             }
@@ -56,8 +61,9 @@ impl<L: Layout> Table<L> {
                 cell::SESSION => state.with_tag(cell::FROZEN_SESSION),
                 _ => state,
             };
-            // Publishes: the deadline is fixed. If a renewal or a kill comes first, this fails, and the state
-            // is read again. If this comes first, theirs fails, and they look for the copy.
+            // Publishes: deadline and mode are final, so all helpers make the same copy. If a renewal, a kill, another
+            // helper or any other change of the state comes first, this fails, and the same cell is read again. If this
+            // comes first, theirs fails, and they look for the copy.
             if frozen == state || cell.change(state, frozen) {
                 at = cell.next();
             }
@@ -183,6 +189,7 @@ impl<L: Layout> Table<L> {
             let next = cell.next();
             let state = cell.state::<L>();
             if state.is_killed() {
+                // Rule 6. The killer stops at a bucket that has moved on, or races with this: one of the two reports.
                 self.report_once(local, at, state);
             } else {
                 cell.set_state(state.with_tag(DEAD));
@@ -203,7 +210,9 @@ impl<L: Layout> Table<L> {
             // Rule H. No version is left for it: the move to a new array does the same.
             return self.raise_base(local, array.base + word.version() + 1);
         }
-        // Publishes: the chain is fixed, as by a freeze. Other threads that come here help with the copy.
+        // Publishes: the chain is fixed, as by a freeze. If this comes first, other changes of the bucket fail, and
+        // their threads help with the copy. If a grant, an end or a mark comes first, this fails, and nothing is
+        // rebuilt. If a freeze or another rebuild does, that one makes the copies.
         if word.is_normal() && bucket.change(word, word.with_flag(REBUILD)) {
             failpoint!("rebuild/begun");
             self.rebuild(local, &array, array.index(hash));
@@ -223,6 +232,8 @@ impl<L: Layout> Table<L> {
         let mut copies = self.copying(local);
         self.copy_chain(&mut copies, bucket, word, 0, |_| ());
         failpoint!("rebuild/copied");
+        // Publishes the new chain. Races with the other helpers, with an upgrade, and with a resize that freezes the
+        // bucket. A loser drops its copies, and leaves the old chain to the winner.
         let published = copies.1.publish(0, bucket, word, word.version() + 1);
         drop(copies);
         if published {
@@ -259,8 +270,9 @@ impl Copies {
         from: BucketWord<L>,
         version: u64,
     ) -> bool {
-        // Publishes: the bucket is in use. Of all threads that have copied it, one wins, so each lease has one
-        // copy.
+        // Publishes: the bucket is `NORMAL`, with these copies. `from` never comes back, so of all threads that have
+        // copied the chain at most one wins, and each lease has one copy. The losers' chains stay in `chains`, and are
+        // thrown away.
         let won = bucket.change(from, BucketWord::new(version, self.chains[chain]));
         if won {
             self.chains[chain] = Head::EMPTY;

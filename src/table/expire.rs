@@ -47,6 +47,8 @@ impl<L: Layout> Table<L> {
             if found.contents.deadline > local.now {
                 return Ok(found);
             }
+            // Races with a renewal by a thread that read the clock earlier, and with other ends. The next round shows
+            // the outcome, whoever has won.
             self.kill(local, hash, found.cell, found.state, KILLED_EXPIRED);
         }
     }
@@ -108,6 +110,8 @@ impl<L: Layout> Table<L> {
                     });
                     return Look::At(local.now + 1);
                 }
+                // Publishes the expiry. If a renewal, a freeze or another end comes first, this fails. The next round
+                // reads the state in either case, and tells the wheel what is left to watch.
                 self.kill_seen(local, hash, (at, cell), state, &contents, KILLED_EXPIRED);
             } else if bucket.load::<L>() == word && cell.state::<L>() == state {
                 // Filled in, but not published yet; or unlinked, and about to be `DEAD`.

@@ -93,9 +93,8 @@ impl<L: Layout> Table<L> {
                 .cell(first)
                 .set_batch(next_in_batch, head & u64::from(u32::MAX));
             let new = Self::next_tag(head) | u64::from(first);
-            // Publishes: the batch is on top. If another push or pop comes first, this fails, and the loop
-            // goes on from the new top. Release: the pop that takes the batch, by its acquire, sees the links
-            // in its cells.
+            // Publishes: the batch is on top. If another push or pop comes first, this fails, and the batch is linked
+            // to the new top. Partner: the acquire in `pop_batch`, which then sees the links in these cells.
             match self
                 .free
                 .compare_exchange_weak(head, new, Ordering::AcqRel, Ordering::Acquire)
@@ -117,7 +116,9 @@ impl<L: Layout> Table<L> {
             // CAS fails.
             let below = self.slab.cell(first).token() & u64::from(u32::MAX);
             let new = Self::next_tag(head) | below;
-            // Takes the batch. Of two threads that try, one wins; the other finds another tag.
+            // Publishes: the batch is off the stack, and this thread's alone. If another pop or a push comes first, the
+            // tag differs, and the loop goes on from the new top. Acquire, on failure too: the partner is the release
+            // in `push_batch`.
             match self
                 .free
                 .compare_exchange_weak(head, new, Ordering::AcqRel, Ordering::Acquire)

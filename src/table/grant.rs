@@ -4,8 +4,8 @@
 //!
 //! 1. [`grant_fast`](Table::grant_fast): the bucket is empty: one CAS. Or its first cell is the key's: the
 //!    refusal. No walk.
-//! 2. [`grant_chain`](Table::grant_chain): the bucket holds a few leases and no mark. A short walk, one
-//!    CAS; or the refusal, if one of them is the key's. For leases that are not exclusive, this is
+//! 2. [`grant_chain`](Table::grant_chain): the bucket holds a few leases and no mark of the key. A short
+//!    walk, one CAS; or the refusal, if one of them is the key's. For leases that are not exclusive, this is
 //!    [`grant_beside`](Table::grant_beside) in `share.rs`.
 //! 3. [`grant`](Table::grant): everything else.
 //!
@@ -252,8 +252,9 @@ impl<L: Layout> Table<L> {
         let state = cell.start::<L>(token, &stamp(local));
         let head = Head::over(keep, new, ask.hash);
         failpoint!("grant/filled");
-        // Publishes: the lease and its hint. Decides between two grants: if another grant, a mark or a freeze comes
-        // first, the word differs and this fails; if this comes first, theirs fails.
+        // Publishes: the lease, its token and its hint. Decides between two grants: if another grant, a mark, an end or
+        // a freeze comes first, the word differs and this fails, and the caller takes a slower path. If this comes
+        // first, theirs fails, and they find this lease. Partner: the wheel, by the fence in `Granted::new`.
         if !bucket.change(word, BucketWord::new(version, head)) {
             self.unfill_next(local);
             return ChainGrant::Neither;
@@ -267,7 +268,7 @@ impl<L: Layout> Table<L> {
         ChainGrant::Granted(Granted::new(cell, handle, token), cell)
     }
 
-    /// Grants an exclusive lease, where the bucket holds a few leases and no mark. Refuses if one
+    /// Grants an exclusive lease, where the bucket holds a few leases and no mark of the key. Refuses if one
     /// of them is the key's and its deadline `is_live`; grants in front of them if none is the key's.
     #[inline(always)]
     pub(crate) fn grant_chain(
@@ -384,8 +385,9 @@ impl<L: Layout> Table<L> {
             };
             let bucket = local.array.bucket(ask.hash);
             failpoint!("grant/filled");
-            // As in `grant_with`; and the dead cells before `keep` are unlinked by the same CAS. If it fails,
-            // the word has changed: walk again.
+            // Publishes the lease, and unlinks the dead cells before `room.keep`: the winner frees them. Races with all
+            // other changes of the bucket, as in `grant_with`. The loser keeps its cell and walks again, since the
+            // winner may have the key.
             if bucket.change(word, BucketWord::<L>::new(version, head)) {
                 local.counters.add_grant();
                 let handle = Handle::new(ask.hash, hinted, state).of_mode(ask.mode);
@@ -420,6 +422,7 @@ impl<L: Layout> Table<L> {
                 Walk::Held(held) => return Err(Refused::Held(held)),
                 Walk::InSession => return Err(Refused::InSession),
                 Walk::Expired(at, state) => {
+                    // Races with a late renewal, and with the wheel. The next walk finds the lease live or gone.
                     self.kill(local, ask.hash, at, state, KILLED_EXPIRED);
                 }
                 Walk::Again => {}

@@ -156,6 +156,8 @@ impl<L: Layout> Table<L> {
     /// no memory, or no tokens.
     #[cold]
     pub(crate) fn raise_base(&self, local: &mut Local, wanted: u64) -> bool {
+        // Of several threads that need a higher base, the highest counts. Relaxed: if another thread makes the next
+        // array without seeing this, the loop finds its base too low, and replaces it again.
         self.need_base.fetch_max(wanted - 1, Ordering::Relaxed);
         loop {
             let newest = self.newest();
@@ -202,8 +204,9 @@ impl<L: Layout> Table<L> {
     ) {
         let groups = groups(child, parent);
         debug_assert!(child.len().max(parent.len()) <= 2 * groups);
-        // Rule 11: the thread that counts the last old bucket ends the resize. Acquire and release: it comes after all
-        // that the others have done.
+        // Rule 11: each old bucket is counted once, by the winner of its `DONE`. So the subtraction picks one thread,
+        // the last, to end the resize. Partners: the subtractions of the other helpers; it acquires all that they have
+        // done.
         let mut done = guard(0, |done| {
             if done > 0 && child.left.fetch_sub(done, Ordering::AcqRel) == done {
                 child.parent.clear();
@@ -256,6 +259,8 @@ impl<L: Layout> Table<L> {
             }
             failpoint!("resize/copied");
             for (chain, index) in new.into_iter().enumerate() {
+                // Publishes the new bucket. Races with the other helpers only: any operation that meets `UNINIT`
+                // becomes one. A loser drops that chain and goes on, since the bucket stands either way.
                 copies
                     .1
                     .publish(chain, child.at(index), BucketWord::<L>::UNINIT, version);
@@ -263,7 +268,8 @@ impl<L: Layout> Table<L> {
             }
         }
         for (bucket, frozen) in old {
-            // Publishes: the bucket has moved. Of all threads that help, the winner alone frees the old chain.
+            // Publishes: all new buckets of the group stand. Races with the other helpers only. The winner counts the
+            // bucket and frees the old chain; a loser has nothing left to do.
             if frozen.flag() == FROZEN && bucket.change(frozen, frozen.with_flag(DONE)) {
                 *done += 1;
                 let unfreed = guard(&mut *local, |local| self.free_chain(local, frozen.cell()));

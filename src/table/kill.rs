@@ -40,7 +40,8 @@ impl<L: Layout> Table<L> {
                 return Ok(None);
             }
             let _announced = announce(found.contents.owner);
-            // The state has the mode: a lease that has been downgraded since stays.
+            // Races with a renewal, a downgrade, a freeze and other ends; after a loss the lease is looked up again.
+            // The state has the mode, so a lease that has been downgraded since stays.
             if self.kill(local, hash, found.cell, found.state, KILLED_REVOKED) {
                 return Ok(Some(found));
             }
@@ -57,6 +58,7 @@ impl<L: Layout> Table<L> {
         loop {
             let meant = |lease: &Contents| token == 0 || lease.token == token;
             let found = self.live_of(local, (key, hash), meant)?;
+            // Races with a renewal, a freeze and other ends. After a loss the lease is looked up again: it may be gone.
             if self.kill(local, hash, found.cell, found.state, KILLED_REVOKED) {
                 return Ok(found);
             }
@@ -68,6 +70,9 @@ impl<L: Layout> Table<L> {
     pub(crate) fn take_out(&self, local: &mut Local, hash: u64, found: &Found<L>) -> bool {
         let lease_ends = local.lease_ends.len();
         let mut unsaid = guard(local, |local| local.lease_ends.truncate(lease_ends));
+        // Publishes: the queue has the lease. If a renewal or an end comes first, this fails, and the queue drops its
+        // record. A release that unlinks the cell at the same time finds `KILLED_TAKEN` (`retire`), and goes on in the
+        // queue.
         self.kill(&mut unsaid, hash, found.cell, found.state, KILLED_TAKEN)
     }
 
@@ -100,9 +105,11 @@ impl<L: Layout> Table<L> {
     ) -> bool {
         debug_assert!(state.is_lease());
         let killed = state.with_tag(reason);
-        // Publishes: the lease is over, for this reason. If a renewal comes first, the deadline in the state
-        // differs and this fails; if this does, the renewal fails. The same holds for a freeze, which would
-        // have the lease live on as a copy, and for another kill.
+        // Publishes: the lease is over, for this reason. If a renewal comes first, the deadline in the state differs
+        // and this fails; if this does, the renewal fails. The same holds for a downgrade, for a freeze, which would
+        // have the lease live on as a copy, and for another kill. The loser has changed nothing, and its caller looks
+        // again. Partners: the loads of the state in `release` and `put_mark` (see "Orderings" in `mod.rs`, and the
+        // head of `mark.rs`).
         let won = state.is_held() && cell.change(state, killed);
         if !won {
             return false;
@@ -167,13 +174,15 @@ impl<L: Layout> Table<L> {
                 }
                 continue;
             }
-            // Deeper in the chain, or in a bucket that is being copied: the cell stays linked, and dead.
-            // (Copies leave killed cells out.)
+            // Deeper in the chain, or in a bucket that is being copied: the cell stays linked, and dead. (Copies leave
+            // killed cells out.) If the end of the first lease beats `drop_clear`, the cell may be in front now.
             let Some(word) = Self::drop_clear(bucket, word) else {
                 continue;
             };
             match self.links(bucket, word, at) {
                 Some(true) => {
+                    // No release can unlink this cell any more with a word that it loaded while the lease was held. So
+                    // the only rivals are the threads that skip or free the cell (rule 6).
                     self.report_once(local, at, killed);
                     return true;
                 }
@@ -237,8 +246,8 @@ impl<L: Layout> Table<L> {
     pub(super) fn report_once(&self, local: &mut Local, at: u32, killed: State<L>) {
         // The deadline is read before the CAS: afterwards the cell may be in another life.
         let deadline = killed.deadline(self.cell(at).era());
-        // Publishes: the end is reported. The killer, a grant that skips the cell and a thread that frees its
-        // chain may all try. The first one counts the end, and the others fail.
+        // Publishes: the end is reported. The killer, a thread that skips the cell and one that frees its chain may all
+        // try. The first one counts the end; the others fail, and count nothing.
         if self.cell(at).change(killed, killed.with_tag(DEAD)) {
             Self::count(local, killed, deadline);
         }

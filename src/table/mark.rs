@@ -76,6 +76,7 @@ impl<L: Layout> Table<L> {
         loop {
             let found = match self.find(local, key, hash) {
                 Ok(found) if found.contents.deadline <= local.now => {
+                    // Races with a late renewal, and with the wheel. The next round finds the lease live or gone.
                     self.kill(local, hash, found.cell, found.state, KILLED_EXPIRED);
                     continue;
                 }
@@ -98,7 +99,9 @@ impl<L: Layout> Table<L> {
             };
             self.cell(new).prepare_mark::<L>(key, version, word.head());
             let bucket = local.array.bucket(hash);
-            // Publishes: the key has a queue. From now on grants are refused, and releases look for the mark.
+            // Publishes: the key has a queue. Races with a release that unlinks the lease, and with grants. If one of
+            // them comes first, this fails, and the lease is looked up again. If this comes first, theirs fails: the
+            // release then finds the mark, and a grant of the key is refused.
             if bucket.change(word, BucketWord::<L>::new(version, Head::plain(new))) {
                 // The mark stands. But the lease may have been killed before it, by a thread that has found
                 // no mark. Partner: `note_end`; see the head of this file.
@@ -139,7 +142,8 @@ impl<L: Layout> Table<L> {
             self.cell(new)
                 .prepare_mark::<L>(ask.key, version, room.keep);
             let bucket = local.array.bucket(ask.hash);
-            // Publishes the mark. If a grant comes first, this fails, and the next round finds the lease.
+            // Publishes the mark, and unlinks the dead cells before it. If a grant of the key comes first, this fails,
+            // and the next round finds the lease. If this comes first, the grant fails, and finds the mark.
             if bucket.change(word, BucketWord::<L>::new(version, Head::plain(new))) {
                 self.tidy(local, ask.hash, word, &room);
                 return Marked::Ended;
@@ -171,16 +175,17 @@ impl<L: Layout> Table<L> {
     pub(crate) fn take_mark(&self, local: &mut Local, key: Key, hash: u64) {
         while let Some(Mark { at, state, word }) = self.find_mark(local, key, hash) {
             let cell = self.cell(at);
-            // Publishes: the key has no queue. Only the state that was found is changed, since the cell may
-            // be another key's mark by now. If a freeze comes first, this fails, and the next round finds the
-            // copy of the mark.
+            // Publishes: the key has no queue. The queue's lock keeps out all rivals but a freeze. If that comes first,
+            // this fails, and the next round finds the copy of the mark. If this comes first, the mark is not copied.
+            // Only the exact state will do, since the cell may be another key's mark by now.
             if state.tag() != MARK || !cell.change(state, state.with_tag(DEAD)) {
                 continue;
             }
             let bucket = local.array.bucket(hash);
             let next = cell.behind();
-            // Unlinks the dead mark if it is in front. If it is deeper, or another change of the bucket comes first,
-            // it is left to the end of the lease before it.
+            // Publishes: the dead mark is unlinked, if it is in front; the winner frees it. Races with all other
+            // changes of the bucket. There is no retry: a grant or a copy that came first may have freed the cell
+            // already. If not, it is left to the end of the lease before it.
             if word.cell() == at
                 && let Some(keep) = self.first_kept(bucket, word, next)
                 && bucket.change(word, word.with_head(keep))
@@ -190,6 +195,7 @@ impl<L: Layout> Table<L> {
                     self.free_skipped(local, next.cell(), keep.cell());
                 }
             } else {
+                // Rule M. A loss is tolerated: the dead cell then stays until a grant or a copy drops it.
                 Self::drop_clear(bucket, bucket.load());
             }
             return;
@@ -244,8 +250,9 @@ impl<L: Layout> Table<L> {
             };
             let token = self.token(local, version, ask);
             let bucket = local.array.bucket(ask.hash);
-            // Publishes the version, and so the token: no later grant of the key gets it or a lower one. If
-            // any other change of the bucket comes first, this fails: there may be a lease of the key by now.
+            // Publishes the version, and so the token: no later grant of the key gets it or a lower one. If any other
+            // change of the bucket comes first, this fails, and the chain is walked again: there may be a lease of the
+            // key by now. A grant that loses to this takes a higher token, or finds the key's mark.
             if bucket.change(word, BucketWord::<L>::new(version, top)) {
                 self.tidy(ScopeGuard::into_inner(with), ask.hash, word, &room);
                 return Ok(token);

@@ -137,7 +137,8 @@ impl<L: Layout> Table<L> {
                 return self.release_by_key(local, name);
             }
             if word.cell() != handle.cell() {
-                // Rule E: one CAS on the bucket can't unlink a deeper cell, so it is killed as released.
+                // Rule E: one CAS on the bucket can't unlink a deeper cell, so it is killed as released. If a renewal,
+                // a freeze or another end comes first, the next round finds out which.
                 if self.kill(local, name.hash, handle.cell(), state, KILLED_RELEASED) {
                     return Ok(());
                 }
@@ -149,9 +150,10 @@ impl<L: Layout> Table<L> {
             };
             let (owner, link) = (cell.owner(), cell.link());
             failpoint!("release/before");
-            // Publishes: the cell, and the dead cells behind it, are unlinked. Decides as the CAS of
-            // `release_by_grant_word` does: after a success the release counts, whatever the state says by
-            // now.
+            // Publishes: the cell, and the dead cells behind it, are unlinked. If a grant, a mark, a freeze or a
+            // killer's CAS on the bucket comes first, this fails, and both words are loaded again. If this comes first,
+            // the release counts, even if the state says killed by now: that killer finds the cell gone, and reports
+            // nothing. Partner: the CAS in `put_mark`; see the head of `mark.rs`.
             if bucket.change(word, word.with_head(keep)) {
                 let note = || {
                     let contents = Contents {
@@ -200,6 +202,8 @@ impl<L: Layout> Table<L> {
     /// counted.
     #[inline]
     fn retire(&self, local: &mut Local, at: u32, state: State<L>) -> bool {
+        // Publishes: the cell is dead. A swap, because it races with `take_out`. If that comes first, its tag shows
+        // here, and the caller releases the lease in the queue. If this comes first, `take_out` fails.
         let before = self.cell(at).replace_state(state.with_tag(DEAD));
         let taken = before.tag() == KILLED_TAKEN;
         if !taken {
@@ -223,7 +227,8 @@ impl<L: Layout> Table<L> {
             } else {
                 KILLED_RELEASED
             };
-            // Fails if the lease has been renewed, moved or ended since it was found.
+            // Publishes the end. If a renewal, a freeze or another end comes first, this fails, and the lease is looked
+            // up again.
             if self.kill(local, name.hash, found.cell, found.state, reason) {
                 return if expired { Err(Ended::Expired) } else { Ok(()) };
             }

@@ -7,6 +7,12 @@
 //! The CAS decides between a renewal and the end of the lease. If the renewal comes first, a kill fails on
 //! the old state, and finds the new deadline. If the kill comes first, the renewal fails, and finds the lease
 //! over. A freeze is like a kill here: the renewal then finds the copy by key.
+//!
+//! The CAS does not decide against a release that unlinks the cell: the state says `HELD` until that thread stores `DEAD`.
+//! A renewal by key finds the cell gone. One by handle does not load the bucket, so it succeeds in between, although the
+//! key may have been granted again. A guard's own release can't meet it; `release_by_key_fast` can.
+//!
+//! A renewal needs no ordering against the wheel: the deadline only moves later, and the wheel reads it at its look.
 
 use super::cell::{Cell, Contents, KILLED_EXPIRED, State};
 use super::grant::FEW;
@@ -89,8 +95,8 @@ impl<L: Layout> Table<L> {
                 return None;
             }
             failpoint!("renew/before");
-            // Publishes the new deadline. If another renewal, a kill or a freeze comes first, this fails, and the
-            // next round finds out which.
+            // Publishes the new deadline. If another renewal, a downgrade, a kill or a freeze comes first, this fails,
+            // and the next round finds out which. If this comes first, an expiry fails, and finds the lease live.
             if cell.change(state, renewed) {
                 failpoint!("renew/after");
                 return Some((deadline.max(old), seen(renewed)));
@@ -134,7 +140,8 @@ impl<L: Layout> Table<L> {
         };
         let renewed = state.with_deadline(era, deadline)?;
         failpoint!("renew/before");
-        // Publishes the new deadline, unless any other change of the state comes first.
+        // Publishes the new deadline. Races with a kill, a freeze and any other change of the state. There is no retry:
+        // after a loss, the caller goes on with `renew_by_key`.
         let done = cell.change(state, renewed).then_some(deadline);
         failpoint!("renew/after");
         done
@@ -156,7 +163,8 @@ impl<L: Layout> Table<L> {
             };
             let old = found.contents.deadline;
             if old <= local.now {
-                // `Expired` is only said of a lease that is dead: no later renewal may succeed.
+                // `Expired` is only said of a lease that is dead: no later renewal may succeed. If a renewal with an
+                // earlier reading of the clock wins, or another end, the next round finds that.
                 if self.kill(local, name.hash, found.cell, found.state, KILLED_EXPIRED) {
                     return Err(Unrenewed::Ended(Ended::Expired));
                 }
@@ -170,7 +178,8 @@ impl<L: Layout> Table<L> {
             {
                 Some(renewed) if found.state.is_held() => {
                     failpoint!("renew/before");
-                    // As in `renew_fast`.
+                    // Publishes the new deadline. If a kill, a freeze or another renewal comes first, this fails, and
+                    // the lease is looked up again: it may be over, or a copy by now.
                     if cell.change(found.state, renewed) {
                         failpoint!("renew/after");
                         let handle = Handle {
@@ -228,7 +237,8 @@ impl<L: Layout> Table<L> {
         let deadline = wanted.later_than(state.deadline(era))?;
         let renewed = state.with_deadline(era, deadline)?;
         failpoint!("renew/before");
-        // As in `renew_by_key_fast`.
+        // Publishes the new deadline. It expects the handle's state, so it loses to any kill, freeze or renewal since
+        // the handle saw the lease. The caller then takes a slower path.
         let done = cell.change(state, renewed).then_some((
             deadline,
             Handle {

@@ -99,7 +99,8 @@ impl<L: Layout> Table<L> {
             // The chain has not been searched for a mark.
             let head = Head::over(word.head(), new, hash).without_clear();
             let bucket = local.array.bucket(hash);
-            // Publishes the cell. Fails if any other change of the bucket comes first.
+            // Publishes the cell. The caller rules out a rival for this key, so the race is with other keys of the
+            // bucket, and with a freeze. The loser fills the cell in again, for the new chain.
             if bucket.change(word, BucketWord::<L>::new(version, head)) {
                 return Ok((new, prepared));
             }

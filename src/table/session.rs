@@ -227,7 +227,8 @@ impl<L: Layout> Table<L> {
     ) -> bool {
         let cell = self.cell(at);
         let killed = state.with_tag(KILLED_RELEASED);
-        // Publishes: the lease is over. If the queue takes it over first, or the bucket is frozen, this fails.
+        // Publishes: the lease is over. Decides between its guard, the end of its session, the queue that takes it over
+        // (`mark_session_lease`) and a freeze. The loser has changed nothing, and its caller looks the lease up again.
         if state.tag() != SESSION || !cell.change(state, killed) {
             return false;
         }
@@ -237,6 +238,8 @@ impl<L: Layout> Table<L> {
         // state was changed. That is good enough here: if the bucket has changed since, this CAS fails, and `finish_end`
         // loads it anew.
         let alone = word.is_normal() && word.cell() == at && cell.next() == 0;
+        // Publishes: the bucket is empty; the winner reports the end and frees the cell. If any other change of the
+        // bucket comes first, such as a grant that skips the killed cell, this fails, and rule 5 decides who reports.
         if alone
             && cell.state::<L>() == killed
             && let Some(vacancy) = local.free.vacancy()
@@ -275,7 +278,8 @@ impl<L: Layout> Table<L> {
     /// Turns that lease into the mark of the key's queue, which holds the lease from now on. False if the lease is no
     /// longer as it was found. The caller holds the lock of the queue.
     pub(crate) fn mark_session_lease(&self, lease: &SessionLease<L>) -> bool {
-        // Publishes: the key has a queue. If the lease ends first, or the bucket is frozen, this fails.
+        // Publishes: the key has a queue. If the end of the lease (`end_at`) or a freeze comes first, this fails, and
+        // the caller looks again. If this comes first, that end fails, and finds the lease in the queue.
         lease.state.tag() == SESSION
             && self
                 .cell(lease.at)

@@ -96,6 +96,7 @@ impl<L: Layout> Table<L> {
         loop {
             let (found, marked) = self.all_of(local, key, hash);
             match found.iter().find(|it| it.contents.deadline <= local.now) {
+                // Races with a late renewal, and with the wheel. The next round finds the lease live or gone.
                 Some(over) => _ = self.kill(local, hash, over.cell, over.state, KILLED_EXPIRED),
                 None => return (found, marked),
             }
@@ -125,8 +126,9 @@ impl<L: Layout> Table<L> {
                 return Ok((found, false));
             }
             let weaker = found.state.with_kind(mode.kind());
-            // Publishes the mode: others may be granted the key beside this lease. If a renewal, a kill or a
-            // freeze comes first, this fails, and the next round finds out which.
+            // Publishes the mode: others may be granted the key beside this lease. If a renewal, a kill or a freeze
+            // comes first, this fails, and the next round finds out which. Partner: the CAS in `put_mark`. If ours
+            // comes first, the queue sees the weaker mode. If that one does, `note_weaker` finds the mark.
             if found.state.is_held() && self.cell(found.cell).change(found.state, weaker) {
                 self.note_weaker(local, name.key, name.hash);
                 (found.state, found.contents.mode) = (weaker, mode.into());

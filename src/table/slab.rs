@@ -143,12 +143,12 @@ impl<L: Layout> Slab<L> {
         // A plain fetch_add would run past the end when many callers find the table full.
         let mut first = self.fresh.load(Ordering::Relaxed);
         loop {
-            // The CAS below takes the range for this thread. It can be relaxed: `ensure` has put the chunks
-            // in place, and publishes them itself.
             let end = first.saturating_add(count).min(L::CELLS);
             if end <= first || !self.ensure(end - 1) {
                 return 0..0;
             }
+            // Publishes: the range is this thread's. If another thread takes one first, this fails, and the next round
+            // starts behind it. Relaxed, without a partner: the `OnceLock` of a chunk publishes its memory.
             match self
                 .fresh
                 .compare_exchange_weak(first, end, Ordering::Relaxed, Ordering::Relaxed)
@@ -166,8 +166,8 @@ impl<L: Layout> Slab<L> {
             let place = &self.chunks[chunk_of(1 << level)];
             1 << level < FIRST || place.get().is_some() || {
                 let chunk = Chunk::new(1 << level);
-                // If another thread has been faster, its chunk stays, and this one, still untouched, is
-                // dropped.
+                // Publishes the chunk; the partner is `OnceLock::get`. If another thread has been faster, its chunk stays,
+                // and this one, still untouched, is dropped.
                 chunk.is_some_and(|chunk| {
                     let _ = place.set(chunk);
                     true

@@ -64,6 +64,7 @@ impl TokenLimit {
 
     /// Notes that the next block should reach this token.
     pub(super) fn want(&self, token: u64) {
+        // Of several raises the highest counts, in any order. Partner: the acquire in `wanted_beyond`.
         self.wanted.fetch_max(token, Ordering::AcqRel);
     }
 
@@ -92,6 +93,9 @@ impl<L: Layout> Table<L> {
         let within = if wanted > last { next } else { wanted };
         if within > watermark.load(Ordering::Acquire) {
             local.wants_block = true;
+            // Publishes: the next block has been asked for, so grants may use the rest of this one. Races with `set`
+            // for that block: a plain store could put the older `last` over its higher watermark. Two threads may both
+            // ask, which is harmless. Partner: the acquire in `unwatched`.
             watermark.fetch_max(last, Ordering::AcqRel);
         }
         if wanted > last || local.array.is_shut() {
@@ -131,6 +135,7 @@ impl<L: Layout> Table<L> {
         self.token_limit.set(0, 0);
         let newest = self.newest();
         let shut = Array::first::<L>(newest.len(), newest.base, (0, true));
+        // Publishes the shut array. There is no rival yet, and no lease to move.
         shut.is_some_and(|array| self.current.replace(&newest, Arc::new(array)))
     }
 
@@ -156,6 +161,8 @@ impl<L: Layout> Table<L> {
         (first, last): (u64, u64),
         watermark: u64,
     ) -> Option<bool> {
+        // Relaxed: only this thread replaces a shut array, since `resize` refuses to. A maximum, because `raise_base`
+        // may have asked for more.
         self.need_base.fetch_max(first - 1, Ordering::Relaxed);
         let opened = self.move_some(local, steps, |newest| !newest.is_shut(), false)?;
         if opened {
@@ -207,8 +214,9 @@ impl<L: Layout> Table<L> {
         };
         let parent = Some(Arc::clone(newest));
         Array::new::<L>(buckets, base, parent, (allowed, shut)).is_some_and(|array| {
-            // Rule A: publishes the array. If another thread has replaced `newest` first, its array serves as
-            // well.
+            // Rule A: publishes the array, and so starts the move. Races with other threads that resize, raise the base
+            // or shut the table. The loser drops its array, which no thread has seen. A caller that needs a certain
+            // base, or a shut array, checks the winner's and tries again. Partner: the load in `newest`.
             self.current.replace(newest, Arc::new(array));
             true
         })

@@ -93,7 +93,9 @@ impl<L: Layout> Table<L> {
                 continue;
             }
             let fixed = word.with_flag(REBUILD);
-            // Publishes: the chain is fixed, as by a freeze.
+            // Publishes: the chain is fixed, as by a freeze. If a grant, a mark, a release or another copy comes first,
+            // this fails, and the next attempt judges the new chain. If this comes first, theirs fails, and they help
+            // with the rebuild.
             if !bucket.change(word, fixed) {
                 continue;
             }
@@ -135,6 +137,9 @@ impl<L: Layout> Table<L> {
             // Rule G: the word of a grant stands from that grant on, or never. A deeper copy could come to the front
             // after another thread has reported its end, and its release would report it again.
             let is_deep = grants && copy != Some(copies.1.first());
+            // Publishes the changed lease, and ends the old one in the same step. Races with helpers, whose copies lack
+            // the change, and with a resize. If one of them wins, the lease is as it was: these copies are dropped, and
+            // the next attempt begins.
             let published = copies
                 .1
                 .publish(0, bucket, fixed, version + u64::from(is_deep));

@@ -96,7 +96,8 @@ impl Timers {
     #[inline]
     pub fn set(&mut self, timer: u32, tick: u64) {
         let deadline = &self.memory.0[timer as usize].deadline;
-        // In place of the compare-and-swap that publishes a lease.
+        // Publishes the deadline. There is no rival: the read-modify-write stands for the CAS of a grant, which the
+        // fence below relies on.
         deadline.swap(tick + 1, Ordering::AcqRel);
         // Partner: the fence in `Turn::look_again`.
         fence_after_rmw();
@@ -119,6 +120,8 @@ impl Timers {
     pub fn clear(&mut self, timer: u32) -> bool {
         let deadline = &self.memory.0[timer as usize].deadline;
         let set = deadline.load(Ordering::Acquire);
+        // Publishes: the timer is not set. It stands for the CAS of a release, which races with expiry. `&mut self`
+        // rules that race out here, but the cost is to be the same.
         set != NONE
             && deadline
                 .compare_exchange(set, NONE, Ordering::AcqRel, Ordering::Relaxed)
@@ -141,6 +144,8 @@ impl Timers {
                 if tick > now {
                     return Some(tick);
                 }
+                // Publishes: the timer has fired. It stands for the CAS of an expiry, which races with a release or a
+                // renewal; the loser reads the deadline again.
                 let fires =
                     deadline.compare_exchange(set, NONE, Ordering::AcqRel, Ordering::Relaxed);
                 if fires.is_ok() {

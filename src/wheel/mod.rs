@@ -242,10 +242,10 @@ impl Wheel {
             } else {
                 Word::linked_at(clamp(tick, position, cell)).in_place_of(seen)
             };
-            // Publishes: the cell will be looked at by `tick`. Of two registrars that find it unlinked, the
-            // winner pushes it on a slot. If an advance changes the word first, this fails, and the next
-            // round sees whether the new word covers the tick. Release: an advance that loads the word sees
-            // what was written before.
+            // Publishes: the cell will be looked at by `tick`. Of two registrars that find it unlinked, the winner
+            // pushes it on a slot; of two that find it not `queued`, on the early stack. If another registrar or an
+            // advance changes the word first, this fails, and the next round sees whether the new word covers the tick.
+            // Partners: the acquires of this word in `Turn`, which then see the deadline that was published before.
             match word.compare_exchange_weak(seen.0, new.0, Ordering::AcqRel, Ordering::Acquire) {
                 Ok(_) if seen.is_linked() => {
                     return self.asleep_at(shard.hurry(cells, cell, tick, !seen.is_queued()));
@@ -287,6 +287,8 @@ impl Wheel {
         };
         // A wheel at its end stands still instead of wrapping.
         let now = now.saturating_sub(start).min(LAST_NOW);
+        // Publishes the tick to whichever thread gets the lock. Of several the latest counts, so the wheel never turns
+        // back. Partner: the acquire below, in that thread.
         self.wanted.fetch_max(now, Ordering::AcqRel);
         let mut advanced = None::<Advanced>;
         loop {

@@ -1,4 +1,9 @@
 //! One shard: the slots, the early stack, and the words that say when an advance has to come for them.
+//!
+//! - Any thread may push a cell whose link it owns, flag a slot, and lower `early_due`.
+//! - Only the thread that advances stores the position, takes lists and flags, and resets `early_due`.
+//! - A registrar may push on a slot that has just been passed. That race is tolerated: it loads the position again
+//!   afterwards, and flags the slot.
 
 use std::array;
 
@@ -167,14 +172,15 @@ impl Link {
         let mut first = head.load(Ordering::Relaxed);
         loop {
             let link = u64::from(first) << self.shift();
-            // By CAS, since another thread may change the other half at the same time.
+            // Sets this half of the links. Races with a push that sets the other half: the loser tries again, so both
+            // stand. Relaxed: the CAS below publishes the link.
             next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |word| {
                 Some(word & mask | link)
             })
             .expect("the update is unconditional");
-            // Publishes: the cell is on the list. If another push or a take comes first, this fails, and the
-            // cell is linked to the new head. Release: the thread that takes the list sees the link and the
-            // registration word.
+            // Publishes: the cell is on the list. If another push or a take comes first, this fails, and the cell is
+            // linked to the new head. Partners: the swaps in `Shard::take` and `Turn::take_early`, which then see the
+            // link and the registration word.
             match head.compare_exchange_weak(first, cell + 1, Ordering::Release, Ordering::Relaxed)
             {
                 Ok(_) => return,
@@ -246,7 +252,9 @@ impl Shard {
 
     /// Has the next advance take `slot`, and what has been taken out of it and is still to be moved.
     pub(super) fn flag(&self, slot: usize) {
-        // Release: the advance that takes the flag finds what was pushed before it.
+        // Publishes: the slot has a cell that may have missed its turn. Races with the swap in `Turn::take_overdue`,
+        // its partner. If this comes first, that turn finds what was pushed before. If not, the flag stays for the
+        // next.
         self.overdue[slot / 64].fetch_or(1 << (slot % 64), Ordering::Release);
     }
 
@@ -265,6 +273,8 @@ impl Shard {
             let word = Word(cells.wheel(cell).load(Ordering::Acquire));
             tick = tick.min(word.first_look());
         }
+        // Publishes the tick; of several registrars the earliest counts. Races with the reset in `Turn::take_early`,
+        // its partner. If this comes first, that turn takes the stack with our push in it. If not, the tick stands.
         self.early_due.fetch_min(tick, Ordering::AcqRel);
         // Partner: the fence in `Wheel::prepare_sleep`.
         fence(Ordering::SeqCst);
@@ -296,7 +306,8 @@ impl Shard {
             if head.load(Ordering::Relaxed) == 0 {
                 return 0;
             }
-            // Acquire: the links and words of all pushes, which form one release sequence.
+            // Takes the whole list. A push that comes first is in it. A later one starts a new list, and `link` flags
+            // the slot if it has been passed. Partner: the CAS in `Link::push`; all pushes form one release sequence.
             head.swap(0, Ordering::Acquire)
         })
     }

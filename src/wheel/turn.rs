@@ -3,6 +3,12 @@
 //! A turn stores the new position, then takes the slots that it has passed, level by level; then the slots
 //! that are flagged `overdue`; then the early stack. Each cell that it finds is either looked at, if it is
 //! due, or put in the slot where it belongs by now.
+//!
+//! - The thread holds the lock of `Kept`, so its only rivals are registrars. They push, flag, link an unlinked cell and
+//!   ask for earlier looks. They never take a cell off a list.
+//! - The link of a cell is read before its word lets registrars have the cell again.
+//! - After a registration has become later, or been dropped, the cell gets another look: a grant may have relied on the
+//!   old word.
 
 use scopeguard::{ScopeGuard, guard};
 
@@ -133,7 +139,8 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
             if flags.load(Ordering::Relaxed) == 0 {
                 continue;
             }
-            // Acquire: see `Shard::flag`.
+            // Takes the flags. Races with `Shard::flag`, its partner: a flag that comes first is taken here, with the
+            // push before it in sight. A later one stays for the next turn.
             let mut taken = flags.swap(0, Ordering::AcqRel);
             while taken != 0 {
                 let flagged = index * 64 + taken.trailing_zeros() as usize;
@@ -236,8 +243,10 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         self.lists[strand] = next;
         let tick = wanted.map(|tick| clamp(tick, self.now, cell));
         let new = tick.map_or(Word::UNLINKED, Word::linked_at);
-        // Publishes: the cell is linked at the new tick, or unlinked. Any early look is dropped: the looks
-        // here, one before and one after this, see the deadline that it was wanted for.
+        // Publishes: the cell is linked at the new tick, or unlinked. Races with a registrar that asks for an early
+        // look. If that comes first, its mark `queued` is kept and its tick dropped: `look_again` sees the deadline
+        // that it was wanted for. If this comes first, the registrar's CAS fails, and it judges the new word. Partner:
+        // the acquire in `Wheel::register_at`, so the old link has been read before a registrar overwrites it.
         word.fetch_update(Ordering::AcqRel, Ordering::Acquire, |word| {
             Some(new.in_place_of(Word(word)).0)
         })
@@ -254,14 +263,21 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         if !self.has_early() {
             return;
         }
-        // In this order, and both always: see `Shard::hurry`.
+        // Publishes: no early look is known to be due. Races with the `fetch_min` in `Shard::hurry`, its partner. If
+        // that comes first, its tick is wiped out, but the swap below finds the cell that it has pushed. If this comes
+        // first, its tick stands. So both swaps are always made, and in this order.
         self.shard.early_due.swap(u64::MAX, Ordering::AcqRel);
+        // Takes the whole stack. A push that comes first is in it; a later one starts a new stack. Partner: the CAS in
+        // `Link::push`. Release too, for the acquire fence in `Shard::hurry`.
         let mut head = self.shard.early.swap(0, Ordering::AcqRel);
         while head != 0 {
             let cell = head - 1;
             // Read before the mark is cleared: from then on the cell may be pushed again.
             head = Link::Early.next(self.cells, cell);
             let word = self.cells.wheel(cell);
+            // Publishes: the cell is off the stack. Races with the CAS in `Wheel::register_at`, its partner. A
+            // registrar that comes first finds the mark and does not push, and its tick is in the word that we get. One
+            // that comes later finds no mark, and pushes the cell again.
             let word = Word(word.fetch_and(Word::NOT_QUEUED, Ordering::AcqRel));
             debug_assert!(word.is_queued(), "a cell on the early stack is marked");
             if let Some(tick) = word.early() {
@@ -296,8 +312,9 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         let linked = word.tick();
         let wanted = wanted.filter(|&tick| tick < linked);
         let new = word.with_early(wanted.unwrap_or(linked));
-        // Publishes: the next early look, or none. If a registrar comes first, which wants the cell even
-        // earlier, this fails: its registration is on the early stack, and is due as well.
+        // Publishes: the next early look, or none. If a registrar comes first, which wants the cell even earlier, this
+        // fails and nothing is left to do: that registration is on the early stack, and is due as well. If this comes
+        // first, the registrar judges the new word. Partner: the fence in `table::Cell::wheel_word`, by `look_again`.
         let taken = self.cells.wheel(cell).compare_exchange(
             word.0,
             new.0,
@@ -360,6 +377,8 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Drop for Turn<'_, C, L> {
         let moving = self.kept.moving != [EMPTY; LEVELS];
         let moving = moving.then_some(self.now + 1);
         if let Some(tick) = early.into_iter().chain(moving).min() {
+            // Publishes when this shard needs its next turn. A minimum, so that an earlier tick from `Shard::hurry`
+            // stands. The driver reads it after the fences in `Wheel::turn_to` and `Wheel::prepare_sleep`.
             self.shard.early_due.fetch_min(tick, Ordering::AcqRel);
             self.tally.earliest = self.tally.earliest.min(tick);
         }
