@@ -1,7 +1,7 @@
 //! A clock that also counts the time for which the machine is suspended.
 //!
 //! The term of an authority goes on while the machine of its holder is suspended.
-//! [`Instant`](std::time::Instant) may stand still then, and with it the system clock and the
+//! [`Instant`](std::time::Instant) may pause then, and with it the system clock and the
 //! coarse clock. So if its authority has a term, a manager reads another clock of the system:
 //!
 //! | system | `Instant` reads | read here |

@@ -162,12 +162,12 @@ fn sleep_or_stop(time: Duration) {
 fn tick_of_timers(sleep: impl Fn(Duration), clock: &impl Clock) -> Duration {
     const LEAST: Duration = Duration::from_micros(1);
     const TRIES: usize = 16;
-    const PATIENCE: Duration = Duration::from_millis(100);
+    const TIMEOUT: Duration = Duration::from_millis(100);
     // Ends with a tick of the timers, so the next sleep is a whole one.
     sleep(LEAST);
     let begin = clock.now();
     let (mut before, mut sleeps) = (begin, Vec::with_capacity(TRIES));
-    while sleeps.len() < TRIES && before.saturating_duration_since(begin) < PATIENCE {
+    while sleeps.len() < TRIES && before.saturating_duration_since(begin) < TIMEOUT {
         sleep(LEAST);
         let now = clock.now();
         let slept = now.saturating_duration_since(before);
@@ -439,7 +439,7 @@ mod tests {
     use super::*;
 
     /// Real time: long enough for any scheduler, reached only by a test that fails.
-    const PATIENCE: Duration = Duration::from_secs(30);
+    const TIMEOUT: Duration = Duration::from_secs(30);
     const MILLISECOND: Duration = Duration::from_millis(1);
 
     fn clock() -> CoarseClock {
@@ -452,7 +452,7 @@ mod tests {
         let start = real.now();
         while !done() {
             let waited = real.now().saturating_duration_since(start);
-            assert!(waited < PATIENCE, "waited in vain for {what}");
+            assert!(waited < TIMEOUT, "waited in vain for {what}");
             step();
         }
     }

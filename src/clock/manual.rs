@@ -7,7 +7,7 @@ use crate::Timestamp;
 use crate::sync::facade::AtomicU64;
 use crate::sync::{Arc, Ordering};
 
-/// A clock that stands still until it is moved: for tests and for replicated state machines.
+/// A clock that changes only when it is advanced: for tests and for replicated state machines.
 ///
 /// Clones share the time. A manager on a manual clock is deterministic: the same operations at the
 /// same times have the same results. Reading the clock costs one load, and moving it one atomic

@@ -14,7 +14,7 @@
 //!
 //! # A machine that sleeps
 //!
-//! A term goes on while the machine of its holder is suspended, but `Instant` stands still then on Linux and macOS. So a
+//! A term goes on while the machine of its holder is suspended, but `Instant` pauses then on Linux and macOS. So a
 //! manager with a term counts that time too, with any real-time [`Clock`](crate::Clock): it reads
 //! `CLOCK_BOOTTIME` on Linux and Android, and `CLOCK_MONOTONIC` on macOS, which goes on there. When the machine wakes
 //! after the term, nothing is granted or renewed, and no lease is live. The manager's timestamps are ahead of those of
@@ -60,7 +60,7 @@ use crate::types::FencingToken;
 /// The manager calls it from one thread: [`campaign`](Self::campaign), then
 /// [`keep_alive`](Self::keep_alive) and [`reserve`](Self::reserve) in turns until one says
 /// [`Lost`](ReservationError::Lost) or the term is over, then `campaign` again; at the end
-/// [`resign`](Self::resign). All may block, for seconds at the most.
+/// [`resign`](Self::resign). All may block, for a few seconds at most.
 ///
 /// # Promises of a backend
 ///
@@ -84,7 +84,7 @@ pub trait Reservation: Send + 'static {
         true
     }
 
-    /// Asks for the authority over the shard, and waits for it for `patience` at the most.
+    /// Asks for the authority over the shard, and waits up to `timeout` for it.
     ///
     /// [`keep_alive`](Self::keep_alive) says for how long it lasts. In a backend without authority, every campaign
     /// succeeds.
@@ -92,14 +92,14 @@ pub trait Reservation: Send + 'static {
     /// # Errors
     ///
     /// [`Held`](ReservationError::Held) if another manager has it, and every other error of a backend.
-    fn campaign(&mut self, patience: Duration) -> Result<(), ReservationError> {
-        let _ = patience;
+    fn campaign(&mut self, timeout: Duration) -> Result<(), ReservationError> {
+        let _ = timeout;
         Ok(())
     }
 
     /// Extends the authority, and says for how long it lasts, counted from when this call *began*.
     ///
-    /// `None` means for ever; then this is not called again.
+    /// `None` means that it never expires; then this is not called again.
     ///
     /// # Errors
     ///
@@ -185,9 +185,9 @@ pub struct Standing {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Authority {
-    /// For ever: the backend has no terms.
+    /// Unlimited: the backend has no terms.
     Unlimited,
-    /// For so long, if it isn't kept alive; the margin is taken off. No lease lasts longer.
+    /// For this duration, if it isn't kept alive; the margin is taken off. No lease lasts longer.
     For(Duration),
     /// It may not grant leases, and campaigns for the authority.
     Without,
@@ -258,7 +258,7 @@ impl fmt::Display for ReservationError {
             ),
             Self::Storage { reason } => write!(
                 f,
-                "the reservation could not be stored: {reason}; make room, or let it be written"
+                "the reservation could not be stored: {reason}; free some space, or allow writing"
             ),
             Self::TermTooShort { term, margin } => write!(
                 f,
@@ -267,7 +267,7 @@ impl fmt::Display for ReservationError {
             ),
             Self::Exhausted { mark } => write!(
                 f,
-                "not as many tokens are left above {mark}: ask for a smaller block, and check that the \
+                "too few tokens are left above {mark}: ask for a smaller block, and check that the \
                  mark is what it should be"
             ),
         }

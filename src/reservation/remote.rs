@@ -96,7 +96,7 @@ impl fmt::Display for ConnectError {
                 step,
             } => write!(
                 f,
-                "{term:?} is no term: give a multiple of {step:?}, from {shortest:?} to a day"
+                "{term:?} is not a valid term: give a multiple of {step:?}, from {shortest:?} to a day"
             ),
             Self::Timeout { timeout, term } => write!(
                 f,
@@ -219,7 +219,7 @@ impl From<ReservationError> for Fault {
 
 /// One candidate's connection and the answers that it has had.
 ///
-/// Methods that return a [`Fault`] make one attempt. It may be cut off at any `await`, and it may repeat one that the
+/// Methods that return a [`Fault`] make one attempt. It may be cancelled at any `await`, and it may repeat one that the
 /// server carried out without its answer arriving: neither may do harm.
 pub(super) trait Remote: Sized {
     fn candidate(&self) -> &Candidate;
@@ -235,8 +235,8 @@ pub(super) trait Remote: Sized {
     /// Reads the shard, so that an error shows when it is opened.
     async fn check(&mut self) -> Result<(), Fault>;
 
-    /// Waits for the authority for `patience` at the most. Each step is a call of [`persist`](Self::persist).
-    async fn campaign(&mut self, patience: Duration) -> Result<(), ReservationError>;
+    /// Waits up to `timeout` for the authority. Each step is a call of [`retry`](Self::retry).
+    async fn campaign(&mut self, timeout: Duration) -> Result<(), ReservationError>;
 
     /// Says for how long the authority lasts, counted from when the call began.
     async fn keep_alive(&mut self) -> Result<Duration, Fault>;
@@ -245,8 +245,8 @@ pub(super) trait Remote: Sized {
 
     async fn resign(&mut self) -> Result<(), Fault>;
 
-    /// Makes attempts until one succeeds or fails for good, within the time limit of a call.
-    async fn persist<T>(
+    /// Makes attempts until one succeeds or fails for good, within the timeout of a call.
+    async fn retry<T>(
         &mut self,
         mut attempt: impl AsyncFnMut(&mut Self) -> Result<T, Fault>,
     ) -> Result<T, ReservationError> {
@@ -280,7 +280,7 @@ pub(super) trait Remote: Sized {
 
 /// Connects a session, and checks the shard.
 pub(super) fn open<R: Remote + Send>(mut session: R) -> Result<R, ReservationError> {
-    block_on(|| session.persist(R::check))?;
+    block_on(|| session.retry(R::check))?;
     Ok(session)
 }
 
@@ -326,24 +326,24 @@ macro_rules! backend {
             }
 
             impl Reservation for $backend {
-                fn campaign(&mut self, patience: Duration) -> Result<(), ReservationError> {
-                    block_on(|| self.session.campaign(patience))
+                fn campaign(&mut self, timeout: Duration) -> Result<(), ReservationError> {
+                    block_on(|| self.session.campaign(timeout))
                 }
 
                 fn keep_alive(&mut self) -> Result<Option<Duration>, ReservationError> {
-                    block_on(|| self.session.persist(Remote::keep_alive)).map(Some)
+                    block_on(|| self.session.retry(Remote::keep_alive)).map(Some)
                 }
 
                 fn reserve(&mut self, tokens: NonZeroU64) -> Result<Block, ReservationError> {
                     block_on(|| {
                         let attempt = async |session: &mut _| Remote::reserve(session, tokens).await;
-                        self.session.persist(attempt)
+                        self.session.retry(attempt)
                     })
                 }
 
                 /// If no server is told in time, the authority ends with its term.
                 fn resign(&mut self) {
-                    let _ = block_on(|| self.session.persist(Remote::resign));
+                    let _ = block_on(|| self.session.retry(Remote::resign));
                 }
             }
         };
@@ -352,7 +352,7 @@ macro_rules! backend {
 pub(super) use backend;
 
 /// The moment at which a wait of that length is over.
-pub(super) fn moment(after: Duration) -> Instant {
+pub(super) fn deadline_after(after: Duration) -> Instant {
     const FAR: Duration = Duration::from_secs(365 * 24 * 3600);
     Instant::now() + after.min(FAR)
 }
@@ -413,7 +413,7 @@ mod tests {
         }
 
         async fn campaign(&mut self, _: Duration) -> Result<(), ReservationError> {
-            self.persist(Self::check).await
+            self.retry(Self::check).await
         }
 
         async fn keep_alive(&mut self) -> Result<Duration, Fault> {
@@ -471,9 +471,9 @@ mod tests {
     fn a_wait_may_last_for_a_year_and_a_longer_one_is_no_panic() {
         let (begun, year) = (Instant::now(), 365 * DAY);
         for wait in [Duration::ZERO, year / 2, year] {
-            assert!(moment(wait) >= begun + wait, "{wait:?}");
+            assert!(deadline_after(wait) >= begun + wait, "{wait:?}");
         }
-        assert!(moment(Duration::MAX) >= begun + year);
+        assert!(deadline_after(Duration::MAX) >= begun + year);
     }
 
     #[test]

@@ -14,7 +14,7 @@
 //!
 //! Each call locks the file `<name>#0` beside it, compares, writes the new content to `<name>#1`, flushes it to disk,
 //! renames it over the file, and unlocks. Readers without a token never see half a file, and need no lock. The operating
-//! system releases the lock when the process that holds it dies, at any moment. While a process is stopped within the
+//! system releases the lock when the process that holds it dies, at any moment. While a process is paused within the
 //! call, the others wait for it.
 //!
 //! A symbolic link stands for the file that it points to, so all writers compare with the same content. A second
@@ -128,7 +128,7 @@ pub fn split(content: &[u8]) -> io::Result<(FencingToken, Option<&[u8]>)> {
         .ok_or_else(|| {
             io::Error::new(
                 io::ErrorKind::InvalidData,
-                "the first line is no fencing token, so this was written by something that knows of none; \
+                "the first line is no fencing token, so this was written without fencing; \
                  move it away, or put a first line `1` before it",
             )
         })?;
@@ -239,7 +239,7 @@ fn without_links(path: &Path) -> io::Result<PathBuf> {
         end.pop();
         end.push(target);
     }
-    let reason = format!("this leads through more than {MOST_LINKS} symbolic links");
+    let reason = format!("the path has more than {MOST_LINKS} symbolic links");
     Err(about("lock", path, &io::Error::other(reason)))
 }
 

@@ -19,7 +19,7 @@
 //! The statements protect against paused holders, as long as all writers use them. The trigger ([`CREATE_CHECK`],
 //! [`CREATE_TRIGGERS`]) also checks writers that don't: the old release, the script, the administrator. It refuses every
 //! `INSERT` and `UPDATE` that does not set the fence, or sets it lower, and every `DELETE` and `TRUNCATE`, which would
-//! forget it. With the trigger, any statement will do that says `SET …, fence = <my token>`. Both can be used at once.
+//! forget it. With the trigger, any statement will do that says `SET …, fence = <my token>`. Both can be used together.
 //!
 //! # Writes that PostgreSQL drops
 //!

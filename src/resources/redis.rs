@@ -143,7 +143,7 @@ pub fn require_durable(
         let answer: Result<HashMap<String, String>, RedisError> = command.query(connection);
         answer
             .and_then(|mut answer| {
-                let unknown = "neither INFO nor CONFIG GET says what is set";
+                let unknown = "neither INFO nor CONFIG GET reports the settings";
                 let error = || (ErrorKind::UnexpectedReturnType, unknown, name.to_owned()).into();
                 answer.remove(name).ok_or_else(error)
             })

@@ -1,4 +1,4 @@
-//! Hints to the compiler and the processor. None of them changes what a program does.
+//! Hints to the compiler and the CPU. None of them changes what a program does.
 
 use super::AtomicU64;
 

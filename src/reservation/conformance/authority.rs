@@ -109,11 +109,11 @@ pub fn a_contender_is_handed_nothing<R: Reservation>(
     })
 }
 
-/// Campaigns for a shard that another client has, with no patience, with little, and with some.
+/// Campaigns for a shard that another client has, with a timeout of zero, a short one and a longer one.
 ///
 /// # Errors
 ///
-/// A campaign takes longer than patience and [`Options::slack`], is won, or is lost with another error than `Held`.
+/// A campaign takes longer than its timeout and [`Options::slack`], is won, or is lost with another error than `Held`.
 ///
 /// ```
 /// use tenure::reservation::Memory;
@@ -130,13 +130,13 @@ pub fn patience_is_kept_to<R: Reservation>(
     let witness = Witness::new("patience_is_kept_to", options);
     while_held(&witness, &open, || {
         let mut contender = witness.open(&open)?;
-        for patience in [0, 20, 200].map(Duration::from_millis) {
+        for timeout in [0, 20, 200].map(Duration::from_millis) {
             let started = Instant::now();
-            let answer = contender.campaign(patience)?;
+            let answer = contender.campaign(timeout)?;
             let took = started.elapsed();
-            if took > patience + options.slack {
+            if took > timeout + options.slack {
                 return Err(witness.failure(format!(
-                    "a campaign with a patience of {patience:?} took {took:?}"
+                    "a campaign with a timeout of {timeout:?} took {took:?}"
                 )));
             }
             match answer {
@@ -375,7 +375,7 @@ fn while_held<R: Reservation>(
         holder.resign();
     }
     Err(witness.failure(format!(
-        "nothing can be said: at each of {TRIES} tries, keep_alive came too late for a term of \
+        "inconclusive: at each of {TRIES} tries, keep_alive came too late for a term of \
          {term:?}; try a longer one"
     )))
 }

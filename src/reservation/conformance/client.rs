@@ -23,11 +23,11 @@ use crate::reservation::{Block, Reservation, ReservationError};
 pub(super) struct Witness<'a> {
     pub(super) options: &'a Options,
     check: &'static str,
-    told: Mutex<Told>,
+    history: Mutex<History>,
 }
 
 #[derive(Debug, Default)]
-struct Told {
+struct History {
     clients: u64,
     /// The last token of each block, by the first.
     blocks: BTreeMap<u64, u64>,
@@ -43,7 +43,7 @@ struct Owner {
     until: Instant,
 }
 
-impl Told {
+impl History {
     /// The client that has authority now, if it is not the given one.
     fn rival(&self, client: u64) -> Option<Owner> {
         let live = |owner: &Owner| owner.client != client && Instant::now() < owner.until;
@@ -56,7 +56,7 @@ impl<'a> Witness<'a> {
         Self {
             options,
             check,
-            told: Mutex::default(),
+            history: Mutex::default(),
         }
     }
 
@@ -76,7 +76,7 @@ impl<'a> Witness<'a> {
     }
 
     pub(super) fn blocks(&self) -> usize {
-        self.told.lock().blocks.len()
+        self.history.lock().blocks.len()
     }
 
     /// Opens a client; that it can't be opened is a failure.
@@ -94,11 +94,11 @@ impl<'a> Witness<'a> {
         open: impl Fn() -> Result<R, ReservationError>,
     ) -> Result<Client<'_, 'a, R>, ReservationError> {
         let reservation = open()?;
-        let mut told = self.told.lock();
-        told.clients += 1;
+        let mut history = self.history.lock();
+        history.clients += 1;
         Ok(Client {
             witness: self,
-            number: told.clients,
+            number: history.clients,
             until: None,
             reservation,
         })
@@ -118,8 +118,8 @@ impl<'a> Witness<'a> {
                  every block before it, those of other clients too"
             )));
         }
-        let mut told = self.told.lock();
-        let below = told.blocks.range(..=last).next_back();
+        let mut history = self.history.lock();
+        let below = history.blocks.range(..=last).next_back();
         if let Some((other_first, other_last)) =
             below.filter(|(_, other_last)| **other_last >= first)
         {
@@ -127,7 +127,7 @@ impl<'a> Witness<'a> {
                 "{first}..={last} was handed out, and {other_first}..={other_last} as well: they overlap"
             )));
         }
-        told.blocks.insert(first, last);
+        history.blocks.insert(first, last);
         Ok(())
     }
 }
@@ -151,9 +151,9 @@ impl<R: Reservation> Client<'_, '_, R> {
     }
 
     /// Campaigns, and asks for how long it has won, as a manager does.
-    pub(super) fn campaign(&mut self, patience: Duration) -> Answer<()> {
+    pub(super) fn campaign(&mut self, timeout: Duration) -> Answer<()> {
         self.until = None;
-        match self.reservation.campaign(patience) {
+        match self.reservation.campaign(timeout) {
             Ok(()) => self.keep_alive(),
             Err(error) => Ok(Err(error)),
         }
@@ -165,8 +165,8 @@ impl<R: Reservation> Client<'_, '_, R> {
         let limit = options.term().unwrap_or_default() + options.slack;
         let started = Instant::now();
         loop {
-            let patience = limit.saturating_sub(started.elapsed());
-            let error = match self.campaign(patience)? {
+            let timeout = limit.saturating_sub(started.elapsed());
+            let error = match self.campaign(timeout)? {
                 Ok(()) => return Ok(()),
                 Err(error) => error,
             };
@@ -203,17 +203,17 @@ impl<R: Reservation> Client<'_, '_, R> {
     }
 
     fn told_of(&mut self, until: Instant) -> Answer<()> {
-        let mut told = self.witness.told.lock();
+        let mut history = self.witness.history.lock();
         self.until = Some(until);
         // This thread may have slept through its whole term. Then another client may have authority.
         if Instant::now() < until {
-            if let Some(rival) = told.rival(self.number) {
+            if let Some(rival) = history.rival(self.number) {
                 return Err(self.witness.failure(format!(
                     "two clients have authority: one was told so while another's still has {:?} to go",
                     rival.until.saturating_duration_since(Instant::now())
                 )));
             }
-            told.owner = Some(Owner {
+            history.owner = Some(Owner {
                 client: self.number,
                 until,
             });
@@ -224,19 +224,19 @@ impl<R: Reservation> Client<'_, '_, R> {
     /// Reserves, with or without authority.
     pub(super) fn reserve(&mut self, tokens: NonZeroU64) -> Answer<Block> {
         let (highest, rival, resigned) = {
-            let told = self.witness.told.lock();
-            let highest = told.blocks.last_key_value().map_or(0, |(_, last)| *last);
-            (highest, told.rival(self.number), told.resigned)
+            let history = self.witness.history.lock();
+            let highest = history.blocks.last_key_value().map_or(0, |(_, last)| *last);
+            (highest, history.rival(self.number), history.resigned)
         };
         let block = match self.reservation.reserve(tokens) {
             Ok(block) => block,
             Err(error) => return self.refused(error),
         };
         self.witness.hand_out(block, tokens, highest)?;
-        let told = self.witness.told.lock();
-        let still = told
+        let history = self.witness.history.lock();
+        let still = history
             .rival(self.number)
-            .filter(|_| told.resigned == resigned);
+            .filter(|_| history.resigned == resigned);
         if let (Some(before), Some(after)) = (rival, still)
             && before.client == after.client
         {
@@ -303,10 +303,13 @@ impl<R> Client<'_, '_, R> {
     /// From here on, others may have authority.
     fn step_down(&mut self) {
         self.until = None;
-        let mut told = self.witness.told.lock();
-        if told.owner.is_some_and(|owner| owner.client == self.number) {
-            told.owner = None;
-            told.resigned += 1;
+        let mut history = self.witness.history.lock();
+        if history
+            .owner
+            .is_some_and(|owner| owner.client == self.number)
+        {
+            history.owner = None;
+            history.resigned += 1;
         }
     }
 }

@@ -217,7 +217,7 @@ impl Options {
         self
     }
 
-    /// How late the backend may be: in giving a campaign up when patience is over, and in passing authority on
+    /// How late the backend may be: in giving a campaign up after its timeout, and in passing authority on
     /// when a term is over. 5 s by default.
     ///
     /// ```

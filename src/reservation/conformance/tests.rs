@@ -157,8 +157,8 @@ struct Stands<R> {
 }
 
 impl<R: Reservation> Reservation for Stands<R> {
-    fn campaign(&mut self, patience: Duration) -> Result<(), ReservationError> {
-        self.client.campaign(patience)
+    fn campaign(&mut self, timeout: Duration) -> Result<(), ReservationError> {
+        self.client.campaign(timeout)
     }
 
     fn keep_alive(&mut self) -> Result<Option<Duration>, ReservationError> {

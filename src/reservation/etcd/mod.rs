@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use etcd_client::ConnectOptions;
 
-use self::session::{Knowledge, Session};
+use self::session::{Session, State};
 use super::remote::{Candidate, backend, block_on, check_name, open};
 use super::{ConnectError, Reservation, ReservationError};
 
@@ -90,9 +90,9 @@ impl Etcd {
         }
     }
 
-    /// Asks every server that was named for its version, all at once.
+    /// Asks every server that was named for its version, concurrently.
     ///
-    /// Blocks for as long as a call may take at the most. Servers that don't answer are passed over.
+    /// Blocks for up to the timeout of a call. Servers that don't answer are passed over.
     ///
     /// # Errors
     ///
@@ -195,7 +195,7 @@ impl EtcdOptions {
 
     /// Connects, and reads the shard's keys. Campaigns for nothing yet, and changes nothing.
     ///
-    /// Blocks for as long as a call may take at the most, and for twice as long if old servers are refused.
+    /// Blocks for up to the timeout of a call, and for twice as long if old servers are refused.
     ///
     /// # Errors
     ///
@@ -234,7 +234,7 @@ impl EtcdOptions {
             leader: format!("{}/{}/leader", self.prefix, candidate.shard),
             mark: format!("{}/{}/mark", self.prefix, candidate.shard),
             candidate,
-            knows: Knowledge::default(),
+            state: State::default(),
         })
     }
 }

@@ -9,8 +9,8 @@
 //! arrives, and two blocks never start from the same mark. If its answer is lost, it is sent again in the same form. If
 //! the first one was carried out, its revision is past: the mark is read anew, and the first block's tokens are skipped.
 //!
-//! Every step may be cut off where it waits, and be the last one for a long time (the process may be stopped). So each
-//! answer is stored in [`Knowledge`] before the next wait.
+//! Every step may be cancelled where it waits, and be the last one for a long time (the process may be paused). So each
+//! answer is stored in [`State`] before the next wait.
 
 use std::num::NonZeroU64;
 use std::time::Duration;
@@ -22,7 +22,7 @@ use etcd_client::{
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::reservation::remote::{Candidate, Fault, PAUSE, Remote, moment, unavailable};
+use crate::reservation::remote::{Candidate, Fault, PAUSE, Remote, deadline_after, unavailable};
 use crate::reservation::{Block, ReservationError};
 
 /// How often the mark is read anew for one block. Only a program that writes the key by itself makes all rounds fail.
@@ -41,12 +41,12 @@ pub(super) struct Session {
     pub(super) leader: String,
     pub(super) mark: String,
     pub(super) candidate: Candidate,
-    pub(super) knows: Knowledge,
+    pub(super) state: State,
 }
 
 /// The state of the connection, and the last answers of etcd.
 #[derive(Default)]
-pub(super) struct Knowledge {
+pub(super) struct State {
     /// The index of the server that is asked. The client would spread its requests over all of them at random, those
     /// that never answer included.
     server: usize,
@@ -81,9 +81,9 @@ impl Remote for Session {
     }
 
     fn disconnect(&mut self) {
-        self.knows.client = None;
-        self.knows.stream = None;
-        self.knows.server = (self.knows.server + 1) % self.endpoints.len();
+        self.state.client = None;
+        self.state.stream = None;
+        self.state.server = (self.state.server + 1) % self.endpoints.len();
     }
 
     /// So that a server that answers is reached in time, as long as the silent ones are a minority.
@@ -96,12 +96,12 @@ impl Remote for Session {
         self.read().await.map(drop)
     }
 
-    async fn campaign(&mut self, patience: Duration) -> Result<(), ReservationError> {
-        let until = moment(patience);
+    async fn campaign(&mut self, timeout: Duration) -> Result<(), ReservationError> {
+        let until = deadline_after(timeout);
         // The lease of an earlier campaign. Its leadership may be lost, or may have been won without an answer.
-        self.persist(Self::resign).await?;
+        self.retry(Self::resign).await?;
         loop {
-            let (leader, revision) = self.persist(Self::look).await?;
+            let (leader, revision) = self.retry(Self::look).await?;
             if let Some(leader) = leader {
                 if Instant::now() >= until {
                     return Err(ReservationError::Held {
@@ -110,21 +110,21 @@ impl Remote for Session {
                 }
                 // The key is looked at again in any case, and once a term at least: a connection that died unnoticed
                 // brings no news.
-                let turn = until.min(moment(self.candidate.term));
+                let turn = until.min(deadline_after(self.candidate.term));
                 if let Ok(Err(_)) = timeout_at(turn, self.wait_for_the_end(revision)).await {
                     // It may be watching alone that fails, and at once.
                     sleep(PAUSE).await;
                 }
-            } else if self.persist(Self::take).await? {
+            } else if self.retry(Self::take).await? {
                 return Ok(());
             } else {
-                self.persist(Self::resign).await?;
+                self.retry(Self::resign).await?;
             }
         }
     }
 
     async fn keep_alive(&mut self) -> Result<Duration, Fault> {
-        let (Some(leadership), Some(lease)) = (self.knows.leadership, self.knows.lease) else {
+        let (Some(leadership), Some(lease)) = (self.state.leadership, self.state.lease) else {
             return Err(ReservationError::Lost.into());
         };
         let extended = self.extend_lease(lease).await;
@@ -136,11 +136,11 @@ impl Remote for Session {
     }
 
     async fn reserve(&mut self, tokens: NonZeroU64) -> Result<Block, Fault> {
-        let Some(leadership) = self.knows.leadership else {
+        let Some(leadership) = self.state.leadership else {
             return Err(ReservationError::Lost.into());
         };
         for _ in 0..ROUNDS {
-            let mark = if let Some(mark) = self.knows.mark {
+            let mark = if let Some(mark) = self.state.mark {
                 mark
             } else {
                 let (leader, mark) = self.read().await?;
@@ -158,8 +158,8 @@ impl Remote for Session {
                 .or_else(self.both());
             let answer = self.client().await?.txn(raise).await?;
             if answer.succeeded() {
-                self.knows.highest = last;
-                self.knows.mark = answer.header().map(|header| Mark {
+                self.state.highest = last;
+                self.state.mark = answer.header().map(|header| Mark {
                     value: last,
                     revision: header.revision(),
                 });
@@ -168,21 +168,21 @@ impl Remote for Session {
             let (leader, _) = self.both_in(&answer)?;
             self.check_leader(leader.as_ref(), leadership)?;
         }
-        let reason = "changes all the time: find the program that writes it";
+        let reason = "keeps changing: find the program that writes it";
         Err(unavailable(format!("the key {} {reason}", self.mark)).into())
     }
 
     /// Revokes the lease, and etcd deletes the leader key with it.
     async fn resign(&mut self) -> Result<(), Fault> {
-        self.knows.leadership = None;
-        self.knows.stream = None;
-        let Some(lease) = self.knows.lease else {
+        self.state.leadership = None;
+        self.state.stream = None;
+        let Some(lease) = self.state.lease else {
             return Ok(());
         };
         match self.client().await?.lease_revoke(lease).await {
             Err(error) if code(&error) != Some(NOT_FOUND) => Err(error.into()),
             _ => {
-                self.knows.lease = None;
+                self.state.lease = None;
                 Ok(())
             }
         }
@@ -191,18 +191,18 @@ impl Remote for Session {
 
 impl Session {
     async fn client(&mut self) -> Result<Client, Fault> {
-        if let Some(client) = &self.knows.client {
+        if let Some(client) = &self.state.client {
             return Ok(client.clone());
         }
-        let server = [&self.endpoints[self.knows.server]];
+        let server = [&self.endpoints[self.state.server]];
         let client = Client::connect(server, Some(self.connect.clone())).await?;
-        Ok(self.knows.client.insert(client).clone())
+        Ok(self.state.client.insert(client).clone())
     }
 
     async fn look(&mut self) -> Result<(Option<Leader>, i64), Fault> {
         let mut client = self.client().await?;
         let got = client.get(self.leader.as_str(), None).await?;
-        let revision = got.header().ok_or_else(headless)?.revision();
+        let revision = got.header().ok_or_else(missing_header)?.revision();
         Ok((leader_in(&got), revision))
     }
 
@@ -223,7 +223,7 @@ impl Session {
         let [TxnOpResponse::Get(leader), TxnOpResponse::Get(mark)] = &answer.op_responses()[..]
         else {
             return Err(Fault::Passing(
-                "etcd did not answer both questions of a transaction".to_owned(),
+                "etcd did not answer both requests of a transaction".to_owned(),
             ));
         };
         Ok((leader_in(leader), self.mark_in(mark)?))
@@ -241,7 +241,7 @@ impl Session {
                 revision: stored.mod_revision(),
             },
         };
-        let highest = self.knows.highest;
+        let highest = self.state.highest;
         if mark.value < highest {
             let fell = match mark.revision {
                 0 => format!("is missing, and was {highest}"),
@@ -249,8 +249,8 @@ impl Session {
             };
             return Err(self.corrupt(&fell));
         }
-        self.knows.highest = mark.value;
-        self.knows.mark = Some(mark);
+        self.state.highest = mark.value;
+        self.state.mark = Some(mark);
         Ok(mark)
     }
 
@@ -266,12 +266,12 @@ impl Session {
     /// Creates the leader key, unless there is one. Whether it is ours now.
     async fn take(&mut self) -> Result<bool, Fault> {
         let mut client = self.client().await?;
-        let lease = if let Some(lease) = self.knows.lease {
+        let lease = if let Some(lease) = self.state.lease {
             lease
         } else {
             let seconds = self.candidate.term.as_secs().cast_signed();
             let granted = client.lease_grant(seconds, None).await?;
-            *self.knows.lease.insert(granted.id())
+            *self.state.lease.insert(granted.id())
         };
         let key = self.leader.as_str();
         let under = PutOptions::new().with_lease(lease);
@@ -281,13 +281,13 @@ impl Session {
             .or_else([TxnOp::get(key, None)]);
         let answer = match client.txn(create).await {
             Err(error) if code(&error) == Some(NOT_FOUND) => {
-                self.knows.lease = None;
+                self.state.lease = None;
                 return Err(Fault::Passing("the lease ended before its use".to_owned()));
             }
             answer => answer?,
         };
         if answer.succeeded() {
-            self.knows.leadership = Some(answer.header().ok_or_else(headless)?.revision());
+            self.state.leadership = Some(answer.header().ok_or_else(missing_header)?.revision());
             return Ok(true);
         }
         // Ours already, if an earlier attempt was carried out and its answer lost.
@@ -295,8 +295,8 @@ impl Session {
             [TxnOpResponse::Get(got)] => leader_in(got).filter(|leader| leader.lease == lease),
             _ => None,
         };
-        self.knows.leadership = ours.map(|leader| leader.create_revision);
-        Ok(self.knows.leadership.is_some())
+        self.state.leadership = ours.map(|leader| leader.create_revision);
+        Ok(self.state.leadership.is_some())
     }
 
     /// Returns when the leader key has been deleted since that revision.
@@ -322,15 +322,15 @@ impl Session {
         if leader.is_some_and(|leader| leader.create_revision == leadership) {
             return Ok(());
         }
-        self.knows.leadership = None;
+        self.state.leadership = None;
         Err(ReservationError::Lost.into())
     }
 
     /// One keep-alive. The lease lives for as long as it says, from when the server got it.
     async fn extend_lease(&mut self, lease: i64) -> Result<Duration, Fault> {
-        // Taken out while an answer is due: if this call is cut off before it reads the answer, a later keep-alive must
+        // Taken out while an answer is due: if this call is cancelled before it reads the answer, a later keep-alive must
         // not take it for its own.
-        let (mut keeper, mut stream) = if let Some(open) = self.knows.stream.take() {
+        let (mut keeper, mut stream) = if let Some(open) = self.state.stream.take() {
             open
         } else {
             self.client().await?.lease_keep_alive(lease).await?
@@ -338,7 +338,7 @@ impl Session {
         keeper.keep_alive().await?;
         match stream.message().await? {
             Some(answer) if answer.ttl() > 0 => {
-                self.knows.stream = Some((keeper, stream));
+                self.state.stream = Some((keeper, stream));
                 Ok(Duration::from_secs(answer.ttl().unsigned_abs()))
             }
             _ => Err(Fault::Passing("etcd ended the keep-alives".to_owned())),
@@ -363,7 +363,7 @@ fn parse(stored: &[u8]) -> Result<u64, String> {
     }
 }
 
-fn headless() -> Fault {
+fn missing_header() -> Fault {
     Fault::Passing("etcd's answer has no header".to_owned())
 }
 
@@ -377,7 +377,7 @@ fn code(error: &Error) -> Option<i32> {
 impl From<Error> for Fault {
     fn from(error: Error) -> Self {
         match error {
-            Error::GRpcStatus(status) => meaning(i32::from(status.code()), status.message()),
+            Error::GRpcStatus(status) => classify(i32::from(status.code()), status.message()),
             Error::InvalidArgs(_) | Error::InvalidUri(_) => {
                 Self::Final(unavailable(format!("etcd: {error}")))
             }
@@ -386,7 +386,7 @@ impl From<Error> for Fault {
     }
 }
 
-/// etcd's database has reached its quota. The same code stands for too many requests at once, of this client or of all,
+/// etcd's database has reached its quota. The same code stands for too many concurrent requests, of this client or of all,
 /// and for the limits of a proxy: those pass.
 const FULL: &str = "database space exceeded";
 
@@ -395,7 +395,7 @@ const FULL: &str = "database space exceeded";
 const OLD_TOKEN: &str = "revision of auth store is old";
 
 /// Tells an error of the server that may pass from one that will not.
-fn meaning(code: i32, message: &str) -> Fault {
+fn classify(code: i32, message: &str) -> Fault {
     let reason = format!("etcd: {message}");
     match code {
         RESOURCE_EXHAUSTED if message.contains(FULL) => Fault::Final(ReservationError::Storage {

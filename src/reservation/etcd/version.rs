@@ -13,10 +13,10 @@ use tokio::time::timeout;
 use crate::reservation::ConnectError;
 use crate::reservation::remote::unavailable;
 
-/// The first releases of the minor versions that were mended; later minor versions always were.
-const MENDED: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
+/// The first releases of the minor versions that were fixed; later minor versions always were.
+const FIRST_FIXED: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 
-/// Asks all servers at once. An error is a server that may end a renewed lease early, or one that does not answer in time.
+/// Asks all servers concurrently. An error is a server that may end a renewed lease early, or one that does not answer in time.
 pub(super) async fn ask(
     servers: Vec<String>,
     connect: ConnectOptions,
@@ -59,8 +59,8 @@ fn keeps_renewed_leases(version: &str) -> bool {
         return false;
     };
     let (major, minor, patch) = (*major, *minor, *patch);
-    match MENDED.iter().find(|it| (it.0, it.1) == (major, minor)) {
-        Some(mended) => patch >= mended.2,
+    match FIRST_FIXED.iter().find(|it| (it.0, it.1) == (major, minor)) {
+        Some(fixed) => patch >= fixed.2,
         None => (major, minor) > (3, 5) && !rest.starts_with("alpha"),
     }
 }

@@ -1,4 +1,4 @@
-//! How a file is replaced at once and durably: [`Disk::write_new`], then [`Disk::put_in_place`].
+//! How a file is replaced atomically and durably: [`Disk::write_new`], then [`Disk::put_in_place`].
 //!
 //! There is one whole file at any moment, the old one or the new one, whichever process is killed and whenever the
 //! machine fails. Each step is one system call, so that tests can stop between any two.

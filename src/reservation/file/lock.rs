@@ -17,7 +17,7 @@ use crate::reservation::ReservationError;
 use crate::sync::process::Process;
 
 /// How long a forked child waits for its parent to end. A parent that leaves its work to the child ends within that.
-const PARTING: Duration = Duration::from_millis(500);
+const PARENT_EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The lock on a file, until it is dropped.
 #[derive(Debug)]
@@ -77,21 +77,21 @@ impl Lock {
     }
 
     /// Whether the lock belongs to the process from which this one was forked.
-    pub(super) fn is_the_parents(&self) -> bool {
+    pub(super) fn is_inherited(&self) -> bool {
         !self.process.is_this()
     }
 
     /// Locks the file for this process as soon as its parent has ended or let go. The lock counts as this process's once
     /// it is signed.
     pub(super) fn take_over(&mut self) -> Result<(), ReservationError> {
-        let until = Instant::now() + PARTING;
+        let until = Instant::now() + PARENT_EXIT_TIMEOUT;
         // Closes our copy of the parent's file, which would keep it locked after the parent's end.
         self.file = open(&self.path).map_err(|error| failed("lock", &self.path, &error))?;
         loop {
             match uninterrupted(|| self.file.try_lock()) {
                 Ok(()) => return Ok(()),
                 Err(TryLockError::WouldBlock) if Instant::now() < until => {
-                    thread::sleep(PARTING / 50);
+                    thread::sleep(PARENT_EXIT_TIMEOUT / 50);
                 }
                 Err(TryLockError::WouldBlock) => {
                     let holder = holder(&self.file, &self.path);

@@ -123,7 +123,7 @@ mod tests {
         says("tenure-", "something else");
         // A text that begins like this version has no other format.
         says("tenure-reservation 1 12", "is torn or was altered: \"");
-        // As much is shown as helps, and it shows where it is cut off.
+        // As much is shown as helps, and it shows where it is truncated.
         let (whole, longer) = ("x".repeat(64), "x".repeat(65));
         says(&whole, &format!("\"{whole}\""));
         says(&longer, &format!("\"{whole}…\""));

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! mark.rs    the line in the file, and how any other content is told from one
-//! disk.rs    how a file is replaced at once and durably, one system call a step
+//! disk.rs    how a file is replaced atomically and durably, one system call a step
 //! store.rs   when the line is replaced, and the consequences of a failure
 //! lock.rs    the lock that keeps other processes from the file
 //! ```
@@ -128,7 +128,7 @@ impl Reservation for File {
     }
 
     fn reserve(&mut self, tokens: NonZeroU64) -> Result<Block, ReservationError> {
-        if self.lock.is_the_parents() {
+        if self.lock.is_inherited() {
             self.lock.take_over()?;
             self.store.catch_up()?;
             self.lock.sign()?;

@@ -14,7 +14,7 @@ use tokio_postgres::{AsyncMessage, Client, Config, Connection, Error, Socket};
 /// A connection, and the task that reads from it.
 pub(super) struct Link {
     pub(super) client: Arc<Client>,
-    /// Told when the shard's holder resigns, and when the connection ends.
+    /// Notified when the shard's holder resigns, and when the connection ends.
     pub(super) news: Arc<Notify>,
     task: JoinHandle<()>,
 }
@@ -52,7 +52,7 @@ where
         }
         config.target_session_attrs(TargetSessionAttrs::ReadWrite);
         match config.connect(self.tls.clone()).await {
-            Err(error) if !is_about_the_user(&error) => {
+            Err(error) if !is_auth_error(&error) => {
                 config.target_session_attrs(TargetSessionAttrs::Any);
                 config.connect(self.tls.clone()).await
             }
@@ -64,7 +64,7 @@ where
 type Connected<T> = Connection<Socket, <T as MakeTlsConnect<Socket>>::Stream>;
 
 /// A wrong password is not tried twice.
-fn is_about_the_user(error: &Error) -> bool {
+fn is_auth_error(error: &Error) -> bool {
     error
         .code()
         .is_some_and(|code| code.code().starts_with("28"))

@@ -11,7 +11,7 @@ use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres::{Config, NoTls, Socket};
 
 use self::connection::{Dial, Dialer};
-use self::session::{Knowledge, Session};
+use self::session::{Session, State};
 use self::statements::Statements;
 use super::remote::{Candidate, backend, check_name, open};
 use super::{ConnectError, Reservation, ReservationError};
@@ -132,7 +132,7 @@ pub struct PostgresOptions {
 impl PostgresOptions {
     /// The table, or `schema.table`; `tenure_reservations` unless set. All candidates must use the same.
     ///
-    /// Upper and lower case are told apart.
+    /// The name is case-sensitive.
     pub fn table(mut self, table: impl Into<String>) -> Self {
         self.table = table.into();
         self
@@ -140,7 +140,7 @@ impl PostgresOptions {
 
     /// Connects without TLS, creates the table unless there is one, and reads the shard's row.
     ///
-    /// Campaigns for nothing yet. Blocks for as long as a call may take at the most.
+    /// Campaigns for nothing yet. Blocks for up to the timeout of a call.
     ///
     /// # Errors
     ///
@@ -191,7 +191,7 @@ impl PostgresOptions {
             statements: Statements::of(&table),
             table,
             candidate: self.candidate,
-            knows: Knowledge::default(),
+            state: State::default(),
         })
     }
 }

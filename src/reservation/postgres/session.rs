@@ -18,15 +18,15 @@ use tokio_postgres::{Client, Error, Row};
 
 use super::connection::{Dial, Link};
 use super::statements::{CHANNEL, Statements, session};
-use crate::reservation::remote::{Candidate, Fault, Remote, moment, unavailable};
+use crate::reservation::remote::{Candidate, Fault, Remote, deadline_after, unavailable};
 use crate::reservation::{Block, ReservationError};
 use crate::types::HashSeed;
 
 /// Notifications may not come through (some proxies drop them), so the row is looked at as often as that.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The authority in the row ends at a moment of the server's clock. The row is asked for again that much later.
-const AFTERWARDS: Duration = Duration::from_millis(2);
+const EXPIRY_SLACK: Duration = Duration::from_millis(2);
 
 /// How often in a row a campaign may find the row free and not get it. Other candidates are faster a few times at most.
 const ROUNDS: u32 = 16;
@@ -36,12 +36,12 @@ pub(super) struct Session {
     pub(super) statements: Statements,
     pub(super) table: String,
     pub(super) candidate: Candidate,
-    pub(super) knows: Knowledge,
+    pub(super) state: State,
 }
 
 /// The state of the connection, and the last answers of the server.
 #[derive(Default)]
-pub(super) struct Knowledge {
+pub(super) struct State {
     link: Option<Link>,
     /// Whether the server notifies this connection when a holder resigns.
     listens: bool,
@@ -70,8 +70,8 @@ impl Remote for Session {
     }
 
     fn disconnect(&mut self) {
-        self.knows.link = None;
-        self.knows.listens = false;
+        self.state.link = None;
+        self.state.listens = false;
     }
 
     /// Creates the table unless there is one, and reads the row if there is one.
@@ -80,23 +80,23 @@ impl Remote for Session {
         self.look().await.map(drop)
     }
 
-    async fn campaign(&mut self, patience: Duration) -> Result<(), ReservationError> {
-        let until = moment(patience);
-        self.knows.leads = false;
-        if !self.knows.unused {
-            self.knows.before = std::mem::replace(&mut self.knows.incarnation, incarnation());
-            self.knows.unused = true;
+    async fn campaign(&mut self, timeout: Duration) -> Result<(), ReservationError> {
+        let until = deadline_after(timeout);
+        self.state.leads = false;
+        if !self.state.unused {
+            self.state.before = std::mem::replace(&mut self.state.incarnation, incarnation());
+            self.state.unused = true;
         }
         let mut rounds = 0;
         while rounds < ROUNDS {
             rounds += 1;
-            if self.persist(Self::take).await? {
-                self.knows.leads = true;
-                self.knows.unused = false;
+            if self.retry(Self::take).await? {
+                self.state.leads = true;
+                self.state.unused = false;
                 return Ok(());
             }
-            let Some(seen) = self.persist(Self::look).await? else {
-                self.persist(Self::create_row).await?;
+            let Some(seen) = self.retry(Self::look).await? else {
+                self.retry(Self::create_row).await?;
                 continue;
             };
             if seen.left.is_zero() {
@@ -107,13 +107,13 @@ impl Remote for Session {
                     holder: seen.holder,
                 });
             }
-            if !self.knows.listens {
+            if !self.state.listens {
                 // Then the row is tried once more: a holder that resigned just before was not heard.
-                self.persist(Self::listen).await?;
+                self.retry(Self::listen).await?;
                 continue;
             }
-            if let Some(link) = &self.knows.link {
-                let turn = moment(seen.left.min(LOOK) + AFTERWARDS).min(until);
+            if let Some(link) = &self.state.link {
+                let turn = deadline_after(seen.left.min(POLL_INTERVAL) + EXPIRY_SLACK).min(until);
                 let _ = timeout_at(turn, link.news.notified()).await;
             }
             rounds = 0;
@@ -126,7 +126,7 @@ impl Remote for Session {
     }
 
     async fn keep_alive(&mut self) -> Result<Duration, Fault> {
-        if !self.knows.leads {
+        if !self.state.leads {
             return Err(Fault::Final(ReservationError::Lost));
         }
         let client = self.client().await?;
@@ -135,7 +135,7 @@ impl Remote for Session {
                 &self.statements.keep_alive,
                 &[
                     text(&self.candidate.shard),
-                    text(&self.knows.incarnation),
+                    text(&self.state.incarnation),
                     (&self.candidate.term.as_secs_f64(), Type::FLOAT8),
                 ],
             )
@@ -147,7 +147,7 @@ impl Remote for Session {
     }
 
     async fn reserve(&mut self, tokens: NonZeroU64) -> Result<Block, Fault> {
-        if !self.knows.leads {
+        if !self.state.leads {
             return Err(self.lost());
         }
         // More than the column holds is never sent: the row is only looked at for the mark.
@@ -158,9 +158,9 @@ impl Remote for Session {
                     &self.statements.reserve,
                     &[
                         text(&self.candidate.shard),
-                        text(&self.knows.incarnation),
+                        text(&self.state.incarnation),
                         (&wanted, Type::INT8),
-                        (&self.knows.highest, Type::INT8),
+                        (&self.state.highest, Type::INT8),
                     ],
                 )
                 .await;
@@ -176,26 +176,26 @@ impl Remote for Session {
         // Nothing was changed: which of the conditions failed?
         let seen = self.look().await?;
         let ours = seen
-            .is_some_and(|seen| seen.incarnation == self.knows.incarnation && !seen.left.is_zero());
+            .is_some_and(|seen| seen.incarnation == self.state.incarnation && !seen.left.is_zero());
         if !ours {
             return Err(self.lost());
         }
-        Block::after(self.knows.highest.unsigned_abs(), tokens)?;
+        Block::after(self.state.highest.unsigned_abs(), tokens)?;
         Err(Fault::Passing(
-            "the row changed between two looks".to_owned(),
+            "the row changed between two reads".to_owned(),
         ))
     }
 
     async fn resign(&mut self) -> Result<(), Fault> {
-        self.knows.leads = false;
-        self.knows.unused = false;
-        if self.knows.incarnation.is_empty() {
+        self.state.leads = false;
+        self.state.unused = false;
+        if self.state.incarnation.is_empty() {
             return Ok(());
         }
         let client = self.client().await?;
         let ours = [
             text(&self.candidate.shard),
-            text(&self.knows.incarnation),
+            text(&self.state.incarnation),
             text(&CHANNEL),
         ];
         let sent = client.query_typed(&self.statements.resign, &ours).await;
@@ -205,14 +205,14 @@ impl Remote for Session {
 
 impl Session {
     async fn client(&mut self) -> Result<Arc<Client>, Fault> {
-        if let Some(link) = &self.knows.link
+        if let Some(link) = &self.state.link
             && !link.client.is_closed()
         {
             return Ok(Arc::clone(&link.client));
         }
         self.disconnect();
         let link = self.dial().await?;
-        Ok(Arc::clone(&self.knows.link.insert(link).client))
+        Ok(Arc::clone(&self.state.link.insert(link).client))
     }
 
     async fn dial(&self) -> Result<Link, Fault> {
@@ -251,10 +251,10 @@ impl Session {
     }
 
     async fn create_row(&mut self) -> Result<(), Fault> {
-        if self.knows.highest > 0 {
+        if self.state.highest > 0 {
             return Err(self.corrupt(&format!(
                 "is missing, and its mark was {}",
-                self.knows.highest
+                self.state.highest
             )));
         }
         let client = self.client().await?;
@@ -269,7 +269,7 @@ impl Session {
         let client = self.client().await?;
         let listening = client.batch_execute(&format!("LISTEN {CHANNEL}")).await;
         listening.map_err(|error| self.fault(&error))?;
-        self.knows.listens = true;
+        self.state.listens = true;
         Ok(())
     }
 
@@ -280,11 +280,11 @@ impl Session {
                 &self.statements.campaign,
                 &[
                     text(&self.candidate.shard),
-                    text(&self.knows.incarnation),
-                    text(&self.knows.before),
+                    text(&self.state.incarnation),
+                    text(&self.state.before),
                     text(&self.candidate.name),
                     (&self.candidate.term.as_secs_f64(), Type::FLOAT8),
-                    (&self.knows.highest, Type::INT8),
+                    (&self.state.highest, Type::INT8),
                 ],
             )
             .await;
@@ -319,16 +319,16 @@ impl Session {
     }
 
     fn check_mark(&mut self, mark: i64) -> Result<(), Fault> {
-        let highest = self.knows.highest;
+        let highest = self.state.highest;
         if mark < highest {
             return Err(self.corrupt(&format!("has the mark {mark}, and had {highest}")));
         }
-        self.knows.highest = mark;
+        self.state.highest = mark;
         Ok(())
     }
 
     fn lost(&mut self) -> Fault {
-        self.knows.leads = false;
+        self.state.leads = false;
         Fault::Final(ReservationError::Lost)
     }
 
@@ -349,12 +349,12 @@ impl Session {
             let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
             return Fault::Passing(format!("PostgreSQL: {error}{cause}"));
         };
-        meaning(&self.table, told.code(), told.message())
+        classify(&self.table, told.code(), told.message())
     }
 }
 
 /// Tells an error of the server that may pass from one that will not.
-fn meaning(table: &str, code: &SqlState, message: &str) -> Fault {
+fn classify(table: &str, code: &SqlState, message: &str) -> Fault {
     let reason = format!("PostgreSQL: {message} ({})", code.code());
     if *code == SqlState::READ_ONLY_SQL_TRANSACTION {
         // After a failover, another of the configured hosts may be the one that can be written to.
@@ -373,7 +373,7 @@ fn meaning(table: &str, code: &SqlState, message: &str) -> Fault {
         // Columns that don't exist or have other types, and numbers out of their range.
         "42" | "22" | "23" => Fault::Final(ReservationError::Corrupt {
             reason: format!(
-                "the table {table} is not as this crate makes it: {reason}; put it right, or name another"
+                "the table {table} has an unexpected schema: {reason}; fix it, or name another"
             ),
         }),
         "53" if *code != SqlState::TOO_MANY_CONNECTIONS => {
@@ -400,7 +400,7 @@ mod tests {
 
     #[test]
     fn what_the_server_says_is_told_apart_by_what_helps() {
-        let meant = |code| match meaning("tokens", &code, "said") {
+        let meant = |code| match classify("tokens", &code, "said") {
             Fault::Passing(reason) => ("another attempt", reason),
             Fault::Final(ReservationError::Storage { reason }) => ("room or rights", reason),
             Fault::Final(ReservationError::Corrupt { reason }) => ("another table", reason),

@@ -1,7 +1,7 @@
 //! Every statement that is sent to `PostgreSQL`. Each changes one row, by itself: no lock is held while a
 //! client is waited for.
 //!
-//! All times are the server's, and read by `clock_timestamp()`: `now()` stands still in a transaction, and a
+//! All times are the server's, and read by `clock_timestamp()`: `now()` is constant in a transaction, and a
 //! statement that waited for the row's lock checks its conditions again when it has it.
 
 /// The channel on which a holder that resigns notifies the waiting candidates. The payload is the shard.

@@ -28,7 +28,7 @@ where
     T: Send,
     F: Future<Output = Result<T, ReservationError>>,
 {
-    let no_thread = |error| unavailable(format!("no thread for it: {error}"));
+    let no_thread = |error| unavailable(format!("could not start the runtime thread: {error}"));
     let runtime = &runtime().map_err(no_thread)?.1;
     if Handle::try_current().is_err() {
         return runtime.block_on(make());

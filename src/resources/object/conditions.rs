@@ -111,7 +111,7 @@ fn no_version() -> UpdateVersion {
 
 /// How many bytes of a store's `Debug` text are looked at. Stores in memory would print all that they hold.
 const LOOK: usize = 4096;
-/// How often a store is asked at the most: some have counters in their `Debug` text, and some give no clear answer.
+/// How often a store is probed at most: some have counters in their `Debug` text, and some give no clear answer.
 const MOST_CHECKS: u32 = 64;
 /// How many stores are remembered. Some programs make a new one for each call.
 const MOST_STORES: usize = 1024;

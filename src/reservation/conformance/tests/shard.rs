@@ -228,7 +228,7 @@ impl Client {
 }
 
 impl Reservation for Client {
-    fn campaign(&mut self, patience: Duration) -> Result<(), ReservationError> {
+    fn campaign(&mut self, timeout: Duration) -> Result<(), ReservationError> {
         if self.is(Fault::LosesCampaigns) {
             return Err(ReservationError::Lost);
         }
@@ -238,9 +238,9 @@ impl Reservation for Client {
         if self.is(Fault::RefusesTheLostForEver) && self.ever_lost {
             return Err(ReservationError::Lost);
         }
-        let patience = match self.shard.fault {
-            Fault::WaitsTooLong => patience + SLACK + TERM,
-            _ => patience,
+        let timeout = match self.shard.fault {
+            Fault::WaitsTooLong => timeout + SLACK + TERM,
+            _ => timeout,
         };
         let started = Instant::now();
         loop {
@@ -256,7 +256,7 @@ impl Reservation for Client {
                 return Ok(());
             }
             drop(state);
-            if started.elapsed() >= patience {
+            if started.elapsed() >= timeout {
                 return Err(match self.shard.fault {
                     Fault::UnavailableWhenHeld => ReservationError::Unavailable {
                         reason: "timed out".to_owned(),

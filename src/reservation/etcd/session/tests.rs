@@ -26,12 +26,12 @@ fn a_mark_is_what_this_crate_writes_and_nothing_else() {
 fn what_the_server_says_is_told_apart_by_what_helps() {
     const UNAVAILABLE: i32 = 14;
     for code in [UNAVAILABLE, NOT_FOUND] {
-        let meant = meaning(code, "said");
+        let meant = classify(code, "said");
         assert!(matches!(&meant, Fault::Passing(_)), "{code}: {meant:?}");
     }
     let reason = || "etcd: said".to_owned();
     for code in [INVALID_ARGUMENT, PERMISSION_DENIED, UNIMPLEMENTED] {
-        let meant = meaning(code, "said");
+        let meant = classify(code, "said");
         let unavailable = unavailable(reason());
         assert!(
             matches!(&meant, Fault::Final(error) if *error == unavailable),
@@ -47,10 +47,10 @@ fn what_the_server_says_is_told_apart_by_what_helps() {
             "etcdserver: revision of auth store is old",
         ),
     ] {
-        let meant = meaning(code, text);
+        let meant = classify(code, text);
         assert!(matches!(&meant, Fault::Passing(_)), "{text}: {meant:?}");
     }
-    let meant = meaning(
+    let meant = classify(
         RESOURCE_EXHAUSTED,
         "etcdserver: mvcc: database space exceeded",
     );
@@ -74,7 +74,7 @@ fn one_server_after_the_other_is_asked_and_a_majority_of_them_in_time() {
     assert_eq!(session.attempt_limit(limit), Duration::from_secs(1));
     let mut next = || {
         session.disconnect();
-        session.knows.server
+        session.state.server
     };
     assert_eq!([next(), next(), next(), next(), next()], [1, 2, 3, 4, 0]);
     session.endpoints.truncate(1);
