@@ -34,7 +34,7 @@ const LONGEST_LIFE: Duration = Duration::from_millis(30);
 /// One process in so many is killed before its first grant.
 const EARLY: u32 = 8;
 /// The time that a process has for its first grant, besides a term.
-const PATIENCE: Duration = Duration::from_secs(20);
+const FIRST_GRANT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Kills and restarts, and prints a report; `Ok(true)` if nothing was violated.
 ///
@@ -58,7 +58,7 @@ fn lives(args: &Args, seed: u64, shard: &Path) -> io::Result<Report> {
     let mut random = SmallRng::seed_from_u64(seed);
     let mut ledger = Ledger::default();
     let program = env::current_exe()?;
-    let patience = PATIENCE + 2 * args.shard.reservation.term();
+    let timeout = FIRST_GRANT_TIMEOUT + 2 * args.shard.reservation.term();
     let started = Instant::now();
     let limit = args.seconds.map(Duration::from_secs);
     for _ in 0..args.rounds {
@@ -68,13 +68,13 @@ fn lives(args: &Args, seed: u64, shard: &Path) -> io::Result<Report> {
         } else {
             End::KillAfterGrant(after)
         };
-        ledger.live(&mut child_command(&program, args, shard), end, patience)?;
+        ledger.live(&mut child_command(&program, args, shard), end, timeout)?;
         if !ledger.is_clean() || limit.is_some_and(|limit| started.elapsed() >= limit) {
             break;
         }
     }
     let end = End::Ask(LONGEST_LIFE);
-    ledger.live(&mut child_command(&program, args, shard), end, patience)?;
+    ledger.live(&mut child_command(&program, args, shard), end, timeout)?;
     Ok(Report::new(args, seed, ledger, started.elapsed()))
 }
 

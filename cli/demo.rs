@@ -6,13 +6,18 @@
 //! and the ending is judged by the balance of the account and by the results of the calls.
 //!
 //! ```text
-//! account.rs    the account: in memory, in SQLite, in PostgreSQL
+//! account.rs    the interface of an account; memory.rs, sqlite.rs and postgres.rs implement it
 //! args.rs       the options, which only the feature `cli` has
 //! ```
 
 mod account;
 #[cfg(feature = "cli")]
 mod args;
+mod memory;
+#[cfg(feature = "cli")]
+mod postgres;
+#[cfg(feature = "cli")]
+mod sqlite;
 
 use std::io::{self, Write};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
@@ -23,14 +28,14 @@ use anstyle::{AnsiColor, Style};
 use tenure::resources::ResourceError;
 use tenure::{AcquireError, FencingToken, LockManager, OwnerId, StaleToken};
 
-use self::account::{Access, Account, Failure};
+use self::account::{Access, Account, Failure, KEY, OPENING_BALANCE};
 #[cfg(feature = "cli")]
 pub(crate) use self::args::Args;
+#[cfg(feature = "cli")]
+use self::args::Resource;
 
-const KEY: &str = "account/7";
 const A: OwnerId = OwnerId(1);
 const B: OwnerId = OwnerId(2);
-const OPENING_BALANCE: u64 = 100;
 const A_ADDS: u64 = 10;
 const B_ADDS: u64 = 25;
 /// Long enough to follow the story as it is printed, and for a busy machine to schedule both threads within it.
@@ -39,7 +44,7 @@ const TTL: Duration = Duration::from_millis(300);
 const PAUSE: Duration = Duration::from_millis(700);
 const RETRY: Duration = Duration::from_millis(10);
 /// No part of the story takes nearly that long. A thread that has waited for it gives up, with an error.
-const PATIENCE: Duration = Duration::from_secs(10);
+const TIMEOUT: Duration = Duration::from_secs(10);
 
 const PLAIN: Style = Style::new();
 const BOLD: Style = Style::new().bold();
@@ -91,10 +96,14 @@ struct AfterPause {
 #[cfg(feature = "cli")]
 pub(crate) fn run(args: &Args, out: &mut impl Write) -> io::Result<bool> {
     let database = args.database();
-    run_on(
-        |fenced| account::open(args.resource, &database, fenced),
-        out,
-    )
+    let open = |fenced| -> Result<Box<dyn Account>, Failure> {
+        Ok(match args.resource {
+            Resource::Memory => memory::open(fenced),
+            Resource::Sqlite => Box::new(sqlite::Database::create(fenced)?),
+            Resource::Postgres => Box::new(postgres::Schema::create(&database, fenced)?),
+        })
+    };
+    run_on(open, out)
 }
 
 /// Tells the story twice, of an account in memory; `Ok(true)` if both endings are as they should be.
@@ -104,7 +113,7 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> io::Result<bool> {
 /// The errors of writing to `out`.
 #[cfg(not(feature = "cli"))]
 pub(crate) fn run(out: &mut impl Write) -> io::Result<bool> {
-    run_on(|fenced| Ok(account::in_memory(fenced)), out)
+    run_on(|fenced| Ok(memory::open(fenced)), out)
 }
 
 fn run_on(
@@ -120,8 +129,8 @@ fn run_on(
         TTL.as_millis()
     )?;
     // The first account is closed before the second is opened: both have the same name in a database.
-    let lost = tell(&manager, &*open(false)?, false, out)?;
-    let saved = tell(&manager, &*open(true)?, true, out)?;
+    let lost = run_scenario(&manager, &*open(false)?, false, out)?;
+    let saved = run_scenario(&manager, &*open(true)?, true, out)?;
     let good = lost && saved;
     writeln!(out)?;
     if good {
@@ -139,8 +148,8 @@ fn run_on(
     Ok(good)
 }
 
-/// One telling; `Ok(true)` if it ended as this kind of account should make it end.
-fn tell(
+/// One run; `Ok(true)` if it ended as this kind of account should make it end.
+fn run_scenario(
     manager: &LockManager,
     account: &dyn Account,
     fenced: bool,
@@ -212,7 +221,7 @@ fn run_a(
     thread::sleep(PAUSE);
     // On a machine so busy that B is not done yet, the pause simply lasts longer.
     may_wake
-        .recv_timeout(PATIENCE)
+        .recv_timeout(TIMEOUT)
         .map_err(|_| "B never finished")?;
     let lease_was_live = lease.is_live();
     log.write(DIM, "wakes up, and does what it was about to do");
@@ -266,7 +275,7 @@ fn run_b(
     b_is_done: &Sender<()>,
 ) -> Result<FencingToken, Failure> {
     may_start
-        .recv_timeout(PATIENCE)
+        .recv_timeout(TIMEOUT)
         .map_err(|_| "A never got its lease")?;
     let asked = Instant::now();
     let mut logged = false;
@@ -275,7 +284,7 @@ fn run_b(
             Ok(lease) => break lease,
             Err(AcquireError::Held {
                 token, remaining, ..
-            }) if asked.elapsed() < PATIENCE => {
+            }) if asked.elapsed() < TIMEOUT => {
                 if !logged {
                     let left = remaining.as_millis();
                     log.write(
@@ -314,7 +323,7 @@ fn run_b(
 fn print_timeline(timeline: &Receiver<Line>, out: &mut impl Write) -> io::Result<()> {
     let begin = Instant::now();
     loop {
-        let line = match timeline.recv_timeout(2 * PATIENCE) {
+        let line = match timeline.recv_timeout(2 * TIMEOUT) {
             Ok(line) => line,
             Err(RecvTimeoutError::Disconnected | RecvTimeoutError::Timeout) => return Ok(()),
         };

@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! args.rs         options and their limits
-//! run.rs          the phases of a run: fill, churn, drain; the monitor with its progress bar
+//! run.rs          the phases of a run: fill, churn, drain; the monitor
+//! progress.rs     the progress bar
 //! worker.rs       one thread of the churn: acquires, works, pauses, crashes
 //! holding.rs      one lease in a worker's hands: every answer about it is checked here
 //! key.rs          the words that all threads share about one key, and that the checks compare
@@ -11,7 +12,7 @@
 //! tally.rs        the counts of one worker, and the violations that it saw
 //! report.rs       the figures at the end, as a table or as JSON
 //! lateness.rs     whether the manager acted on expiries in time, second by second
-//! schedule.rs     the time for which the manager's driver waited for a processor
+//! schedule.rs     the time for which the manager's driver waited for a CPU
 //! memory.rs       resident memory, where the system tells it
 //! remote.rs       `--server`: the clients of a lock server
 //! spike.rs        `--spike`: many leases at once and few again, and how much memory is given back
@@ -22,11 +23,14 @@
 //! ```text
 //! modes/          the ways of holding a key, and how a run of one goes
 //! tasks.rs        where workers run: threads, or tasks of two runtimes
+//! state.rs        the state that these workers share
 //! waiting.rs      one wait, with a waker that counts
-//! watchdog.rs     the list of waiters; cancels many at once, and finds those that were forgotten
+//! waiters.rs      the list of waiters
+//! watchdog.rs     cancels many waits at once, and finds lost wake-ups
 //! queue.rs        tickets, which tell the order of arrival
 //! lock_modes.rs   which modes go together, written out by hand
 //! occupancy.rs    which leases of a key were live at the same time
+//! latencies.rs    histograms of latencies by operation, for a soak
 //! soak/           `--soak`: all modes for a long time, with samples of memory and latencies
 //! ```
 //!
@@ -37,23 +41,26 @@
 mod args;
 mod holding;
 mod key;
+mod latencies;
 mod lateness;
 mod lock_modes;
 mod long_leases;
 mod memory;
 mod modes;
 mod occupancy;
+mod progress;
 mod queue;
 mod remote;
 pub(crate) mod report;
-
 mod resource;
 mod run;
 mod schedule;
 mod soak;
 mod spike;
+mod state;
 mod tally;
 mod tasks;
+mod waiters;
 mod waiting;
 mod watchdog;
 mod worker;

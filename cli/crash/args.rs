@@ -15,7 +15,7 @@ pub(crate) const CHILD: &str = "crash-child";
 /// Meanwhile its table grows and shrinks.
 ///
 /// Checked: the tokens of each key strictly rise over all processes; each process begins above every token of those
-/// before it; each process grants; and none ends by itself. The last process is asked to end.
+/// before it; each process grants; and none exits unexpectedly. The last process shuts down gracefully.
 ///
 /// Exit code 0 if nothing was violated, 1 if anything was, 2 for bad arguments.
 #[derive(Debug, clap::Args)]

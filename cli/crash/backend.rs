@@ -11,7 +11,7 @@ use super::args::{Kind, Shard};
 use crate::secrets::parse_postgres;
 
 /// A server that has not answered by then counts as down.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Builds it, without waiting for the authority.
 pub(super) fn manager(shard: &Shard) -> Result<LockManager, Box<dyn Error>> {
@@ -19,7 +19,7 @@ pub(super) fn manager(shard: &Shard) -> Result<LockManager, Box<dyn Error>> {
     loop {
         match build(shard) {
             // With so short a term, a server on a busy machine is slow to answer.
-            Err(_) if shard.reservation.needs_server() && started.elapsed() < PATIENCE => {
+            Err(_) if shard.reservation.needs_server() && started.elapsed() < CONNECT_TIMEOUT => {
                 thread::sleep(Duration::from_millis(20));
             }
             built => return built,

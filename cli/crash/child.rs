@@ -69,7 +69,7 @@ fn grant_some(
     let mut turns = 0;
     while !over.load(Ordering::Relaxed) {
         turns += 1;
-        let size = |leases| say(&format!("crowd {leases} {}\n", locks.stats().buckets));
+        let size = |leases| print_line(&format!("crowd {leases} {}\n", locks.stats().buckets));
         if turns == CROWDED && !crowd.is_empty() {
             size(0)?;
             take(locks, thread + 1, crowd.clone(), &mut crowding)?;
@@ -95,7 +95,7 @@ fn grant_some(
         };
         line.clear();
         let _ = writeln!(line, "grant {key} {}", lease.token());
-        say(&line)?;
+        print_line(&line)?;
         // This fails if the authority has ended meanwhile.
         let _ = lease.release();
     }
@@ -109,13 +109,13 @@ fn take<'m>(
     keys: Range<u64>,
     taken: &mut Vec<Lease<'m>>,
 ) -> io::Result<()> {
-    let mut patience = 100;
+    let mut retries = 100;
     for key in keys {
         loop {
             match locks.try_acquire(key, owner, TTL) {
                 Ok(lease) => taken.push(lease),
-                Err(AcquireError::TokensNotReserved { .. }) if patience > 0 => {
-                    patience -= 1;
+                Err(AcquireError::TokensNotReserved { .. }) if retries > 0 => {
+                    retries -= 1;
                     thread::sleep(Duration::from_micros(20));
                     continue;
                 }
@@ -141,7 +141,7 @@ pub(crate) fn begin(locks: &LockManager) -> io::Result<()> {
             break;
         };
         if let Some(block) = standing.block {
-            return say(&format!("block {} {}\n", block.first(), block.last()));
+            return print_line(&format!("block {} {}\n", block.first(), block.last()));
         }
         // The authority was lost again.
         thread::sleep(Duration::from_millis(1));
@@ -149,7 +149,7 @@ pub(crate) fn begin(locks: &LockManager) -> io::Result<()> {
     Ok(())
 }
 
-fn say(line: &str) -> io::Result<()> {
+fn print_line(line: &str) -> io::Result<()> {
     let mut out = io::stdout().lock();
     out.write_all(line.as_bytes())?;
     out.flush()

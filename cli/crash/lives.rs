@@ -35,7 +35,7 @@ pub(crate) struct Ledger {
     pub(crate) grants: u64,
     /// Lives that ended before a grant.
     pub(crate) barren_lives: u64,
-    /// Lines that a kill cut off.
+    /// Lines that a kill truncated.
     pub(crate) torn_lines: u64,
     pub(crate) token_regressions: u64,
     pub(crate) unexpected_errors: u64,
@@ -59,12 +59,12 @@ impl Ledger {
 
     /// Starts a process and ends it. All of its output is in the ledger when this returns.
     ///
-    /// `patience` is the time that the process has for its first grant.
+    /// `timeout` is the time that the process has for its first grant.
     pub(crate) fn live(
         &mut self,
         command: &mut Command,
         end: End,
-        patience: Duration,
+        timeout: Duration,
     ) -> io::Result<()> {
         self.lives += 1;
         self.begun = false;
@@ -77,8 +77,8 @@ impl Ledger {
         let out = child.stdout.take().ok_or(io::ErrorKind::BrokenPipe)?;
         let (granted, first_grant) = mpsc::channel();
         let ended = thread::scope(|scope| {
-            let reader = scope.spawn(|| self.listen(out, granted));
-            let ended = finish(&mut child, end, patience, &first_grant);
+            let reader = scope.spawn(|| self.read_output(out, granted));
+            let ended = finish(&mut child, end, timeout, &first_grant);
             if ended.is_err() {
                 let _ = child.kill();
                 let _ = child.wait();
@@ -106,7 +106,7 @@ impl Ledger {
     }
 
     /// Reads the output of a process to its end. Returns the time of the first grant.
-    fn listen(
+    fn read_output(
         &mut self,
         out: ChildStdout,
         granted: mpsc::Sender<()>,
@@ -128,7 +128,7 @@ impl Ledger {
         Ok(first)
     }
 
-    /// Checks a line. It has its line break, unless the kill cut it off.
+    /// Checks a line. It has its line break, unless the kill truncated it.
     pub(crate) fn hear(&mut self, line: &[u8]) {
         let Some(line) = line.strip_suffix(b"\n") else {
             self.torn_lines += 1;
@@ -152,7 +152,7 @@ impl Ledger {
             _ if !line.contains("grant") && !line.contains("block") => {}
             _ => {
                 self.unexpected_errors += 1;
-                self.detail(|life| format!("life {life} said {line:?}"));
+                self.detail(|life| format!("life {life} printed {line:?}"));
             }
         }
     }
@@ -197,14 +197,14 @@ impl Ledger {
 }
 
 enum Ended {
-    AsMeant,
+    AsExpected,
     Badly(String),
 }
 
 fn finish(
     child: &mut Child,
     end: End,
-    patience: Duration,
+    timeout: Duration,
     granted: &mpsc::Receiver<()>,
 ) -> io::Result<Ended> {
     // Its input stays open until the process is asked to end. If the parent dies, the input closes and the process
@@ -216,7 +216,7 @@ fn finish(
             Ok(())
         }
         End::KillAfterGrant(after) | End::Ask(after) => {
-            let waited = granted.recv_timeout(patience);
+            let waited = granted.recv_timeout(timeout);
             thread::sleep(after);
             waited
         }
@@ -230,9 +230,11 @@ fn finish(
     let status = child.wait()?;
     Ok(match waited {
         Err(mpsc::RecvTimeoutError::Timeout) => {
-            Ended::Badly(format!("granted nothing within {patience:?}"))
+            Ended::Badly(format!("granted nothing within {timeout:?}"))
         }
-        Ok(()) if status.success() == asked && status.code().is_some() == asked => Ended::AsMeant,
-        _ => Ended::Badly(format!("ended by itself: {status}")),
+        Ok(()) if status.success() == asked && status.code().is_some() == asked => {
+            Ended::AsExpected
+        }
+        _ => Ended::Badly(format!("exited unexpectedly: {status}")),
     })
 }

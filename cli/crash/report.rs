@@ -34,7 +34,7 @@ pub(super) struct Report {
     kills_before_a_grant: u64,
     /// Leases granted by all processes.
     grants: u64,
-    /// Lines that a kill cut off. They are not checked.
+    /// Lines that a kill truncated. They are not checked.
     torn_lines: u64,
     /// Tokens that were reserved and never granted, on average from one process to the next.
     tokens_skipped_mean: f64,
@@ -118,14 +118,11 @@ impl Report {
             self.seconds,
         )?;
         writeln!(out, "{}", self.work())?;
-        let mut checks = table(&["what must not happen", ""]);
+        let mut checks = table(&["violation", ""]);
+        checks.add_row(["token regression", &self.token_regressions.to_string()]);
+        checks.add_row(["unexpected error", &self.unexpected_errors.to_string()]);
         checks.add_row([
-            "a token that did not rise",
-            &self.token_regressions.to_string(),
-        ]);
-        checks.add_row(["an unexpected error", &self.unexpected_errors.to_string()]);
-        checks.add_row([
-            "a life that did not say its block",
+            "a life that did not print its block",
             &self.unbegun_lives.to_string(),
         ]);
         writeln!(out, "{checks}")?;

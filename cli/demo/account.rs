@@ -1,10 +1,4 @@
-//! The account: in memory, in an SQLite file, or in PostgreSQL; with and without a fence in front of it.
-
-mod memory;
-#[cfg(feature = "cli")]
-mod postgres;
-#[cfg(feature = "cli")]
-mod sqlite;
+//! The interface of an account, with or without a fence in front of it.
 
 use std::error::Error;
 use std::io;
@@ -12,16 +6,15 @@ use std::io;
 use tenure::FencingToken;
 use tenure::resources::ResourceError;
 
-pub(super) use self::memory::in_memory;
-#[cfg(feature = "cli")]
-use super::args::Resource;
+pub(super) const KEY: &str = "account/7";
+pub(super) const OPENING_BALANCE: u64 = 100;
 
 /// An error that is no part of the story. It ends the story with exit code 1.
 pub(super) type Failure = Box<dyn Error + Send + Sync>;
 /// The answer of an account. A stale token is part of the story, every other error ends it.
 pub(super) type Answer<T> = Result<T, ResourceError<io::Error>>;
 
-/// One account for one telling.
+/// One account for one run.
 pub(super) trait Account {
     /// The SQL statement that writes, if the account is in a database.
     fn statement(&self) -> Option<&'static str> {
@@ -47,28 +40,14 @@ pub(super) trait Access: Send {
     fn write(&mut self, token: FencingToken, new: u64) -> Answer<()>;
 }
 
-/// Opens an account with its first balance. `database` is the connection string of PostgreSQL, and unused elsewhere.
 #[cfg(feature = "cli")]
-pub(super) fn open(
-    resource: Resource,
-    database: &str,
-    fenced: bool,
-) -> Result<Box<dyn Account>, Failure> {
-    Ok(match resource {
-        Resource::Memory => in_memory(fenced),
-        Resource::Sqlite => Box::new(sqlite::Database::create(fenced)?),
-        Resource::Postgres => Box::new(postgres::Schema::create(database, fenced)?),
-    })
-}
-
-#[cfg(feature = "cli")]
-fn failed(error: impl Into<Failure>) -> ResourceError<io::Error> {
+pub(super) fn failed(error: impl Into<Failure>) -> ResourceError<io::Error> {
     ResourceError::Failed(io::Error::other(error))
 }
 
 /// The same answer, with the database's error turned into one for the user.
 #[cfg(feature = "cli")]
-fn convert<E: Error>(
+pub(super) fn convert<E: Error>(
     error: ResourceError<E>,
     describe: impl FnOnce(E) -> Failure,
 ) -> ResourceError<io::Error> {

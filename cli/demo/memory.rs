@@ -5,11 +5,10 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tenure::{Fenced, FencingToken};
 
-use super::super::OPENING_BALANCE;
-use super::{Access, Account, Answer, Failure};
+use super::account::{Access, Account, Answer, Failure, OPENING_BALANCE};
 
 /// Opens an account with its first balance.
-pub(in super::super) fn in_memory(fenced: bool) -> Box<dyn Account> {
+pub(super) fn open(fenced: bool) -> Box<dyn Account> {
     if fenced {
         Box::new(Arc::new(Fenced::new(OPENING_BALANCE)))
     } else {

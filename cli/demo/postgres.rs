@@ -8,15 +8,14 @@ use tenure::resources::postgres;
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, NoTls};
 
-use super::super::{KEY, OPENING_BALANCE};
-use super::{Access, Account, Answer, Failure, convert, failed};
+use super::account::{Access, Account, Answer, Failure, KEY, OPENING_BALANCE, convert, failed};
 use crate::secrets::parse_postgres;
 
 const OPEN: &str = "INSERT INTO fenced_values (key, value, fence) VALUES ($1, $2, 0)";
 const PLAIN_READ: &str = "SELECT value FROM fenced_values WHERE key = $1";
 const PLAIN_WRITE: &str = "UPDATE fenced_values SET value = $2 WHERE key = $1";
 
-/// A schema for one telling, so that none of the user's tables is touched.
+/// A schema for one run, so that none of the user's tables is touched.
 pub(super) struct Schema {
     fenced: bool,
     server: String,

@@ -7,8 +7,7 @@ use tempfile::TempDir;
 use tenure::FencingToken;
 use tenure::resources::sqlite;
 
-use super::super::{KEY, OPENING_BALANCE};
-use super::{Access, Account, Answer, Failure, convert, failed};
+use super::account::{Access, Account, Answer, Failure, KEY, OPENING_BALANCE, convert, failed};
 
 const OPEN: &str = "INSERT INTO fenced_values (key, value, fence) VALUES (?1, ?2, 0)";
 const PLAIN_READ: &str = "SELECT value FROM fenced_values WHERE key = ?1";

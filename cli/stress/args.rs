@@ -27,8 +27,8 @@ const MAX_LEASES: u32 = 1 << 24;
 /// Workers acquire random keys, read and write a resource under the lease, and renew, release,
 /// pause past the TTL, or crash (forget the guard). Now and then one revokes another's lease.
 /// Checked, at every step and at the end: at most one live lease for a key; tokens that only rise;
-/// no lease over before its time; none alive after it; no accepted write lost; every lease
-/// accounted for; expiry acted on in time; and nothing left at the end.
+/// no early expiry; no lease live past its deadline; no accepted write lost; every lease
+/// accounted for; bounded expiry lag; and no leaks.
 ///
 /// With more than 65,536 keys, every key is first acquired under a long lease, so that --keys
 /// leases are held at once. Then 65,536 of the keys go through all of the above. The others
@@ -36,16 +36,16 @@ const MAX_LEASES: u32 = 1 << 24;
 ///
 /// With --mode, workers wait for their keys, in one of the ways in which a key can be held. Many
 /// waits are cancelled: at a random moment, or half of them at once. Checked besides: leases of one
-/// key coexist only if their modes allow it; keys are granted in the order of arrival; no waiter is
-/// forgotten, or woken twice; and a cancelled wait leaves no lease behind. With --mode transactions, workers lock
-/// several keys and often close a circle of waits, which the manager must break.
+/// key coexist only if their modes allow it; keys are granted in FIFO order; no wake-up is
+/// lost or repeated; and a cancelled wait leaves no lease behind. With --mode transactions, workers lock
+/// several keys and often deadlock, which the manager must detect.
 ///
 /// With --soak, all modes run at once for a long time, on threads and on both runtimes, beside waves of
 /// plain leases on keys that never come back. Memory and latencies are sampled each second. With
 /// --spike, the number of leases rises to --keys and falls to 1,000, twice, and memory is reported at
 /// each stage.
 ///
-/// Figures of speed and latency need a release build (cargo run --release).
+/// Throughput and latency figures need a release build (cargo run --release).
 ///
 /// Exit code 0 if nothing was violated, 1 if anything was, 2 for bad arguments.
 #[expect(
@@ -103,7 +103,7 @@ pub(crate) struct Args {
     #[arg(long)]
     pub(super) seed: Option<u64>,
 
-    /// Lease length, up to 60s: a number and ns, us, ms, s, m, h or d (a bare number is milliseconds)
+    /// Lease TTL, up to 60s: a number and ns, us, ms, s, m, h or d (a bare number is milliseconds)
     #[arg(long, default_value = "20ms", value_parser = parse_ttl)]
     pub(super) ttl: Duration,
 
@@ -170,6 +170,17 @@ pub(super) enum Kind {
     Memory,
     /// In a database file in a temporary directory
     Sqlite,
+}
+
+/// The settings of one worker.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct WorkerConfig {
+    pub(super) index: u32,
+    pub(super) workers: u32,
+    pub(super) seed: u64,
+    pub(super) pause: Duration,
+    /// Visits between two looks at the clock for the end of a slice.
+    pub(super) batch: u32,
 }
 
 /// Waiting workers for each of `--threads`.

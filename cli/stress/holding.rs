@@ -70,6 +70,11 @@ impl Setup {
         }
     }
 
+    /// Sleeps for a tick, and records how late the thread and the driver were.
+    pub(super) fn sample_lateness(&self) {
+        self.lateness.sample(&self.manager, &self.driver);
+    }
+
     /// Reads both clocks, before a call.
     pub(super) fn ask(&self) -> Asked {
         Asked {

@@ -43,7 +43,7 @@ pub(super) struct Before {
 
 /// One thread's passage through the critical section of a key.
 #[derive(Debug)]
-pub(super) struct Passage {
+pub(super) struct Section {
     token: FencingToken,
     /// The plain and the atomic counter, if they differ and must not.
     pub(super) miscount: Option<(u64, u64)>,
@@ -189,10 +189,10 @@ impl KeyCheck {
     /// them lapsed and spoilt the plain counter, the first holder that was alone afterwards has put it
     /// right. A thread is alone for certain if no other was inside at its entry, and none entered until
     /// the counters were read.
-    pub(super) fn enter(&self, token: FencingToken) -> Passage {
+    pub(super) fn enter(&self, token: FencingToken) -> Section {
         self.entered.fetch_max(token.get(), SeqCst);
         let inside = self.inside.fetch_add(1 << 32 | 1, SeqCst);
-        let mut passage = Passage {
+        let mut passage = Section {
             token,
             miscount: None,
         };
@@ -233,7 +233,7 @@ impl KeyCheck {
     /// that one was granted while ours was live.
     pub(super) fn exit(
         &self,
-        passage: &Passage,
+        passage: &Section,
         is_live: impl FnOnce() -> bool,
     ) -> (bool, Option<u64>) {
         let entered = self.entered.load(SeqCst);

@@ -13,7 +13,7 @@ const DIGITS: u8 = 2;
 
 /// A kind of operation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::stress) enum Kind {
+pub(super) enum Kind {
     /// `try_acquire` of a free key. The figure includes two readings of the clock, as do the next two.
     TryAcquire,
     /// Renewal of a plain lease.
@@ -52,7 +52,7 @@ pub(super) type Each<T> = [T; KINDS.len()];
 
 /// The latencies since they were last read.
 #[derive(Debug)]
-pub(in crate::stress) struct Latencies {
+pub(super) struct Latencies {
     recent: Each<Mutex<Histogram<u64>>>,
 }
 
@@ -92,7 +92,7 @@ impl Latencies {
         }
     }
 
-    pub(in crate::stress) fn record(&self, kind: Kind, time: Duration) {
+    pub(super) fn record(&self, kind: Kind, time: Duration) {
         let nanos = u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         let mut recent = self.recent[kind as usize].lock();
         recent.saturating_record(nanos.max(1));

@@ -1,9 +1,9 @@
 //! Whether the manager acted on expiries in time, judged second by second.
 //!
-//! An expiry can't be more punctual than the timers of the machine, nor than the driver gets a processor. So threads
+//! An expiry can't be more punctual than the timers of the machine, nor than the driver gets a CPU. So threads
 //! sleep as the manager's driver does, and record how late they wake up.
 //!
-//! The greatest delay of the whole run would excuse every late expiry on a machine that once stood still. So each late
+//! The greatest delay of the whole run would excuse every late expiry on a machine that was once paused. So each late
 //! expiry is compared with the delays at about its time. The manager reports only its latest expiry so far, so an
 //! expiry that is less late than an earlier one is not judged.
 
@@ -13,14 +13,15 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use tenure::LockManager;
 
 use super::args::TICK;
-use super::holding::Setup;
+use super::schedule::DriverWaits;
 
 /// The greatest lag of an expiry, beyond the delays of the machine's timers in the whole run.
 const EXPIRY_LAG: Duration = TICK.saturating_mul(5);
 /// The greatest lag of an expiry, beyond the delays at about its time. It is longer, since a worker that loses its
-/// processor with a key's lock in hand keeps the driver waiting, and none of these timers.
+/// CPU with a key's lock in hand keeps the driver waiting, and none of these timers.
 const EXPIRY_LAG_THEN: Duration = TICK.saturating_mul(20);
 /// The length of a period.
 const PERIOD: Duration = Duration::from_secs(1);
@@ -75,12 +76,12 @@ impl Lateness {
     }
 
     /// Sleeps as the manager's driver does at its shortest, and records the delay.
-    pub(super) fn sample(&self, setup: &Setup) {
+    pub(super) fn sample(&self, manager: &LockManager, driver: &DriverWaits) {
         let asleep = Instant::now();
         thread::sleep(TICK);
         let lag = asleep.elapsed().saturating_sub(TICK);
-        self.timer(lag.max(setup.driver.since()));
-        self.beat(|| setup.manager.stats().max_expiry_lag);
+        self.timer(lag.max(driver.since()));
+        self.beat(|| manager.stats().max_expiry_lag);
     }
 
     /// Ends the period if it is time. `max_expiry_lag` asks the manager for its greatest lag so far.
@@ -177,7 +178,7 @@ mod tests {
         assert_eq!(judged(&far), Some(late));
         let far = [(100, 0), (1, 0), (1, 0), (1, 0), (1, 100), (1, 0)];
         assert_eq!(judged(&far), Some(late));
-        // An expiry is seconds late, after the machine stood still for as long.
+        // An expiry is seconds late, after the machine was paused for as long.
         let long = [(3000, 0), (1, 0), (1, 0), (1, 3000), (1, 0)];
         assert_eq!(judged(&long), None);
     }

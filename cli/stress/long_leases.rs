@@ -11,10 +11,10 @@ use rand::Rng;
 use rand::rngs::SmallRng;
 use tenure::{AcquireError, FencingToken, LockManager, OwnerId};
 
+use super::args::WorkerConfig;
 use super::key::KeyCheck;
-use super::run::Progress;
+use super::progress::Progress;
 use super::tally::{Tally, Violation};
-use super::worker::WorkerConfig;
 
 /// One acquisition in so many is timed while the table fills. Two clock readings for each would slow it down.
 const TIMED_EVERY: u32 = 16;

@@ -45,7 +45,7 @@ struct Interval {
 /// The interval of a lease that has begun and not ended.
 #[derive(Debug)]
 #[must_use = "an interval that never ends makes the log grow"]
-pub(super) struct Stay(Interval);
+pub(super) struct OpenInterval(Interval);
 
 /// The other leases that were live during a finished interval.
 #[derive(Debug, PartialEq, Eq)]
@@ -64,12 +64,12 @@ impl Occupancy {
     }
 
     /// To be called once a grant has returned.
-    pub(super) fn enter(&self, mode: Mode, token: FencingToken) -> Stay {
+    pub(super) fn enter(&self, mode: Mode, token: FencingToken) -> OpenInterval {
         let mut log = self.log.lock();
         // Under the lock: a thread that prunes the log must see every interval that has its stamp.
         let begin = self.stamp();
         log.open.push(begin);
-        Stay(Interval {
+        OpenInterval(Interval {
             begin,
             end: 0,
             mode,
@@ -78,11 +78,15 @@ impl Occupancy {
     }
 
     /// Asks whether the lease is live; if so, its interval reaches up to the question.
-    pub(super) fn confirm(&self, stay: &mut Stay, is_live: impl FnOnce() -> bool) -> bool {
+    pub(super) fn confirm(
+        &self,
+        interval: &mut OpenInterval,
+        is_live: impl FnOnce() -> bool,
+    ) -> bool {
         let stamp = self.stamp();
         let live = is_live();
         if live {
-            stay.0.end = stamp;
+            interval.0.end = stamp;
         }
         live
     }
@@ -90,8 +94,8 @@ impl Occupancy {
     /// Ends an interval, and compares it with those that ended before. (If two overlap, the one that ends
     /// later finds it.)
     #[expect(clippy::needless_pass_by_value, reason = "an interval ends once")]
-    pub(super) fn leave(&self, stay: Stay) -> Overlap {
-        let Stay(interval) = stay;
+    pub(super) fn leave(&self, interval: OpenInterval) -> Overlap {
+        let OpenInterval(interval) = interval;
         let mut log = self.log.lock();
         if let Some(at) = log.open.iter().position(|&begin| begin == interval.begin) {
             log.open.swap_remove(at);
@@ -148,21 +152,21 @@ mod tests {
     use super::*;
 
     /// A lease that is live when asked, with a token.
-    fn enter(key: &Occupancy, mode: Mode, token: u64) -> Stay {
+    fn enter(key: &Occupancy, mode: Mode, token: u64) -> OpenInterval {
         key.enter(mode, FencingToken::new(token).expect("above zero"))
     }
 
-    fn leave(key: &Occupancy, mut stay: Stay) -> Overlap {
-        key.confirm(&mut stay, || true);
-        key.leave(stay)
+    fn leave(key: &Occupancy, mut interval: OpenInterval) -> Overlap {
+        key.confirm(&mut interval, || true);
+        key.leave(interval)
     }
 
     #[test]
     fn one_after_the_other_is_no_company() {
         let key = Occupancy::default();
         for token in 1..4 {
-            let stay = enter(&key, Mode::Exclusive, token);
-            assert_eq!(leave(&key, stay), Overlap::Alone);
+            let interval = enter(&key, Mode::Exclusive, token);
+            assert_eq!(leave(&key, interval), Overlap::Alone);
         }
         assert!(
             key.log.lock().past.is_empty(),
@@ -206,8 +210,11 @@ mod tests {
     fn one_permit_too_many_is_seen() {
         let key = Occupancy::default();
         let permit = Mode::Permit { of: 2 };
-        let stays: Vec<Stay> = (1..4).map(|token| enter(&key, permit, token)).collect();
-        let overlap: Vec<Overlap> = stays.into_iter().map(|stay| leave(&key, stay)).collect();
+        let intervals: Vec<OpenInterval> = (1..4).map(|token| enter(&key, permit, token)).collect();
+        let overlap: Vec<Overlap> = intervals
+            .into_iter()
+            .map(|interval| leave(&key, interval))
+            .collect();
         assert_eq!(overlap[..2], [Overlap::Alone, Overlap::Allowed]);
         assert!(matches!(overlap[2], Overlap::Forbidden(_)), "{overlap:?}");
     }

@@ -30,7 +30,7 @@ use serde::Serialize;
 use tenure::{Fenced, FencingToken};
 
 use self::client::Client;
-use super::Args;
+use super::args::Args;
 
 /// The scripts of the recipe, which `tenure serve` knows.
 const DELETE: &str = r#"if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) else return 0 end"#;

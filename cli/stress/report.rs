@@ -87,7 +87,7 @@ pub(super) struct Report {
     /// The longest time from a deadline to the moment when the manager acted on it, in milliseconds.
     max_expiry_lag_ms: f64,
     /// The machine's own delay in milliseconds: the most that a sleep of one tick was late, or that the manager's
-    /// driver waited for a processor.
+    /// driver waited for a CPU.
     timer_lag_ms: f64,
     /// The greatest lag of the manager's clock at a grant or a renewal, in milliseconds.
     clock_lag_ms: f64,
@@ -233,7 +233,7 @@ impl Report {
             table.add_row([name.to_owned(), value]);
         };
         row("leases granted", self.counts.grants.to_string());
-        row("  for each second", self.grants_per_s.to_string());
+        row("  per second", self.grants_per_s.to_string());
         row("refused, key held", self.counts.refusals.to_string());
         row("renewed", self.counts.renewals.to_string());
         row("released", self.counts.releases.to_string());
@@ -247,8 +247,11 @@ impl Report {
                 "waits counted to their grant",
                 self.counts.waited.to_string(),
             );
-            row("  wakes for each", format!("{:.3}", self.wakes_per_grant));
-            row("leases in overlap", self.counts.accompanied.to_string());
+            row(
+                "  wake-ups per wait",
+                format!("{:.3}", self.wakes_per_grant),
+            );
+            row("overlapping leases", self.counts.accompanied.to_string());
         }
         if self.mode == Some(Scenario::Transactions) {
             row("transactions committed", self.counts.commits.to_string());
@@ -275,7 +278,7 @@ impl Report {
     }
 
     fn checks(&self) -> Table {
-        let mut table = table(&["what must not happen", ""]);
+        let mut table = table(&["violation", ""]);
         let mut row = |name: &str, value: u64| {
             table.add_row([name.to_owned(), value.to_string()]);
         };
@@ -283,21 +286,21 @@ impl Report {
             "two live leases of one key",
             self.counts.exclusion_violations,
         );
-        row("a token that did not rise", self.counts.token_regressions);
-        row("a lease over before its time", self.counts.early_expiries);
-        row("a lease alive after its time", self.counts.resurrections);
-        row("an accepted write lost", self.lost_writes);
-        row("a lease that ended not once", self.unaccounted_leases);
-        row("a lease left over at the end", self.leaked_leases);
+        row("token regression", self.counts.token_regressions);
+        row("early expiry", self.counts.early_expiries);
+        row("lease live past its deadline", self.counts.resurrections);
+        row("lost write", self.lost_writes);
+        row("lease not ended exactly once", self.unaccounted_leases);
+        row("leaked lease", self.leaked_leases);
         if self.mode.is_some() {
-            row("a grant out of turn", self.counts.fifo_inversions);
-            row("a waiter that was forgotten", self.counts.lost_wakeups);
-            row("a waiter woken too often", self.counts.extra_wakes);
-            row("a lease or waiter without an owner", self.counts.ghosts);
+            row("FIFO inversion", self.counts.fifo_inversions);
+            row("lost wake-up", self.counts.lost_wakeups);
+            row("extra wake-up", self.counts.extra_wakes);
+            row("orphaned lease or waiter", self.counts.ghosts);
         }
-        row("an unexpected error", self.counts.unexpected_errors);
+        row("unexpected error", self.counts.unexpected_errors);
         table.add_row([
-            "expiry acted on late, at most".to_owned(),
+            "expiry lag, max".to_owned(),
             format!("{:.2} ms", self.max_expiry_lag_ms),
         ]);
         table

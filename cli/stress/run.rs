@@ -1,23 +1,24 @@
 //! The phases of a run: fill (if there are long leases), churn, drain; and the monitor beside them.
 
 use std::io;
+use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::Relaxed;
-use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
+use indicatif::ProgressBar;
 use tenure::LockManager;
 
-use super::args::{Args, TICK};
+use super::args::{Args, TICK, WorkerConfig};
 use super::holding::Setup;
 use super::key::KeyCheck;
 use super::long_leases::LongLeases;
 use super::memory::Memory;
+use super::progress::{Progress, progress_bar, rate};
 use super::report::{Measured, Report};
 use super::resource;
 use super::tally::{Tally, Violation};
-use super::worker::{Worker, WorkerConfig};
+use super::worker::Worker;
 
 /// The length of a sleep of the monitor: the same as the shortest sleep of the manager's driver.
 const BEAT: Duration = TICK;
@@ -29,35 +30,6 @@ const RESIZE: Duration = Duration::from_secs(60);
 const SETTLE: Duration = Duration::from_secs(10);
 /// The churn lasts at least so long, even if filling took all of `--seconds`.
 const MIN_CHURN: Duration = Duration::from_secs(2);
-
-/// The workers' counters for the progress bar.
-#[derive(Debug)]
-pub(super) struct Progress {
-    grants: Vec<AtomicU64>,
-}
-
-impl Progress {
-    /// Counters for so many workers.
-    pub(super) fn new(workers: u32) -> Self {
-        Self {
-            grants: (0..workers).map(|_| AtomicU64::new(0)).collect(),
-        }
-    }
-
-    /// Publishes one worker's counts.
-    pub(super) fn publish(&self, worker: u32, tally: &Tally) {
-        self.grants[worker as usize].store(tally.counts.grants, Relaxed);
-    }
-
-    /// The number of workers.
-    pub(super) fn workers(&self) -> u32 {
-        self.grants.len() as u32
-    }
-
-    fn grants(&self) -> u64 {
-        self.grants.iter().map(|grants| grants.load(Relaxed)).sum()
-    }
-}
 
 /// Runs the whole test.
 ///
@@ -144,7 +116,7 @@ fn sampled(setup: &Setup, work: impl FnOnce()) {
     thread::scope(|scope| {
         scope.spawn(|| {
             while !over.load(Relaxed) {
-                setup.lateness.sample(setup);
+                setup.sample_lateness();
             }
         });
         work();
@@ -222,7 +194,7 @@ fn churn(
         measured.churn = begin.elapsed();
         workers
             .into_iter()
-            .map(|worker| worker.join().unwrap_or_else(|_| panicked()))
+            .map(|worker| worker.join().unwrap_or_else(|_| Tally::panicked()))
             .collect::<Vec<_>>()
     });
     for part in parts {
@@ -231,7 +203,7 @@ fn churn(
 }
 
 /// Updates the progress bar, and measures the delays of the machine: a thread that sleeps as the manager's driver does
-/// wakes up late, or the driver itself waits for a processor. No expiry can be more punctual than that. Calls
+/// wakes up late, or the driver itself waits for a CPU. No expiry can be more punctual than that. Calls
 /// `each_beat` in between.
 pub(super) fn watch(
     setup: &Setup,
@@ -249,7 +221,7 @@ pub(super) fn watch(
         if asleep.duration_since(begin) >= time {
             break;
         }
-        setup.lateness.sample(setup);
+        setup.sample_lateness();
         each_beat();
         if beat % BEATS_PER_UPDATE == 0 {
             let leases = setup.manager.len() as u64;
@@ -272,9 +244,9 @@ pub(super) fn watch(
 pub(super) fn settle(setup: &Setup, measured: &mut Measured) {
     let waited = Instant::now();
     while !setup.manager.is_empty() && waited.elapsed() < setup.ttl + SETTLE {
-        setup.lateness.sample(setup);
+        setup.sample_lateness();
     }
-    setup.lateness.sample(setup);
+    setup.sample_lateness();
     measured.leaked_leases = setup.manager.len().max(setup.manager.iter().count()) as u64;
     let stats = setup.manager.stats();
     measured.granted = stats.granted;
@@ -314,36 +286,7 @@ fn in_parallel(
             .collect();
         threads
             .into_iter()
-            .map(|thread| thread.join().unwrap_or_else(|_| panicked()))
+            .map(|thread| thread.join().unwrap_or_else(|_| Tally::panicked()))
             .collect()
     })
-}
-
-/// A worker only panics if the manager does, and that is a violation (I11).
-pub(super) fn panicked() -> Tally {
-    let mut tally = Tally::new();
-    tally.violate(Violation::UnexpectedError, || {
-        "a worker panicked; its counts are missing".to_owned()
-    });
-    tally
-}
-
-/// Events a second.
-pub(super) fn rate(events: u64, time: Duration) -> u64 {
-    let nanos = time.as_nanos().max(1);
-    u64::try_from(u128::from(events) * 1_000_000_000 / nanos).unwrap_or(u64::MAX)
-}
-
-/// The progress bar, on standard error. It is hidden with `--json`, and if standard error is no terminal.
-pub(super) fn progress_bar(args: &Args) -> ProgressBar {
-    let target = if args.json {
-        ProgressDrawTarget::hidden()
-    } else {
-        ProgressDrawTarget::stderr()
-    };
-    let bar = ProgressBar::with_draw_target(Some(args.seconds() * 1000), target);
-    if let Ok(style) = ProgressStyle::with_template("{bar:30.cyan} {wide_msg}") {
-        bar.set_style(style);
-    }
-    bar
 }

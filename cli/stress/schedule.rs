@@ -1,6 +1,6 @@
-//! The time for which the manager's driver has waited for a processor, where the system tells it.
+//! The time for which the manager's driver has waited for a CPU, where the system tells it.
 //!
-//! The driver acts on an expiry in time only if it gets a processor. On a busy machine it may have to wait for one, and
+//! The driver acts on an expiry in time only if it gets a CPU. On a busy machine it may have to wait for one, and
 //! another thread that sleeps as the driver does has its delays at other moments.
 
 use std::fs;
@@ -15,7 +15,7 @@ const NAME: &str = "tenure-driver";
 /// The time that it may take to start.
 const STARTED: Duration = Duration::from_secs(1);
 
-/// The driver's waits for a processor.
+/// The driver's waits for a CPU.
 #[derive(Debug)]
 pub(super) struct DriverWaits {
     /// `None` on systems without it.

@@ -28,14 +28,14 @@ use tenure::{FencingToken, LockManager, OwnerId};
 use self::report::{Report, Stage};
 use super::args::{Args, SPIKE_REST, TICK};
 use super::memory::Memory;
-use super::run::progress_bar;
+use super::progress::progress_bar;
 
 /// Long enough that no lease expires, however slow the machine is.
 const TTL: Duration = Duration::from_secs(7 * 24 * 3600);
 /// The time that the table may take to find its size while no thread uses the manager.
 const SETTLE: Duration = Duration::from_secs(60);
 /// The table has found its size if that has not changed for so long.
-const STILL: Duration = Duration::from_millis(200);
+const STABLE_FOR: Duration = Duration::from_millis(200);
 /// The number of violations that are described in words.
 const DESCRIBED: usize = 5;
 
@@ -138,7 +138,7 @@ impl Spike {
 
     /// One thread's part of all phases. Returns its violations, in words.
     fn work(&self, index: u32) -> Vec<String> {
-        let mut wrong = Wrong::default();
+        let mut wrong = Violations::default();
         for (phase, _) in PHASES {
             self.turn.wait();
             let keys = (0..self.tokens.len() as u32).filter(|key| key % self.threads == index);
@@ -154,7 +154,7 @@ impl Spike {
         wrong.0
     }
 
-    fn acquire(&self, key: u32, wrong: &mut Wrong) {
+    fn acquire(&self, key: u32, wrong: &mut Violations) {
         let word = &self.tokens[key as usize];
         let before = word.load(SeqCst);
         // Of the last spike, and still held.
@@ -165,15 +165,15 @@ impl Spike {
             Ok(lease) => {
                 let token = lease.detach().get();
                 if token <= before {
-                    wrong.say(|| format!("key {key}: granted {token} after {before}"));
+                    wrong.record(|| format!("key {key}: granted {token} after {before}"));
                 }
                 word.store(token, SeqCst);
             }
-            Err(error) => wrong.say(|| format!("key {key}: {error}")),
+            Err(error) => wrong.record(|| format!("key {key}: {error}")),
         }
     }
 
-    fn release(&self, key: u32, wrong: &mut Wrong) {
+    fn release(&self, key: u32, wrong: &mut Violations) {
         let token = self.tokens[key as usize].load(SeqCst);
         let released = FencingToken::new(token)
             .map_err(|error| error.to_string())
@@ -182,7 +182,7 @@ impl Spike {
                 released.map_err(|error| error.to_string())
             });
         if let Err(error) = released {
-            wrong.say(|| format!("key {key}, token {token}: {error}"));
+            wrong.record(|| format!("key {key}, token {token}: {error}"));
         }
     }
 
@@ -204,7 +204,7 @@ impl Spike {
                 (last, moved) = (leases, Instant::now());
             }
             // After a refused grant, the number never comes. The violation is recorded elsewhere.
-            if leases == aim || moved.elapsed() > STILL * 10 {
+            if leases == aim || moved.elapsed() > STABLE_FOR * 10 {
                 return;
             }
             thread::sleep(Duration::from_millis(20));
@@ -219,7 +219,7 @@ impl Spike {
             let stats = self.manager.stats();
             if stats.resizing || stats.buckets != last {
                 (last, changed) = (stats.buckets, Instant::now());
-            } else if changed.elapsed() > STILL {
+            } else if changed.elapsed() > STABLE_FOR {
                 return;
             }
             thread::sleep(TICK);
@@ -245,11 +245,11 @@ impl Spike {
 
 /// The violations of one thread: the first few in words, and a line that there were more.
 #[derive(Debug, Default)]
-struct Wrong(Vec<String>);
+struct Violations(Vec<String>);
 
-impl Wrong {
+impl Violations {
     #[cold]
-    fn say(&mut self, what: impl FnOnce() -> String) {
+    fn record(&mut self, what: impl FnOnce() -> String) {
         match self.0.len() {
             0..DESCRIBED => self.0.push(what()),
             DESCRIBED => self.0.push("and more of the kind".to_owned()),

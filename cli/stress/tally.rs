@@ -93,7 +93,7 @@ pub(super) struct Counts {
     pub(super) commits: u64,
     /// Transactions that were given up, or had lost a lock.
     pub(super) aborts: u64,
-    /// Locks that were refused since the wait for them would have closed a circle.
+    /// Locks that were refused since the wait for them would have closed a cycle.
     pub(super) deadlocks: u64,
     /// Locks that were over before their transaction had ended.
     pub(super) lost_locks: u64,
@@ -196,6 +196,15 @@ impl Tally {
             latency: Histogram::new_with_bounds(1, 60_000_000_000, 3)
                 .expect("the bounds are constants that the histogram accepts"),
         }
+    }
+
+    /// The tally of a worker that has panicked. It only does if the manager does, and that is a violation (I11).
+    pub(super) fn panicked() -> Self {
+        let mut tally = Self::new();
+        tally.violate(Violation::UnexpectedError, || {
+            "a worker panicked; its counts are missing".to_owned()
+        });
+        tally
     }
 
     /// Counts a violation, and describes it if it is among the first.

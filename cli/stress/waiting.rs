@@ -28,7 +28,7 @@ pub(super) struct Wakes {
 }
 
 /// No order was given.
-const GO_ON: u8 = 0;
+const NO_ORDER: u8 = 0;
 
 /// An order to a wait.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -58,7 +58,7 @@ impl WakeCounter {
         Arc::new(Self {
             task: Mutex::new(Waker::noop().clone()),
             wakes: AtomicU32::new(0),
-            order: AtomicU8::new(GO_ON),
+            order: AtomicU8::new(NO_ORDER),
             waits: AtomicU32::new(0),
             most: AtomicU32::new(0),
             totals: Arc::clone(totals),
@@ -176,7 +176,7 @@ impl<F: Future + Unpin> Wait<F> {
             }
             match self.poll(context) {
                 Poll::Ready(output) => Poll::Ready(Some(output)),
-                Poll::Pending if order == GO_ON => Poll::Pending,
+                Poll::Pending if order == NO_ORDER => Poll::Pending,
                 Poll::Pending => Poll::Ready(None),
             }
         })

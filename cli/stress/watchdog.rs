@@ -1,4 +1,4 @@
-//! The list of waiters, and the thread that watches them: it cancels many at once, and finds those that were forgotten.
+//! The thread that watches the waiters: it cancels many at once, and finds those that were forgotten.
 //!
 //! Now and then there is a *lull*: no worker gives up or asks anew until all waiters have been served. In a lull, only
 //! the hand-over of a key can help the waiters behind it. The end of a run is a lull as well.
@@ -28,14 +28,14 @@ use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::{Relaxed, SeqCst};
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
 use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
-use tenure::{Key, OwnerId};
+use tenure::OwnerId;
 
-use super::modes::SharedState;
+use super::state::SharedState;
 use super::tally::{Tally, Violation};
-use super::waiting::{Order, WakeCounter, Wakes};
+use super::waiters::Waiter;
+use super::waiting::{Order, Wakes};
 
 /// 20 ticks, and time for a machine that runs other programs too.
 const FORGOTTEN: Duration = Duration::from_millis(20 + 2_000);
@@ -49,85 +49,6 @@ const STORM_EVERY: u32 = 64;
 const LULL_AFTER: Duration = Duration::from_millis(300);
 /// The number of owners to remember that have given up all their leases. None of them may turn up as a holder.
 const REMEMBERED: usize = 1 << 16;
-
-/// A wait, as far as the watchdog needs to know it.
-#[derive(Debug)]
-pub(super) struct Waiter {
-    /// The key that it waits for, if it is a single one.
-    pub(super) key: Option<Key>,
-    /// The owner, if only this wait has it.
-    pub(super) owner: Option<OwnerId>,
-    pub(super) cancel_at: Option<Instant>,
-    /// Whether storms may cancel it.
-    pub(super) cancellable: bool,
-    pub(super) counter: Arc<WakeCounter>,
-}
-
-#[derive(Debug)]
-struct Entry {
-    waiter: Waiter,
-    since: Instant,
-    /// The time since which its key has been free, with the greatest token that was granted by then.
-    idle: Option<(Instant, u64)>,
-    /// The time at which its owner was first seen to hold a lease.
-    granted: Option<Instant>,
-    /// The number of its wakes, and the time at which that number was first seen.
-    woken: (u32, Instant),
-    accused: bool,
-}
-
-/// All waiters.
-#[derive(Debug, Default)]
-pub(super) struct Waiters {
-    entries: Mutex<Entries>,
-    gone: Mutex<Vec<OwnerId>>,
-    pub(super) wakes: Arc<Wakes>,
-}
-
-#[derive(Debug, Default)]
-struct Entries {
-    next: u64,
-    by_number: HashMap<u64, Entry>,
-}
-
-/// An entry in the list of waiters, which the drop removes.
-#[derive(Debug)]
-pub(super) struct Registration<'d> {
-    waiters: &'d Waiters,
-    number: u64,
-}
-
-impl Waiters {
-    pub(super) fn register(&self, waiter: Waiter) -> Registration<'_> {
-        let entry = Entry {
-            waiter,
-            since: Instant::now(),
-            idle: None,
-            granted: None,
-            woken: (0, Instant::now()),
-            accused: false,
-        };
-        let mut entries = self.entries.lock();
-        let number = entries.next;
-        entries.next += 1;
-        entries.by_number.insert(number, entry);
-        Registration {
-            waiters: self,
-            number,
-        }
-    }
-
-    /// Records that an owner holds no lease, and never will again.
-    pub(super) fn gone(&self, owner: OwnerId) {
-        self.gone.lock().push(owner);
-    }
-}
-
-impl Drop for Registration<'_> {
-    fn drop(&mut self) {
-        self.waiters.entries.lock().by_number.remove(&self.number);
-    }
-}
 
 /// The thread that watches.
 #[derive(Debug)]
@@ -167,7 +88,7 @@ impl<'w> Watchdog<'w> {
             if done.load(Relaxed) {
                 break;
             }
-            setup.lateness.sample(setup);
+            setup.sample_lateness();
             if self.state.is_stopping() {
                 self.stopped.get_or_insert_with(Instant::now);
             }
@@ -270,7 +191,7 @@ impl<'w> Watchdog<'w> {
                 continue;
             };
             let told = wakes > 0 && begun.duration_since(entry.woken.1) <= stuck;
-            if !told && !std::mem::replace(&mut entry.accused, true) {
+            if !told && !std::mem::replace(&mut entry.reported, true) {
                 let Waiter { key, owner, .. } = &entry.waiter;
                 self.tally.violate(Violation::LostWakeup, || {
                     format!("still waiting though {why}: key {key:?}, owner {owner:?}")

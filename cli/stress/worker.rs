@@ -16,9 +16,10 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tenure::{AcquireError, OwnerId};
 
+use super::args::WorkerConfig;
 use super::holding::{Holding, Setup};
 use super::long_leases::LongLeases;
-use super::run::Progress;
+use super::progress::Progress;
 use super::tally::{Tally, Violation};
 
 /// The time that a worker works before it sleeps.
@@ -29,17 +30,6 @@ const MAX_ASIDE: usize = 4096;
 const REVOKE_EVERY: u32 = 32;
 /// The most that a critical section spins between its load and its store.
 const MAX_SPINS: u32 = 64;
-
-/// The settings of one worker.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct WorkerConfig {
-    pub(super) index: u32,
-    pub(super) workers: u32,
-    pub(super) seed: u64,
-    pub(super) pause: Duration,
-    /// Visits between two looks at the clock for the end of a slice.
-    pub(super) batch: u32,
-}
 
 /// A holder that is put aside, and its next step.
 #[derive(Debug)]

@@ -8,10 +8,10 @@ use std::time::Duration;
 
 use tenure::{FencingToken, Mode, MultiLease, Session, Timestamp};
 
-use super::SharedState;
 use super::worker::WaitingWorker;
 use crate::stress::key::Before;
-use crate::stress::occupancy::Stay;
+use crate::stress::occupancy::OpenInterval;
+use crate::stress::state::SharedState;
 use crate::stress::tally::{Tally, Violation};
 
 /// A guard of several leases.
@@ -22,7 +22,7 @@ pub(super) trait Guard {
     fn deadline(&self) -> Timestamp;
     fn is_live(&self) -> bool;
     /// Makes it last for `ttl` from now; `None` if it is over.
-    fn prolong(&self, ttl: Duration) -> Option<Timestamp>;
+    fn extend(&self, ttl: Duration) -> Option<Timestamp>;
     /// Ends it; false if it was over before.
     fn end(self) -> bool;
 }
@@ -39,7 +39,7 @@ impl Guard for Session<'_> {
     }
 
     /// For the session's own TTL, which is the same here.
-    fn prolong(&self, _: Duration) -> Option<Timestamp> {
+    fn extend(&self, _: Duration) -> Option<Timestamp> {
         self.keep_alive().ok()
     }
 
@@ -59,7 +59,7 @@ impl Guard for MultiLease<'_> {
         self.is_live()
     }
 
-    fn prolong(&self, ttl: Duration) -> Option<Timestamp> {
+    fn extend(&self, ttl: Duration) -> Option<Timestamp> {
         self.renew(ttl).ok()
     }
 
@@ -74,7 +74,7 @@ struct Member {
     key: u32,
     token: FencingToken,
     before: Before,
-    stay: Stay,
+    interval: OpenInterval,
 }
 
 /// A guard with its leases; every answer about them is checked.
@@ -120,7 +120,7 @@ impl<'w, G: Guard> LeaseSet<'w, G> {
     pub(super) fn add(&mut self, key: u32, token: FencingToken, before: Before, tally: &mut Tally) {
         tally.counts.grants += 1;
         self.state.setup.granted(key, token, before, tally);
-        let stay = self
+        let interval = self
             .state
             .history(key)
             .occupancy
@@ -130,7 +130,7 @@ impl<'w, G: Guard> LeaseSet<'w, G> {
             key,
             token,
             before,
-            stay,
+            interval,
         });
     }
 
@@ -143,17 +143,17 @@ impl<'w, G: Guard> LeaseSet<'w, G> {
     }
 
     /// Makes it last for a TTL from now; whether it still could.
-    pub(super) fn prolong(&mut self, tally: &mut Tally) -> bool {
+    pub(super) fn extend(&mut self, tally: &mut Tally) -> bool {
         let manager = &self.state.setup.manager;
         let begun = manager.now();
-        let prolonged = self.guard.prolong(self.state.setup.ttl);
-        self.in_time(begun, prolonged.is_some(), tally);
-        if let Some(deadline) = prolonged {
+        let extended = self.guard.extend(self.state.setup.ttl);
+        self.in_time(begun, extended.is_some(), tally);
+        if let Some(deadline) = extended {
             tally.counts.renewals += 1;
             self.deadline = deadline;
             self.long_enough(begun, tally);
         }
-        prolonged.is_some()
+        extended.is_some()
     }
 
     /// Asks for each lease whether it is live.
@@ -165,7 +165,7 @@ impl<'w, G: Guard> LeaseSet<'w, G> {
             let Member { key, token, .. } = *member;
             let occupancy = &self.state.history(key).occupancy;
             let is_live = || manager.validate(key, token).is_ok();
-            if !occupancy.confirm(&mut member.stay, is_live) && guard.is_live() {
+            if !occupancy.confirm(&mut member.interval, is_live) && guard.is_live() {
                 let check = &self.state.setup.checked[key as usize];
                 if G::NEEDS_ALL || !check.may_be_revoked(member.before.revocations) {
                     tally.violate(Violation::EarlyExpiry, || {
@@ -216,7 +216,7 @@ impl<'w, G: Guard> LeaseSet<'w, G> {
         self.members
             .drain(..)
             .map(|member| {
-                worker.leave(member.key, member.stay);
+                worker.leave(member.key, member.interval);
                 (member.key, member.token)
             })
             .collect()

@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use tenure::{FencingToken, Mode, OwnerId, Timestamp, ValidateError};
 
-use super::SharedState;
 use super::worker::WaitingWorker;
 use crate::stress::key::{Before, KeyCheck};
-use crate::stress::occupancy::Stay;
+use crate::stress::occupancy::OpenInterval;
 use crate::stress::resource::Refusal;
+use crate::stress::state::SharedState;
 use crate::stress::tally::{Tally, Violation};
 
 /// What the worker knows of a lock.
@@ -24,7 +24,7 @@ pub(super) struct Lock<'w> {
     /// It lasts at least until then.
     until: Timestamp,
     /// The interval in which it has had this mode. `None` while it may be getting another one.
-    stay: Option<Stay>,
+    interval: Option<OpenInterval>,
     /// The number that was read under this token, and is to be written back with one added.
     seen: Option<u64>,
     /// The resource has seen a later token.
@@ -72,7 +72,7 @@ impl<'w> Lock<'w> {
             token,
             before: asked.before,
             until: asked.clock.saturating_add(ttl),
-            stay: Some(state.history(key).occupancy.enter(mode, token)),
+            interval: Some(state.history(key).occupancy.enter(mode, token)),
             seen: None,
             is_stale: false,
         }
@@ -85,8 +85,8 @@ impl<'w> Lock<'w> {
     /// Ends the interval in which the lock has had its mode, before the manager may change that or end the lock.
     pub(super) fn leave_mode(&mut self, worker: &mut WaitingWorker<'_>) {
         self.confirm(&mut worker.tally);
-        if let Some(stay) = self.stay.take() {
-            worker.leave(self.key, stay);
+        if let Some(interval) = self.interval.take() {
+            worker.leave(self.key, interval);
         }
     }
 
@@ -97,7 +97,7 @@ impl<'w> Lock<'w> {
         }
         self.mode = mode;
         let occupancy = &self.state.history(self.key).occupancy;
-        self.stay = Some(occupancy.enter(mode, self.token));
+        self.interval = Some(occupancy.enter(mode, self.token));
     }
 
     /// Records that the lock lasts at least until then.
@@ -115,8 +115,8 @@ impl<'w> Lock<'w> {
             answer = manager.validate(key, token);
             answer.is_ok()
         };
-        let live = match &mut self.stay {
-            Some(stay) => self.state.history(key).occupancy.confirm(stay, ask),
+        let live = match &mut self.interval {
+            Some(interval) => self.state.history(key).occupancy.confirm(interval, ask),
             None => ask(),
         };
         match answer {

@@ -8,13 +8,15 @@ use tenure::{Acquire, AcquireError, Lease, Loss, Lost, Mode, OwnerId, RenewError
 
 use super::single::{MAX_WORK, in_mode};
 use super::worker::{Ask, Waited, WaitingWorker};
-use super::{MAX_DELAY, SharedState};
 use crate::stress::key::Before;
-use crate::stress::occupancy::Stay;
+use crate::stress::occupancy::OpenInterval;
+use crate::stress::state::SharedState;
 use crate::stress::tally::{Tally, Violation};
+use crate::stress::waiters::Waiter;
 use crate::stress::waiting::Wait;
-use crate::stress::watchdog::Waiter;
 
+/// The longest delay after the end of a lease during which its key is not granted again.
+pub(super) const MAX_DELAY: Duration = Duration::from_millis(5);
 /// The permits of a key here.
 const PERMITS: u32 = 3;
 /// The most things that are done with one lease.
@@ -30,7 +32,7 @@ struct Changing<'w> {
     owner: OwnerId,
     lease: Lease<'w>,
     promised: Promised,
-    stay: Stay,
+    interval: OpenInterval,
 }
 
 /// Waits for a key in any mode, and does random things with the lease if it is granted.
@@ -150,7 +152,7 @@ impl<'w> Changing<'w> {
         let asked = (before, setup.manager.now());
         let lease = worker.acquire(key, owner, acquire).await?;
         setup.granted(key, lease.token(), before, &mut worker.tally);
-        let stay = state.history(key).occupancy.enter(mode, lease.token());
+        let interval = state.history(key).occupancy.enter(mode, lease.token());
         let until = lease.deadline();
         let promised = Promised::new(key, until, asked, capped, state, &mut worker.tally);
         Some(Self {
@@ -159,7 +161,7 @@ impl<'w> Changing<'w> {
             owner,
             lease,
             promised,
-            stay,
+            interval,
         })
     }
 
@@ -168,7 +170,7 @@ impl<'w> Changing<'w> {
         let begun = self.state.setup.manager.now();
         let occupancy = &self.state.history(self.key).occupancy;
         let lease = &self.lease;
-        if !occupancy.confirm(&mut self.stay, || lease.is_live()) {
+        if !occupancy.confirm(&mut self.interval, || lease.is_live()) {
             self.promised.kept(self.state, "not live", tally);
             return;
         }
@@ -223,9 +225,9 @@ impl<'w> Changing<'w> {
                 worker.tally.counts.grants += 1;
                 setup.granted(key, fresh.token(), before, &mut worker.tally);
                 let occupancy = &self.state.history(key).occupancy;
-                let mut stay = occupancy.enter(fresh.mode(), fresh.token());
-                occupancy.confirm(&mut stay, || fresh.is_live());
-                worker.leave(key, stay);
+                let mut interval = occupancy.enter(fresh.mode(), fresh.token());
+                occupancy.confirm(&mut interval, || fresh.is_live());
+                worker.leave(key, interval);
                 end(worker, fresh);
             }
             Err(AcquireError::Held { .. } | AcquireError::Delayed { .. }) => {
@@ -249,10 +251,10 @@ impl<'w> Changing<'w> {
             owner,
             mut lease,
             mut promised,
-            stay,
+            interval,
         } = self;
         // The interval ends at the last time at which the lease is known to have had its old mode.
-        worker.leave(key, stay);
+        worker.leave(key, interval);
         match lease.mode() {
             Mode::Exclusive => {
                 if let Err(error) = lease.downgrade()
@@ -273,7 +275,7 @@ impl<'w> Changing<'w> {
             }
             _ => {}
         }
-        let stay = state
+        let interval = state
             .history(key)
             .occupancy
             .enter(lease.mode(), lease.token());
@@ -283,17 +285,17 @@ impl<'w> Changing<'w> {
             owner,
             lease,
             promised,
-            stay,
+            interval,
         }
     }
 
     /// Waits a while for the end of the lease. Returns whether it has come.
     async fn watch(&self, worker: &mut WaitingWorker<'w>) -> bool {
-        let patience = worker.rng.random_range(Duration::ZERO..=2 * MAX_WORK);
-        let Some(loss) = lost(worker, self.lease.lost(), self.key, Some(patience)).await else {
+        let timeout = worker.rng.random_range(Duration::ZERO..=2 * MAX_WORK);
+        let Some(loss) = lost(worker, self.lease.lost(), self.key, Some(timeout)).await else {
             return false;
         };
-        self.by_itself(worker, loss);
+        self.check_loss(worker, loss);
         if self.lease.is_live() {
             worker.tally.violate(Violation::Resurrection, || {
                 format!("key {}: live after it was lost", self.key)
@@ -303,7 +305,7 @@ impl<'w> Changing<'w> {
     }
 
     /// A lease that its holder has not released ends by itself, in its time, or is revoked.
-    fn by_itself(&self, worker: &mut WaitingWorker<'w>, loss: Loss) {
+    fn check_loss(&self, worker: &mut WaitingWorker<'w>, loss: Loss) {
         self.promised.kept(self.state, "lost", &mut worker.tally);
         if !matches!(loss, Loss::Expired | Loss::MaxHold | Loss::Revoked) {
             worker.tally.violate(Violation::UnexpectedError, || {
@@ -317,19 +319,22 @@ impl<'w> Changing<'w> {
         worker.tally.counts.crashes += 1;
         let signal = self.lease.lost();
         if let Some(loss) = lost(worker, signal, self.key, None).await {
-            self.by_itself(worker, loss);
+            self.check_loss(worker, loss);
         }
         let Self {
-            key, lease, stay, ..
+            key,
+            lease,
+            interval,
+            ..
         } = self;
-        worker.leave(key, stay);
+        worker.leave(key, interval);
         std::mem::forget(lease);
     }
 
     async fn release(mut self, worker: &mut WaitingWorker<'w>) {
         self.confirm(&mut worker.tally);
         let signal = worker.rng.random::<bool>().then(|| self.lease.lost());
-        worker.leave(self.key, self.stay);
+        worker.leave(self.key, self.interval);
         let released = end(worker, self.lease);
         if !released {
             self.promised
@@ -398,7 +403,7 @@ async fn lost(
     worker: &mut WaitingWorker<'_>,
     signal: Lost,
     key: u32,
-    patience: Option<Duration>,
+    timeout: Option<Duration>,
 ) -> Option<Loss> {
     let state = worker.state;
     let wait = Wait::new(signal, &state.waiters.wakes);
@@ -406,7 +411,7 @@ async fn lost(
     let registration = state.waiters.register(Waiter {
         key: Some(state.history(key).key),
         owner: None,
-        cancel_at: patience.map(|patience| Instant::now() + patience),
+        cancel_at: timeout.map(|timeout| Instant::now() + timeout),
         cancellable: false,
         counter: std::sync::Arc::clone(wait.counter()),
     });

@@ -20,155 +20,47 @@ mod single;
 mod transactions;
 mod worker;
 
-use std::collections::HashMap;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
-use std::sync::atomic::Ordering::{Relaxed, SeqCst};
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use tenure::{Key, LockManager, OwnerId, Victim};
+use rand::Rng;
+use tenure::{LockManager, Victim};
 
-use self::worker::WaitingWorker;
+use self::mingled::MAX_DELAY;
+use self::worker::{Part, WaitingWorker};
 use super::args::{Args, MIXED_PARTS, Scenario, TICK};
 use super::holding::Setup;
 use super::key::KeyCheck;
+use super::latencies::Latencies;
 use super::memory::Memory;
-use super::occupancy::Occupancy;
-use super::queue::Queue;
+use super::progress::{progress_bar, rate};
 use super::report::{Measured, Report};
 use super::resource;
-use super::run::{self, Progress};
-use super::soak::{Kind, Latencies, Samples, Waves};
+use super::run::{judge_keys, settle, watch};
+use super::state::SharedState;
 use super::tally::{Tally, Violation};
 use super::tasks::{self, Host, Job};
-use super::watchdog::{Waiters, Watchdog};
+use super::watchdog::Watchdog;
 
-/// The longest delay after the end of a lease during which its key is not granted again.
-const MAX_DELAY: Duration = Duration::from_millis(5);
+/// The average rest between two visits to the manager, by all workers together. It leaves the manager's own
+/// thread its share of the cores.
+const REST: Duration = Duration::from_micros(100);
+/// One visit in so many revokes a lease, of any holder.
+const REVOKE_EVERY: u32 = 48;
 
-/// Time for a busy machine, beside the TTLs.
-const STUCK: Duration = Duration::from_secs(10);
-/// The most TTLs for which one worker can keep another waiting: four keys, each renewed three times.
-const LONGEST: u32 = 16;
-
-/// Everything that the workers share.
-#[derive(Debug)]
-pub(super) struct SharedState {
-    pub(super) setup: Setup,
-    histories: Vec<KeyHistory>,
-    by_key: HashMap<Key, u32>,
-    pub(super) waiters: Waiters,
-    progress: Progress,
-    owners: AtomicU64,
-    lull: AtomicBool,
-    stopping: AtomicBool,
-    pause: Duration,
-    /// The latencies of a soak.
-    latencies: Option<Arc<Latencies>>,
-}
-
-/// The leases and the waiters that one key has had. Its [`KeyCheck`] has the rest.
-#[derive(Debug)]
-struct KeyHistory {
-    key: Key,
-    occupancy: Occupancy,
-    queue: Queue,
-}
-
-/// The task of a worker.
-#[derive(Clone, Copy, Debug)]
-enum Part {
-    Exclusive,
-    Shared,
-    Semaphore,
-    Sessions,
-    Multi,
-    /// Everything on the same keys.
-    Mingled,
-    Transactions,
-}
-
-impl Part {
-    /// The kind under which a soak reports its waits, if it has this part.
-    fn kind(self) -> Option<Kind> {
-        Some(match self {
-            Self::Exclusive => Kind::Exclusive,
-            Self::Shared => Kind::Shared,
-            Self::Semaphore => Kind::Semaphore,
-            Self::Sessions => Kind::Sessions,
-            Self::Multi => Kind::Multi,
-            Self::Mingled => Kind::Mingled,
-            Self::Transactions => return None,
-        })
-    }
-}
-
-impl SharedState {
-    fn new(setup: Setup, args: &Args, latencies: Option<Arc<Latencies>>) -> Self {
-        let histories: Vec<KeyHistory> = (0..args.keys())
-            .map(|key| KeyHistory {
-                key: setup.manager.key(key),
-                occupancy: Occupancy::default(),
-                queue: Queue::default(),
-            })
-            .collect();
-        Self {
-            by_key: (0..)
-                .zip(&histories)
-                .map(|(at, history)| (history.key, at))
-                .collect(),
-            histories,
-            setup,
-            waiters: Waiters::default(),
-            progress: Progress::new(args.waiting_workers()),
-            owners: AtomicU64::new(0),
-            lull: AtomicBool::new(false),
-            stopping: AtomicBool::new(false),
-            pause: args.pause(),
-            latencies,
-        }
-    }
-
-    /// The greatest token of a key, of the grants that have returned.
-    pub(super) fn highest(&self, key: Key) -> u64 {
-        let at = self.by_key.get(&key);
-        at.map_or(0, |&at| self.setup.checked[at as usize].before().highest)
-    }
-
-    /// Whether the run is over.
-    pub(super) fn is_stopping(&self) -> bool {
-        self.stopping.load(SeqCst)
-    }
-
-    /// Begins a lull, or ends it.
-    pub(super) fn set_lull(&self, lull: bool) {
-        self.lull.store(lull, SeqCst);
-    }
-
-    /// Whether no worker may give up or ask anew until all waiters have been served.
-    ///
-    /// A new acquisition of a key makes the manager look after that key, which would help a forgotten waiter.
-    pub(super) fn is_quiet(&self) -> bool {
-        self.lull.load(SeqCst) || self.is_stopping()
-    }
-
-    /// A time that no wait reaches, even if all other workers come first on each of several keys, and renew
-    /// their leases as often as a worker ever does.
-    pub(super) fn stuck(&self) -> Duration {
-        STUCK + self.setup.ttl * self.progress.workers() * LONGEST
-    }
-
-    /// An owner that no other acquisition has.
-    pub(super) fn owner(&self) -> OwnerId {
-        OwnerId(self.owners.fetch_add(1, SeqCst))
-    }
-
-    fn history(&self, key: u32) -> &KeyHistory {
-        &self.histories[key as usize]
-    }
+/// The additions of a soak to a run.
+pub(super) struct Soak<'s> {
+    /// The workers record their waits here.
+    pub(super) latencies: Arc<Latencies>,
+    /// Called by the monitor once a tick.
+    pub(super) sample: &'s mut dyn FnMut(&LockManager),
+    /// Runs on a thread of its own until the run is over. The number is the seed.
+    pub(super) load: fn(&SharedState, &Latencies, u64) -> Tally,
 }
 
 /// Runs the test of one way of holding keys, and meanwhile takes the samples of a soak.
@@ -176,15 +68,11 @@ impl SharedState {
 /// # Errors
 ///
 /// The errors of building the manager or a runtime.
-pub(super) fn run(
-    args: &Args,
-    scenario: Scenario,
-    samples: Option<&mut Samples>,
-) -> io::Result<Report> {
+pub(super) fn run(args: &Args, scenario: Scenario, soak: Option<Soak<'_>>) -> io::Result<Report> {
     let seed = args.seed.unwrap_or_else(rand::random);
     let mut builder = LockManager::builder().tick(TICK);
     if scenario == Scenario::Transactions {
-        // The longest circle has all workers in it.
+        // The longest cycle has all workers in it.
         let victims = [Victim::Requester, Victim::Youngest, Victim::FewestLocks];
         builder = builder
             .deadlock_detection(args.waiting_workers() as usize)
@@ -196,19 +84,19 @@ pub(super) fn run(
         .map(KeyCheck::new)
         .collect();
     let setup = Setup::new(manager, checked, args.ttl);
-    let latencies = samples.as_ref().map(|samples| samples.latencies());
+    let latencies = soak.as_ref().map(|soak| Arc::clone(&soak.latencies));
     let state = Arc::new(SharedState::new(setup, args, latencies));
     let jobs = assign(args, scenario, &state, seed);
     let mut measured = Measured {
         seed,
         ..Measured::default()
     };
-    let mut tally = run_workers(&state, jobs, args, samples, &mut measured)?;
+    let mut tally = run_workers(&state, jobs, args, soak, &mut measured)?;
     state.waiters.wakes.report(&mut tally);
-    measured.grants_per_s = run::rate(tally.counts.grants, measured.churn);
+    measured.grants_per_s = rate(tally.counts.grants, measured.churn);
     measured.memory_at_end = Memory::read();
-    run::settle(&state.setup, &mut measured);
-    run::judge_keys(&state.setup, &mut measured, &mut tally);
+    settle(&state.setup, &mut measured);
+    judge_keys(&state.setup, &mut measured, &mut tally);
     find_leftovers(&state, &measured, &mut tally);
     Ok(Report::new(args, tally, &measured))
 }
@@ -238,11 +126,38 @@ fn assign(
             let state = Arc::clone(state);
             let job: Job<Tally> = Box::pin(async move {
                 let worker = WaitingWorker::new(&state, part, keys, host, index, seed);
-                worker.run().await
+                work(worker, index).await
             });
             (host, job)
         })
         .collect()
+}
+
+/// Has a worker do its part until the run is over.
+async fn work(mut worker: WaitingWorker<'_>, index: u32) -> Tally {
+    let state = worker.state;
+    let rest = 2 * REST * state.progress.workers();
+    while !state.is_stopping() {
+        match worker.part {
+            part @ (Part::Exclusive | Part::Shared | Part::Semaphore) => {
+                single::visit(&mut worker, part).await;
+            }
+            Part::Sessions => sessions::visit(&mut worker).await,
+            Part::Multi => multi::visit(&mut worker).await,
+            Part::Mingled => mingled::visit(&mut worker).await,
+            Part::Transactions => transactions::visit(&mut worker).await,
+        }
+        if worker.rng.random_ratio(1, REVOKE_EVERY) {
+            let key = worker.pick();
+            state.setup.revoke(key, &mut worker.tally);
+        }
+        state.progress.publish(index, &worker.tally);
+        worker.sleep_up_to(rest).await;
+        while state.is_quiet() && !state.is_stopping() {
+            worker.host.sleep(TICK).await;
+        }
+    }
+    worker.tally
 }
 
 /// The part and the keys of the worker with that number.
@@ -276,43 +191,43 @@ fn run_workers(
     state: &Arc<SharedState>,
     jobs: Vec<(Host, Job<Tally>)>,
     args: &Args,
-    mut samples: Option<&mut Samples>,
+    mut soak: Option<Soak<'_>>,
     measured: &mut Measured,
 ) -> io::Result<Tally> {
     let seed = measured.seed;
-    let bar = run::progress_bar(args);
+    let bar = progress_bar(args);
     let done = AtomicBool::new(false);
     let mut tally = Tally::new();
     let begin = Instant::now();
     let endings = thread::scope(|scope| {
         let workers = scope.spawn(|| tasks::run_all(jobs, args.threads));
         let watchdog = scope.spawn(|| Watchdog::new(state, seed).run(&done));
-        let waves = state
-            .latencies
-            .as_ref()
-            .map(|latencies| scope.spawn(|| Waves::new(state, latencies, seed).run()));
+        let load = soak.as_ref().map(|soak| {
+            let (load, latencies) = (soak.load, Arc::clone(&soak.latencies));
+            scope.spawn(move || load(state, &latencies, seed))
+        });
         let (setup, time) = (&state.setup, Duration::from_secs(args.seconds()));
         let sample = || {
-            if let Some(samples) = &mut samples {
-                samples.take_if_due(&setup.manager);
+            if let Some(soak) = &mut soak {
+                (soak.sample)(&setup.manager);
             }
         };
-        run::watch(setup, &state.progress, begin, time, &bar, measured, sample);
-        state.stopping.store(true, SeqCst);
+        watch(setup, &state.progress, begin, time, &bar, measured, sample);
+        state.stop();
         measured.churn = begin.elapsed();
         bar.set_message("serving the last waiters");
         let endings = workers.join();
-        if let Some(waves) = waves {
-            tally.merge(waves.join().unwrap_or_else(|_| run::panicked()));
+        if let Some(load) = load {
+            tally.merge(load.join().unwrap_or_else(|_| Tally::panicked()));
         }
         done.store(true, Relaxed);
         let watched = watchdog.join();
-        tally.merge(watched.unwrap_or_else(|_| run::panicked()));
+        tally.merge(watched.unwrap_or_else(|_| Tally::panicked()));
         endings
     });
     bar.finish_and_clear();
     for ending in endings.unwrap_or_else(|_| Ok(vec![Err(Box::new(()))]))? {
-        tally.merge(ending.unwrap_or_else(|_| run::panicked()));
+        tally.merge(ending.unwrap_or_else(|_| Tally::panicked()));
     }
     Ok(tally)
 }

@@ -59,7 +59,7 @@ pub(super) async fn visit(worker: &mut WaitingWorker<'_>) {
         _ => {}
     }
     if choice % 4 == 0 {
-        held.prolong(&mut worker.tally);
+        held.extend(&mut worker.tally);
     }
     held.is_live(&mut worker.tally);
     held.end(worker);

@@ -22,7 +22,7 @@ pub(super) async fn visit(worker: &mut WaitingWorker<'_>) {
     };
     let mut held = LeaseSet::new(state, session, asked, &mut worker.tally);
     let mut keys = worker.pick_several(MOST);
-    // The others meet in circles, which their TTLs undo.
+    // The others deadlock, and their TTLs resolve that.
     if worker.rng.random() {
         keys.sort_unstable();
     }
@@ -48,7 +48,7 @@ pub(super) async fn visit(worker: &mut WaitingWorker<'_>) {
             }
             Waited::Refused(error) => worker.tally.unexpected(key, &error),
         }
-        if worker.rng.random() && !held.prolong(&mut worker.tally) {
+        if worker.rng.random() && !held.extend(&mut worker.tally) {
             break;
         }
     }

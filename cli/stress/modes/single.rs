@@ -5,10 +5,9 @@ use std::time::{Duration, Instant};
 use rand::Rng;
 use tenure::{Acquire, Mode};
 
-use super::Part;
-use super::worker::WaitingWorker;
+use super::worker::{Part, WaitingWorker};
 use crate::stress::holding::Holding;
-use crate::stress::occupancy::Stay;
+use crate::stress::occupancy::OpenInterval;
 
 /// The longest time that a holder works, unless it pauses.
 pub(super) const MAX_WORK: Duration = Duration::from_micros(1500);
@@ -43,8 +42,8 @@ pub(super) async fn visit(worker: &mut WaitingWorker<'_>, part: Part) {
     };
     let times = (asked, Instant::now());
     let holding = Holding::new(setup, key, lease, before, times, &mut worker.tally);
-    let stay = state.history(key).occupancy.enter(mode, holding.token());
-    live(worker, key, mode, holding, stay).await;
+    let interval = state.history(key).occupancy.enter(mode, holding.token());
+    live(worker, key, mode, holding, interval).await;
 }
 
 /// Lives through one lease: works, and pauses, or crashes.
@@ -53,7 +52,7 @@ async fn live(
     key: u32,
     mode: Mode,
     mut holding: Holding<'_>,
-    mut stay: Stay,
+    mut interval: OpenInterval,
 ) {
     let occupancy = &worker.state.history(key).occupancy;
     let choice = worker.rng.random_range(0..64);
@@ -73,11 +72,11 @@ async fn live(
         None
     };
     let mut confirm = |holding: &Holding<'_>, worker: &mut WaitingWorker<'_>| {
-        occupancy.confirm(&mut stay, || holding.is_live(&mut worker.tally));
+        occupancy.confirm(&mut interval, || holding.is_live(&mut worker.tally));
     };
     confirm(&holding, worker);
     if choice == 0 {
-        worker.leave(key, stay);
+        worker.leave(key, interval);
         crash(worker, holding).await;
         return;
     }
@@ -90,7 +89,7 @@ async fn live(
     if let Some(seen) = seen {
         holding.write(seen, &mut worker.tally);
     }
-    worker.leave(key, stay);
+    worker.leave(key, interval);
     holding.release(&mut worker.tally);
 }
 

@@ -13,11 +13,11 @@ use std::time::{Duration, Instant};
 use rand::Rng;
 use tenure::{AcquireError, Mode, OwnerId, Savepoint, Transaction, TransactionError};
 
-use super::SharedState;
 use super::lock::{Asked, Lock};
 use super::single::MAX_WORK;
 use super::worker::{Ask, Waited, WaitingWorker};
 use crate::stress::lock_modes::{ALL, both};
+use crate::stress::state::SharedState;
 use crate::stress::tally::{Tally, Violation};
 
 /// The number of keys that a transaction locks, if it gets them all.

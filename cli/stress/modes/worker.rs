@@ -11,26 +11,49 @@ use rand::seq::index;
 use rand::{Rng, SeedableRng};
 use tenure::{Acquire, AcquireError, Lease, OwnerId};
 
-use super::{Part, SharedState, mingled, multi, sessions, single, transactions};
-use crate::stress::args::TICK;
 use crate::stress::key::{Before, KeyCheck};
-use crate::stress::occupancy::{Overlap, Stay};
+use crate::stress::latencies::Kind;
+use crate::stress::occupancy::{OpenInterval, Overlap};
+use crate::stress::state::SharedState;
 use crate::stress::tally::{Tally, Violation};
 use crate::stress::tasks::Host;
+use crate::stress::waiters::Waiter;
 use crate::stress::waiting::{Wait, Waitable};
-use crate::stress::watchdog::Waiter;
 
-/// The average rest between two visits to the manager, by all workers together. It leaves the manager's own
-/// thread its share of the cores.
-const REST: Duration = Duration::from_micros(100);
-/// One visit in so many revokes a lease, of any holder.
-const REVOKE_EVERY: u32 = 48;
 /// Half of the visits go to so small a part of the keys, so that there are queues however many there are.
 const HOT_PART: u32 = 8;
 /// A pausing worker checks so often whether the run is over.
 const PAUSE_AT_ONCE: Duration = Duration::from_millis(50);
 /// The most turns of a loop before a worker gives up a wait that it is to give up at once.
 const MAX_SPINS: u32 = 20_000;
+
+/// The task of a worker.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Part {
+    Exclusive,
+    Shared,
+    Semaphore,
+    Sessions,
+    Multi,
+    /// Everything on the same keys.
+    Mingled,
+    Transactions,
+}
+
+impl Part {
+    /// The kind under which a soak reports its waits, if it has this part.
+    fn kind(self) -> Option<Kind> {
+        Some(match self {
+            Self::Exclusive => Kind::Exclusive,
+            Self::Shared => Kind::Shared,
+            Self::Semaphore => Kind::Semaphore,
+            Self::Sessions => Kind::Sessions,
+            Self::Multi => Kind::Multi,
+            Self::Mingled => Kind::Mingled,
+            Self::Transactions => return None,
+        })
+    }
+}
 
 /// An acquisition that may have to wait.
 #[derive(Clone, Copy, Debug)]
@@ -86,9 +109,8 @@ pub(super) struct WaitingWorker<'w> {
     pub(super) rng: SmallRng,
     pub(super) tally: Tally,
     pub(super) host: Host,
-    part: Part,
+    pub(super) part: Part,
     keys: Range<u32>,
-    index: u32,
 }
 
 impl<'w> WaitingWorker<'w> {
@@ -107,34 +129,7 @@ impl<'w> WaitingWorker<'w> {
             host,
             part,
             keys,
-            index,
         }
-    }
-
-    /// Works until the run is over.
-    pub(super) async fn run(mut self) -> Tally {
-        let rest = 2 * REST * self.state.progress.workers();
-        while !self.state.is_stopping() {
-            match self.part {
-                part @ (Part::Exclusive | Part::Shared | Part::Semaphore) => {
-                    single::visit(&mut self, part).await;
-                }
-                Part::Sessions => sessions::visit(&mut self).await,
-                Part::Multi => multi::visit(&mut self).await,
-                Part::Mingled => mingled::visit(&mut self).await,
-                Part::Transactions => transactions::visit(&mut self).await,
-            }
-            if self.rng.random_ratio(1, REVOKE_EVERY) {
-                let key = self.pick();
-                self.state.setup.revoke(key, &mut self.tally);
-            }
-            self.state.progress.publish(self.index, &self.tally);
-            self.sleep_up_to(rest).await;
-            while self.state.is_quiet() && !self.state.is_stopping() {
-                self.host.sleep(TICK).await;
-            }
-        }
-        self.tally
     }
 
     /// One of its keys.
@@ -175,8 +170,8 @@ impl<'w> WaitingWorker<'w> {
     }
 
     /// Ends an interval, and counts the leases or violations that it proves.
-    pub(super) fn leave(&mut self, key: u32, stay: Stay) {
-        match self.state.history(key).occupancy.leave(stay) {
+    pub(super) fn leave(&mut self, key: u32, interval: OpenInterval) {
+        match self.state.history(key).occupancy.leave(interval) {
             Overlap::Alone => {}
             Overlap::Allowed => self.tally.counts.accompanied += 1,
             Overlap::Forbidden(what) => {
@@ -268,7 +263,7 @@ impl<'w> WaitingWorker<'w> {
                 && !queue.granted_unless(came_again, ticket, token.get())
             {
                 self.tally.violate(Violation::FifoInversion, || {
-                    format!("key {:?}: {token} was granted out of turn", ask.key)
+                    format!("key {:?}: {token} was granted out of FIFO order", ask.key)
                 });
             }
             // Leases of a set may have been revoked or given back before the set was complete.
@@ -300,8 +295,8 @@ impl<'w> WaitingWorker<'w> {
         wait: Wait<F>,
     ) -> Option<F::Output> {
         let state = self.state;
-        let patience = self.patience();
-        if patience == Some(Duration::ZERO) {
+        let timeout = self.timeout();
+        if timeout == Some(Duration::ZERO) {
             for _ in 0..self.rng.random_range(0..MAX_SPINS) {
                 std::hint::spin_loop();
             }
@@ -312,7 +307,7 @@ impl<'w> WaitingWorker<'w> {
         let registration = state.waiters.register(Waiter {
             key: ask.key.map(|key| state.history(key).key),
             owner: ask.owner,
-            cancel_at: patience.map(|patience| Instant::now() + patience),
+            cancel_at: timeout.map(|timeout| Instant::now() + timeout),
             cancellable: !blocks && self.rng.random(),
             counter: Arc::clone(&counter),
         });
@@ -320,10 +315,10 @@ impl<'w> WaitingWorker<'w> {
             // From here on the manager wakes the library's own waker.
             let result = wait
                 .into_future()
-                .wait_at_most(patience.unwrap_or(2 * state.stuck()));
-            if patience.is_none() && matches!(result, Err(AcquireError::TimedOut)) {
+                .wait_at_most(timeout.unwrap_or(2 * state.stuck()));
+            if timeout.is_none() && matches!(result, Err(AcquireError::TimedOut)) {
                 self.tally.violate(Violation::LostWakeup, || {
-                    format!("blocked without an end: key {:?}", ask.key)
+                    format!("blocked indefinitely: key {:?}", ask.key)
                 });
             }
             Some(result)
@@ -343,7 +338,7 @@ impl<'w> WaitingWorker<'w> {
     }
 
     /// The time after which it gives up. `None` if it waits to the end, as every worker does in a lull.
-    fn patience(&mut self) -> Option<Duration> {
+    fn timeout(&mut self) -> Option<Duration> {
         if self.state.is_quiet() {
             return None;
         }

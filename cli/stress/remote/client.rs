@@ -6,7 +6,7 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::time::Duration;
 
 /// How long one server may take. Where there are others, they are asked soon.
-const PATIENCE: [Duration; 2] = [Duration::from_secs(60), Duration::from_millis(500)];
+const TIMEOUTS: [Duration; 2] = [Duration::from_secs(60), Duration::from_millis(500)];
 /// A name is not moved more often while it is asked for.
 const MOVES: usize = 5;
 
@@ -44,8 +44,8 @@ impl Client {
 
     fn connection(&mut self, address: &str) -> io::Result<&mut Connection> {
         if !self.connections.contains_key(address) {
-            let patience = PATIENCE[usize::from(self.has_choice())];
-            let connection = Connection::open(address, patience)?;
+            let timeout = TIMEOUTS[usize::from(self.has_choice())];
+            let connection = Connection::open(address, timeout)?;
             self.connections.insert(address.to_owned(), connection);
         }
         Ok(self.connections.get_mut(address).expect("it is open"))
@@ -78,11 +78,11 @@ impl Client {
                 _ => {
                     self.places.remove(name);
                     self.next += 1;
-                    return Err(io::Error::other(format!("the server says: {error}")));
+                    return Err(io::Error::other(format!("server error: {error}")));
                 }
             }
         }
-        Err(io::Error::other(format!("{name} moves all the time")))
+        Err(io::Error::other(format!("too many redirects for {name}")))
     }
 
     /// The same for a command with one answer.
@@ -96,14 +96,14 @@ struct Connection {
 }
 
 impl Connection {
-    fn open(address: &str, patience: Duration) -> io::Result<Self> {
+    fn open(address: &str, timeout: Duration) -> io::Result<Self> {
         let resolved = address.to_socket_addrs()?.next();
         let resolved =
             resolved.ok_or_else(|| io::Error::other(format!("no address: {address}")))?;
-        let stream = TcpStream::connect_timeout(&resolved, patience.min(Duration::from_secs(5)))
+        let stream = TcpStream::connect_timeout(&resolved, timeout.min(Duration::from_secs(5)))
             .map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))?;
         stream.set_nodelay(true)?;
-        stream.set_read_timeout(Some(patience))?;
+        stream.set_read_timeout(Some(timeout))?;
         Ok(Self {
             replies: BufReader::new(stream),
         })

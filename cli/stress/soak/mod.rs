@@ -2,7 +2,6 @@
 //!
 //! ```text
 //! waves.rs      plain leases by the thousand, on keys that are new or were idle
-//! latencies.rs  the record of latencies, by kind of operation
 //! samples.rs    the samples of each second
 //! trend.rs      whether a series rises
 //! report.rs     the verdicts, as tables or as JSON
@@ -13,7 +12,6 @@
 //! make the table grow and shrink all the time, most of their keys never come back, and each wave is a thread of its
 //! own.
 
-mod latencies;
 mod plot;
 mod report;
 mod samples;
@@ -22,12 +20,11 @@ mod waves;
 
 use std::io::{self, Write};
 
-pub(super) use self::latencies::{Kind, Latencies};
 use self::report::Report;
-pub(super) use self::samples::Samples;
-pub(super) use self::waves::Waves;
+use self::samples::Samples;
+use self::waves::Waves;
 use super::args::{Args, Scenario};
-use super::modes;
+use super::modes::{self, Soak};
 
 /// Runs a soak and prints its report; `Ok(true)` if nothing was violated and memory has not grown.
 ///
@@ -40,7 +37,12 @@ pub(super) fn run(args: &Args, out: &mut impl Write) -> io::Result<bool> {
         std::fs::File::create(path).map_err(|error| in_plot(path, &error))?;
     }
     let mut samples = Samples::new(args.seconds());
-    let run = modes::run(args, Scenario::Mixed, Some(&mut samples))?;
+    let soak = Soak {
+        latencies: samples.latencies(),
+        sample: &mut |manager| samples.take_if_due(manager),
+        load: |state, latencies, seed| Waves::new(state, latencies, seed).run(),
+    };
+    let run = modes::run(args, Scenario::Mixed, Some(soak))?;
     let report = Report::new(run, samples);
     if let Some(path) = &args.plot {
         std::fs::write(path, plot::draw(&report)?).map_err(|error| in_plot(path, &error))?;

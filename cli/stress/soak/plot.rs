@@ -13,10 +13,10 @@ use plotters::element::Rectangle;
 use plotters::series::LineSeries;
 use plotters::style::{Color, IntoFont, RGBColor, ShapeStyle, TextStyle};
 
-use super::latencies::{KINDS, Quantiles};
 use super::report::{Report, exact};
 use super::samples::Sample;
 use super::trend;
+use crate::stress::latencies::{KINDS, Quantiles};
 
 const PAPER: RGBColor = RGBColor(0xFF, 0xFF, 0xFF);
 const INK: RGBColor = RGBColor(0x1F, 0x23, 0x28);

@@ -12,9 +12,9 @@ use std::io::{self, Write};
 
 use serde::Serialize;
 
-use super::latencies::{Each, KINDS, Quantiles};
 use super::samples::{Sample, Samples, by_name};
 use super::trend::Trend;
+use crate::stress::latencies::{Each, KINDS, Quantiles};
 use crate::stress::report::{self, BAD, table};
 
 /// A run of fewer seconds is not judged: threads and the allocator are still settling.

@@ -7,9 +7,9 @@ use hdrhistogram::Histogram;
 use serde::{Serialize, Serializer};
 use tenure::LockManager;
 
-use super::latencies::{Each, KINDS, Latencies, Quantiles, histogram};
+use crate::stress::latencies::{Each, KINDS, Latencies, Quantiles, histogram};
 use crate::stress::memory::Memory;
-use crate::stress::run::rate;
+use crate::stress::progress::rate;
 
 const EVERY: Duration = Duration::from_secs(1);
 
@@ -41,7 +41,7 @@ pub(super) struct Sample {
 
 /// All samples so far.
 #[derive(Debug)]
-pub(in crate::stress) struct Samples {
+pub(super) struct Samples {
     latencies: Arc<Latencies>,
     pub(super) taken: Vec<Sample>,
     /// The latencies of the whole run.
@@ -83,12 +83,12 @@ impl Samples {
         }
     }
 
-    pub(in crate::stress) fn latencies(&self) -> Arc<Latencies> {
+    pub(super) fn latencies(&self) -> Arc<Latencies> {
         Arc::clone(&self.latencies)
     }
 
     /// Takes a sample if a second has passed since the last one.
-    pub(in crate::stress) fn take_if_due(&mut self, manager: &LockManager) {
+    pub(super) fn take_if_due(&mut self, manager: &LockManager) {
         let now = Instant::now();
         let since = now - self.last;
         if since < EVERY || self.taken.len() == self.taken.capacity() {

@@ -13,9 +13,8 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tenure::{FencingToken, Lease, ReleaseError, RenewError, Timestamp};
 
-use super::latencies::{Kind, Latencies};
-use crate::stress::modes::SharedState;
-use crate::stress::run;
+use crate::stress::latencies::{Kind, Latencies};
+use crate::stress::state::SharedState;
 use crate::stress::tally::{Tally, Violation};
 
 /// Leases of a wave: the table grows to sixteen times its least size.
@@ -32,7 +31,7 @@ const FIRST_KEY: u64 = 1 << 32;
 
 /// The waves.
 #[derive(Debug)]
-pub(in crate::stress) struct Waves<'w> {
+pub(super) struct Waves<'w> {
     state: &'w SharedState,
     latencies: &'w Latencies,
     rng: SmallRng,
@@ -50,11 +49,7 @@ struct Held<'w> {
 }
 
 impl<'w> Waves<'w> {
-    pub(in crate::stress) fn new(
-        state: &'w SharedState,
-        latencies: &'w Latencies,
-        seed: u64,
-    ) -> Self {
+    pub(super) fn new(state: &'w SharedState, latencies: &'w Latencies, seed: u64) -> Self {
         Self {
             state,
             latencies,
@@ -66,12 +61,12 @@ impl<'w> Waves<'w> {
     }
 
     /// Makes waves until the run is over.
-    pub(in crate::stress) fn run(mut self) -> Tally {
+    pub(super) fn run(mut self) -> Tally {
         let mut tally = Tally::new();
         while !self.state.is_stopping() {
             let ended = thread::scope(|scope| scope.spawn(|| self.wave()).join());
             if ended.is_err() {
-                tally.merge(run::panicked());
+                tally.merge(Tally::panicked());
                 break;
             }
             thread::sleep(BETWEEN_WAVES);

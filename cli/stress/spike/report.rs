@@ -162,7 +162,7 @@ impl Report {
         writeln!(out, "{}", self.table())?;
         writeln!(
             out,
-            "Buckets go, and cells stay: {} MiB of them, for the next spike. They keep their addresses, \
+            "Buckets are freed, cells are kept: {} MiB of them, for the next spike. They keep their addresses, \
              since any thread may look at any of them at any time.",
             mebibytes(self.cell_bytes_kept)
         )?;
