@@ -328,8 +328,8 @@ mod tests {
         let during = || {
             open.fail_commits();
             let change = || {
-                open.append(vec![Change::Taken(lock("a", None))]);
-                    .expect("room")
+                open.append(vec![Change::Taken(lock("a", None))])
+                    .expect("room");
             };
             open.atomically(change).expect_err("the disk fails");
             Locks {
