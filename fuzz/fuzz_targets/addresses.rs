@@ -17,7 +17,7 @@ fuzz_target!(|text: &str| {
         let port = Some(7379);
         assert_eq!(announced, Ok(Address { host, port }));
     }
-    redact(text);
+    let _ = redact(text);
     let password = format!("hunter2{text}hunter2");
     for value in [
         format!("postgres://ann:{password}@host/locks"),

@@ -172,7 +172,7 @@ impl Record {
         FencingToken::new(self.word(TOKEN)).expect("it was one")
     }
 
-    /// The deadline, on the scale of [`Keyspace::now`](super::state::Store::now). `None` if it has no TTL.
+    /// The deadline, on the scale of [`Keyspace::now`](super::state::Keyspace::now). `None` if it has no TTL.
     pub(crate) fn deadline(&self) -> Option<Duration> {
         let deadline = self.word(DEADLINE);
         (deadline != u64::MAX).then(|| Duration::from_millis(deadline))
