@@ -1,6 +1,6 @@
 //! Checkpoints: the complete state of a manager's leases, as a value that can be persisted.
 //!
-//! A checkpoint is taken while other threads use the manager (`engine/restore.rs`). This module
+//! A checkpoint is taken while other threads use the manager (`engine/checkpoint`). This module
 //! checks every checkpoint, whatever its source.
 
 #[cfg(feature = "serde")]

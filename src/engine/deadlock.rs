@@ -25,17 +25,12 @@ use std::sync::Weak;
 
 use foldhash::fast::RandomState;
 
-use super::grant::Denied;
-use super::thread_state::ThreadState;
-use super::{Engine, Entered, Seen};
-use crate::engine::metrics;
-use crate::error::{AcquireError, Cycle};
-use crate::queue::{PlainRequest, Request, Waiter};
+use crate::error::Cycle;
+use crate::queue::{Request, Waiter};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::{self, postpone};
 use crate::sync::{Arc, Mutex};
-use crate::table::Layout;
-use crate::types::{Key, Mode, OwnerId, Victim};
+use crate::types::{Key, OwnerId, Victim};
 
 /// The longest chain that transactions follow, unless the manager is told to follow longer ones.
 const OF_TRANSACTIONS: usize = 64;
@@ -45,9 +40,9 @@ const KEPT: usize = 16;
 
 /// The state of deadlock detection.
 #[derive(Debug)]
-pub(super) struct Detector {
+pub(crate) struct Detector {
     /// The longest chain of owners that is searched; 0 for no detection.
-    pub(super) max_depth: usize,
+    max_depth: usize,
     victim: Victim,
     waits: Mutex<WaitGraph>,
     found: Mutex<VecDeque<Cycle>>,
@@ -88,6 +83,34 @@ impl WaitGraph {
     }
 }
 
+/// A cycle that a search has found. Drop it when no lock is held: the last reference to a waiter drops a waker.
+#[derive(Debug)]
+pub(super) struct Deadlock {
+    /// From the one that the search began with.
+    waiters: Vec<Arc<Waiter>>,
+    victim: usize,
+}
+
+impl Deadlock {
+    /// The waiter that has to give way, unless that is the one that the search began with.
+    pub(super) fn other_victim(&self) -> Option<&Arc<Waiter>> {
+        (self.victim > 0).then(|| &self.waiters[self.victim])
+    }
+
+    /// The cycle as the victim is told it: its own wait comes first.
+    pub(super) fn cycle(&self) -> Cycle {
+        let mut waits = waits_of(&self.waiters);
+        waits.rotate_left(self.victim);
+        Cycle { waits }
+    }
+}
+
+impl Drop for Deadlock {
+    fn drop(&mut self) {
+        wake::discard(std::mem::take(&mut self.waiters));
+    }
+}
+
 impl Detector {
     pub(super) fn new(max_depth: usize, victim: Victim) -> Self {
         Self {
@@ -96,6 +119,17 @@ impl Detector {
             waits: Mutex::new(WaitGraph::default()),
             found: Mutex::new(VecDeque::new()),
         }
+    }
+
+    /// Whether every acquisition that waits looks for a cycle. Transactions do in any case.
+    pub(super) fn is_on(&self) -> bool {
+        self.max_depth > 0
+    }
+
+    /// Whether the choice of a victim depends on which waiter began first.
+    #[inline]
+    pub(super) fn goes_by_age(&self) -> bool {
+        self.victim != Victim::Requester
     }
 
     /// The longest chain that this waiter follows. Transactions always look: they take locks one by one, and in
@@ -112,7 +146,53 @@ impl Detector {
         request.work.is_some() || self.max_depth >= 2 && self.victim != Victim::Requester
     }
 
-    /// The place of the waiter that gives way. The first one has closed the cycle.
+    /// Adds a waiter to the graph, and returns the cycle that it has closed. `blockers` names the owners that a waiter
+    /// waits for, or `None` if it waits no more.
+    pub(super) fn find(
+        &self,
+        waiter: &Arc<Waiter>,
+        blockers: impl Fn(&Arc<Waiter>) -> Option<Vec<u64>>,
+    ) -> Option<Deadlock> {
+        let max_depth = self.depth_of(waiter);
+        if max_depth == 0 {
+            return None;
+        }
+        // The search keeps references to waiters. They are dropped when the lock is free: the last reference
+        // to a waiter drops a waker, which is the user's code.
+        let mut steps = vec![];
+        let postponed = postpone();
+        let found = {
+            let mut waits = self.waits.lock();
+            waits.add(waiter);
+            // The queues are searched one after the other, so a cycle may consist of waits that never existed
+            // at the same time. A cycle that the next search finds again existed as a whole between the two. If
+            // that finds another one, this may be a deadlock, and no later wait would look for it.
+            let mut last = None;
+            loop {
+                let mut search = Search::default();
+                let found = search.run(&waits, waiter, max_depth, &blockers);
+                steps.extend(search.steps);
+                let path = found.as_deref().map(waits_of);
+                if path.is_none() || path == last {
+                    break found;
+                }
+                last = path;
+            }
+        };
+        drop(postponed);
+        wake::discard(steps);
+        found.map(|waiters| Deadlock {
+            victim: self.choose(&waiters),
+            waiters,
+        })
+    }
+
+    /// The waiters of that owner that are in the graph. The caller drops them when it holds no lock.
+    pub(super) fn waiters_of(&self, owner: u64) -> Vec<Arc<Waiter>> {
+        self.waits.lock().of(owner)
+    }
+
+    /// The index of the waiter that gives way. The first one has closed the cycle.
     fn choose(&self, cycle: &[Arc<Waiter>]) -> usize {
         let begun = |waiter: &Waiter| {
             waiter
@@ -129,7 +209,7 @@ impl Detector {
                 all().min_by_key(|(_, waiter)| (locks(waiter), Reverse(begun(waiter))))
             }
         };
-        chosen.map_or(0, |(place, _)| place)
+        chosen.map_or(0, |(index, _)| index)
     }
 
     /// Gives back the memory of waiters that have ended.
@@ -149,7 +229,7 @@ impl Detector {
     }
 
     /// The last cycles, the oldest first.
-    pub(super) fn last(&self) -> Vec<Cycle> {
+    pub(crate) fn last(&self) -> Vec<Cycle> {
         self.found.lock().iter().cloned().collect()
     }
 }
@@ -181,6 +261,45 @@ struct Search {
 }
 
 impl Search {
+    /// The shortest cycle from that waiter back to its owner.
+    fn run(
+        &mut self,
+        waits: &WaitGraph,
+        waiter: &Arc<Waiter>,
+        max_depth: usize,
+        blockers: impl Fn(&Arc<Waiter>) -> Option<Vec<u64>>,
+    ) -> Option<Vec<Arc<Waiter>>> {
+        let start = waiter.request.plain.owner;
+        self.steps.push(Step {
+            waiter: Arc::clone(waiter),
+            from: None,
+            depth: 1,
+        });
+        let mut at = 0;
+        while let Some(Step { waiter, depth, .. }) = self.steps.get(at) {
+            let (waiter, depth) = (Arc::clone(waiter), *depth);
+            let seen = self.has_seen(&waiter);
+            if !seen && let Some(blockers) = blockers(&waiter) {
+                self.mark_seen(&waiter);
+                for blocker in blockers {
+                    if blocker == start {
+                        return Some(self.path(at));
+                    }
+                    if depth < max_depth && self.owners.insert(blocker) {
+                        let next = waits.of(blocker).into_iter().map(|waiter| Step {
+                            waiter,
+                            from: Some(at),
+                            depth: depth + 1,
+                        });
+                        self.steps.extend(next);
+                    }
+                }
+            }
+            at += 1;
+        }
+        None
+    }
+
     /// Whether the search has come to everything that this waiter waits for, because it started from a waiter
     /// further behind in the same queue, and from one that the same holders keep out. An upgrade has no place
     /// among the others.
@@ -214,251 +333,6 @@ impl Search {
     }
 }
 
-impl<L: Layout> Engine<L> {
-    /// The cycle that this acquisition has closed by joining a queue. The caller drops the waiters when it holds no
-    /// lock, as they may drop a waker.
-    pub(super) fn find_cycle(&self, waiter: &Arc<Waiter>) -> Option<Vec<Arc<Waiter>>> {
-        if self.detector.depth_of(waiter) == 0 {
-            return None;
-        }
-        // The search keeps references to waiters. They are dropped when the lock is free: the last reference
-        // to a waiter drops a waker, which is the user's code.
-        let mut steps = vec![];
-        let postponed = postpone();
-        let found = {
-            let mut waits = self.detector.waits.lock();
-            waits.add(waiter);
-            // The queues are searched one after the other, so a cycle may consist of waits that never existed
-            // at the same time. A cycle that the next search finds again existed as a whole between the two. If
-            // that finds another one, this may be a deadlock, and no later wait would look for it.
-            let mut last = None;
-            loop {
-                let mut search = Search::default();
-                let found = self.search(&waits, &mut search, waiter);
-                steps.extend(search.steps);
-                let path = found.as_deref().map(waits_of);
-                if path.is_none() || path == last {
-                    break found;
-                }
-                last = path;
-            }
-        };
-        drop(postponed);
-        wake::discard(steps);
-        found
-    }
-
-    fn search(
-        &self,
-        waits: &WaitGraph,
-        search: &mut Search,
-        waiter: &Arc<Waiter>,
-    ) -> Option<Vec<Arc<Waiter>>> {
-        let max_depth = self.detector.depth_of(waiter);
-        let start = waiter.request.plain.owner;
-        search.steps.push(Step {
-            waiter: Arc::clone(waiter),
-            from: None,
-            depth: 1,
-        });
-        let mut at = 0;
-        while let Some(Step { waiter, depth, .. }) = search.steps.get(at) {
-            let (waiter, depth) = (Arc::clone(waiter), *depth);
-            let seen = search.has_seen(&waiter);
-            if !seen && let Some(blockers) = self.blockers(&waiter) {
-                search.mark_seen(&waiter);
-                for blocker in blockers {
-                    if blocker == start {
-                        return Some(search.path(at));
-                    }
-                    if depth < max_depth && search.owners.insert(blocker) {
-                        let next = waits.of(blocker).into_iter().map(|waiter| Step {
-                            waiter,
-                            from: Some(at),
-                            depth: depth + 1,
-                        });
-                        search.steps.extend(next);
-                    }
-                }
-            }
-            at += 1;
-        }
-        None
-    }
-
-    /// The error for an acquisition that would wait for its own owner's lease and can't enter it. This
-    /// deadlock is known without a search.
-    pub(super) fn own_deadlock(&self, thread: &mut ThreadState, request: &Request) -> AcquireError {
-        let waits = vec![(OwnerId(request.plain.owner), request.plain.key)];
-        let cycle = Box::new(Cycle { waits });
-        self.detector.keep(&cycle);
-        thread.reports.push(self.metrics.deadlock(&cycle));
-        AcquireError::Deadlock { cycle }
-    }
-
-    /// The same error if the owner has a lease on the key. An `acquire_all` of another `caller` does not count: the
-    /// threads or tasks of one owner take turns.
-    pub(crate) fn refuse_own(
-        &self,
-        plain: PlainRequest,
-        caller: usize,
-    ) -> Result<(), AcquireError> {
-        let now = self.time.now();
-        let is_in_the_way = |lease: &Seen| {
-            let name = self.name(plain.key, lease.contents.token);
-            let other = self.with(now, |thread| {
-                self.with_holder(thread, &name, |_, _, queue| {
-                    queue
-                        .holders
-                        .get(name.token)?
-                        .session
-                        .as_ref()?
-                        .book
-                        .lock()
-                        .caller
-                })
-            });
-            match other {
-                Some(other) => other.is_none_or(|other| other == caller),
-                // The table holds it, or it has ended.
-                None => lease.handle.queued_code().is_none(),
-            }
-        };
-        let holders = self.all_live(plain.key, now);
-        if !holders
-            .iter()
-            .any(|it| it.contents.owner == plain.owner && is_in_the_way(it))
-        {
-            return Ok(());
-        }
-        Err(self.with(now, |thread| {
-            self.own_deadlock(thread, &Request::plain(plain))
-        }))
-    }
-
-    /// The place of a new transaction in the order of age. Clock readings can be equal, so it is a number. The shared
-    /// counter is left alone if age does not matter.
-    #[inline]
-    pub(crate) fn transaction_number(&self) -> u64 {
-        match self.detector.victim {
-            Victim::Requester => 0,
-            Victim::Youngest | Victim::FewestLocks => self.queues.take_number(),
-        }
-    }
-
-    /// Breaks the cycles through an owner that has got a lease ahead of the key's waiters. The caller holds no lock.
-    pub(super) fn break_cycles_of(&self, owner: u64) {
-        if self.queues.waiting() == 0 {
-            return;
-        }
-        let waiters = self.detector.waits.lock().of(owner);
-        for waiter in &waiters {
-            if let Some(cycle) = self.fail_other_victims(waiter) {
-                self.fail_victim(waiter, &cycle);
-            }
-        }
-        wake::discard(waiters);
-    }
-
-    /// Breaks the cycles through a waiter, until there is none or the waiter is the victim. Returns that cycle.
-    fn fail_other_victims(&self, waiter: &Arc<Waiter>) -> Option<Cycle> {
-        loop {
-            let found = self.find_cycle(waiter)?;
-            let victim = self.detector.choose(&found);
-            let mut waits = waits_of(&found);
-            waits.rotate_left(victim);
-            let cycle = Cycle { waits };
-            if victim == 0 {
-                wake::discard(found);
-                return Some(cycle);
-            }
-            self.fail_victim(&found[victim], &cycle);
-            wake::discard(found);
-        }
-    }
-
-    /// Answers a waiter with `Deadlock`, unless it has left its queue meanwhile.
-    fn fail_victim(&self, victim: &Arc<Waiter>, cycle: &Cycle) {
-        let error = AcquireError::Deadlock {
-            cycle: Box::new(cycle.clone()),
-        };
-        if self.leave_queue(victim, Some(error)) {
-            self.detector.keep(cycle);
-            metrics::tell(vec![self.metrics.deadlock(cycle)]);
-        }
-    }
-
-    /// Takes a waiter out of its queue again if it would wait for ever.
-    pub(super) fn stay_unless_deadlocked(&self, waiter: Arc<Waiter>) -> Result<Entered, Denied> {
-        let Some(cycle) = self.fail_other_victims(&waiter).map(Box::new) else {
-            return Ok(Entered::Waiting(waiter));
-        };
-        self.leave_queue(&waiter, None);
-        match waiter.take() {
-            // The holder has given way meanwhile.
-            Some(Ok(acquired)) => Ok(Entered::Granted(acquired)),
-            Some(Err(error)) => Err(Denied::Other(error)),
-            None => {
-                self.detector.keep(&cycle);
-                metrics::tell(vec![self.metrics.deadlock(&cycle)]);
-                Err(Denied::Other(AcquireError::Deadlock { cycle }))
-            }
-        }
-    }
-
-    /// The owners that a waiter waits for. `None` if it has left its queue, because it was granted the key or
-    /// has given up.
-    fn blockers(&self, waiter: &Arc<Waiter>) -> Option<Vec<u64>> {
-        let mut mode = waiter.request.mode;
-        if matches!(mode, Mode::Permit { .. }) {
-            return None;
-        }
-        let (key, hash) = (waiter.key(), waiter.hash);
-        self.with(self.time.now(), |thread| {
-            let mut stripe = self.queues.lock(hash);
-            let queue = stripe.get(key)?;
-            let mine = |other: &Arc<Waiter>| Arc::ptr_eq(other, waiter);
-            let place = queue.waiters().position(mine)?;
-            let upgraded = waiter
-                .request
-                .upgrade
-                .map(|token| queue.holders.current(token));
-            if let Some(held) = upgraded.and_then(|token| queue.holders.get(token)) {
-                mode = mode.join(held.mode);
-            }
-            let holders = queue.holders.iter().filter(|holder| {
-                Some(holder.token) != upgraded
-                    && holder.until() > thread.now
-                    && !mode.is_compatible(holder.mode)
-                    && !matches!(holder.mode, Mode::Permit { .. })
-            });
-            // The first upgrade that no holder keeps out is granted, whichever came first.
-            let ahead = if upgraded.is_some() { 0 } else { place };
-            let ahead = queue.waiters().take(ahead);
-            let mut blockers: Vec<u64> = holders.map(|holder| holder.owner).collect();
-            blockers.extend(ahead.map(|other| other.request.plain.owner));
-            let (found, _) = self.table.all_of(thread, key, hash);
-            let held = found.iter().map(|found| &found.contents);
-            let held = held.filter(|lease| {
-                lease.deadline > thread.now
-                    && !mode.is_compatible(lease.mode.get())
-                    && !matches!(lease.mode.get(), Mode::Permit { .. })
-            });
-            blockers.extend(held.map(|lease| lease.owner));
-            if waiter.request.reentrant {
-                // It enters its owner's lease, or is told at once that it can't.
-                blockers.retain(|&owner| owner != waiter.request.plain.owner);
-            }
-            Some(blockers)
-        })
-    }
-
-    /// The last cycles that were found.
-    pub(crate) fn deadlocks(&self) -> Vec<Cycle> {
-        self.detector.last()
-    }
-}
-
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests {
     use std::future::Future;
@@ -466,8 +340,8 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::engine::thread_state;
-    use crate::queue::Request;
+    use crate::engine::{Entered, thread_state};
+    use crate::queue::PlainRequest;
     use crate::{Acquire, LockManager, ManualClock};
 
     fn waiter(owner: u64) -> Arc<Waiter> {
@@ -505,7 +379,7 @@ mod tests {
                 ttl: hour,
                 at_least: 0,
             });
-            let Ok(Entered::Waiting(waiter)) = engine.enter(&request, true) else {
+            let Ok(Entered::Waiting(waiter)) = engine.queues().enter(&request, true) else {
                 panic!("it is held");
             };
             let acquire = Box::pin(locks.acquire("a", 3, hour).into_owned());
@@ -514,7 +388,8 @@ mod tests {
             let mut state = thread_state::take(engine);
             state.wakes.push(Waker::from(Arc::new(waits)));
             thread_state::put(state);
-            assert!(engine.find_cycle(&waiter).is_none());
+            let blockers = |waiter: &_| engine.queues().blockers(waiter);
+            assert!(engine.detector.find(&waiter, blockers).is_none());
             let _ = done.send(locks.waiting());
         });
         let waiting = is_done.recv_timeout(Duration::from_secs(10));

@@ -1,7 +1,22 @@
 //! The engine: everything behind a [`LockManager`](crate::LockManager).
 //!
-//! It connects the lock-free table (`src/table`), the timing wheel (`src/wheel`), the queues of keys
-//! (`src/queue`), the clock, and one state for each thread.
+//! [`Engine`] has the fast paths, and wires its parts together. Each part keeps its state in private fields, which
+//! only its own module can reach. An operation that needs several parts is a method of the module's *handler*, which
+//! borrows the engine. So the field `engine.queues` is the state, and the method `engine.queues()` gives the handler.
+//!
+//! | module | state | handler | job |
+//! |---|---|---|---|
+//! | `grant/` | | `grants()` | grants by the table; the handler has the slow paths |
+//! | `lease/` | `Interventions` | `leases()` | renews, releases, revokes and finds leases |
+//! | `queued/` | `QueuedKeys` | `queues()`, `LockedKey` | everything under the lock of a key's queue |
+//! | `session/` | `Sessions` | `sessions()` | sessions, and the leases that last as long as one |
+//! | `capacity.rs` | `Capacity` | | the limit on the number of leases |
+//! | `deadlock.rs` | `Detector` | | the graph of waiting owners, and its cycles |
+//! | `observe/` | `Observers`, `Metrics` | `events()`, `survey()` | events, snapshots and counts |
+//! | `authority/` | `Authority` | `authority()` | tokens and leases under a reservation |
+//! | `expiry/` | `Timers` | `expiry()` | the wheel, and the threads that turn it |
+//! | `checkpoint/` | | | saves and restores all leases |
+//! | `registry.rs` | `Registry` | | the counters of all threads |
 //!
 //! # How an operation runs
 //!
@@ -15,97 +30,51 @@
 //!
 //! A function with a name that ends in `_fast` covers the simple case, which leaves nothing for step 4. If
 //! the case is not simple, the caller goes on with the slower function that the `_fast` one names.
-//!
-//! # Which file has which step
-//!
-//! | file | what it does |
-//! |---|---|
-//! | `grant.rs` | `try_acquire`: the fast paths and their fallbacks |
-//! | `enqueue.rs` | acquires by way of the key's queue: grants the key, or adds a waiter |
-//! | `lease_ops.rs` | renews, releases, revokes and finds leases, in the table or in a queue |
-//! | `queued_leases.rs`, `entries.rs` | the same for a lease that a queue holds, and for its entries |
-//! | `upgrade.rs` | upgrades and downgrades |
-//! | `reassign.rs`, `raise.rs` | an earlier deadline, another owner, another lease in place of the present ones; a higher token counter |
-//! | `interventions.rs` | counts changes that bypass a guard, so that transactions notice lost locks |
-//! | `after_op.rs` | what follows from an operation |
-//! | `hand_over.rs` | passes a key on to its next waiter |
-//! | `advance.rs` | turns the wheel, which ends expired leases |
-//! | `driver.rs`, `block_on.rs` | the threads that call `advance` |
-//! | `places.rs` | the limit on the number of leases |
-//! | `authority/` | tokens and leases under a reservation |
-//! | `sessions.rs`, `session_leases.rs` | sessions, and the leases that last as long as one |
-//! | `deadlock.rs`, `batches.rs`, `lift_delay.rs` | what their names say |
-//! | `survey.rs` | looks at all keys, for `iter`, snapshots and checkpoints |
-//! | `observe.rs`, `observed.rs`, `metrics.rs` | events, snapshots and counts |
-//! | `restore.rs`, `replica.rs` | checkpoints and replicas |
-//! | `thread_state.rs`, `ticks.rs`, `trim.rs` | the threads' states, time in ticks, memory |
 
-mod advance;
 mod after_op;
 pub(crate) mod authority;
-mod batches;
-pub(crate) mod block_on;
+mod capacity;
+pub(crate) mod checkpoint;
 mod deadlock;
-pub(crate) mod driver;
-mod enqueue;
-mod entries;
+mod expiry;
 mod grant;
-mod hand_over;
-mod interventions;
-mod lease_ops;
-mod lift_delay;
-pub(crate) mod metrics;
+mod lease;
 mod observe;
-mod observed;
-
-mod places;
-mod queued_leases;
-mod raise;
-mod reassign;
-mod replica;
-mod restore;
-
-mod session_leases;
-mod session_map;
-mod sessions;
+mod queued;
+mod registry;
+mod session;
 #[cfg(all(test, tenure_shuttle))]
 mod shuttle_models;
-mod survey;
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;
 mod thread_state;
 pub(crate) mod ticks;
-mod trim;
-mod upgrade;
 
-use std::sync::{OnceLock, Weak};
+use std::sync::Weak;
 
 use crossbeam_utils::CachePadded;
-use scopeguard::{ScopeGuard, guard};
 
-use self::authority::Authority;
-pub(crate) use self::batches::CHUNK;
-use self::block_on::Blocked;
+use self::authority::{Authority, AuthorityHandler};
+use self::capacity::Capacity;
 use self::deadlock::Detector;
-pub(crate) use self::enqueue::Entered;
-pub(crate) use self::grant::{Denied, Located, MAX_AT_LEAST};
-pub(crate) use self::interventions::{InterventionCounter, Interventions, KeyWatch};
-pub(crate) use self::lease_ops::Seen;
-pub(crate) use self::raise::Unraised;
-
-use self::metrics::Metrics;
-use self::observe::Observers;
-use self::places::Capacity;
-use self::session_map::SessionMap;
+use self::expiry::{ExpiryHandler, Timers};
+pub(crate) use self::expiry::{block_on, driver};
+use self::grant::GrantHandler;
+pub(crate) use self::grant::{CHUNK, Denied, Located, MAX_AT_LEAST};
+use self::lease::LeaseHandler;
+pub(crate) use self::lease::{InterventionCounter, Interventions, KeyWatch, Seen, Unraised};
+pub(crate) use self::observe::metrics;
+use self::observe::metrics::Metrics;
+use self::observe::{EventHandler, Observers, Survey};
+pub(crate) use self::queued::Entered;
+use self::queued::{QueueHandler, QueuedKeys};
+use self::registry::Registry;
+use self::session::{SessionHandler, Sessions};
 use self::thread_state::{StateOwner, ThreadState};
 use self::ticks::Timeline;
-use crate::queue::Queues;
-use crate::sync::facade::thread::{self, Thread};
-use crate::sync::wake;
-use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, MODELLED, Mutex, Ordering};
-use crate::table::{BY_TOKEN, Counters, Layout, Local, Name, Origin, Table, Turned, Wide};
-use crate::types::{HashSeed, Key, Loss, Victim};
-use crate::wheel::{Advances, Cells, Wheel};
+use crate::sync::{Arc, AtomicBool, AtomicUsize, Ordering, wake};
+use crate::table::{BY_TOKEN, Layout, Local, Name, Origin, Table, Wide};
+use crate::types::{HashSeed, Key, Victim};
 
 /// Everything behind a manager.
 #[derive(Debug)]
@@ -116,140 +85,40 @@ pub(crate) struct Engine<L: Layout = Wide> {
     pub(crate) seed: HashSeed,
     pub(crate) time: Timeline,
     table: Table<L>,
-    wheel: Wheel,
-    /// The id that the fast paths look for in the thread's state. It is `u64::MAX`, which no engine has,
-    /// while the number of leases is limited, the engine is observed, or its tokens have to be exact. Then
-    /// every fast path fails, and the slow one does the work.
-    fast_id: AtomicU64,
-    /// The exact number of leases. Counted only if it is limited.
-    capacity: Option<Capacity>,
-    queues: Queues,
-    sessions: SessionMap,
-    next_session: AtomicU64,
-    detector: Detector,
+    pub(crate) timers: Timers,
+    pub(crate) observers: Observers,
+    pub(crate) capacity: Capacity,
+    queues: QueuedKeys,
+    sessions: Sessions,
+    pub(crate) detector: Detector,
     pub(crate) interventions: Interventions,
-    observers: Observers,
+    /// Written by every waiter, and so apart from what the fast paths read.
+    pub(crate) metrics: CachePadded<Metrics>,
+    pub(crate) authority: Authority,
+    pub(crate) threads: Registry,
     /// How far a counter may be raised at once.
     max_raise: u64,
-    pub(crate) metrics: Metrics,
-    pub(crate) authority: Authority,
-    registry: Mutex<Registry>,
-    /// The number of buckets when the maps were last checked for memory to give back (`trim.rs`).
+    /// The number of buckets when the maps were last checked for memory to give back.
     trimmed: AtomicUsize,
-    /// Written at each turn of the wheel, and so on a cache line of its own.
-    advances: CachePadded<Advances>,
     closed: AtomicBool,
-    driver: OnceLock<Thread>,
-    /// Blocked threads, which turn the wheel if there is no driver.
-    pub(crate) blocked: Blocked,
 }
 
-/// The counters of all threads, including threads that have ended.
-#[derive(Debug, Default)]
-struct Registry {
-    threads: Vec<Arc<Counters>>,
-    ended: Totals,
-}
-
-/// The sums of the threads' counters.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Totals {
-    pub(crate) leases: i64,
-    pub(crate) granted: u64,
-    pub(crate) expired: u64,
-    pub(crate) revoked: u64,
-    /// The longest time from a deadline to the report of its expiry, in ticks.
-    pub(crate) lag: u64,
-}
-
-impl Totals {
-    fn add(&mut self, counters: &Counters) {
-        self.leases += counters.leases();
-        self.granted += counters.granted.load(Ordering::Relaxed);
-        self.expired += counters.expired.load(Ordering::Relaxed);
-        self.revoked += counters.revoked.load(Ordering::Relaxed);
-        self.lag = self.lag.max(counters.lag.load(Ordering::Relaxed));
-    }
-}
-
-impl<L: Layout> Cells for Table<L> {
-    #[inline(always)]
-    fn wheel(&self, cell: u32) -> &AtomicU64 {
-        self.cell(cell).wheel()
-    }
-
-    #[inline(always)]
-    fn wheel_next(&self, cell: u32) -> &AtomicU64 {
-        self.cell(cell).wheel_next()
-    }
-}
-
-impl<L: Layout> Cells for Turned<'_, L> {
-    #[inline(always)]
-    fn wheel(&self, cell: u32) -> &AtomicU64 {
-        self.table.wheel(cell)
-    }
-
-    #[inline(always)]
-    fn wheel_next(&self, cell: u32) -> &AtomicU64 {
-        self.table.wheel_next(cell)
-    }
-
-    #[inline(always)]
-    fn words(&self, cell: u32) -> (&AtomicU64, &AtomicU64) {
-        let cell = self.table.cell(cell);
-        (cell.wheel(), cell.wheel_next())
-    }
-
-    fn is_large(&self) -> bool {
-        self.is_large()
-    }
-
-    fn fetch(&self, cells: &[u32]) {
-        self.fetch(cells);
-    }
-}
-
-impl<L: Layout> StateOwner for Engine<L> {
-    fn id(&self) -> u64 {
-        self.id
-    }
-
-    fn open(&self) -> Local {
-        let counters = Arc::new(Counters::default());
-        self.registry.lock().threads.push(Arc::clone(&counters));
-        self.table.local(counters)
-    }
-
-    fn wind_up(&self, thread: &mut ThreadState) {
-        self.chores(thread);
-        if self.account(thread) {
-            self.hand_on_places(thread);
-        }
-    }
-
-    fn close(&self, thread: &mut ThreadState) {
-        self.table.unfill_next(thread);
-        while self.table.spill(thread) {}
-        wake::wake_all(std::mem::take(&mut thread.wakes));
-        metrics::tell(std::mem::take(&mut thread.reports));
-
-        wake::discard(std::mem::take(&mut thread.waiters));
-        let hands_on = self.account(thread);
-        // A thread that dies of a panic may have been about to wake the driver.
-        if hands_on || self.table.wants_resize() || std::thread::panicking() {
-            self.wake_driver();
-        }
-        let mut registry = self.registry.lock();
-        registry.ended.add(&thread.counters);
-        registry
-            .threads
-            .retain(|counters| !Arc::ptr_eq(counters, &thread.counters));
-    }
-
-    fn weak(&self) -> Weak<dyn StateOwner> {
-        self.me.clone()
-    }
+/// The settings that an engine is built from.
+#[derive(Debug)]
+pub(crate) struct Options {
+    pub(crate) seed: HashSeed,
+    pub(crate) time: Timeline,
+    pub(crate) buckets: usize,
+    pub(crate) max_leases: Option<usize>,
+    pub(crate) max_waiters_per_key: usize,
+    pub(crate) max_waiters: usize,
+    /// The longest chain of owners that deadlock detection follows; 0 for no detection.
+    pub(crate) deadlock_depth: usize,
+    pub(crate) deadlock_victim: Victim,
+    pub(crate) introspection: bool,
+    pub(crate) keep_expired: bool,
+    pub(crate) max_raise: u64,
+    pub(crate) origin: Origin,
 }
 
 impl<L: Layout> Engine<L> {
@@ -257,44 +126,70 @@ impl<L: Layout> Engine<L> {
     pub(crate) fn new(options: Options) -> Option<Arc<Self>> {
         static NEXT_ID: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
         let hasher = crate::types::BucketHasher::new(&options.seed);
-        let origin = options.origin;
-        let table = Table::new(options.buckets, hasher)?.with_origin(origin)?;
-        let table = table.keeping_expired(options.keep_expired);
-
-        // A model's schedule must replay on every machine, whatever its number of processors.
-        let shards = match std::thread::available_parallelism() {
-            Ok(processors) if !MODELLED => processors.get(),
-            _ => 1,
-        };
-        let start = options.time.start();
+        let table = Table::new(options.buckets, hasher)?.with_origin(options.origin)?;
         let id = NEXT_ID.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
-        let long = options.max_leases.is_some() || options.introspection || origin.exact;
-        let fast_id = if long { u64::MAX } else { id };
+        // The fast paths count no leases, and may skip tokens.
+        let has_fast_paths = options.max_leases.is_none() && !options.origin.exact;
         Some(Arc::new_cyclic(|me| Self {
             id,
-            fast_id: AtomicU64::new(fast_id),
             me: me.clone(),
             seed: options.seed,
+            timers: Timers::new(options.time.start()),
             time: options.time,
-            table,
-            wheel: Wheel::new(shards.next_power_of_two().min(16), start),
-            capacity: options.max_leases.map(Capacity::new),
-            queues: Queues::new(options.max_waiters_per_key, options.max_waiters),
-            sessions: SessionMap::new(),
-            next_session: AtomicU64::new(0),
+            table: table.keeping_expired(options.keep_expired),
+            observers: Observers::new(options.introspection, has_fast_paths.then_some(id)),
+            capacity: Capacity::new(options.max_leases, L::MAX_LEASES),
+            queues: QueuedKeys::new(options.max_waiters_per_key, options.max_waiters),
+            sessions: Sessions::new(),
             detector: Detector::new(options.deadlock_depth, options.deadlock_victim),
             interventions: Interventions::default(),
-            observers: Observers::new(options.introspection),
-            max_raise: options.max_raise,
-            metrics: Metrics::default(),
+            metrics: CachePadded::default(),
             authority: Authority::default(),
-            registry: Mutex::new(Registry::default()),
+            threads: Registry::default(),
+            max_raise: options.max_raise,
             trimmed: AtomicUsize::new(0),
-            advances: CachePadded::default(),
             closed: AtomicBool::new(false),
-            driver: OnceLock::new(),
-            blocked: Blocked::default(),
         }))
+    }
+
+    #[inline(always)]
+    pub(crate) fn grants(&self) -> GrantHandler<'_, L> {
+        GrantHandler::new(self)
+    }
+
+    #[inline(always)]
+    pub(crate) fn leases(&self) -> LeaseHandler<'_, L> {
+        LeaseHandler::new(self)
+    }
+
+    #[inline(always)]
+    pub(crate) fn queues(&self) -> QueueHandler<'_, L> {
+        QueueHandler::new(self)
+    }
+
+    #[inline(always)]
+    pub(crate) fn sessions(&self) -> SessionHandler<'_, L> {
+        SessionHandler::new(self)
+    }
+
+    #[inline(always)]
+    pub(crate) fn events(&self) -> EventHandler<'_, L> {
+        EventHandler::new(self)
+    }
+
+    #[inline(always)]
+    pub(crate) fn survey(&self) -> Survey<'_, L> {
+        Survey::new(self)
+    }
+
+    #[inline(always)]
+    pub(crate) fn authority(&self) -> AuthorityHandler<'_, L> {
+        AuthorityHandler::new(self)
+    }
+
+    #[inline(always)]
+    pub(crate) fn expiry(&self) -> ExpiryHandler<'_, L> {
+        ExpiryHandler::new(self)
     }
 
     /// Another strong reference to this engine.
@@ -321,7 +216,17 @@ impl<L: Layout> Engine<L> {
     /// Takes this thread's state, if that is in the slot and the engine has fast paths.
     #[inline(always)]
     fn take_fast(&self) -> Option<Box<ThreadState>> {
-        thread_state::take_if(|state| state.is_of(self.fast_id.load(Ordering::Relaxed)))
+        thread_state::take_if(|state| state.is_of(self.observers.fast_id()))
+    }
+
+    /// Runs `f` on this thread's state, if that is in the slot and the engine has fast paths. `f` must leave
+    /// nothing to do after the operation.
+    #[inline(always)]
+    fn with_fast<R>(&self, f: impl FnOnce(&mut ThreadState) -> Option<R>) -> Option<R> {
+        let mut state = self.take_fast()?;
+        let result = f(&mut state);
+        thread_state::put_back(state);
+        result
     }
 
     /// Runs an operation `f` at the clock reading `now`, and then what follows from it (`after_op.rs`).
@@ -338,22 +243,28 @@ impl<L: Layout> Engine<L> {
     ) -> R {
         let thread = &mut *state;
         thread.now = self.time.tick_of(now);
-        thread.observed = self.is_observed();
+        thread.observed = self.observers.is_on();
         thread.last_end = None;
         thread.vacated = 0;
         let result = f(thread);
         if thread.has_chores() {
-            self.chores(thread);
+            after_op::chores(self, thread);
         }
-        if self.account(thread) {
-            self.hand_on_places(thread);
+        if self.capacity.account(thread) {
+            self.queues().hand_on_places(thread);
         }
-        if thread.has_news() {
-            Self::notify(state);
-        } else {
-            thread_state::put(state);
-        }
+        after_op::put(state);
         result
+    }
+
+    /// Puts back a state from [`take_fast`](Self::take_fast), after a short path that may have left chores.
+    #[inline(always)]
+    fn finish(&self, state: Box<ThreadState>, now: u64) {
+        if state.has_chores() {
+            self.with_state(state, now, |_| ());
+        } else {
+            thread_state::put_back(state);
+        }
     }
 
     /// Makes sure that the wheel looks at a published cell by its deadline. `word` is the cell's wheel word,
@@ -361,31 +272,15 @@ impl<L: Layout> Engine<L> {
     /// used up.
     #[inline(always)]
     fn schedule(&self, cell: u32, word: u64, deadline: u64) {
-        if !self.wheel.is_linked_by(word, deadline) {
+        if !self.timers.wheel().is_linked_by(word, deadline) {
             self.schedule_slow(cell, word, deadline);
         }
     }
 
     #[cold]
+    #[inline(never)]
     fn schedule_slow(&self, cell: u32, word: u64, deadline: u64) {
-        if self.wheel.covers(word, deadline) {
-            return;
-        }
-        let asleep = guard(self, Self::wake_driver);
-        if self.wheel.register(&self.table, cell, deadline) {
-            drop(asleep);
-        } else {
-            ScopeGuard::into_inner(asleep);
-        }
-    }
-
-    pub(crate) fn totals(&self) -> Totals {
-        let registry = self.registry.lock();
-        let mut totals = registry.ended;
-        for counters in &registry.threads {
-            totals.add(counters);
-        }
-        totals
+        self.timers.register(&self.table, cell, word, deadline);
     }
 
     pub(crate) fn table_size(&self) -> (usize, bool) {
@@ -401,23 +296,39 @@ impl<L: Layout> Engine<L> {
         self.table.cells()
     }
 
-    pub(crate) fn wheel(&self) -> &Wheel {
-        &self.wheel
+    /// Gives back what the calling thread keeps, and then trims all maps.
+    pub(crate) fn trim_thread(&self) {
+        thread_state::forget(self);
+        self.trim();
     }
 
+    /// Trims all maps if the table has become smaller since the last call. The caller holds no lock.
+    ///
+    /// Maps do not shrink by themselves. Everything in them needs cells of the table, so a smaller table is the sign
+    /// that they can, and they are trimmed no more often than the table shrinks.
+    fn trim_if_smaller(&self, buckets: usize) {
+        if self.trimmed.swap(buckets, Ordering::Relaxed) > buckets {
+            self.trim();
+        }
+    }
+
+    /// Locks each map by itself, for the time that it takes to move its content.
+    #[cold]
+    fn trim(&self) {
+        self.queues.trim();
+        self.sessions.trim();
+        self.detector.trim();
+        self.observers.trim();
+    }
+
+    /// Refuses all waiters and all later acquisitions, and ends the threads of the engine.
     pub(crate) fn close_down(&self) {
         self.closed.store(true, Ordering::Release);
-        self.wake_driver();
+        self.timers.wake_driver();
         self.authority.wake();
         let mut wakes = self.queues.close();
         wakes.extend(self.observers.close());
-        for session in self.sessions.take() {
-            session.close();
-            let watches = session.book.lock().close();
-            for signal in watches.iter().filter_map(Weak::upgrade) {
-                wakes.extend(signal.set(Loss::Closed));
-            }
-        }
+        wakes.extend(self.sessions.close());
         thread_state::forget(self);
         wake::wake_all(wakes);
     }
@@ -425,45 +336,39 @@ impl<L: Layout> Engine<L> {
     pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }
-
-    pub(crate) fn set_driver(&self, driver: Thread) {
-        // A second call would be a bug, and must not replace the driver that sleeps.
-        let _ = self.driver.set(driver);
-    }
-
-    pub(crate) fn has_driver(&self) -> bool {
-        self.driver.get().is_some()
-    }
-
-    /// Whether this thread is the driver.
-    pub(crate) fn is_driven_here(&self) -> bool {
-        let me = thread::current().id();
-        self.driver.get().is_some_and(|driver| driver.id() == me)
-    }
-
-    /// Wakes the thread that turns the wheel: the driver, or the first blocked thread.
-    fn wake_driver(&self) {
-        match self.driver.get() {
-            Some(driver) => driver.unpark(),
-            None => self.blocked.wake_first(),
-        }
-    }
 }
 
-/// The settings that an engine is built from.
-#[derive(Debug)]
-pub(crate) struct Options {
-    pub(crate) seed: HashSeed,
-    pub(crate) time: Timeline,
-    pub(crate) buckets: usize,
-    pub(crate) max_leases: Option<usize>,
-    pub(crate) max_waiters_per_key: usize,
-    pub(crate) max_waiters: usize,
-    /// The longest chain of owners that deadlock detection follows; 0 for no detection.
-    pub(crate) deadlock_depth: usize,
-    pub(crate) deadlock_victim: Victim,
-    pub(crate) introspection: bool,
-    pub(crate) keep_expired: bool,
-    pub(crate) max_raise: u64,
-    pub(crate) origin: Origin,
+impl<L: Layout> StateOwner for Engine<L> {
+    fn id(&self) -> u64 {
+        self.id
+    }
+
+    fn open(&self) -> Local {
+        self.table.local(self.threads.add())
+    }
+
+    fn wind_up(&self, thread: &mut ThreadState) {
+        after_op::chores(self, thread);
+        if self.capacity.account(thread) {
+            self.queues().hand_on_places(thread);
+        }
+    }
+
+    fn close(&self, thread: &mut ThreadState) {
+        self.table.unfill_next(thread);
+        while self.table.spill(thread) {}
+        wake::wake_all(std::mem::take(&mut thread.wakes));
+        metrics::tell(std::mem::take(&mut thread.reports));
+        wake::discard(std::mem::take(&mut thread.waiters));
+        let hands_on = self.capacity.account(thread);
+        // A thread that dies of a panic may have been about to wake the driver.
+        if hands_on || self.table.wants_resize() || std::thread::panicking() {
+            self.timers.wake_driver();
+        }
+        self.threads.remove(&thread.counters);
+    }
+
+    fn weak(&self) -> Weak<dyn StateOwner> {
+        self.me.clone()
+    }
 }

@@ -21,10 +21,11 @@ use std::task::Waker;
 use std::thread;
 
 use super::metrics::Report;
-
-use crate::queue::{SessionCore, Waiter};
+use super::ticks::Timeline;
+use crate::queue::{SessionCore, Signal, Waiter};
 use crate::sync::{Arc, facade};
 use crate::table::Local;
+use crate::types::Loss;
 
 /// What this file needs of an engine: it opens a thread's state, and takes it back.
 pub(crate) trait StateOwner: Debug + Send + Sync {
@@ -65,6 +66,25 @@ impl ThreadState {
     #[inline(always)]
     pub(crate) fn is_of(&self, id: u64) -> bool {
         self.id == id
+    }
+
+    /// Reads the clock again within an operation, and returns the reading.
+    pub(super) fn refresh_now(&mut self, time: &Timeline) -> u64 {
+        let now = time.now();
+        // The thread may have turned the wheel to a later tick than this reading.
+        self.now = self.now.max(time.tick_of(now));
+        now
+    }
+
+    /// Sets the signals of the guards that watch for a lease's end. Their tasks are woken after the operation.
+    pub(super) fn signal_loss<'a>(
+        &mut self,
+        watches: impl IntoIterator<Item = &'a Weak<Signal>>,
+        loss: Loss,
+    ) {
+        let signals = watches.into_iter().filter_map(Weak::upgrade);
+        self.wakes
+            .extend(signals.filter_map(|signal| signal.set(loss)));
     }
 
     /// Whether there is something to wake or to tell after the operation.
@@ -235,7 +255,6 @@ fn find<E: StateOwner>(engine: &E, last: Option<Box<ThreadState>>) -> Box<Thread
             local: engine.open(),
             wakes: Vec::new(),
             reports: Vec::new(),
-
             waiters: Vec::new(),
             session: None,
             id: engine.id(),

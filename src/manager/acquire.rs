@@ -110,7 +110,7 @@ impl LockManager {
             ttl,
             at_least: 0,
         };
-        let options = if self.engine.keeps_names() {
+        let options = if self.engine.observers.keeps_names() {
             named(plain, &key)
         } else {
             None
@@ -453,7 +453,7 @@ impl<'m> Acquire<'m> {
             return Err(AcquireError::TimedOut);
         }
         self.state = State::Done;
-        match self.engine.get().enter_now(&self.request()) {
+        match self.engine.get().queues().enter_now(&self.request()) {
             Ok(acquired) => Ok(self.lease(&acquired)),
             Err(denied) => Err(denied.into()),
         }
@@ -582,7 +582,7 @@ impl<'m> Acquire<'m> {
         }
         let engine = self.engine.get();
         let now = engine.time.now();
-        let seen = engine.live(self.plain.key, now)?;
+        let seen = engine.leases().live(self.plain.key, now)?;
         Some(Holder::of(engine, &seen, now))
     }
 
@@ -628,11 +628,11 @@ impl<'m> Future for Acquire<'m> {
                 }
                 let (engine, request) = (self.engine.get(), self.request());
                 let waits = if held {
-                    engine.wait_behind(&request)
+                    engine.queues().wait_behind(&request)
                 } else {
                     None
                 };
-                match waits.unwrap_or_else(|| engine.enter(&request, true)) {
+                match waits.unwrap_or_else(|| engine.queues().enter(&request, true)) {
                     Ok(Entered::Waiting(waiter)) => self.state = State::Waiting(waiter),
                     Ok(Entered::Granted(acquired)) => return self.finish(Ok(acquired)),
                     Err(denied) => return self.finish(Err(denied.into())),
@@ -648,7 +648,7 @@ impl<'m> Future for Acquire<'m> {
             {
                 // The lease may go on by its owner's other entries. This entry leaves no trace.
                 if !self.engine.is_closed() {
-                    self.engine.get().leave(waiter);
+                    self.engine.get().queues().leave(waiter);
                 }
                 self.state = State::New;
                 continue;
@@ -679,7 +679,7 @@ impl Drop for Acquire<'_> {
         if let State::Waiting(waiter) = &self.state
             && !self.engine.is_closed()
         {
-            self.engine.get().leave(waiter);
+            self.engine.get().queues().leave(waiter);
         }
     }
 }

@@ -97,7 +97,7 @@ impl LockManager {
         ttl: Duration,
     ) -> AcquireAll<'_> {
         let seed = &self.engine.seed;
-        let named = self.engine.keeps_names();
+        let named = self.engine.observers.keeps_names();
         let keys = keys.into_iter().map(|key| {
             let name = if named { key.name() } else { None };
             (key.to_key(seed), name)
@@ -240,7 +240,7 @@ impl<'m> AcquireAll<'m> {
         }
         let engine = self.engine.get();
         // Only this future has the session, and its drop ends it.
-        let core = engine.open_session(self.owner, self.ttl, true)?;
+        let core = engine.sessions().open(self.owner, self.ttl, true)?;
         core.book.lock().caller = Some(caller);
         let session = Session::new(self.engine.clone(), core);
         self.refuse_own(0..self.keys.len(), caller)?;
@@ -254,7 +254,12 @@ impl<'m> AcquireAll<'m> {
     /// Fails if the owner holds one of the keys at these indices: it would wait for itself.
     fn refuse_own(&self, indices: Range<usize>, caller: usize) -> Result<(), AcquireError> {
         let mut keys = self.keys.get(indices).into_iter().flatten();
-        keys.try_for_each(|key| self.engine.get().refuse_own(self.plain(key.0), caller))
+        keys.try_for_each(|key| {
+            self.engine
+                .get()
+                .queues()
+                .refuse_own(self.plain(key.0), caller)
+        })
     }
 
     fn plain(&self, key: Key) -> PlainRequest {
@@ -303,9 +308,11 @@ impl<'m> AcquireAll<'m> {
         {
             return Ok(None);
         }
-        engine.extend_session(session.core(), now, self.ttl);
+        engine
+            .authority()
+            .extend_session(session.core(), now, self.ttl);
         // Until now, the timer was set near the end of the manager's time.
-        engine.set_session_timer(session.core());
+        engine.sessions().set_timer(session.core());
         Ok(Some(MultiLease { session, held }))
     }
 
@@ -333,7 +340,7 @@ impl<'m> Future for AcquireAll<'m> {
                 },
             };
             let engine = self.engine.get();
-            if !begins && !engine.keep_gathering(underway.session.core()) {
+            if !begins && !engine.sessions().keep_gathering(underway.session.core()) {
                 self.state = State::New;
                 continue;
             }
@@ -343,7 +350,7 @@ impl<'m> Future for AcquireAll<'m> {
                         if begins {
                             // From now on, the manager wakes the future to see if it is still
                             // polled.
-                            engine.set_session_timer(underway.session.core());
+                            engine.sessions().set_timer(underway.session.core());
                         }
                         self.state = State::Under(underway);
                         return Poll::Pending;

@@ -488,7 +488,7 @@ mod tests {
         let locks = Builder::default()
             .thread_name("\0")
             .build_or_without_driver();
-        assert!(!locks.engine().has_driver());
+        assert!(!locks.engine().timers.has_driver());
         let held = locks.try_acquire("a", 1, Duration::from_millis(20));
         held.expect("it is free").detach();
         let next = locks.acquire("a", 2, Duration::from_secs(10));

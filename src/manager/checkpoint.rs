@@ -6,6 +6,7 @@ use super::LockManager;
 use super::builder::Builder;
 use crate::checkpoint::content::MAX_FLOOR;
 use crate::checkpoint::{Checkpoint, RestoreError};
+use crate::engine::checkpoint::{restore, save};
 use crate::table::Origin;
 
 impl LockManager {
@@ -41,7 +42,7 @@ impl LockManager {
     /// ```
     #[must_use]
     pub fn checkpoint(&self) -> Checkpoint {
-        Checkpoint::new(self.engine().save())
+        Checkpoint::new(save(self.engine()))
     }
 }
 
@@ -140,6 +141,6 @@ impl Builder {
             return Err(RestoreError::HashSeed);
         }
         let builder = self.hash_seed(content.seed).origin(origin);
-        builder.build_with(|engine| engine.restore(content, grace))
+        builder.build_with(|engine| restore(engine, content, grace))
     }
 }

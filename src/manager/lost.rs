@@ -53,7 +53,7 @@ impl Lost {
 
     /// Makes a transfer of the watched lease count as its revocation.
     pub(crate) fn or_transferred(self, engine: &Engine, name: &Name) -> Self {
-        engine.watch_transfer(name, &self.signal);
+        engine.queues().watch_transfer(name, &self.signal);
         self
     }
 

@@ -314,9 +314,9 @@ impl LockManager {
         let acquired = match self.engine.grant_fast(plain, Mode::Exclusive) {
             Some(answer) => answer?,
             // Copies: the originals stay in registers.
-            None if !self.engine.keeps_names() => self
+            None if !self.engine.observers.keeps_names() => self
                 .engine
-                .locate(self.engine.grant(&{ plain }, Mode::Exclusive)?),
+                .locate(self.engine.grants().grant(&{ plain }, Mode::Exclusive)?),
             None => self
                 .engine
                 .locate(self.acquire_named(&{ plain }, &{ named })?),
@@ -334,7 +334,7 @@ impl LockManager {
     ) -> Result<Acquired, AcquireError> {
         let mut request = Request::plain(*plain);
         request.name = named.name();
-        Ok(self.engine.enter_now(&request)?)
+        Ok(self.engine.queues().enter_now(&request)?)
     }
 
     /// Renews a lease by its token, and returns its deadline.
@@ -392,7 +392,7 @@ impl LockManager {
     #[cold]
     #[inline(never)]
     fn renew_slow(&self, name: &Name, deadline: u64, now: u64) -> Result<Timestamp, RenewError> {
-        match self.engine.renew_by_key(name, deadline, now) {
+        match self.engine.leases().renew_by_key(name, deadline, now) {
             Ok((deadline, _)) => Ok(self.engine.time.start_of(deadline)),
             Err(unrenewed) => Err(renew_error(unrenewed, FencingToken::granted(name.token))),
         }
@@ -415,12 +415,12 @@ impl LockManager {
     pub fn release(&self, key: impl ToKey, token: FencingToken) -> Result<(), ReleaseError> {
         let engine = &*self.engine;
         let name = engine.name(key.to_key(&engine.seed), token.get());
-        let _intervention = engine.intervene(&name);
+        let _intervention = engine.leases().intervene(&name);
         let now = engine.time.now();
         if engine.release_by_key_fast(&name, now) {
             return Ok(());
         }
-        let released = engine.release_by_key(&name, now);
+        let released = engine.leases().release_by_key(&name, now);
         released.map_err(|ended| release_error(ended, token))
     }
 
@@ -444,7 +444,7 @@ impl LockManager {
             return Ok(holder);
         }
         let now = engine.time.now();
-        match engine.validate(&name, now) {
+        match engine.leases().validate(&name, now) {
             Ok(seen) => Ok(self.holder_of(&seen, now)),
             Err(Ended::Expired | Ended::Queued) => Err(ValidateError::Expired { token }),
             Err(Ended::NeverGranted) => Err(ValidateError::NeverGranted { token }),
@@ -467,7 +467,10 @@ impl LockManager {
     /// [`RevokeError::NotHeld`] if the key has no live lease.
     pub fn revoke(&self, key: impl ToKey) -> Result<Holder, RevokeError> {
         let now = self.engine.time.now();
-        let revoked = self.engine.revoke(key.to_key(&self.engine.seed), now);
+        let revoked = self
+            .engine
+            .leases()
+            .revoke(key.to_key(&self.engine.seed), now);
         match revoked.first() {
             Some(seen) => Ok(self.holder_of(seen, now)),
             None => Err(RevokeError::NotHeld),
@@ -511,7 +514,10 @@ impl LockManager {
     #[doc(alias = "clear_lock_delay")]
     #[doc(alias = "force_unlock")]
     pub fn lift_delay(&self, key: impl ToKey) -> Result<Duration, LiftError> {
-        let lifted = self.engine.lift_delay(key.to_key(&self.engine.seed));
+        let lifted = self
+            .engine
+            .queues()
+            .lift_delay(key.to_key(&self.engine.seed));
         lifted.ok_or(LiftError::NotDelayed)
     }
 
@@ -521,7 +527,7 @@ impl LockManager {
     /// other thread uses the manager. Takes time in the number of threads.
     #[must_use]
     pub fn len(&self) -> usize {
-        usize::try_from(self.engine.totals().leases).unwrap_or(0)
+        usize::try_from(self.engine.threads.totals().leases).unwrap_or(0)
     }
 
     /// Returns `true` if no lease is out; see [`len`](Self::len).
@@ -540,7 +546,7 @@ impl LockManager {
     /// not. If another thread is in this method, the call returns at once.
     #[expect(clippy::must_use_candidate, reason = "it is called for its effect")]
     pub fn advance(&self) -> usize {
-        usize::try_from(self.engine.advance()).unwrap_or(usize::MAX)
+        usize::try_from(self.engine.expiry().advance()).unwrap_or(usize::MAX)
     }
 
     /// Returns when [`advance`](Self::advance) next has work, or `None` if it has none.
@@ -554,6 +560,7 @@ impl LockManager {
     #[must_use]
     pub fn next_wakeup(&self) -> Option<Timestamp> {
         self.engine
+            .expiry()
             .next_wakeup()
             .map(|tick| self.engine.time.start_of(tick))
     }

@@ -22,7 +22,7 @@ impl LockManager {
             let now = engine.time.now();
             let seen = match engine.live_fast(any.key, any.hash, now) {
                 Some(found) => Seen::plain(found),
-                None => engine.live(any.key, now)?,
+                None => engine.leases().live(any.key, now)?,
             };
             if let Some(holder) = self.still_live(&seen) {
                 return Some(holder);
@@ -35,7 +35,7 @@ impl LockManager {
     pub fn holders(&self, key: impl ToKey) -> Vec<Holder> {
         let key = key.to_key(&self.engine.seed);
         loop {
-            let seen = self.engine.all_live(key, self.engine.time.now());
+            let seen = self.engine.leases().all_live(key, self.engine.time.now());
             // If one is over, others may have come since.
             let live = seen.iter().map(|seen| self.still_live(seen));
             if let Some(live) = live.collect() {
@@ -52,7 +52,7 @@ impl LockManager {
     pub fn lost(&self, key: impl ToKey, token: FencingToken) -> Lost {
         let engine = &*self.engine;
         let name = engine.name(key.to_key(&engine.seed), token.get());
-        Lost::new(engine.signal(&name, u64::MAX)).of(engine)
+        Lost::new(engine.queues().signal(&name, u64::MAX)).of(engine)
     }
 
     /// Returns the leases that have expired since the last call, with
@@ -84,7 +84,7 @@ impl LockManager {
     #[must_use]
     pub fn take_expired(&self) -> Vec<Holder> {
         let now = self.engine.time.now();
-        let expired = self.engine.take_expired();
+        let expired = self.engine.leases().take_expired();
         let holder = |lease| self.holder_of(&Seen::plain(lease), now);
         expired.into_iter().map(holder).collect()
     }
@@ -96,12 +96,12 @@ impl LockManager {
     ///
     /// Holds no lock between two calls of `next`. Takes time in the number of buckets.
     pub fn iter(&self) -> impl Iterator<Item = Holder> + '_ {
-        let bits = self.engine.class_bits();
+        let bits = self.engine.survey().class_bits();
         let mut class = 0;
         let mut ready = VecDeque::new();
         std::iter::from_fn(move || {
             while ready.is_empty() && class >> bits == 0 {
-                let found = self.engine.collect(class, bits);
+                let found = self.engine.survey().collect(class, bits);
                 class += 1;
                 let now = self.engine.time.now();
                 ready.extend(found.iter().filter_map(|seen| self.live(seen, now)));
@@ -132,7 +132,7 @@ impl LockManager {
     /// ```
     #[must_use]
     pub fn snapshot(&self) -> Vec<KeySnapshot> {
-        self.engine.snapshot()
+        self.engine.survey().snapshot()
     }
 
     /// Subscribes to the events of all leases, with a buffer for `room` events.
@@ -163,7 +163,10 @@ impl LockManager {
     /// ```
     #[must_use]
     pub fn events(&self, room: usize) -> Events {
-        Events::new(self.engine.observe(room), self.engine.weak_share())
+        Events::new(
+            self.engine.events().subscribe(room),
+            self.engine.weak_share(),
+        )
     }
 
     /// Returns how long leases were held and acquisitions waited so far. Needs the feature
@@ -181,12 +184,12 @@ impl LockManager {
     /// upgrades exclude each other are found without it.
     #[must_use]
     pub fn deadlocks(&self) -> Vec<Cycle> {
-        self.engine.deadlocks()
+        self.engine.detector.last()
     }
 
     /// Returns how many acquisitions wait at the moment.
     #[must_use]
     pub fn waiting(&self) -> usize {
-        self.engine.waiting()
+        self.engine.queues().waiting()
     }
 }

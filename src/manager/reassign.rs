@@ -48,7 +48,7 @@ impl LockManager {
         let deadline = time.deadline(time.now(), ttl);
         let deadline = deadline.map_err(|bad| bad_ttl(ttl, bad))?;
         let name = self.engine.name(self.key(key), token.get());
-        let deadline = self.engine.set_deadline(&name, deadline, ttl);
+        let deadline = self.engine.leases().set_deadline(&name, deadline, ttl);
         deadline
             .map(|deadline| time.start_of(deadline))
             .map_err(|unchanged| renew_error(unchanged, token))
@@ -88,7 +88,9 @@ impl LockManager {
     ) -> Result<Timestamp, RenewError> {
         let engine = &*self.engine;
         let key = key.to_key(&engine.seed);
-        let raised = engine.raise(&engine.name(key, token.get()), at_least.get());
+        let raised = engine
+            .leases()
+            .raise(&engine.name(key, token.get()), at_least.get());
         raised.map_err(|unraised| match unraised {
             Unraised::Ended(ended) => renew_error(Unrenewed::Ended(ended), token),
             Unraised::Other(error) => error,
@@ -142,7 +144,7 @@ impl LockManager {
             return Err(RenewError::OfRange { token });
         }
         let name = self.engine.name(key, token.get());
-        let transferred = self.engine.transfer(&name, owner.into().0);
+        let transferred = self.engine.queues().transfer(&name, owner.into().0);
         transferred.map_err(|unchanged| renew_error(unchanged, token))
     }
 
@@ -186,10 +188,10 @@ impl LockManager {
             at_least: 0,
         };
         let mut request = Request::plain(plain);
-        if engine.keeps_names() {
+        if engine.observers.keeps_names() {
             request.name = key.name();
         }
-        let acquired = engine.replace(&request)?;
+        let acquired = engine.queues().replace(&request)?;
         Ok(Lease::new(
             engine,
             plain.key,

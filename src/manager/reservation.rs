@@ -24,7 +24,7 @@ impl LockManager {
     /// ```
     #[must_use]
     pub fn standing(&self) -> Option<Standing> {
-        self.engine.standing()
+        self.engine.authority().standing()
     }
 
     /// Blocks the thread until the manager may grant leases, for `timeout` of real time at most.
@@ -33,7 +33,8 @@ impl LockManager {
     /// resigned. Returns `true` at once if the manager has no reservation.
     #[must_use]
     pub fn wait_for_authority(&self, timeout: Duration) -> bool {
-        self.engine.standing().is_none() || self.engine.wait_until_open(timeout)
+        self.engine.authority().standing().is_none()
+            || self.engine.authority().wait_until_open(timeout)
     }
 
     /// Stops granting and renewing leases, and gives up the authority once no lease is out.
@@ -50,8 +51,8 @@ impl LockManager {
     ///
     /// Takes time in the number of buckets. Does nothing without a reservation.
     pub fn resign(&self) {
-        if self.engine.standing().is_some() {
-            self.engine.resign();
+        if self.engine.authority().standing().is_some() {
+            self.engine.authority().resign();
         }
     }
 
@@ -78,14 +79,10 @@ impl LockManager {
     /// Takes on the reservation. The manager is built even if another one has the authority; every
     /// other error is returned.
     pub(crate) fn keep(&self, keeper: Keeper) -> Result<(), BuildError> {
-        if !self.engine.close_at_birth() {
+        if !self.engine.authority().close_at_birth() {
             return Err(BuildError::OutOfMemory);
         }
-        if let Some(mut tending) = self.engine.authority.tend() {
-            *tending.keeper = Some(keeper);
-        }
-        let exists = &self.engine.authority.exists;
-        exists.store(true, crate::sync::Ordering::Release);
+        self.engine.authority.install(keeper);
         self.tend_reservation(Duration::ZERO);
         match self.engine.authority.error() {
             None | Some(ReservationError::Held { .. }) => Ok(()),

@@ -3,7 +3,6 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::engine::Engine;
 use crate::engine::ticks::BadTtl;
 use crate::error::{AcquireError, SessionError};
 use crate::manager::Lease;
@@ -27,7 +26,8 @@ impl LockManager {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> Result<Session<'_>, AcquireError> {
-        self.engine.session(owner.into(), ttl)
+        let core = self.engine.sessions().open(owner.into(), ttl, false)?;
+        Ok(Session::new(EngineRef::Borrowed(&self.engine), core))
     }
 }
 
@@ -194,7 +194,7 @@ impl<'m> Session<'m> {
     pub(super) fn prolong(&self, now: u64, ttl: Duration, deadline: u64) -> Option<Timestamp> {
         let engine = self.engine.get();
         let deadline = self.core.keep_alive(engine.time.tick_of(now), deadline)?;
-        engine.extend_session(&self.core, now, ttl);
+        engine.authority().extend_session(&self.core, now, ttl);
         Some(engine.time.start_of(deadline))
     }
 
@@ -209,7 +209,7 @@ impl<'m> Session<'m> {
         let plain = self.plain(&key);
         let engine = self.engine.get();
         if self.terms.lock_delay.is_zero()
-            && let Some(acquired) = engine.grant_to_session(&self.core, &plain, Mode::Exclusive)
+            && let Some(acquired) = engine.sessions().grant(&self.core, &plain, Mode::Exclusive)
         {
             let engine = self.engine.clone();
             let owner = OwnerId(plain.owner);
@@ -237,7 +237,7 @@ impl<'m> Session<'m> {
         let mut request = Request::plain(self.plain(&key));
         request.session = Some(Arc::clone(&self.core));
         request.terms = self.terms;
-        if self.engine.get().keeps_names() {
+        if self.engine.get().observers.keeps_names() {
             request.name = key.name();
         }
         Acquire::of_request(self.engine.clone(), request)
@@ -275,7 +275,7 @@ impl<'m> Session<'m> {
         if self.engine.is_closed() {
             return Err(SessionError::Closed);
         }
-        if self.engine.get().close_session(&self.core) {
+        if self.engine.get().sessions().close(&self.core) {
             Ok(())
         } else {
             Err(SessionError::Over)
@@ -304,7 +304,7 @@ impl Drop for Session<'_> {
     fn drop(&mut self) {
         if self.closes && !self.engine.is_closed() {
             let failed = std::thread::panicking() && !self.unwinding;
-            self.engine.get().end_session(&self.core, failed);
+            self.engine.get().sessions().end(&self.core, failed);
         }
     }
 }
@@ -327,17 +327,5 @@ impl<'m> Session<'m> {
 
     pub(crate) fn core(&self) -> &Arc<SessionCore> {
         &self.core
-    }
-}
-
-impl Engine {
-    /// Opens a session; see [`LockManager::session`](crate::LockManager::session).
-    pub(crate) fn session(
-        &self,
-        owner: OwnerId,
-        ttl: Duration,
-    ) -> Result<Session<'_>, AcquireError> {
-        let core = self.open_session(owner, ttl, false)?;
-        Ok(Session::new(EngineRef::Borrowed(self), core))
     }
 }

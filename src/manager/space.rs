@@ -607,7 +607,7 @@ impl Transaction<'_> {
             let engine = self.engine_ref().get();
             let key = Key::claim(space.0.space, claim.number);
             let name = engine.name(key, claim.token.get());
-            match engine.validate(&name, engine.time.now()) {
+            match engine.leases().validate(&name, engine.time.now()) {
                 Ok(seen) => return Some((*claim, self.held(&seen))),
                 // Its transaction is over, or has been paused for too long.
                 Err(_) => space.0.remove(claim.number),
@@ -619,16 +619,22 @@ impl Transaction<'_> {
     /// The leases of positions in the range that are in its way.
     fn positions(&self, space: &Space, claim: &Claim) -> Vec<Seen> {
         let engine = self.engine_ref().get();
-        let (bits, mut found) = (engine.class_bits(), vec![]);
+        let (bits, mut found) = (engine.survey().class_bits(), vec![]);
         for class in 0..1 << bits {
-            found.extend(engine.collect(class, bits).into_iter().filter(|seen| {
-                let key = seen.contents.key;
-                let position = key.position_in(space.0.space);
-                position.is_some_and(|at| claim.meets((at, at), seen.mode))
-                    && self
-                        .lock_of(key)
-                        .is_none_or(|own| own.1.get() != seen.contents.token)
-            }));
+            found.extend(
+                engine
+                    .survey()
+                    .collect(class, bits)
+                    .into_iter()
+                    .filter(|seen| {
+                        let key = seen.contents.key;
+                        let position = key.position_in(space.0.space);
+                        position.is_some_and(|at| claim.meets((at, at), seen.mode))
+                            && self
+                                .lock_of(key)
+                                .is_none_or(|own| own.1.get() != seen.contents.token)
+                    }),
+            );
         }
         found
     }

@@ -71,7 +71,7 @@ impl LockManager {
     /// Returns the counters and the memory use of the manager. Takes time in the number of threads.
     #[must_use]
     pub fn stats(&self) -> Stats {
-        let totals = self.engine.totals();
+        let totals = self.engine.threads.totals();
         let (buckets, resizing) = self.engine.table_size();
         let (waited, gave_up, deadlocks) = self.engine.metrics.totals();
         let lag = u32::try_from(totals.lag).unwrap_or(u32::MAX);
@@ -88,8 +88,8 @@ impl LockManager {
             resizing,
             memory_bytes: self.engine.memory(),
             cells: self.engine.cells(),
-            wheel_bytes: self.engine.wheel().memory(),
-            names: self.engine.names(),
+            wheel_bytes: self.engine.timers.wheel().memory(),
+            names: self.engine.observers.names(),
         }
     }
 

@@ -5,7 +5,7 @@
 //!
 //! After each grant the transaction checks that it has lost no lock. Otherwise it could write, with a new token, what
 //! it has read under a lock that another owner has had since. The check takes constant time, unless the earliest known
-//! deadline has passed or there was an intervention (`engine/interventions.rs`).
+//! deadline has passed or there was an intervention (`engine/lease/interventions.rs`).
 
 use std::collections::HashMap;
 use std::fmt;
@@ -77,7 +77,7 @@ impl LockManager {
             engine: EngineRef::Borrowed(&self.engine),
             owner,
             ttl,
-            begun: self.engine.transaction_number(),
+            begun: self.engine.queues().transaction_number(),
             interventions,
             registry: &self.engine.interventions,
             watch: None,
@@ -249,7 +249,7 @@ impl<'m> Transaction<'m> {
     pub fn try_lock(&mut self, key: impl ToKey, mode: Mode) -> Result<FencingToken, AcquireError> {
         let engine = self.engine.get();
         let raw = key.to_key(&engine.seed);
-        let name = if engine.keeps_names() {
+        let name = if engine.observers.keeps_names() {
             key.name()
         } else {
             None
@@ -375,7 +375,9 @@ impl<'m> Transaction<'m> {
     fn cancel_extension(&self, key: Key, token: FencingToken) {
         if self.extended.load(Ordering::Relaxed) {
             let engine = self.engine.get();
-            engine.cancel_extension(&engine.name(key, token.get()));
+            engine
+                .authority()
+                .cancel_extension(&engine.name(key, token.get()));
         }
     }
 
@@ -398,7 +400,7 @@ impl<'m> Transaction<'m> {
         if let Some(at) = self.place_of(raw) {
             return self.lock_again(at, mode);
         }
-        let name = if engine.keeps_names() {
+        let name = if engine.observers.keeps_names() {
             key.name()
         } else {
             None

@@ -139,9 +139,9 @@ impl Upgrading {
         }
         let request = self.request(lease)?;
         let engine = lease.engine_ref().get();
-        let acquired = match engine.upgrade_in_table(&request) {
+        let acquired = match engine.leases().upgrade_in_table(&request) {
             Some(acquired) => acquired,
-            None => engine.upgrade_now(&request)?,
+            None => engine.queues().upgrade_now(&request)?,
         };
         lease.become_upgraded(&acquired);
         Ok(())
@@ -149,7 +149,7 @@ impl Upgrading {
 
     fn begin(&self, lease: &Lease<'_>) -> Result<Entered, AcquireError> {
         let request = self.request(lease)?;
-        lease.engine_ref().get().enter_upgrade(&request)
+        lease.engine_ref().get().queues().enter_upgrade(&request)
     }
 
     fn request(&self, lease: &Lease<'_>) -> Result<Request, AcquireError> {
@@ -177,7 +177,7 @@ impl Upgrading {
         if lease.engine_ref().is_closed() {
             return;
         }
-        lease.engine_ref().get().leave_queue(waiter, None);
+        lease.engine_ref().get().queues().leave_queue(waiter, None);
         if let Some(Ok(acquired)) = waiter.take() {
             lease.become_upgraded(&acquired);
         }

@@ -27,10 +27,10 @@
 //! 3. one of these:
 //!    - a session's [`Book`](session_state::Book), and then the answer of a waiter or a signal;
 //!    - the list of event streams, and then a stream;
-//!    - the line of waiters for a place (`engine/places.rs`).
+//!    - the line of waiters for a place (`engine/capacity.rs`);
+//!    - a shard of the map of sessions.
 //!
-//! A thread holds at most one lock of each kind. The map of sessions is locked with none of these held. The
-//! exception is a manager that closes: it takes a book and a signal under that lock.
+//! A thread holds at most one lock of each kind.
 
 mod entries;
 mod holders;
@@ -91,7 +91,7 @@ pub(crate) struct Timer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Shortage {
     /// A place within the limit on the number of leases. The waiter stands in line for it
-    /// (`engine/places.rs`).
+    /// (`engine/capacity.rs`).
     Place,
     /// The manager's authority. The queue is served when that is back.
     Authority,

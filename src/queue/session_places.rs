@@ -12,7 +12,7 @@ const SMALL: usize = 64;
 const NONE: u32 = u32::MAX;
 
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct SessionEntry {
     key: Key,
     /// 0 if the place is free.
     token: u64,
@@ -23,7 +23,7 @@ struct Place {
 /// The places of a session's leases.
 #[derive(Debug)]
 pub(crate) struct Places {
-    all: Vec<Place>,
+    all: Vec<SessionEntry>,
     first_free: u32,
     taken: u32,
 }
@@ -56,7 +56,7 @@ impl Places {
     /// Adds a lease in the [`next`](Self::next) place.
     #[inline]
     pub(crate) fn add(&mut self, key: Key, token: u64, hash: u64) {
-        let place = Place { key, token, hash };
+        let place = SessionEntry { key, token, hash };
         match self.all.get_mut(self.first_free as usize) {
             Some(free) => {
                 self.first_free = free.hash as u32;

@@ -235,7 +235,10 @@ impl ShardPool {
     /// Whether that lease is in force, and was not transferred.
     fn is_owned(&self, key: Key, token: FencingToken) -> bool {
         let engine = self.locks.engine();
-        engine.owned_until(&engine.name(key, token.get())).is_some()
+        engine
+            .leases()
+            .owned_until(&engine.name(key, token.get()))
+            .is_some()
     }
 
     fn derived(&self, kind: &str, number: u64) -> Key {
@@ -425,7 +428,9 @@ impl Member {
         self.held.retain(|shard, held| {
             if held.surplus {
                 let engine = pool.locks.engine();
-                engine.release_if_owned(&engine.name(pool.key(*shard), held.token.get()), false);
+                engine
+                    .leases()
+                    .release_if_owned(&engine.name(pool.key(*shard), held.token.get()), false);
             }
             !held.surplus
         });

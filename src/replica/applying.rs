@@ -33,12 +33,15 @@ impl Replica {
             Command::Renew { key, token, ttl } => self.renew(key, token, ttl),
             Command::Release { key, token } => {
                 let name = self.engine().name(key, token.get());
-                let released = self.engine().release_by_key(&name, self.now.as_nanos());
+                let released = self
+                    .engine()
+                    .leases()
+                    .release_by_key(&name, self.now.as_nanos());
                 released.map_err(|_| Failed::NotHeld)?;
                 Ok(Outcome::Released)
             }
             Command::Revoke { key } => {
-                let revoked = self.engine().revoke(key, self.now.as_nanos());
+                let revoked = self.engine().leases().revoke(key, self.now.as_nanos());
                 let lease = |seen: &Seen| {
                     let token = FencingToken::granted(seen.contents.token);
                     (OwnerId(seen.contents.owner), token)
@@ -53,7 +56,7 @@ impl Replica {
             Command::Upgrade { key, token, ttl } => self.upgrade(key, token, ttl, log_index),
             Command::Downgrade { key, token } => self.downgrade(key, token),
             Command::Advance => Ok(Outcome::Advanced),
-            Command::LiftDelay { key } => Ok(match self.engine().lift_delay(key) {
+            Command::LiftDelay { key } => Ok(match self.engine().queues().lift_delay(key) {
                 Some(remaining) => Outcome::DelayLifted { remaining },
                 None => Outcome::NotDelayed,
             }),
@@ -94,7 +97,7 @@ impl Replica {
         request.mode = mode;
         request.unguarded = true;
         request.unwinding = false;
-        let enters = reentrant && self.engine().enters(&request, self.now.as_nanos());
+        let enters = reentrant && self.engine().leases().enters(&request, self.now.as_nanos());
         request.reentrant = enters;
         if !enters {
             // Entering a lease is not a grant, and needs no token.
@@ -102,7 +105,7 @@ impl Replica {
         }
         request.terms.lock_delay = lock_delay;
         request.terms.min_hold = min_hold;
-        let acquired = self.engine().enter_now(&request);
+        let acquired = self.engine().queues().enter_now(&request);
         if enters && matches!(acquired, Err(Denied::Held { .. })) {
             return Err(Failed::OutOfMemory);
         }
@@ -121,7 +124,10 @@ impl Replica {
         let now = self.now.as_nanos();
         let deadline = engine.time.deadline(now, ttl);
         let deadline = deadline.map_err(|_| Failed::OutOfMemory)?;
-        match engine.renew_by_key(&engine.name(key, token.get()), deadline, now) {
+        match engine
+            .leases()
+            .renew_by_key(&engine.name(key, token.get()), deadline, now)
+        {
             Ok((deadline, _)) => Ok(Outcome::Renewed {
                 deadline: engine.time.start_of(deadline),
             }),
@@ -149,7 +155,7 @@ impl Replica {
             at_least: log_index,
         });
         request.upgrade = Some(token.get());
-        let upgraded = self.engine().upgrade_now(&request);
+        let upgraded = self.engine().queues().upgrade_now(&request);
         let acquired = upgraded.map_err(|denied| self.failed(denied))?;
         let (token, deadline) = self.granted(&acquired);
         Ok(Outcome::Granted { token, deadline })
@@ -162,14 +168,14 @@ impl Replica {
         }
         let name = self.engine().name(key, token.get());
         // The lease exists, so there is no error.
-        let shared = self.engine().weaken(&name, Mode::Shared);
+        let shared = self.engine().leases().weaken(&name, Mode::Shared);
         shared.map_err(|_| Failed::NotHeld)?;
         Ok(Outcome::Downgraded)
     }
 
     fn seen(&self, key: Key, token: FencingToken) -> Result<Seen, Failed> {
         let name = self.engine().name(key, token.get());
-        let seen = self.engine().validate(&name, self.now.as_nanos());
+        let seen = self.engine().leases().validate(&name, self.now.as_nanos());
         seen.map_err(|_| Failed::NotHeld)
     }
 
@@ -205,7 +211,7 @@ impl Replica {
             AcquireError::CapacityExceeded { capacity } if capacity == u32::MAX as usize => {
                 Refusal::TooManyEntries { most: u32::MAX }
             }
-            AcquireError::CapacityExceeded { .. } if self.engine().is_full() => {
+            AcquireError::CapacityExceeded { .. } if self.engine().capacity.is_full() => {
                 Refusal::CapacityExceeded {
                     capacity: self.max_leases as u64,
                 }

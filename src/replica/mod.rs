@@ -90,6 +90,7 @@ use self::limits::{MOST_LEASES, builder, check, end, max_ttl};
 pub use self::outcome::{Outcome, Refusal, ReplicaError};
 use crate::checkpoint::{Checkpoint, Log, RestoreError};
 use crate::clock::ManualClock;
+use crate::engine::checkpoint::save;
 use crate::engine::{Engine, MAX_AT_LEAST};
 use crate::error::BuildError;
 use crate::manager::LockManager;
@@ -265,7 +266,7 @@ impl Replica {
     /// ```
     #[must_use]
     pub fn checkpoint(&self) -> Checkpoint {
-        let mut content = self.engine().save();
+        let mut content = save(self.engine());
         // The table's own floor depends on how often it was resized.
         content.floor = self.last_applied;
         content.log = Some(Log {
@@ -452,7 +453,7 @@ impl Replica {
         self.clock.set(self.now);
         // Without this, an expired lease would count until it is reclaimed, and that moment depends
         // on this replica's history.
-        self.engine().advance();
+        self.engine().expiry().advance();
         let outcome = match self.run(command, log_index) {
             Ok(outcome) => outcome,
             Err(Failed::Refused(refusal)) => Outcome::Refused(refusal),

@@ -16,8 +16,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::engine::Engine;
-use crate::engine::restore::nanos;
+use super::AuthorityHandler;
+use crate::engine::ticks::nanos;
 use crate::queue::SessionCore;
 use crate::sync::{MODELLED, Mutex, MutexGuard};
 use crate::table::{FIRST_ENTRY, Layout, Name, Unrenewed};
@@ -38,40 +38,43 @@ impl Extensions {
     }
 }
 
-impl<L: Layout> Engine<L> {
+impl<L: Layout> AuthorityHandler<'_, L> {
     /// Makes a session last for `ttl` from the reading `now`, as far as the authority allows now and later.
-    pub(crate) fn extend_session(&self, core: &SessionCore, now: u64, ttl: Duration) {
-        if self.time.has_limit() {
-            self.renew_session(core, self.time.resumed(now, nanos(ttl)).unwrap_or(0));
+    pub(crate) fn extend_session(self, core: &SessionCore, now: u64, ttl: Duration) {
+        if self.engine.time.has_limit() {
+            self.renew_session(core, self.engine.time.resumed(now, nanos(ttl)).unwrap_or(0));
         }
     }
 
-    fn renew_session(&self, core: &SessionCore, wanted: u64) {
-        let deadline = core.want(wanted).min(self.time.limit_tick());
+    fn renew_session(self, core: &SessionCore, wanted: u64) {
+        let deadline = core.want(wanted).min(self.engine.time.limit_tick());
         if deadline > core.deadline() {
-            core.keep_alive(self.time.tick_of(self.time.now()), deadline);
+            core.keep_alive(self.engine.time.tick_of(self.engine.time.now()), deadline);
         }
     }
 
     /// The same for a lock that has just been given that deadline. True if there is a record to
     /// [cancel](Self::cancel_extension) at its release.
-    pub(crate) fn extend_lock(&self, name: &Name, deadline: u64, ttl: Duration) -> bool {
+    pub(crate) fn extend_lock(self, name: &Name, deadline: u64, ttl: Duration) -> bool {
         let (wanted, is_cut) = self.record_extension(name, ttl);
-        let allowed = wanted.min(self.time.limit_tick());
+        let allowed = wanted.min(self.engine.time.limit_tick());
         if allowed > deadline {
             // The transaction finds a lost lock by itself.
-            let _ = self.renew_by_key(name, allowed, self.time.now());
+            let _ = self
+                .engine
+                .leases()
+                .renew_by_key(name, allowed, self.engine.time.now());
         }
         is_cut
     }
 
     /// Records that a lock is to last for `ttl` from now, if the limit is earlier. Returns that deadline, and
     /// whether it is. Like a renewal, it shortens nothing.
-    pub(crate) fn record_extension(&self, name: &Name, ttl: Duration) -> (u64, bool) {
+    pub(in crate::engine) fn record_extension(self, name: &Name, ttl: Duration) -> (u64, bool) {
         let wanted = self.wanted(ttl);
-        let is_cut = self.time.has_limit() && wanted > self.time.limit_tick();
+        let is_cut = self.engine.time.has_limit() && wanted > self.engine.time.limit_tick();
         if is_cut {
-            let mut shard = self.authority.extensions.lock(name);
+            let mut shard = self.engine.authority.extensions.lock(name);
             let record = shard.entry((name.key, name.token)).or_default();
             *record = wanted.max(*record);
         }
@@ -79,24 +82,28 @@ impl<L: Layout> Engine<L> {
     }
 
     /// If the lease is being extended, makes that end `ttl` from now, be that earlier or later.
-    pub(crate) fn replace_extension(&self, name: &Name, ttl: Duration) {
-        if self.time.has_limit() {
+    pub(in crate::engine) fn replace_extension(self, name: &Name, ttl: Duration) {
+        if self.engine.time.has_limit() {
             let wanted = self.wanted(ttl);
-            let mut shard = self.authority.extensions.lock(name);
+            let mut shard = self.engine.authority.extensions.lock(name);
             shard
                 .entry((name.key, name.token))
                 .and_modify(|record| *record = wanted);
         }
     }
 
-    fn wanted(&self, ttl: Duration) -> u64 {
-        self.time.resumed(self.time.now(), nanos(ttl)).unwrap_or(0)
+    fn wanted(self, ttl: Duration) -> u64 {
+        self.engine
+            .time
+            .resumed(self.engine.time.now(), nanos(ttl))
+            .unwrap_or(0)
     }
 
     /// Leaves a lease with the deadline that it has.
-    pub(crate) fn cancel_extension(&self, name: &Name) {
-        if self.time.has_limit() {
-            self.authority
+    pub(crate) fn cancel_extension(self, name: &Name) {
+        if self.engine.time.has_limit() {
+            self.engine
+                .authority
                 .extensions
                 .lock(name)
                 .remove(&(name.key, name.token));
@@ -104,24 +111,28 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Called when the limit has risen. Takes time in the number of sessions and records.
-    pub(super) fn extend_all(&self) {
-        for session in self.sessions.all() {
+    pub(super) fn extend_all(self) {
+        for session in self.engine.sessions.all() {
             self.renew_session(&session, 0);
         }
-        let limit = self.time.limit_tick();
-        for shard in &self.authority.extensions.0 {
+        let limit = self.engine.time.limit_tick();
+        for shard in &self.engine.authority.extensions.0 {
             // A copy, because a renewal may run the user's code (I10).
             let leases: Vec<_> = shard.lock().keys().copied().collect();
             for (key, token) in leases {
                 let name = Name {
                     entry: FIRST_ENTRY,
-                    ..self.name(key, token)
+                    ..self.engine.name(key, token)
                 };
                 // Read now, since `set_ttl` may have shortened it since the copy.
                 let Some(wanted) = shard.lock().get(&(key, token)).copied() else {
                     continue;
                 };
-                let renewed = self.renew_by_key(&name, wanted.min(limit), self.time.now());
+                let renewed = self.engine.leases().renew_by_key(
+                    &name,
+                    wanted.min(limit),
+                    self.engine.time.now(),
+                );
                 let is_done = wanted <= limit || matches!(renewed, Err(Unrenewed::Ended(_)));
                 let mut shard = shard.lock();
                 // A keep-alive may have recorded a later deadline meanwhile.

@@ -192,7 +192,7 @@ impl Keeper {
                         *known = renewed;
                         if open {
                             self.limit = self.limit.max(renewed.limit);
-                            engine.extend_limit(renewed.limit);
+                            engine.authority().extend_limit(renewed.limit);
                         }
                     }
                     Ok(None) => {
@@ -200,7 +200,7 @@ impl Keeper {
                         term = None;
                         if open {
                             self.limit = u64::MAX;
-                            engine.extend_limit(u64::MAX);
+                            engine.authority().extend_limit(u64::MAX);
                         }
                     }
                     Err(ReservationError::Lost) => return Err(ReservationError::Lost),
@@ -215,7 +215,7 @@ impl Keeper {
         self.state = KeeperState::With { term, open };
         if open {
             self.keep_supplied(engine, now)?;
-        } else if engine.is_idle() || now >= self.limit {
+        } else if engine.authority().is_idle() || now >= self.limit {
             if self.pauses() {
                 return Ok(Some(Duration::ZERO));
             }
@@ -240,18 +240,18 @@ impl Keeper {
         }
         match self
             .backend
-            .reserve(engine.tokens_of_next_block(self.tokens))
+            .reserve(engine.authority().tokens_of_next_block(self.tokens))
         {
-            Ok(block) if engine.follows(block) => {
+            Ok(block) if engine.authority().follows(block) => {
                 failpoint!("reservation/reserved");
                 engine.authority.record_result(None);
-                engine.add_block(block);
+                engine.authority().add_block(block);
             }
             Ok(block) => {
                 // The backend has handed out other tokens in between: to a manager that shares them, or by
                 // hand.
                 engine.authority.record_result(None);
-                if !engine.change_block(block) && !engine.authority.is_resigning() {
+                if !engine.authority().change_block(block) && !engine.authority.is_resigning() {
                     self.next_block = now.saturating_add(RETRY.as_nanos() as u64);
                     return Err(no_table());
                 }
@@ -270,7 +270,7 @@ impl Keeper {
         let mut block = self.backend.reserve(self.tokens)?;
         // The manager may have been restored from a checkpoint with tokens from another source. Then the
         // block has to reach above them.
-        if let Some(short) = engine.floor().checked_sub(block.last().get()) {
+        if let Some(short) = engine.authority().floor().checked_sub(block.last().get()) {
             block = self.backend.reserve(self.tokens.saturating_add(short))?;
         }
         self.enter(engine, block, term)
@@ -284,7 +284,8 @@ impl Keeper {
     ) -> Result<(), ReservationError> {
         self.state = KeeperState::With { term, open: false };
         let limit = term.map_or(u64::MAX, |term| term.limit);
-        if !engine.close_to_grants() || !engine.open_to_grants(block, limit) {
+        if !engine.authority().close_to_grants() || !engine.authority().open_to_grants(block, limit)
+        {
             if engine.authority.is_resigning() {
                 return Ok(());
             }
@@ -309,7 +310,7 @@ impl Keeper {
 
     fn lose(&mut self, engine: &Engine) {
         if self.is_open() {
-            engine.close_to_grants();
+            engine.authority().close_to_grants();
         }
         self.state = KeeperState::Without;
     }
@@ -321,10 +322,10 @@ impl Keeper {
             return None;
         };
         // Once more, because the first time there may have been no memory for it.
-        engine.close_to_grants();
+        engine.authority().close_to_grants();
         self.state = KeeperState::With { term, open: false };
         let over = term.is_some_and(|term| engine.time.precise_now() >= term.ends);
-        if over || engine.is_idle() {
+        if over || engine.authority().is_idle() {
             if !over {
                 if self.pauses() {
                     return Some(Duration::ZERO);
@@ -341,8 +342,8 @@ impl Keeper {
     pub(crate) fn finish(mut self, engine: &Engine) {
         // This also stops grants that are under way.
         if let KeeperState::With { .. } = self.state
-            && engine.close_to_grants()
-            && engine.is_idle()
+            && engine.authority().close_to_grants()
+            && engine.authority().is_idle()
         {
             self.backend.resign();
         }
@@ -452,7 +453,7 @@ pub(crate) fn tend(engine: &Engine, patience: Duration) -> thread::Result<Option
         // uncleanly.
         let next = panic::catch_unwind(AssertUnwindSafe(|| {
             let next = keeper.tend(engine, patience);
-            engine.serve_after_authority();
+            engine.authority().serve_waiters();
             next
         }));
         let paused = keeper.paused;
@@ -547,7 +548,7 @@ mod tests {
         locks.tend_reservation(Duration::ZERO);
         assert!(locks.wait_for_authority(Duration::ZERO), "won again");
         let deadline = engine.time.deadline(now, 8 * SECOND).expect("in order");
-        assert!(engine.renew_by_key(&name, deadline, now).is_err());
+        assert!(engine.leases().renew_by_key(&name, deadline, now).is_err());
     }
 
     /// An authority without an end, which another manager has at first.
@@ -603,7 +604,7 @@ mod tests {
             at_least: 0,
         });
         request.waits = WaitPolicy::Always;
-        let Ok(Entered::Waiting(waiter)) = locks.engine().enter(&request, true) else {
+        let Ok(Entered::Waiting(waiter)) = locks.engine().queues().enter(&request, true) else {
             panic!("there is no authority yet");
         };
         let waker = Waker::from(Arc::new(Parks(locks.clone())));

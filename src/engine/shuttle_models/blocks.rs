@@ -165,13 +165,13 @@ fn shuttle_the_line_outlives_a_loss_of_authority() {
             let block = Block::after(10_000, NonZeroU64::new(1_000).expect("some"));
             let block = block.expect("in range");
             let opened = if toss() {
-                world.engine.close_to_grants();
-                world.engine.open_to_grants(block, u64::MAX)
+                world.engine.authority().close_to_grants();
+                world.engine.authority().open_to_grants(block, u64::MAX)
             } else {
-                world.engine.change_block(block)
+                world.engine.authority().change_block(block)
             };
             assert!(opened, "there is memory");
-            world.engine.serve_after_authority();
+            world.engine.authority().serve_waiters();
         });
         let passer = world.spawn(move |world| {
             if let Ok(lease) = world.locks.try_acquire(OTHER + 1, 3, LONG) {

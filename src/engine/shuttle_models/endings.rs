@@ -89,7 +89,7 @@ fn shuttle_an_expired_lease_passes_on() {
             panic!("no thread has it");
         };
         drop(locks);
-        let totals = engine.totals();
+        let totals = engine.threads.totals();
         let ends = (totals.leases, totals.expired);
         if first < second {
             assert!(ends == (0, 2) || ends == (0, 3), "{ends:?}");
@@ -98,7 +98,7 @@ fn shuttle_an_expired_lease_passes_on() {
             // driver may not have come to its last lease.
             assert!(ends == (1, 2) || ends == (0, 3), "{ends:?}");
         }
-        assert_eq!(engine.waiting(), 0, "a waiter is left");
+        assert_eq!(engine.queues().waiting(), 0, "a waiter is left");
     });
 }
 
@@ -187,7 +187,7 @@ fn shuttle_a_closed_manager_answers_all_waiters() {
         let all = tokens.into_iter().flatten().count();
         assert_eq!(granted.len(), all, "first come, first served: {tokens:?}");
         assert!(granted.is_sorted_by(|a, b| a < b), "I2: {tokens:?}");
-        assert_eq!(engine.waiting(), 0, "a waiter is left");
+        assert_eq!(engine.queues().waiting(), 0, "a waiter is left");
         drop(above);
     });
 }

@@ -51,7 +51,7 @@
 //! | `a_lease_keeps_its_place_on_its_way_to_the_queue` | the limit on leases, as an owner enters its lease again | what is left of the lease in the table counts as an end |
 //! | `all_at_once` | growth, expiry, renewal, waiters, one of which leaves and one of which shares, and a session, together | a copy is not registered |
 //! | `the_next_wakeup_is_not_late_beside_another_turn` | the cells that another thread's turn of the wheel has in hand | `next_wakeup` asks only the wheel |
-//! | `one_of_the_blocked_threads_turns_the_wheel` | a manager without a driver (`engine/block_on.rs`) | a thread that leaves the list does not wake the new first |
+//! | `one_of_the_blocked_threads_turns_the_wheel` | a manager without a driver (`engine/expiry/block_on.rs`) | a thread that leaves the list does not wake the new first |
 //! | `a_late_answer_is_no_lease_of_the_past` | an answer that is read late, against another owner | a lease is returned although it is over |
 //! | `a_poll_keeps_all_keys_or_none` | an `acquire_all` that is polled as its time runs out | a thread finds a session over without changing its word, and the keys are not counted at the end |
 //! | `a_range_and_positions_exclude_each_other` | ranges of a space (`manager/space.rs`) | a range does not look at the positions again once it is marked as granted; a position does not look at the ranges again once it is locked |
@@ -306,7 +306,7 @@ impl World {
     /// Lets time pass for a driver that sleeps.
     fn pass(&self, by: Duration) {
         self.clock.advance(by);
-        self.engine.wake_driver();
+        self.engine.timers.wake_driver();
     }
 
     /// Checks what has to hold when every thread is done and every lease released: nothing is left of them,
@@ -336,7 +336,12 @@ impl World {
     fn assert_unmarked(&self) {
         let key = Key::from_raw(KEY.into());
         let hash = self.engine.table.hash(key);
-        assert!(self.engine.queues.lock(hash).get(key).is_none());
+        assert!(
+            self.engine
+                .queues
+                .stripes()
+                .all(|it| it.lock().get(key).is_none())
+        );
         let has_mark = |thread: &mut ThreadState| self.engine.table.has_mark(thread, key, hash);
         let marked = self.engine.with(self.engine.time.now(), has_mark);
         assert!(!marked, "a mark without a queue is left");

@@ -34,7 +34,7 @@ fn shuttle_a_queue_moves_with_its_bucket() {
         drop(above);
         world.settle();
         // Each resize raises the floor, even if the table has shrunk again since.
-        assert!(world.engine.floor() > 0, "it has not moved");
+        assert!(world.engine.authority().floor() > 0, "it has not moved");
     });
 }
 

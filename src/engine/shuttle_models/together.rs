@@ -140,7 +140,7 @@ fn shuttle_all_at_once() {
         join(crowd);
         join(time);
         world.settle();
-        assert!(world.engine.floor() > 0, "it has not moved");
+        assert!(world.engine.authority().floor() > 0, "it has not moved");
     });
 }
 
@@ -195,6 +195,6 @@ fn shuttle_all_at_once_is_driven() {
         permits.into_iter().for_each(join);
         join(crowd);
         world.settle();
-        assert!(world.engine.floor() > 0, "it has not moved");
+        assert!(world.engine.authority().floor() > 0, "it has not moved");
     });
 }

@@ -3,7 +3,7 @@
 use super::*;
 use crate::Mode;
 
-/// No lock is granted once another has been seen to be lost (`engine/interventions.rs`).
+/// No lock is granted once another has been seen to be lost (`engine/lease/interventions.rs`).
 #[test]
 fn shuttle_a_lost_lock_is_noticed_by_the_next_one() {
     check(|| {
@@ -55,7 +55,8 @@ fn shuttle_a_long_ttl_reaches_the_new_limit() {
         let world = World::new();
         let limit = at(LONG / 2);
         world.engine.time.set_limit(at(LONG / 4).as_nanos());
-        let keeper = world.spawn(move |world| world.engine.extend_limit(limit.as_nanos()));
+        let keeper =
+            world.spawn(move |world| world.engine.authority().extend_limit(limit.as_nanos()));
         let mut work = world.locks.transaction(1, LONG);
         if toss() {
             work.try_lock(KEY, Mode::Exclusive).expect("free");

@@ -8,3 +8,4 @@ mod stress;
 ))]
 mod suspend;
 mod thread_state;
+mod trim;

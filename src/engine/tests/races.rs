@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
+use crate::engine::checkpoint::save;
 use crate::engine::ticks::Timeline;
 use crate::engine::{Denied, Engine, Entered, Options};
 use crate::error::AcquireError;
@@ -50,23 +51,26 @@ fn a_lease_that_is_renewed_after_the_wheels_look_still_expires() {
     for observed in [false, true] {
         let clock = ManualClock::new();
         let engine = engine(&clock);
-        let _stream = observed.then(|| engine.observe(10));
+        let _stream = observed.then(|| engine.events().subscribe(10));
         let plain = PlainRequest {
             key: Key::from_raw(1),
             owner: 1,
             ttl: 10 * MS,
             at_least: 0,
         };
-        let granted = engine.enter_now(&Request::plain(plain)).expect("free");
+        let granted = engine
+            .queues()
+            .enter_now(&Request::plain(plain))
+            .expect("free");
         let name = engine.name(plain.key, granted.token);
         let before = engine.time.now();
         clock.advance(10 * MS);
         engine.with(engine.time.now(), |thread| {
-            engine.turn(thread);
+            engine.expiry().turn(thread);
             // What is due has not been followed up yet. The other thread has read the clock before the
             // deadline.
             std::thread::scope(|scope| {
-                let renewal = scope.spawn(|| engine.renew_by_key(&name, 20, before));
+                let renewal = scope.spawn(|| engine.leases().renew_by_key(&name, 20, before));
                 let renewed = renewal.join().expect("no panic");
                 assert_eq!(
                     renewed.is_ok(),
@@ -76,16 +80,20 @@ fn a_lease_that_is_renewed_after_the_wheels_look_still_expires() {
             });
         });
         let next = Request::plain(PlainRequest { owner: 2, ..plain });
-        let Ok(Entered::Waiting(waiter)) = engine.enter(&next, observed) else {
+        let Ok(Entered::Waiting(waiter)) = engine.queues().enter(&next, observed) else {
             assert!(!observed, "it was renewed");
             continue;
         };
         for _ in 0..50 {
             clock.advance(MS);
-            engine.advance();
+            engine.expiry().advance();
         }
         assert!(waiter.take().is_some(), "40 ticks past the deadline");
-        assert_eq!(engine.totals().leases, 0, "40 ticks past its deadline");
+        assert_eq!(
+            engine.threads.totals().leases,
+            0,
+            "40 ticks past its deadline"
+        );
     }
 }
 
@@ -128,10 +136,10 @@ fn quarantined_keys_are_within_the_limit() {
             at_least: 0,
         });
         request.terms.lock_delay = Duration::from_secs(3600);
-        let _ = engine.enter_now(&request);
+        let _ = engine.queues().enter_now(&request);
         clock.advance(MS);
-        engine.advance();
-        assert_eq!(engine.totals().leases, 0);
+        engine.expiry().advance();
+        assert_eq!(engine.threads.totals().leases, 0);
         memory[usize::from(key > 100)] = engine.memory();
     }
     let plain = PlainRequest {
@@ -140,14 +148,16 @@ fn quarantined_keys_are_within_the_limit() {
         ttl: MS,
         at_least: 0,
     };
-    let full = engine.enter_now(&Request::plain(plain)).map(drop);
+    let full = engine.queues().enter_now(&Request::plain(plain)).map(drop);
     assert!(full.is_err(), "ten keys are kept free");
     assert!(memory[1] < 4 * memory[0], "{memory:?} bytes");
     clock.advance(Duration::from_secs(3700));
-    engine.advance();
+    engine.expiry().advance();
     for key in 0..10 {
         let key = Key::from_raw(key);
-        let granted = engine.enter_now(&Request::plain(PlainRequest { key, ..plain }));
+        let granted = engine
+            .queues()
+            .enter_now(&Request::plain(PlainRequest { key, ..plain }));
         assert!(granted.is_ok(), "{key}: {granted:?}");
     }
 }
@@ -159,7 +169,7 @@ fn one_session_too_many_is_refused() {
     let clock = ManualClock::new();
     let engine = narrow(&clock, Some(10));
     let sessions: Vec<_> = (0..70_000)
-        .map(|_| engine.open_session(crate::OwnerId(1), 100 * MS, false))
+        .map(|_| engine.sessions().open(crate::OwnerId(1), 100 * MS, false))
         .collect();
     assert!(sessions.iter().any(Result::is_err));
 }
@@ -177,14 +187,14 @@ fn all_leases_of_a_full_table_can_be_watched() {
             ttl: 500 * MS,
             at_least: 0,
         };
-        let Ok(granted) = engine.enter_now(&Request::plain(plain)) else {
+        let Ok(granted) = engine.queues().enter_now(&Request::plain(plain)) else {
             break;
         };
         signals.push((engine.name(plain.key, granted.token), granted.deadline));
     }
     let mut unwatched = 0;
     for (name, deadline) in &signals {
-        let signal = crate::Lost::new(engine.signal(name, *deadline));
+        let signal = crate::Lost::new(engine.queues().signal(name, *deadline));
         unwatched += usize::from(signal.now() == Some(crate::Loss::Unwatched));
     }
     assert!(
@@ -198,6 +208,7 @@ fn all_leases_of_a_full_table_can_be_watched() {
 fn fill(engine: &Arc<Engine<Narrow>>) -> u64 {
     let mut leases = 0;
     while engine
+        .queues()
         .enter_now(&Request::plain(plain(leases, 500)))
         .is_ok()
     {
@@ -226,12 +237,12 @@ fn a_full_table_refuses_a_request_that_needs_a_mark() {
         owner: 2,
         ..plain(0, 500)
     });
-    let waits = engine.enter(&request, true);
+    let waits = engine.queues().enter(&request, true);
     let full = |denied| matches!(denied, Denied::Other(AcquireError::CapacityExceeded { .. }));
     assert!(waits.is_err_and(full));
     request.reentrant = true;
     request.plain.owner = 1;
-    let again = engine.enter(&request, false);
+    let again = engine.queues().enter(&request, false);
     assert!(again.is_err_and(|denied| matches!(denied, Denied::Held { owner: 1, .. })));
 }
 
@@ -240,32 +251,34 @@ fn a_full_table_refuses_a_request_that_needs_a_mark() {
 fn a_full_table_ends_in_time_each_lease_that_it_grants() {
     let clock = ManualClock::new();
     let engine = narrow(&clock, None);
-    let session = engine.open_session(crate::OwnerId(1), 500 * MS, false);
+    let session = engine.sessions().open(crate::OwnerId(1), 500 * MS, false);
     let session = session.expect("there is room");
     let leases = fill(&engine);
     // The session has a timer already. Its lease needs only a mark, so one free cell is enough.
-    engine.revoke(Key::from_raw(50), engine.time.now());
+    engine.leases().revoke(Key::from_raw(50), engine.time.now());
     let mut request = Request::plain(plain(leases + 50, 100));
     request.session = Some(Arc::clone(&session));
-    assert!(engine.enter_now(&request).is_ok());
+    assert!(engine.queues().enter_now(&request).is_ok());
     let mut granted = 0;
     for key in 0..20 {
         // One more free cell each time.
-        engine.revoke(Key::from_raw(u128::from(key)), engine.time.now());
+        engine
+            .leases()
+            .revoke(Key::from_raw(u128::from(key)), engine.time.now());
         let mut request = Request::plain(plain(leases + key, 100));
         request.mode = Mode::Shared;
-        granted += i64::from(engine.enter_now(&request).is_ok());
+        granted += i64::from(engine.queues().enter_now(&request).is_ok());
         request.plain.key = Key::from_raw(u128::from(leases + 100 + key));
         request.session = Some(Arc::clone(&session));
         request.terms.lock_delay = 100 * MS;
-        granted += i64::from(engine.enter_now(&request).is_ok());
+        granted += i64::from(engine.queues().enter_now(&request).is_ok());
     }
     assert!(granted > 0);
     for _ in 0..700 {
         clock.advance(MS);
-        engine.advance();
+        engine.expiry().advance();
     }
-    assert_eq!(engine.totals().leases, 0);
+    assert_eq!(engine.threads.totals().leases, 0);
     let queues = engine.queues.stripes();
     let left: usize = queues.map(|stripe| stripe.lock().queues.len()).sum();
     assert_eq!(left, 0, "queues that are never served");
@@ -280,7 +293,7 @@ fn a_table_that_is_full_of_what_is_over_grants() {
     clock.advance(500 * MS);
     let plain = plain(leases, 500);
     assert!(engine.grant_in_mode(plain, crate::Mode::Exclusive).is_ok());
-    assert_eq!(engine.totals().leases, 1);
+    assert_eq!(engine.threads.totals().leases, 1);
 }
 
 /// A thread may die before it has left the queue. The next waiter gets the key all the same.
@@ -289,6 +302,7 @@ fn an_abandoned_waiter_is_passed_over() {
     let clock = ManualClock::new();
     let engine = engine(&clock);
     let held = engine
+        .queues()
         .enter_now(&Request::plain(plain(1, 500)))
         .expect("free");
     let wait = |owner| {
@@ -296,7 +310,7 @@ fn an_abandoned_waiter_is_passed_over() {
             owner,
             ..plain(1, 500)
         });
-        match engine.enter(&request, true) {
+        match engine.queues().enter(&request, true) {
             Ok(Entered::Waiting(waiter)) => waiter,
             other => panic!("{other:?}"),
         }
@@ -305,16 +319,20 @@ fn an_abandoned_waiter_is_passed_over() {
     let next = wait(3);
     drop(wait(4));
     let name = engine.name(Key::from_raw(1), held.token);
-    let released = engine.release_by_key(&name, engine.time.now());
+    let released = engine.leases().release_by_key(&name, engine.time.now());
     assert_eq!(released, Ok(()));
     assert!(matches!(next.take(), Some(Ok(_))));
     drop(next);
     assert!(
         !engine
+            .leases()
             .revoke(Key::from_raw(1), engine.time.now())
             .is_empty()
     );
-    assert_eq!((engine.waiting(), engine.totals().leases), (0, 0));
+    assert_eq!(
+        (engine.queues().waiting(), engine.threads.totals().leases),
+        (0, 0)
+    );
 }
 
 /// A lease that is entered again and again and never left must not become free because the count of its
@@ -326,9 +344,9 @@ fn entries_of_a_lease_are_counted_to_the_end_and_no_further() {
     let mut request = Request::plain(plain(1, 500));
     request.reentrant = true;
     request.mode = Mode::Shared;
-    engine.enter_now(&request).expect("free");
+    engine.queues().enter_now(&request).expect("free");
     // Only a queue counts entries.
-    engine.enter_now(&request).expect("it is its own");
+    engine.queues().enter_now(&request).expect("it is its own");
     for stripe in engine.queues.stripes() {
         for queue in stripe.lock().queues.values_mut() {
             let first = queue.holders.iter().next();
@@ -340,9 +358,9 @@ fn entries_of_a_lease_are_counted_to_the_end_and_no_further() {
             queue.holders.insert(many);
         }
     }
-    assert!(engine.enter_now(&request).is_ok());
+    assert!(engine.queues().enter_now(&request).is_ok());
     for _ in 0..2 {
-        let full = engine.enter_now(&request);
+        let full = engine.queues().enter_now(&request);
         assert!(matches!(
             full,
             Err(Denied::Other(AcquireError::CapacityExceeded {
@@ -358,17 +376,18 @@ fn a_lease_that_is_not_counted_yet_keeps_the_authority() {
     let clock = ManualClock::new();
     let engine = engine(&clock);
     engine
+        .queues()
         .enter_now(&Request::plain(plain(1, 500)))
         .expect("free");
-    assert!(!engine.is_idle(), "it may grant");
-    assert!(engine.close_to_grants());
+    assert!(!engine.authority().is_idle(), "it may grant");
+    assert!(engine.authority().close_to_grants());
     engine.with(engine.time.now(), |thread| thread.counters.add_end());
-    assert_eq!(engine.totals().leases, 0);
-    assert!(!engine.is_idle(), "the lease is held");
+    assert_eq!(engine.threads.totals().leases, 0);
+    assert!(!engine.authority().is_idle(), "the lease is held");
     engine.with(engine.time.now(), |thread| thread.counters.add_grant());
-    assert!(!engine.is_idle());
+    assert!(!engine.authority().is_idle());
     clock.advance(500 * MS);
-    assert!(engine.is_idle());
+    assert!(engine.authority().is_idle());
 }
 
 /// A session may be closed just after an acquisition has found it alive. Then the acquisition gets no lease,
@@ -377,13 +396,14 @@ fn a_lease_that_is_not_counted_yet_keeps_the_authority() {
 fn a_session_that_closes_during_a_grant_leaves_no_lease() {
     let clock = ManualClock::new();
     let engine = engine(&clock);
-    let session = engine.open_session(crate::OwnerId(1), 500 * MS, false);
+    let session = engine.sessions().open(crate::OwnerId(1), 500 * MS, false);
     let session = session.expect("there is room");
     let mut request = Request::plain(plain(1, 500));
     request.session = Some(Arc::clone(&session));
-    let held = engine.enter_now(&request).expect("free");
+    let held = engine.queues().enter_now(&request).expect("free");
     let name = engine.name(Key::from_raw(1), held.token);
     engine
+        .leases()
         .release_by_key(&name, engine.time.now())
         .expect("held");
     // Another thread has closed the session halfway.
@@ -392,7 +412,7 @@ fn a_session_that_closes_during_a_grant_leaves_no_lease() {
     for key in 1..2_000 {
         request.plain = plain(key, 500);
         request.mode = [Mode::Exclusive, Mode::Shared][key as usize % 2];
-        let refused = engine.enter_now(&request);
+        let refused = engine.queues().enter_now(&request);
         assert!(
             matches!(refused, Err(Denied::Other(AcquireError::SessionOver))),
             "{refused:?}"
@@ -400,8 +420,8 @@ fn a_session_that_closes_during_a_grant_leaves_no_lease() {
     }
     let more = engine.cells() - before;
     assert!(more < 500, "{more} cells for what was refused");
-    assert_eq!(engine.totals().leases, 0);
-    let next = engine.enter_now(&Request::plain(plain(1, 500)));
+    assert_eq!(engine.threads.totals().leases, 0);
+    let next = engine.queues().enter_now(&Request::plain(plain(1, 500)));
     assert!(next.expect("it is free").token > held.token);
 }
 
@@ -411,18 +431,18 @@ fn a_session_that_closes_during_a_grant_leaves_no_lease() {
 fn a_walk_passes_over_leases_of_a_session_that_is_over() {
     let clock = ManualClock::new();
     let engine = engine(&clock);
-    let session = engine.open_session(crate::OwnerId(1), 500 * MS, false);
+    let session = engine.sessions().open(crate::OwnerId(1), 500 * MS, false);
     let session = session.expect("there is room");
     let mut request = Request::plain(plain(1, 500));
     request.session = Some(Arc::clone(&session));
-    engine.enter_now(&request).expect("free");
-    let bits = engine.class_bits();
-    let walked = || (0..1 << bits).map(|class| engine.collect(class, bits).len());
+    engine.queues().enter_now(&request).expect("free");
+    let bits = engine.survey().class_bits();
+    let walked = || (0..1 << bits).map(|class| engine.survey().collect(class, bits).len());
     let walked = || walked().sum::<usize>();
     assert_eq!(walked(), 1);
     assert!(session.close());
     assert_eq!(walked(), 0);
-    assert!(engine.save().leases.is_empty());
+    assert!(save(&engine).leases.is_empty());
 }
 
 /// A session's timer may be set while a thread with a clock that is ahead finds the session over. The timer
@@ -433,19 +453,19 @@ fn a_timer_that_is_set_as_its_session_ends_rings() {
     clock.advance(100 * MS);
     let engine = engine(&clock);
     // Like the session of an `acquire_all`, with a time that begins now.
-    let session = engine.open_session(crate::OwnerId(1), 50 * MS, true);
+    let session = engine.sessions().open(crate::OwnerId(1), 50 * MS, true);
     let session = session.expect("there is room");
     let mut request = Request::plain(plain(1, 50));
     request.session = Some(Arc::clone(&session));
-    engine.enter_now(&request).expect("free");
+    engine.queues().enter_now(&request).expect("free");
     let now = engine.time.now();
     let deadline = engine.time.deadline(now, 50 * MS).expect("in range");
     assert!(session.set_deadline(engine.time.tick_of(now), deadline));
     assert!(session.is_over(deadline));
-    engine.set_session_timer(&session);
+    engine.sessions().set_timer(&session);
     clock.advance(51 * MS);
-    engine.advance();
-    assert_eq!(engine.totals().leases, 0);
+    engine.expiry().advance();
+    assert_eq!(engine.threads.totals().leases, 0);
     assert!(engine.sessions.is_empty());
 }
 
@@ -455,15 +475,15 @@ fn a_timer_that_is_set_as_its_session_ends_rings() {
 fn a_timer_of_a_session_that_was_closed_as_it_opened_is_given_back() {
     let clock = ManualClock::new();
     let engine = engine(&clock);
-    let session = engine.open_session(crate::OwnerId(1), 50 * MS, false);
+    let session = engine.sessions().open(crate::OwnerId(1), 50 * MS, false);
     let session = session.expect("there is room");
     let timer = session.book.lock().timer.take();
-    engine.close_session(&session);
+    engine.sessions().close(&session);
     assert!(engine.sessions.is_empty());
     let added = session.book.lock().add_lease(Key::from_raw(1), 1, 0);
     assert!(!added, "it is over");
     session.book.lock().timer = timer;
-    engine.close_session(&session);
+    engine.sessions().close(&session);
     assert_eq!(session.book.lock().timer, None);
 }
 
@@ -473,32 +493,41 @@ fn a_full_table_downgrades_and_refuses_to_wait() {
     let clock = ManualClock::new();
     let engine = narrow(&clock, None);
     let held = engine
+        .queues()
         .enter_now(&Request::plain(plain(0, 500)))
         .expect("free");
-    let share = || engine.enter_now(&Request::in_mode(plain(1, 500), Mode::Shared));
+    let share = || {
+        engine
+            .queues()
+            .enter_now(&Request::in_mode(plain(1, 500), Mode::Shared))
+    };
     let [shared, _other] = [(); 2].map(|()| share().expect("shared"));
     // The first leases took the cells that marks and timers would need.
     for key in 2.. {
-        if engine.enter_now(&Request::plain(plain(key, 500))).is_err() {
+        if engine
+            .queues()
+            .enter_now(&Request::plain(plain(key, 500)))
+            .is_err()
+        {
             break;
         }
     }
     let name = engine.name(Key::from_raw(0), held.token);
-    assert!(engine.weaken(&name, Mode::Shared).is_ok());
+    assert!(engine.leases().weaken(&name, Mode::Shared).is_ok());
     let mut upgrade = Request::plain(plain(1, 500));
     upgrade.upgrade = Some(shared.token);
-    let refused = engine.enter_upgrade(&upgrade);
+    let refused = engine.queues().enter_upgrade(&upgrade);
     assert!(
         matches!(refused, Err(AcquireError::CapacityExceeded { .. })),
         "{refused:?}"
     );
     for (key, token) in [(0, held.token), (1, shared.token)] {
         let name = engine.name(Key::from_raw(key), token);
-        let seen = engine.validate(&name, engine.time.now());
+        let seen = engine.leases().validate(&name, engine.time.now());
         assert!(seen.is_ok_and(|seen| seen.mode == Mode::Shared));
     }
     clock.advance(500 * MS);
-    let over = engine.weaken(&name, Mode::Shared);
+    let over = engine.leases().weaken(&name, Mode::Shared);
     assert_eq!(over, Err(Unrenewed::Ended(Ended::Expired)));
 }
 
@@ -508,15 +537,26 @@ fn a_lease_that_a_view_of_all_keys_lacks_is_over() {
     let clock = ManualClock::new();
     let engine = engine(&clock);
     let views: [fn(&Engine<Wide>) -> bool; 3] = [
-        |engine| engine.save().leases.is_empty(),
+        |engine| save(engine).leases.is_empty(),
         |engine| {
-            (0..1 << engine.class_bits())
-                .all(|it| engine.collect(it, engine.class_bits()).is_empty())
+            (0..1 << engine.survey().class_bits()).all(|it| {
+                engine
+                    .survey()
+                    .collect(it, engine.survey().class_bits())
+                    .is_empty()
+            })
         },
-        |engine| engine.snapshot().iter().all(|it| it.holders.is_empty()),
+        |engine| {
+            engine
+                .survey()
+                .snapshot()
+                .iter()
+                .all(|it| it.holders.is_empty())
+        },
     ];
     for (key, is_empty) in (0..).zip(views) {
         let held = engine
+            .queues()
             .enter_now(&Request::plain(plain(key, 10)))
             .expect("free");
         let next = Request::plain(PlainRequest {
@@ -524,12 +564,15 @@ fn a_lease_that_a_view_of_all_keys_lacks_is_over() {
             ..plain(key, 10)
         });
         // With a queue, a key is looked at another way.
-        let _waiter = (key == 2).then(|| engine.enter(&next, true));
+        let _waiter = (key == 2).then(|| engine.queues().enter(&next, true));
         let before = engine.time.now();
         clock.advance(10 * MS);
         assert!(is_empty(&engine), "{key}");
         let name = engine.name(Key::from_raw(u128::from(key)), held.token);
-        assert!(engine.renew_by_key(&name, 100, before).is_err(), "{key}");
+        assert!(
+            engine.leases().renew_by_key(&name, 100, before).is_err(),
+            "{key}"
+        );
     }
 }
 
@@ -539,17 +582,17 @@ fn a_lease_that_a_view_of_all_keys_lacks_is_over() {
 fn a_lock_delay_begins_at_the_deadline_of_the_session() {
     let clock = ManualClock::new();
     let engine = engine(&clock);
-    let session = engine.open_session(crate::OwnerId(1), 50 * MS, false);
+    let session = engine.sessions().open(crate::OwnerId(1), 50 * MS, false);
     let session = session.expect("there is room");
     let mut request = Request::plain(plain(1, 50));
     request.session = Some(Arc::clone(&session));
     request.terms.lock_delay = 10 * MS;
-    engine.enter_now(&request).expect("free");
+    engine.queues().enter_now(&request).expect("free");
     clock.advance(49 * MS);
     assert!(session.is_over(session.deadline()));
     let next = Request::plain(plain(1, 50));
     assert!(matches!(
-        engine.enter_now(&next),
+        engine.queues().enter_now(&next),
         Err(Denied::Delayed {
             remaining: 11_000_000
         })
@@ -575,14 +618,14 @@ fn an_acquisition_that_comes_while_the_manager_is_closed_enters_its_owners_lease
         let outer = locks.acquire("a", 1, ttl);
         let outer = if shared { outer.shared() } else { outer };
         let outer = outer.try_now().expect("free");
-        assert!(locks.engine().close_to_grants());
+        assert!(locks.engine().authority().close_to_grants());
         let again = locks.acquire("a", 1, ttl).reentrant();
         let mut again = Box::pin(if shared { again.shared() } else { again });
         let mut context = Context::from_waker(Waker::noop());
         assert!(again.as_mut().poll(&mut context).is_pending());
         let block = tokens.reserve(NonZeroU64::new(100).unwrap()).unwrap();
-        assert!(locks.engine().open_to_grants(block, u64::MAX));
-        locks.engine().serve_after_authority();
+        assert!(locks.engine().authority().open_to_grants(block, u64::MAX));
+        locks.engine().authority().serve_waiters();
         let Poll::Ready(Ok(inner)) = again.as_mut().poll(&mut context) else {
             panic!("it waits for its own owner's lease: {detects}, {shared}");
         };

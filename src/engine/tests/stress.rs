@@ -87,6 +87,7 @@ impl World {
         };
         let waiter = match self
             .engine
+            .queues()
             .enter(&crate::queue::Request::plain(plain), true)
             .expect("there is room")
         {
@@ -98,7 +99,7 @@ impl World {
                 return Some(granted.expect("there is room"));
             }
             if leaves && looks == 20 {
-                self.engine.leave(&waiter);
+                self.engine.queues().leave(&waiter);
                 break;
             }
             std::thread::yield_now();
@@ -140,7 +141,10 @@ impl World {
                 .engine
                 .renew_unchanged(handle, key, token, &wanted)
                 .or_else(|| self.engine.renew_fast(handle, &name, &wanted))
-                .map_or_else(|| self.engine.renew_by_key(&name, deadline, now), Ok);
+                .map_or_else(
+                    || self.engine.leases().renew_by_key(&name, deadline, now),
+                    Ok,
+                );
             (until, handle) = renewed.expect("I3: ended early");
         }
         let inside = self.inside[key].swap(0, Ordering::SeqCst);
@@ -149,7 +153,10 @@ impl World {
             0 => self
                 .engine
                 .release((handle, None), until, name.key, name.token),
-            _ => self.engine.release_by_key(&name, self.engine.time.now()),
+            _ => self
+                .engine
+                .leases()
+                .release_by_key(&name, self.engine.time.now()),
         };
         assert_eq!(released, Ok(()), "I3: ended early");
     }
@@ -169,7 +176,7 @@ impl World {
             }
             Err(AcquireError::Held { .. }) if next(random).is_multiple_of(4) => {
                 let now = self.engine.time.now();
-                let _ = self.engine.revoke(Key::from_raw(key as u128), now);
+                let _ = self.engine.leases().revoke(Key::from_raw(key as u128), now);
             }
             Err(AcquireError::Held { .. }) => {}
             Err(other) => panic!("{other:?}"),
@@ -254,7 +261,7 @@ fn nothing_is_lost_while_every_word_wraps_and_the_array_changes_size() {
                     (seen, ticks) = (granted, ticks + 1);
                     world.clock.advance(Duration::from_nanos(TICK));
                 }
-                world.engine.advance();
+                world.engine.expiry().advance();
                 std::thread::yield_now();
             }
         });
@@ -265,17 +272,17 @@ fn nothing_is_lost_while_every_word_wraps_and_the_array_changes_size() {
         driver.join().expect("the driver failed");
     });
     world.clock.advance(Duration::from_nanos(500 * TICK));
-    world.engine.advance();
-    while world.engine.next_due() == Some(0) {
-        world.engine.advance();
+    world.engine.expiry().advance();
+    while world.engine.expiry().next_due() == Some(0) {
+        world.engine.expiry().advance();
     }
     assert_eq!(
-        world.engine.totals().leases,
+        world.engine.threads.totals().leases,
         0,
         "a lease was lost or ended twice"
     );
-    assert_eq!(world.engine.waiting(), 0);
-    assert!(world.engine.totals().expired > 0 && world.engine.totals().revoked > 0);
+    assert_eq!(world.engine.queues().waiting(), 0);
+    assert!(world.engine.threads.totals().expired > 0 && world.engine.threads.totals().revoked > 0);
     assert!(
         world.engine.memory() < 4 << 20,
         "I9: {} bytes",

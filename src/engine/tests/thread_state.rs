@@ -21,7 +21,7 @@ fn manager(clock: impl Clock) -> LockManager {
 
 /// The number of threads that have a state of this manager.
 fn parts(locks: &LockManager) -> usize {
-    locks.engine().registry.lock().threads.len()
+    locks.engine().threads.len()
 }
 
 /// Each operation of a plain lease.
@@ -147,8 +147,8 @@ fn fast_paths_are_off_while_the_engine_is_observed() {
     let locks = manager(ManualClock::new());
     let is_short = || {
         let engine = locks.engine();
-        let fast_id = engine.fast_id.load(crate::sync::Ordering::SeqCst);
-        (!engine.is_observed(), fast_id == engine.id)
+        let fast_id = engine.observers.fast_id();
+        (!engine.observers.is_on(), fast_id == engine.id)
     };
     assert_eq!(is_short(), (true, true));
     let (one, other) = (locks.events(10), locks.events(10));

@@ -17,7 +17,7 @@ impl Lease<'_> {
 
     /// A tick before which the lock does not expire. `None` if it is lost.
     pub(crate) fn owned_until(&self) -> Option<u64> {
-        self.engine.get().owned_until(&self.name())
+        self.engine.get().leases().owned_until(&self.name())
     }
 
     /// Like [`lost`](Self::lost), but a transfer counts as a revocation.
@@ -29,6 +29,7 @@ impl Lease<'_> {
     pub(crate) fn extend(&self, ttl: Duration) -> bool {
         self.engine
             .get()
+            .authority()
             .extend_lock(&self.name(), self.known_deadline(), ttl)
     }
 
@@ -39,7 +40,7 @@ impl Lease<'_> {
         // A transfer changes the bucket, so the fast path fails after it.
         let mut released = engine.release_fast(*now, place, self.known_deadline(), self.token);
         if !released {
-            released = engine.release_if_owned(&self.name(), false);
+            released = engine.leases().release_if_owned(&self.name(), false);
             *now = engine.time.now();
         }
         self.token = 0;
@@ -53,7 +54,7 @@ impl Lease<'_> {
             return Err(ReleaseError::Closed);
         }
         let token = FencingToken::granted(name.token);
-        let released = self.engine.get().release_if_owned(&name, dropped);
+        let released = self.engine.get().leases().release_if_owned(&name, dropped);
         released
             .then_some(())
             .ok_or(ReleaseError::Expired { token })

@@ -176,7 +176,10 @@ impl<'m> Lease<'m> {
         let lasts = |deadline| deadline > engine.time.tick_of(engine.time.now());
         self.is_live()
             && (self.handle().queued_code().is_none()
-                || engine.entry_deadline(&self.name()).is_some_and(lasts))
+                || engine
+                    .queues()
+                    .entry_deadline(&self.name())
+                    .is_some_and(lasts))
     }
 
     /// Returns the deadline of the lease if it is after `now` and the lease is in force.
@@ -188,7 +191,7 @@ impl<'m> Lease<'m> {
         }
         // A lease that was reported as over must not be renewed afterwards (I4), so `validate` ends
         // it. It finds the lease live if another thread has just renewed it.
-        let found = engine.validate(&self.name(), now).ok()?;
+        let found = engine.leases().validate(&self.name(), now).ok()?;
         Some(found.contents.deadline)
     }
 
@@ -197,9 +200,10 @@ impl<'m> Lease<'m> {
         let engine = self.engine.get();
         let name = self.name();
         let seen = engine
+            .leases()
             .deadline_by_handle(self.handle(), &name)
             .or_else(|| {
-                let seen = engine.find(&name, engine.time.now())?;
+                let seen = engine.leases().find(&name, engine.time.now())?;
                 Some((seen.contents.deadline, seen.handle))
             })?;
         Some(self.note(seen))
@@ -277,7 +281,7 @@ impl<'m> Lease<'m> {
     #[inline(always)]
     fn renew_fast(&self, wanted: &Renewal<'_>, now: u64) -> Result<Timestamp, RenewError> {
         let engine = self.engine.get();
-        if engine.is_observed() {
+        if engine.observers.is_on() {
             return self.renew_by_key(wanted, now);
         }
         let renewed = engine.renew_unchanged(self.handle(), self.key, self.token, wanted);
@@ -298,7 +302,7 @@ impl<'m> Lease<'m> {
         let name = self.name();
         let renewed = match engine.renew_fast(self.handle(), &name, wanted) {
             Some(renewed) => Ok(renewed),
-            None => engine.renew_by_key(&name, wanted.ticks().1, now),
+            None => engine.leases().renew_by_key(&name, wanted.ticks().1, now),
         };
         match renewed {
             Ok(renewed) => Ok(engine.time.start_of(self.note(renewed))),
@@ -310,7 +314,9 @@ impl<'m> Lease<'m> {
     #[cold]
     fn renew_by_key(&self, wanted: &Renewal<'_>, now: u64) -> Result<Timestamp, RenewError> {
         let engine = self.engine.get();
-        let renewed = engine.renew_by_key(&self.name(), wanted.ticks().1, now);
+        let renewed = engine
+            .leases()
+            .renew_by_key(&self.name(), wanted.ticks().1, now);
         match renewed {
             Ok(renewed) => Ok(engine.time.start_of(self.note(renewed))),
             Err(unrenewed) => Err(renew_error(unrenewed, self.token())),
@@ -375,9 +381,9 @@ impl<'m> Lease<'m> {
         let engine = self.engine.get();
         let name = self.name();
         // Another guard of the same lease may have downgraded it.
-        if let Some(seen) = engine.deadline_by_handle(self.handle(), &name) {
+        if let Some(seen) = engine.leases().deadline_by_handle(self.handle(), &name) {
             self.note(seen);
-        } else if let Some(seen) = engine.find(&name, engine.time.now()) {
+        } else if let Some(seen) = engine.leases().find(&name, engine.time.now()) {
             self.note((seen.contents.deadline, seen.handle));
         }
         self.handle().mode::<Wide>()
@@ -414,7 +420,7 @@ impl<'m> Lease<'m> {
     pub fn lost(&self) -> Lost {
         let deadline = self.deadline.load(Ordering::Relaxed);
         let engine = self.engine.get();
-        Lost::new(engine.signal(&self.name(), deadline)).of(engine)
+        Lost::new(engine.queues().signal(&self.name(), deadline)).of(engine)
     }
 
     /// Downgrades an exclusive lease to a shared one, with the same token and deadline.
@@ -517,7 +523,7 @@ impl<'m> Lease<'m> {
         if self.handle().queued_code().is_none() {
             return true;
         }
-        let kept = self.engine.get().keep_mode(&self.name(), mode);
+        let kept = self.engine.get().queues().keep_mode(&self.name(), mode);
         self.token = kept.unwrap_or(self.token);
         kept.is_some()
     }
@@ -527,7 +533,7 @@ impl<'m> Lease<'m> {
         if self.engine.is_closed() {
             return Err(RenewError::Closed);
         }
-        let weaker = self.engine.get().weaken(&self.name(), mode);
+        let weaker = self.engine.get().leases().weaken(&self.name(), mode);
         match weaker {
             Ok(handle) => {
                 let deadline = *self.deadline.get_mut();
@@ -560,7 +566,7 @@ impl<'m> Lease<'m> {
         let handle = self.handle();
         let has_entries = handle.queued_code().is_some() || handle.is_in_session();
         if has_entries && !self.engine.is_closed() {
-            self.engine.get().unguard(&self.name());
+            self.engine.get().queues().unguard(&self.name());
         }
         Self::discard(ManuallyDrop::new(self));
         token

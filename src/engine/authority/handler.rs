@@ -1,0 +1,264 @@
+//! Opens and closes an engine to grants, and gives it its blocks of tokens. `mod.rs` has the order of the steps.
+
+use std::num::NonZeroU64;
+use std::time::{Duration, Instant};
+
+use scopeguard::{ScopeGuard, guard};
+
+use crate::engine::thread_state::ThreadState;
+use crate::engine::{Engine, checkpoint};
+use crate::error::AcquireError;
+use crate::reservation::{Block, Standing};
+use crate::sync::Ordering;
+use crate::sync::wake::{postpone, wake_before_blocking};
+use crate::table::{Layout, Steps};
+
+/// The operations that change what an engine may grant.
+#[derive(Clone, Copy)]
+pub(crate) struct AuthorityHandler<'e, L: Layout> {
+    pub(super) engine: &'e Engine<L>,
+}
+
+impl<'e, L: Layout> AuthorityHandler<'e, L> {
+    #[inline(always)]
+    pub(in crate::engine) fn new(engine: &'e Engine<L>) -> Self {
+        Self { engine }
+    }
+
+    /// Closes an engine that no other thread has seen yet: it grants nothing until it opens. False if there
+    /// is no memory for that.
+    pub(crate) fn close_at_birth(self) -> bool {
+        self.engine.time.set_limit(0);
+        self.engine.table.shut_at_birth()
+    }
+
+    /// Stops all grants until the engine opens again. False if there was no memory to shut the table: then a
+    /// delayed thread might still publish a grant.
+    pub(in crate::engine) fn close_to_grants(self) -> bool {
+        {
+            let mut state = self.engine.authority.state.lock();
+            state.is_open = false;
+            self.engine.time.set_limit(0);
+        }
+        let shut = self.in_steps(|thread, steps| self.engine.table.shut(thread, steps));
+        // An `acquire_all` that has some of its keys must start again, because those leases are from before.
+        // One that has none keeps its place in the queue. If a token was issued before the table was shut,
+        // its lease is in the session's book by the time that the queue can be locked. So each queue is
+        // locked once first.
+        self.engine.queues.synchronize();
+        self.engine.sessions().close_gathering();
+        shut
+    }
+
+    /// All tokens that are granted from now on are above this one.
+    pub(in crate::engine) fn floor(self) -> u64 {
+        self.engine.table.base()
+    }
+
+    /// Opens a closed engine: it grants tokens of `block`, and leases that last until the clock reading
+    /// `limit` at the latest. False if the engine stays closed, because there is no memory or because it
+    /// resigns.
+    pub(in crate::engine) fn open_to_grants(self, block: Block, limit: u64) -> bool {
+        if !self.open_table(block) {
+            return false;
+        }
+        let opened = self.extend_limit(limit);
+        if !opened {
+            // The manager resigns. It may have shut the table before this thread opened it.
+            self.close_to_grants();
+        }
+        opened
+    }
+
+    /// Goes on with a block that does not follow on the last one. The authority stands meanwhile, and with it
+    /// all leases, renewals and waiters. While the table is shut, a grant is refused as it is when a block is
+    /// late. False if there is no memory for it, or if the manager resigns.
+    pub(in crate::engine) fn change_block(self, block: Block) -> bool {
+        let shut = self.in_steps(|thread, steps| self.engine.table.shut(thread, steps));
+        if !shut || !self.open_table(block) {
+            return false;
+        }
+        let resigns = self.engine.authority.is_resigning();
+        if resigns {
+            // As in `open_to_grants`.
+            self.close_to_grants();
+        }
+        !resigns
+    }
+
+    /// Opens a table that is shut, for the tokens of `block`. False if there is no memory for it.
+    fn open_table(self, block: Block) -> bool {
+        self.engine
+            .authority
+            .wants_block
+            .store(false, Ordering::Release);
+        let bounds = (block.first().get(), block.last().get());
+        let opened = self.in_steps(|thread, steps| {
+            let watermark = watermark(block);
+            self.engine.table.open(thread, steps, bounds, watermark)
+        });
+        if opened {
+            self.engine.authority.add(block, true);
+        }
+        opened
+    }
+
+    /// Why a table that is shut does not grant the token `wanted`.
+    pub(in crate::engine) fn shut_error(self, wanted: u64, now: u64) -> AcquireError {
+        if self.engine.time.authority(now) == Some(Duration::ZERO) {
+            return AcquireError::AuthorityLost;
+        }
+        // The block is being changed. This is read first: if the table is still shut after it, it is the block
+        // before.
+        let before = self.engine.authority.last_token.load(Ordering::Acquire);
+        let (wanted, last) = match self.engine.table.last_allowed() {
+            0 => (wanted.max(before + 1), before),
+            last => (wanted, last),
+        };
+        AcquireError::TokensNotReserved { wanted, last }
+    }
+
+    /// Blocks until leases may be granted, for that time at most. False if they may not be granted by then.
+    pub(crate) fn wait_until_open(self, timeout: Duration) -> bool {
+        let until = Instant::now().checked_add(timeout);
+        wake_before_blocking();
+        loop {
+            // Read without the lock: the clock may be the user's code, which may call the manager.
+            let now = self.engine.time.now();
+            let mut state = self.engine.authority.state.lock();
+            // `is_open` alone is not enough: the limit may have passed, and no thread has closed the engine
+            // yet.
+            let open = state.is_open && self.engine.time.authority(now) != Some(Duration::ZERO);
+            if open || state.resigns {
+                return open;
+            }
+            match until {
+                Some(until) => {
+                    if self
+                        .engine
+                        .authority
+                        .changed
+                        .wait_until(&mut state, until)
+                        .timed_out()
+                    {
+                        return false;
+                    }
+                }
+                None => self.engine.authority.changed.wait(&mut state),
+            }
+        }
+    }
+
+    /// Lets leases last until `limit`. False if the manager resigns.
+    pub(in crate::engine) fn extend_limit(self, limit: u64) -> bool {
+        let mut state = self.engine.authority.state.lock();
+        if state.resigns {
+            return false;
+        }
+        self.engine.time.set_limit(limit);
+        state.is_open = true;
+        drop(state);
+        self.engine.authority.is_back.store(true, Ordering::Release);
+        self.engine.authority.changed.notify_all();
+        self.extend_all();
+        true
+    }
+
+    /// Allows the tokens of one more block.
+    pub(super) fn add_block(self, block: Block) {
+        // Reset first: a thread that passes the new watermark wants the next block.
+        self.engine
+            .authority
+            .wants_block
+            .store(false, Ordering::Release);
+        let last = block.last().get();
+        self.engine.table.extend_allowance(last, watermark(block));
+        self.engine.authority.add(block, false);
+    }
+
+    /// The size of the next block, which is `usual` unless a counter is to be raised beyond that.
+    pub(super) fn tokens_of_next_block(self, usual: NonZeroU64) -> NonZeroU64 {
+        usual.saturating_add(self.engine.table.wanted_beyond())
+    }
+
+    /// Whether the block begins right after the last token that may be granted.
+    pub(super) fn follows(self, block: Block) -> bool {
+        block.first().get() == self.engine.table.last_allowed() + 1
+    }
+
+    /// Stops all grants for good. The authority is given up as soon as no lease is held.
+    pub(crate) fn resign(self) {
+        // As in `serve_waiters`.
+        let _postponed = postpone();
+        self.engine.authority.state.lock().resigns = true;
+        self.engine
+            .authority
+            .has_resigned
+            .store(true, Ordering::Release);
+        self.close_to_grants();
+        self.engine.authority.changed.notify_all();
+        self.engine.authority.wake();
+        // The acquisitions that wait for the authority are told that it will not come back.
+        self.engine.authority.is_back.store(true, Ordering::Release);
+        self.serve_waiters();
+    }
+
+    /// Serves the acquisitions that wait for the authority or for tokens, in the order of their arrival, if any
+    /// have come since the last call. No waker runs before all of them are served: it may wait for one.
+    ///
+    /// The limit is set before the queues are locked here. So this function sees a queue that was served
+    /// before, and a queue that is served later sees the new limit.
+    pub(in crate::engine) fn serve_waiters(self) {
+        let is_back = &self.engine.authority.is_back;
+        if !is_back.swap(false, Ordering::AcqRel) {
+            return;
+        }
+        let _postponed = postpone();
+        let unserved = guard(is_back, |it| it.store(true, Ordering::Release));
+        self.engine.queues().serve_for_keeper();
+        ScopeGuard::into_inner(unserved);
+    }
+
+    /// Whether no live lease is held, and none will be granted until the engine opens.
+    pub(in crate::engine) fn is_idle(self) -> bool {
+        if !self.engine.table.is_shut() {
+            return false;
+        }
+        self.engine.expiry().advance();
+        // The counts may lag: a grant is counted after it is published. So if they say that there is no lease,
+        // each place is checked. The table is shut, so no lease appears there, and an operation on a queue
+        // holds the queue's lock.
+        self.engine.threads.totals().leases <= 0 && checkpoint::save(self.engine).leases.is_empty()
+    }
+
+    /// The state of the reservation, for the user.
+    pub(crate) fn standing(self) -> Option<Standing> {
+        let Engine {
+            authority, time, ..
+        } = self.engine;
+        authority.exists.load(Ordering::Acquire).then(|| {
+            let remaining = time.authority(time.now());
+            authority.state.lock().standing(remaining)
+        })
+    }
+
+    /// Runs an operation of several steps, with what follows from it after each step: some steps move many
+    /// leases.
+    fn in_steps(self, step: impl Fn(&mut ThreadState, &mut Steps) -> Option<bool>) -> bool {
+        let mut steps = Steps::default();
+        loop {
+            let done = self
+                .engine
+                .with(self.engine.time.now(), |thread| step(thread, &mut steps));
+            if let Some(done) = done {
+                return done;
+            }
+        }
+    }
+}
+
+/// The token at which the next block is asked for: half of the block is left.
+fn watermark(block: Block) -> u64 {
+    let (first, last) = (block.first().get(), block.last().get());
+    first + (last - first) / 2
+}

@@ -1,0 +1,353 @@
+//! The limit on the number of leases, and the line of waiters for a place within it.
+//!
+//! A lease takes a *place*, and so does a key that is kept free after a lease. If a key is free and there is
+//! no place for its first waiter, that waiter stands in *line*. There is one line for all keys, in the order
+//! in which the waiters have come.
+//!
+//! # Which caller gets a place
+//!
+//! | caller | the line is empty | waiters stand in line |
+//! |---|---|---|
+//! | a new acquisition | a free place | none |
+//! | the next waiter of a key after its lease has ended | the place of that lease | the same |
+//! | the first waiter of any other key | a free place | a free place, if it is the first in line |
+//!
+//! So a key that passes on to its next waiter is never short of a place, and no other caller passes the line.
+//! An upgrade takes no place, nor does an owner that enters its lease again.
+//!
+//! While the manager has no authority, or its table is shut, no waiter can use a place. The first waiters of
+//! free keys then *stand by*: they stand in line, even if there are free places. When the manager grants again,
+//! they come before new acquisitions. A new acquisition that finds them in line serves them itself.
+//!
+//! # The word
+//!
+//! `out` is the number of places that are taken, plus [`LINE`] while the line is not empty. One word holds
+//! both, so the order of its changes decides every race:
+//!
+//! - *An operation gives a place back* against *a waiter joins an empty line*. Both change `out`. If the
+//!   place comes first, the waiter sees that there is room, and takes it. If the waiter comes first, the
+//!   operation sees `LINE`, and hands the place on.
+//! - *A caller takes a place* against *a waiter joins*. The caller's compare-and-swap fails once `LINE` is
+//!   there.
+//!
+//! `LINE` is added and taken away under the line's lock, together with the waiter's entry in the line. All
+//! changes are acquire-release. The places themselves guard no other memory.
+//!
+//! # Which operation hands places on
+//!
+//! An operation that changes `out` to "a line, and room" has to serve the first in line. It goes on until
+//! there is no line or no room. It looks up which waiter is the first, locks the queue of that key, and
+//! serves it, as every operation on a queue does. So two operations that hand places on at the same time may
+//! both serve the same key, and neither gives a place to a waiter that was not the first.
+//!
+//! An entry in the line belongs to a queue: only the thread that has the queue's lock changes it. Each time a
+//! queue is served, its entry is brought up to date. If its first waiter has left, or its key is busy by now,
+//! the entry is taken out. So a thread that serves the first in line either gives it a place or takes it out.
+//!
+//! The line's lock is taken last, inside a queue's lock, and no lock is taken inside it.
+
+use std::collections::BTreeMap;
+
+use crate::sync::{AtomicI64, Mutex, Ordering};
+use crate::table::Local;
+use crate::types::Key;
+
+/// Added to `out` while the line is not empty. More than there can be places.
+const LINE: i64 = 1 << 40;
+
+/// The limit on the number of leases, and the line. Without a limit nothing is counted.
+#[derive(Debug)]
+pub(crate) struct Capacity {
+    is_limited: bool,
+    max: usize,
+    out: AtomicI64,
+    /// The keys of the waiters in line, by the number of the waiter.
+    line: Mutex<BTreeMap<u64, Wanted>>,
+}
+
+/// The key that a waiter in line waits for.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Wanted {
+    pub(super) key: Key,
+    pub(super) hash: u64,
+}
+
+/// Whether this operation has a place to spare: it has ended or reserved more leases than it has granted.
+fn has_spare(thread: &Local) -> bool {
+    thread.counters.leases() - thread.accounted - thread.reserved < 0
+}
+
+impl Capacity {
+    /// `of_table` is the number of leases that the table has cells for.
+    pub(super) fn new(limit: Option<usize>, of_table: usize) -> Self {
+        Self {
+            is_limited: limit.is_some(),
+            max: limit.unwrap_or(of_table),
+            out: AtomicI64::new(0),
+            line: Mutex::new(BTreeMap::new()),
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_limited(&self) -> bool {
+        self.is_limited
+    }
+
+    /// The limit, or else that of the table.
+    pub(super) fn max(&self) -> usize {
+        self.max
+    }
+
+    /// Whether all places are taken. If an engine that is not full refuses with `CapacityExceeded`, it has no memory.
+    pub(crate) fn is_full(&self) -> bool {
+        self.is_limited && !self.has_room(self.out.load(Ordering::Acquire))
+    }
+
+    /// Adds what the thread's operation has granted and ended to the number of places that are taken. True if
+    /// there are places to hand on.
+    #[inline]
+    pub(super) fn account(&self, thread: &mut Local) -> bool {
+        if !self.is_limited {
+            return false;
+        }
+        let leases = thread.counters.leases();
+        let change = leases - std::mem::replace(&mut thread.accounted, leases);
+        let reserved = std::mem::take(&mut thread.reserved);
+        thread.hands_on |= self.change(change - reserved);
+        thread.hands_on
+    }
+
+    /// Counts `by` more keys that are kept free after a lease. Each takes the place of a lease: that of one
+    /// which this operation has ended, if there is one.
+    pub(super) fn count_kept(&self, thread: &mut Local, by: i64) {
+        if self.is_limited {
+            thread.accounted -= by;
+            thread.vacated -= by;
+        }
+    }
+
+    /// Whether the operation has ended a lease of the key that it serves, and still has its place.
+    pub(super) fn has_vacated(&self, thread: &Local) -> bool {
+        self.is_limited && has_spare(thread) && thread.vacated > 0
+    }
+
+    /// Takes a place for a new acquisition, unless waiters stand in line: the operation's spare one, or a free one.
+    pub(super) fn take_for_new(&self, thread: &mut Local) -> bool {
+        if has_spare(thread) && !self.is_awaited() {
+            return true;
+        }
+        let reserved = self.reserve();
+        thread.reserved += i64::from(reserved);
+        reserved
+    }
+
+    /// Takes a place for the first waiter of a queue, if it is its turn. If not, the waiter stands in line from now on.
+    pub(super) fn take_for_waiter(
+        &self,
+        thread: &mut Local,
+        number: u64,
+        wanted: Wanted,
+        in_line: &mut Option<u64>,
+    ) -> bool {
+        let taken = self.take_turn(number, wanted, has_spare(thread), in_line);
+        thread.reserved += i64::from(taken == Some(true));
+        taken.is_some()
+    }
+
+    /// Whether a new acquisition may take a place.
+    fn has_room(&self, out: i64) -> bool {
+        usize::try_from(out).unwrap_or(0) < self.max
+    }
+
+    /// Whether the line is not empty, and there is a place for it.
+    fn is_due(&self, out: i64) -> bool {
+        out >= LINE / 2 && self.has_room(out - LINE)
+    }
+
+    /// Whether the line is not empty.
+    fn is_awaited(&self) -> bool {
+        self.out.load(Ordering::Acquire) >= LINE / 2
+    }
+
+    /// Takes a place for a new acquisition: none while the line is not empty.
+    pub(super) fn reserve(&self) -> bool {
+        self.take(|out| self.has_room(out))
+    }
+
+    fn take(&self, may: impl Fn(i64) -> bool) -> bool {
+        let taken = |out: i64| may(out).then_some(out + 1);
+        self.out
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, taken)
+            .is_ok()
+    }
+
+    /// Adds `by` to the number of places that are taken. True if the caller has to hand places on.
+    fn change(&self, by: i64) -> bool {
+        by != 0 && self.is_due(self.out.fetch_add(by, Ordering::AcqRel) + by) && by < 0
+    }
+
+    /// Takes a place for the first waiter of a queue, if it is its turn: the `spare` place of the caller's
+    /// operation, or else a free one. Returns `Some(true)` if it took and counted a free one, and `None` if
+    /// there is no place. Then the waiter stands in line from now on.
+    ///
+    /// `in_line` is the number under which the queue stands in the line.
+    fn take_turn(
+        &self,
+        number: u64,
+        wanted: Wanted,
+        spare: bool,
+        in_line: &mut Option<u64>,
+    ) -> Option<bool> {
+        let mut line = self.line.lock();
+        // The entry of an earlier waiter of this key, which has left. If it is still there, `LINE` is added
+        // already, and stays for the new entry.
+        let old = in_line.take().filter(|&old| old != number);
+        if let Some(old) = old
+            && line.remove(&old).is_some()
+        {
+            line.insert(number, wanted);
+        }
+        loop {
+            let is_first = line
+                .first_key_value()
+                .is_none_or(|(&first, _)| number <= first);
+            if is_first {
+                let free = |out: i64| self.has_room(if line.is_empty() { out } else { out - LINE });
+                if spare || self.take(free) {
+                    self.remove(&mut line, number);
+                    *in_line = None;
+                    return Some(!spare);
+                }
+            }
+            *in_line = Some(number);
+            let before = line.len();
+            line.insert(number, wanted);
+            // The first waiter to join adds `LINE`. If a place has come free just before, that is still free,
+            // and the loop takes it.
+            if before > 0 || !self.is_due(self.out.fetch_add(LINE, Ordering::AcqRel) + LINE) {
+                return None;
+            }
+        }
+    }
+
+    /// Puts the first waiter of a queue in line, or keeps it there, although it can't use a place yet.
+    pub(super) fn stand_by(&self, number: u64, wanted: Wanted, in_line: &mut Option<u64>) {
+        let mut line = self.line.lock();
+        let was_empty = line.is_empty();
+        if let Some(old) = in_line.replace(number) {
+            line.remove(&old);
+        }
+        line.insert(number, wanted);
+        if was_empty {
+            self.out.fetch_add(LINE, Ordering::AcqRel);
+        }
+    }
+
+    /// Takes out of the line a waiter that needs no place any more.
+    pub(super) fn leave(&self, number: u64) {
+        self.remove(&mut self.line.lock(), number);
+    }
+
+    fn remove(&self, line: &mut BTreeMap<u64, Wanted>, number: u64) {
+        if line.remove(&number).is_some() && line.is_empty() {
+            self.out.fetch_sub(LINE, Ordering::AcqRel);
+        }
+    }
+
+    /// The first in line, if there is a place for it.
+    pub(super) fn next(&self) -> Option<(u64, Wanted)> {
+        if !self.is_due(self.out.load(Ordering::Acquire)) {
+            return None;
+        }
+        let line = self.line.lock();
+        let (&number, &wanted) = line.first_key_value()?;
+        // Checked again under the lock: a waiter that joins later looks for a free place itself.
+        self.is_due(self.out.load(Ordering::Acquire))
+            .then_some((number, wanted))
+    }
+}
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests {
+    use super::*;
+    use std::time::Duration;
+
+    use crate::error::AcquireError;
+    use crate::reservation::{Block, Memory};
+    use crate::{LockManager, ManualClock};
+
+    /// A queue whose first waiter has just been given a place, before the others of the same key are served.
+    #[test]
+    fn a_stale_entry_in_line_does_not_lift_the_limit() {
+        let (capacity, key) = (Capacity::new(Some(2), usize::MAX), crate::Key::from_raw(1));
+        let wanted = Wanted { key, hash: 1 };
+        for (number, place) in [(1, Some(true)), (2, Some(true)), (3, None)] {
+            let mut in_line = Some(0);
+            let taken = capacity.take_turn(number, wanted, false, &mut in_line);
+            assert_eq!(taken, place);
+            assert_eq!(in_line, place.is_none().then_some(number));
+        }
+        assert!(capacity.is_full() && capacity.is_awaited());
+        capacity.leave(3);
+        assert!(capacity.is_full() && !capacity.is_awaited());
+        assert_eq!(capacity.out.load(Ordering::Relaxed), 2);
+    }
+
+    /// I7: the authority is lost and won again, and a new acquisition comes before the line has been served.
+    #[test]
+    fn the_line_stands_while_the_authority_is_away() {
+        let builder = LockManager::builder().clock(ManualClock::new());
+        let locks = builder.reservation(Memory::new()).max_keys(2).build();
+        let locks = locks.expect("in order");
+        let engine = locks.engine();
+        let hour = Duration::from_secs(3_600);
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        let held = [1_u64, 2].map(|key| locks.try_acquire(key, 1, hour).expect("there is room"));
+        // One waits for a place, and comes too late for one; another waits for a key.
+        let mut line = [3_u64, 1].map(|key| Box::pin(locks.acquire(key, 2, hour)));
+        assert!(
+            line.iter_mut()
+                .all(|it| it.as_mut().poll(&mut context).is_pending())
+        );
+        engine.authority().close_to_grants();
+        drop(held);
+        // This one comes meanwhile.
+        let mut late = Box::pin(locks.acquire(4_u64, 2, hour));
+        assert!(late.as_mut().poll(&mut context).is_pending());
+        let block = Block::after(1_000, std::num::NonZeroU64::new(1_000).expect("some"));
+        assert!(
+            engine
+                .authority()
+                .open_to_grants(block.expect("in range"), u64::MAX)
+        );
+        let new = locks.try_acquire(5_u64, 3, hour).map(drop);
+        assert_eq!(new, Err(AcquireError::CapacityExceeded { capacity: 2 }));
+        let granted = line.each_mut().map(|it| it.as_mut().poll(&mut context));
+        assert!(granted.iter().all(std::task::Poll::is_ready), "I7");
+        assert!(late.as_mut().poll(&mut context).is_pending());
+        drop(granted);
+        assert!(late.as_mut().poll(&mut context).is_ready());
+    }
+
+    /// I9: a key that was waited for and never held leaves neither a queue nor its name.
+    #[test]
+    fn a_waiter_that_leaves_the_line_leaves_nothing_behind() {
+        let builder = LockManager::builder().clock(ManualClock::new());
+        let builder = builder.driver(false).introspection(true).max_keys(1);
+        let locks = builder.build().expect("in order");
+        let hour = Duration::from_secs(3_600);
+        let held = locks.try_acquire("held", 1, hour).expect("there is room");
+        let cells = locks.engine().cells();
+        for key in 0..2_000 {
+            let key = format!("key {key}");
+            let mut waits = Box::pin(locks.acquire(&*key, 2, hour).shared());
+            let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+            assert!(waits.as_mut().poll(&mut context).is_pending());
+            assert_eq!(locks.engine().observers.names(), 2);
+        }
+        assert_eq!((locks.engine().observers.names(), locks.waiting()), (1, 0));
+        assert!(locks.engine().cells() < cells + 500, "marks are given back");
+        drop(held);
+        assert_eq!(locks.engine().observers.names(), 0);
+    }
+}

@@ -1,0 +1,7 @@
+//! Checkpoints: how one is taken while other threads go on, and how an engine starts from one.
+
+mod restore;
+mod save;
+
+pub(crate) use self::restore::restore;
+pub(crate) use self::save::save;

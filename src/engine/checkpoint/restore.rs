@@ -1,0 +1,161 @@
+//! Starts an engine with the leases of a checkpoint.
+
+use std::time::Duration;
+
+use crate::checkpoint::{Content, Kept, RestoreError, Saved};
+use crate::engine::Engine;
+use crate::engine::ticks::nanos;
+use crate::error::BuildError;
+use crate::queue::{Entry, Holder};
+use crate::reservation::ReservationError;
+use crate::table::{Contents, Layout};
+use crate::types::Key;
+
+/// Starts with the leases of a checkpoint. No other thread knows of the engine yet.
+pub(crate) fn restore<L: Layout>(
+    engine: &Engine<L>,
+    content: &Content,
+    grace: Duration,
+) -> Result<(), RestoreError> {
+    let leases = content.len() + content.kept.len();
+    // A checkpoint is not of one moment: a place may have passed from one of its leases to another in between, so it
+    // may have a few more than `max_keys`. They keep their places, and the next ones are given when enough of them
+    // have ended. (Of a replica, `Content::check` has compared the number with the limit of the log.)
+    let limit = L::MAX_LEASES;
+    if leases > limit {
+        return Err(RestoreError::MaxKeys { leases, limit });
+    }
+    let now = engine.time.now();
+    if engine.time.authority(now) == Some(Duration::ZERO) {
+        // The manager that has the authority grants the keys of this shard.
+        let error = engine.authority.error().unwrap_or(ReservationError::Lost);
+        return Err(BuildError::Reservation { error }.into());
+    }
+    let restorer = Restorer { engine, now, grace };
+    let kept_free = |key: Key| {
+        let found = content.kept.binary_search_by_key(&key, |kept| kept.key);
+        found.ok().map(|at| content.kept[at].remaining)
+    };
+    for leases in content.by_key() {
+        let key = leases[0].key;
+        match (leases, kept_free(key)) {
+            (leases, None) if Saved::fit_table(leases) => {
+                for lease in leases {
+                    restorer.restore_plain(lease)?;
+                }
+            }
+            (_, kept) => restorer.restore_queue(key, leases, kept)?,
+        }
+    }
+    let held = |key| content.leases.binary_search_by_key(&key, |it| it.key);
+    for &Kept { key, remaining } in &content.kept {
+        if held(key).is_err() {
+            restorer.restore_queue(key, &[], Some(remaining))?;
+        }
+    }
+    Ok(())
+}
+
+/// Puts leases back at the clock reading `now`. Each lasts `grace` longer than it had left.
+#[derive(Clone, Copy)]
+struct Restorer<'e, L: Layout> {
+    engine: &'e Engine<L>,
+    now: u64,
+    grace: Duration,
+}
+
+impl<L: Layout> Restorer<'_, L> {
+    /// The tick at which a lease is over that had `left` nanoseconds left.
+    fn resumed(self, key: Key, left: u64) -> Result<u64, RestoreError> {
+        let (time, grace) = (&self.engine.time, self.grace);
+        let resumed = time.resumed(self.now, left.saturating_add(nanos(grace)));
+        let resumed = resumed.ok_or(RestoreError::TooLong { key, grace })?;
+        // No lease outlasts the authority, if there is one.
+        Ok(resumed.min(time.limit_tick()))
+    }
+
+    /// The tick that is `left` nanoseconds away, or the last one. After a restart a key is kept free for longer rather
+    /// than shorter.
+    fn after(self, left: u64) -> u64 {
+        let time = &self.engine.time;
+        time.resumed(self.now, left).unwrap_or(time.last_tick())
+    }
+
+    fn restore_plain(self, lease: &Saved) -> Result<(), RestoreError> {
+        let key = lease.key;
+        let contents = Contents {
+            key,
+            token: lease.token,
+            owner: lease.owner,
+            deadline: self.resumed(key, lease.remaining)?,
+            mode: lease.mode.into(),
+        };
+        self.engine.with(self.now, |thread| {
+            let put = self
+                .engine
+                .table
+                .put(thread, &contents, self.engine.table.hash(key));
+            let put = put.map_err(|_| RestoreError::NoRoom { key })?;
+            self.engine
+                .schedule(put.handle.cell(), put.wheel, contents.deadline);
+            Ok(())
+        })
+    }
+
+    fn restore_queue(
+        self,
+        key: Key,
+        leases: &[Saved],
+        kept: Option<u64>,
+    ) -> Result<(), RestoreError> {
+        let (engine, hash) = (self.engine, self.engine.table.hash(key));
+        let holders = leases
+            .chunk_by(Saved::is_of)
+            .map(|entries| self.holder(entries));
+        let holders = holders.collect::<Result<Vec<_>, _>>()?;
+        let kept = kept.map(|left| self.after(left));
+        let restored = engine.with(self.now, |thread| {
+            engine
+                .queues()
+                .lock(thread, key, hash)
+                .restore(holders, kept)
+        });
+        restored.map_err(|_| RestoreError::NoRoom { key })
+    }
+
+    /// A lease with these entries.
+    fn holder(self, entries: &[Saved]) -> Result<Holder, RestoreError> {
+        let time = &self.engine.time;
+        let tick = time.tick_of(self.now);
+        let (first, others) = (&entries[0], &entries[1..]);
+        let mut holder = Holder::new(first.token, first.owner, None, self.entry(first)?);
+        for other in others {
+            holder.enter(self.entry(other)?, tick, |tick, length| {
+                time.after(tick, length)
+            });
+        }
+        Ok(holder)
+    }
+
+    /// An entry without a guard. The manager does not renew it, even if it did before.
+    fn entry(self, saved: &Saved) -> Result<Entry, RestoreError> {
+        let deadline = self.resumed(saved.key, saved.remaining)?;
+        let mut entry = Entry::plain(deadline);
+        entry.mode = saved.mode;
+        entry.times = saved.entries;
+        let Some(terms) = &saved.terms else {
+            return Ok(entry);
+        };
+        entry.lock_delay = Duration::from_nanos(terms.lock_delay);
+        if terms.min_hold > 0 {
+            entry.min_until = self.after(terms.min_hold);
+        }
+        if let Some(left) = terms.max_hold {
+            // The entry ends at its deadline or later, so its cap is no earlier.
+            entry.cap = self
+                .after(left.saturating_add(nanos(self.grace)))
+                .max(deadline);
+        }
+        Ok(entry)
+    }
+}

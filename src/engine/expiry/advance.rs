@@ -1,0 +1,115 @@
+//! How leases expire: one turn of the wheel ends all leases that are past their deadline.
+//!
+//! 1. The driver thread, a blocked thread, or the user calls [`ExpiryHandler::advance`].
+//! 2. `turn` has the wheel go on to the present tick. The wheel calls back for each cell that is due by then.
+//! 3. `Table::look` ends the lease of that cell if its deadline has passed, or returns the tick of its later
+//!    deadline.
+//! 4. If the key has a queue, `chores` (`after_op.rs`) passes the key on to the next waiter.
+//!
+//! `advance` also moves a share of a resize that is under way.
+
+use scopeguard::guard;
+
+use crate::engine::thread_state::ThreadState;
+use crate::engine::{Engine, after_op};
+use crate::sync::Ordering;
+use crate::table::{GROUPS_A_STEP, Layout, Look};
+
+/// Number of cells that a turn looks at between two readings of the clock. Each look takes some hundred
+/// nanoseconds.
+const LOOKS_A_READING: u64 = 256;
+
+/// Turns the wheel.
+#[derive(Clone, Copy)]
+pub(crate) struct ExpiryHandler<'e, L: Layout> {
+    engine: &'e Engine<L>,
+}
+
+impl<'e, L: Layout> ExpiryHandler<'e, L> {
+    #[inline(always)]
+    pub(in crate::engine) fn new(engine: &'e Engine<L>) -> Self {
+        Self { engine }
+    }
+
+    /// Ends every lease that is past its deadline, and moves a share of a resize that is under way. Returns
+    /// how many leases it has ended. Returns at once if another thread is turning the wheel.
+    pub(crate) fn advance(self) -> u64 {
+        let now = self.engine.time.precise_now();
+        let (ended, buckets) = self.engine.with(now, |thread| {
+            self.engine.timers.advances.begin();
+            let _under_way = guard(&self.engine.timers.advances, |advances| advances.end());
+            let before = thread.counters.expired.load(Ordering::Relaxed);
+            self.turn(thread);
+            if self.engine.table.wants_resize() {
+                self.engine.table.keep_sized(thread);
+                self.engine.table.help_resize(thread, GROUPS_A_STEP);
+            }
+            // The chores may have registered leases that are due already.
+            while thread.has_chores() {
+                after_op::chores(self.engine, thread);
+                self.turn(thread);
+            }
+            // Hands on the places of a thread that died of a second panic before it could.
+            self.engine.queues().hand_on_places(thread);
+            let ended = thread.counters.expired.load(Ordering::Relaxed) - before;
+            (ended, self.engine.table.catch_up(thread))
+        });
+        self.engine.trim_if_smaller(buckets);
+        ended
+    }
+
+    /// Turns the wheel to the thread's now.
+    pub(in crate::engine) fn turn(self, thread: &mut ThreadState) {
+        let now = thread.now;
+        let turned = self.engine.table.turned_by(thread);
+        let mut looks = LOOKS_A_READING;
+        let advanced = self
+            .engine
+            .timers
+            .wheel
+            .advance_to(&turned, now, |cell, tick| {
+                // Another thread has asked this turn to go on to a later tick, and left the rest to it.
+                thread.now = thread.now.max(tick);
+                looks -= 1;
+                if looks == 0 {
+                    looks = LOOKS_A_READING;
+                    self.read_clock(thread);
+                }
+                match self.engine.table.look(thread, cell) {
+                    Look::Nothing => None,
+                    Look::At(tick) => Some(tick),
+                }
+            });
+        if advanced.is_some_and(|advanced| advanced.wake) {
+            self.engine.timers.wake_driver();
+        }
+    }
+
+    /// Reads the clock again during a long turn. The last leases of such a turn are reported late, and the
+    /// lag that is counted for them has to say so.
+    #[cold]
+    #[inline(never)]
+    fn read_clock(self, thread: &mut ThreadState) {
+        let now = self.engine.time.precise_now();
+        thread.now = thread.now.max(self.engine.time.tick_of(now));
+    }
+
+    /// The tick at which [`advance`](Self::advance) next has something to do.
+    pub(crate) fn next_due(self) -> Option<u64> {
+        if self.engine.table.wants_resize() {
+            return Some(0);
+        }
+        self.engine.timers.wheel.next_due()
+    }
+
+    /// The same for a caller that is not woken when an earlier tick is registered. While another thread is
+    /// turning the wheel, the answer is "now": the cells that it has in hand are in no list.
+    pub(crate) fn next_wakeup(self) -> Option<u64> {
+        let due = self
+            .engine
+            .timers
+            .advances
+            .unless_under_way(|| self.next_due());
+        due.unwrap_or_else(|| Some(self.engine.time.tick_of(self.engine.time.now())))
+    }
+}

@@ -1,0 +1,250 @@
+//! Blocks a thread on a future. Blocking calls and tasks thus share one state machine.
+//!
+//! # Without a driver
+//!
+//! A manager may have no driver thread. Then the blocked threads turn the wheel: otherwise a lease that
+//! expires would never pass on to them. One thread at a time does it, the *first* in the list of blocked
+//! threads, in exactly the way of a driver ([`turn`]): it sleeps until the wheel's next tick, and a
+//! registration for an earlier tick wakes it. The others sleep until they are woken. So a tick wakes one
+//! thread, however many wait. A thread that is no longer blocked leaves the list. If it was the first, it
+//! wakes the new first.
+//!
+//! | thread | is | until |
+//! |---|---|---|
+//! | first of the list | turning the wheel, or asleep for as long as the wheel allows | its future is ready, or its time is up |
+//! | any other | asleep | its waker is called, its time is up, or it becomes the first |
+//!
+//! - *A thread becomes the first* against *it goes to sleep*. The thread that leaves changes the list, and
+//!   then unparks the new first. Each thread looks at the list, and then parks. If the change comes before
+//!   the look, the thread sees that it is the first. If the change comes after the look, so does the unpark,
+//!   and `park` returns at once. No code of the user's runs between the look and `park`: it could park the
+//!   thread itself, and use up the unpark.
+//! - *A registration* against *the first thread goes to sleep*. The rules are those of a driver
+//!   (`wheel/mod.rs`), with one more step: a thread that registers an earlier tick than the sleep allows
+//!   looks in the list for the thread to wake. A thread is the first in the list before it says how long it
+//!   will sleep. So the registering thread finds it, or finds a later first thread that has yet to look at
+//!   the wheel.
+//!
+//! # In a waker
+//!
+//! A waker may block the thread that has called it. If that is the driver, the driver turns the wheel from
+//! there, and if it is the keeper of the reservation, that goes on with its steps. The waker may wait for a lease
+//! that expires, or for the manager's authority.
+//!
+//! # On a manual clock
+//!
+//! If the manager's clock does not run in real time, no thread can know how long to sleep. Then all threads
+//! sleep until the thread that moves the clock calls `advance`, which wakes them. When the time of a blocked
+//! thread is up, it turns the wheel once, in case a lease is over by then.
+
+use std::future::Future;
+use std::pin::pin;
+use std::task::{Context, Poll, Wake, Waker};
+use std::time::{Duration, Instant};
+
+use super::driver::turn;
+use crate::engine::Engine;
+use crate::engine::authority::step;
+
+use crate::sync::facade::AtomicBool;
+use crate::sync::facade::thread::{self, Thread};
+use crate::sync::failpoint::failpoint;
+use crate::sync::wake::wake_before_blocking;
+use crate::sync::{Arc, Mutex, Ordering};
+
+/// Blocks until the future is ready. `None` once the deadline has passed. `engine` is the engine that the
+/// future waits for, if it still exists.
+pub(crate) fn block_on<F: Future>(
+    future: F,
+    deadline: Option<Instant>,
+    engine: Option<&Engine>,
+) -> Option<F::Output> {
+    let parker = Arc::new(Parker {
+        thread: thread::current(),
+        woken: AtomicBool::new(false),
+    });
+    let waker = Waker::from(Arc::clone(&parker));
+    let mut context = Context::from_waker(&waker);
+    let mut future = pin!(future);
+    // Taken only when the thread has to wait.
+    let mut role = None;
+    loop {
+        if let Poll::Ready(output) = future.as_mut().poll(&mut context) {
+            return Some(output);
+        }
+        let role = role.get_or_insert_with(|| Role::take(engine, &parker));
+        failpoint!("wait/parking");
+        if !parker.park(deadline, role) {
+            // The future may have become ready at the last moment.
+            return match future.as_mut().poll(&mut context) {
+                Poll::Ready(output) => Some(output),
+                Poll::Pending => None,
+            };
+        }
+    }
+}
+
+/// The waker of a blocked thread.
+#[derive(Debug)]
+struct Parker {
+    thread: Thread,
+    woken: AtomicBool,
+}
+
+impl Parker {
+    /// Blocks until woken. False once the deadline has passed.
+    fn park(&self, deadline: Option<Instant>, role: &Role<'_>) -> bool {
+        let left = || deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
+        let mut slept = false;
+        // Other code of this thread may use `unpark` too, so the flag decides.
+        while !self.woken.swap(false, Ordering::Acquire) {
+            if left() == Some(Duration::ZERO) {
+                if slept {
+                    role.look_once_more();
+                }
+                return false;
+            }
+            slept = true;
+            wake_before_blocking();
+            match role.turns() {
+                Some(engine) => turn(engine, |due| self.sleep(earlier(due, left()))),
+                None => self.sleep(earlier(role.keeps(), left())),
+            }
+        }
+        true
+    }
+
+    /// Sleeps for that time at most. Does not sleep if the waker was called: other code may have used up the
+    /// unpark, but not the flag.
+    fn sleep(&self, left: Option<Duration>) {
+        if self.woken.load(Ordering::Acquire) {
+            return;
+        }
+        match left {
+            None => thread::park(),
+            Some(left) => thread::park_timeout(left),
+        }
+    }
+}
+
+fn earlier(one: Option<Duration>, other: Option<Duration>) -> Option<Duration> {
+    one.into_iter().chain(other).min()
+}
+
+impl Wake for Parker {
+    fn wake(self: Arc<Self>) {
+        self.wake_by_ref();
+    }
+
+    fn wake_by_ref(self: &Arc<Self>) {
+        self.woken.store(true, Ordering::Release);
+        self.thread.unpark();
+    }
+}
+
+/// The threads that are blocked in a manager without a driver, on a clock that runs in real time. The first
+/// one turns the wheel; see the head of this file.
+///
+/// While this lock is held, no other lock is taken and no code of the user's runs.
+#[derive(Debug, Default)]
+pub(super) struct Blocked(Mutex<Vec<Arc<Parker>>>);
+
+impl Blocked {
+    /// Wakes the first thread: something is due earlier than its sleep ends.
+    pub(super) fn wake_first(&self) {
+        if let Some(first) = self.0.lock().first() {
+            first.thread.unpark();
+        }
+    }
+
+    /// Whether this thread is the first. Threads are compared, not parkers: a waker that this thread calls
+    /// may block on a future of its own, and then the thread is in the list twice.
+    fn is_first(&self, parker: &Parker) -> bool {
+        let blocked = self.0.lock();
+        let first = blocked.first();
+        first.is_some_and(|first| first.thread.id() == parker.thread.id())
+    }
+
+    fn leave(&self, parker: &Arc<Parker>) {
+        let mut blocked = self.0.lock();
+        let place = blocked.iter().position(|it| Arc::ptr_eq(it, parker));
+        if let Some(place) = place {
+            // The last thread of the list takes the free place. It came last, so it will probably wait for
+            // longest.
+            blocked.swap_remove(place);
+            if place == 0
+                && let Some(first) = blocked.first()
+            {
+                first.thread.unpark();
+            }
+        }
+    }
+}
+
+/// What a blocked thread does for its engine.
+enum Role<'e> {
+    /// Nothing: there is a driver, or the engine is gone.
+    Driven,
+    /// Turns the wheel once when its time is up: the clock does not run in real time.
+    Manual(&'e Engine),
+    /// Turns the wheel if it is the first of the list.
+    Listed(&'e Engine, &'e Arc<Parker>),
+    /// Turns the wheel: it is the driver, in a waker.
+    Driver(&'e Engine),
+    /// Keeps the reservation: it is the keeper, in a waker.
+    Keeper(&'e Engine),
+}
+
+impl<'e> Role<'e> {
+    fn take(engine: Option<&'e Engine>, parker: &'e Arc<Parker>) -> Self {
+        match engine {
+            Some(engine) if !engine.timers.has_driver() => {
+                if !engine.time.is_real_time() {
+                    return Self::Manual(engine);
+                }
+                engine.timers.blocked.0.lock().push(Arc::clone(parker));
+                Self::Listed(engine, parker)
+            }
+            Some(engine) if engine.timers.is_driven_here() => Self::Driver(engine),
+            Some(engine) if engine.authority.is_kept_here() => Self::Keeper(engine),
+            _ => Self::Driven,
+        }
+    }
+
+    /// The engine, if this thread has to turn its wheel. A closed engine has answered all waiters, and its
+    /// wheel stands still.
+    fn turns(&self) -> Option<&'e Engine> {
+        match *self {
+            Self::Listed(engine, parker) => {
+                let turns = !engine.is_closed() && engine.timers.blocked.is_first(parker);
+                turns.then_some(engine)
+            }
+            Self::Driver(engine) => (!engine.is_closed()).then_some(engine),
+            Self::Driven | Self::Manual(_) | Self::Keeper(_) => None,
+        }
+    }
+
+    /// Runs a step of the reservation, if this thread has to. Returns how long it may sleep.
+    fn keeps(&self) -> Option<Duration> {
+        match *self {
+            Self::Keeper(engine) if !engine.is_closed() => step(engine),
+            _ => None,
+        }
+    }
+
+    fn look_once_more(&self) {
+        if let Self::Listed(engine, _) | Self::Manual(engine) = self
+            && !engine.is_closed()
+        {
+            engine.expiry().advance();
+        }
+    }
+}
+
+impl Drop for Role<'_> {
+    fn drop(&mut self) {
+        if let Self::Listed(engine, parker) = self {
+            engine.timers.blocked.leave(parker);
+        }
+    }
+}

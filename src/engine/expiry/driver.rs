@@ -1,0 +1,196 @@
+//! The driver: the thread that turns the wheel.
+//!
+//! It sleeps until the next registered tick, or until it is woken if there is none. So an idle manager costs
+//! no wake-up. A thread that registers an earlier tick than the driver sleeps for wakes the driver.
+//!
+//! In a manager without a driver, one of the blocked threads does the same ([`turn`]; see `block_on.rs`).
+
+use std::io;
+use std::panic::{self, AssertUnwindSafe};
+use std::time::Duration;
+
+use scopeguard::guard;
+
+use crate::engine::Engine;
+use crate::sync::facade::thread::{self, JoinHandle};
+use crate::sync::failpoint::failpoint;
+use crate::sync::process::Process;
+use crate::sync::wake::wake_before_blocking;
+use crate::sync::{Arc, MODELLED};
+use crate::wheel::Wheel;
+
+/// How long the driver waits after a panic, so that the cause can pass.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// A running driver. When this is dropped, the thread ends and is joined.
+#[derive(Debug)]
+pub(crate) struct Driver {
+    engine: Arc<Engine>,
+    process: Process,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Driver {
+    pub(crate) fn spawn(engine: &Arc<Engine>, name: String) -> io::Result<Self> {
+        if name.contains('\0') {
+            let reason = "its name contains a null character";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, reason));
+        }
+        let driven = Arc::clone(engine);
+        let thread = thread::Builder::new()
+            .name(name)
+            .spawn(move || drive(&driven))?;
+        engine.timers.set_driver(thread.thread().clone());
+        Ok(Self {
+            engine: Arc::clone(engine),
+            process: Process::this(),
+            thread: Some(thread),
+        })
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        if !self.process.is_this() {
+            // This is a forked process, which has no such thread: it can be neither joined nor detached.
+            std::mem::forget(self.thread.take());
+            return;
+        }
+        self.engine.close_down();
+        if let Some(driver) = self.thread.take()
+            // The thread that drops this may be the driver: a waker that it has called may own the last
+            // handle.
+            && driver.thread().id() != thread::current().id()
+        {
+            wake_before_blocking();
+            // The driver catches all panics, so there is no error.
+            let _ = driver.join();
+        }
+    }
+}
+
+fn drive(engine: &Engine) {
+    let sleep = |left: Option<Duration>| match left {
+        None => thread::park(),
+        Some(left) => thread::park_timeout(left),
+    };
+    while !engine.is_closed() {
+        if MODELLED {
+            turn(engine, sleep);
+            continue;
+        }
+        // As far as known, only the user's clock can panic here. Even then, waiters must not wait for ever.
+        // The panic hook reports the panic.
+        let turned = panic::catch_unwind(AssertUnwindSafe(|| turn(engine, sleep)));
+        if turned.is_err() && !engine.is_closed() {
+            thread::park_timeout(PAUSE);
+        }
+    }
+}
+
+/// Does what is due, and then sleeps until more is due, or until the thread is unparked. `sleep` gets the
+/// longest time that it may take.
+///
+/// Only one thread of a manager does this at a time. No code of the user's runs between the look at the wheel
+/// and the sleep: it could use up an unpark.
+pub(super) fn turn(engine: &Engine, sleep: impl FnOnce(Option<Duration>)) {
+    failpoint!("driver/turning");
+    engine.expiry().advance();
+    // If this runs within a waker, the turn has only noted which tasks to wake.
+    wake_before_blocking();
+    // Read before the look at the wheel, because the clock may be the user's code.
+    let now = engine.time.precise_now();
+    let next = engine.expiry().next_due();
+    if next == Some(0) {
+        // A resize is under way: go on with it.
+        return;
+    }
+    if !engine.timers.wheel().prepare_sleep(next) {
+        return;
+    }
+    let awake = guard(engine.timers.wheel(), Wheel::woke);
+    failpoint!("driver/sleeping");
+    // An unpark from now on is kept, and `park` returns at once.
+    if !engine.is_closed() {
+        match next {
+            None => sleep(None),
+            Some(tick) => {
+                let left = engine.time.until(tick, now);
+                if left.is_zero() {
+                    // Due already: another thread is turning the wheel, or there was too much for one turn.
+                    thread::yield_now();
+                } else {
+                    sleep(Some(engine.time.nap(left)));
+                }
+            }
+        }
+    }
+    drop(awake);
+}
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests {
+    use std::sync::atomic::{AtomicU32, Ordering};
+    use std::time::Instant;
+
+    use crate::clock::{Clock, SystemClock};
+    use crate::sync::Mutex;
+    use crate::{LockManager, Timestamp};
+
+    use super::*;
+
+    const SECOND: Duration = Duration::from_secs(1);
+
+    /// While it is armed, each exact reading registers a shorter lease, and uses up the wake-up that follows.
+    #[derive(Clone, Debug)]
+    struct Parks {
+        time: Arc<SystemClock>,
+        armed: Arc<AtomicU32>,
+        locks: Arc<Mutex<Option<LockManager>>>,
+    }
+
+    impl Clock for Parks {
+        fn now(&self) -> Timestamp {
+            self.time.now()
+        }
+
+        fn precise_now(&self) -> Timestamp {
+            let left = self.armed.load(Ordering::Acquire);
+            if left > 0 {
+                self.armed.store(left - 1, Ordering::Release);
+                let locks = self.locks.lock().clone().expect("it is built");
+                let ttl = [SECOND / 50, 60 * SECOND][left as usize - 1];
+                locks.try_acquire(left, 1, ttl).expect("free").detach();
+                std::thread::park_timeout(SECOND / 100);
+            }
+            self.now()
+        }
+
+        fn is_real_time(&self) -> bool {
+            true
+        }
+    }
+
+    /// I8: a clock is the user's code, and may park the driver's thread.
+    #[test]
+    fn a_clock_that_parks_does_not_make_the_driver_sleep_too_long() {
+        let clock = Parks {
+            time: Arc::new(SystemClock::new()),
+            armed: Arc::default(),
+            locks: Arc::default(),
+        };
+        let locks = LockManager::builder().clock(clock.clone()).build();
+        let locks = locks.expect("in order");
+        *clock.locks.lock() = Some(locks.clone());
+        // The driver goes to sleep, and is woken by the first lease.
+        std::thread::sleep(SECOND / 20);
+        clock.armed.store(2, Ordering::Release);
+        locks.try_acquire(0, 1, 90 * SECOND).expect("free").detach();
+        let began = Instant::now();
+        while locks.stats().expired == 0 {
+            assert!(began.elapsed() < 10 * SECOND, "a lease of 20 ms is left");
+            std::thread::sleep(SECOND / 100);
+        }
+        clock.locks.lock().take();
+    }
+}

@@ -1,0 +1,135 @@
+//! Expiry: the timing wheel, and the threads that turn it.
+//!
+//! [`Timers`] registers cells with the wheel, and wakes the thread that turns it. That is the driver (`driver.rs`) or
+//! a blocked thread (`block_on.rs`). `advance.rs` has one turn.
+
+mod advance;
+pub(crate) mod block_on;
+pub(crate) mod driver;
+
+use std::sync::OnceLock;
+
+use crossbeam_utils::CachePadded;
+use scopeguard::{ScopeGuard, guard};
+
+pub(super) use self::advance::ExpiryHandler;
+use self::block_on::Blocked;
+use crate::sync::facade::thread::{self, Thread};
+use crate::sync::{AtomicU64, MODELLED};
+use crate::table::{Layout, Table, Turned};
+use crate::wheel::{Advances, Cells, Wheel};
+
+/// The wheel, and the threads that turn it.
+#[derive(Debug)]
+pub(crate) struct Timers {
+    wheel: Wheel,
+    /// Written at each turn of the wheel, and so on a cache line of its own.
+    advances: CachePadded<Advances>,
+    driver: OnceLock<Thread>,
+    /// Blocked threads, which turn the wheel if there is no driver.
+    blocked: Blocked,
+}
+
+impl Timers {
+    /// The wheel begins at the tick `start`.
+    pub(super) fn new(start: u64) -> Self {
+        // A model's schedule must replay on every machine, whatever its number of processors.
+        let shards = match std::thread::available_parallelism() {
+            Ok(processors) if !MODELLED => processors.get(),
+            _ => 1,
+        };
+        Self {
+            wheel: Wheel::new(shards.next_power_of_two().min(16), start),
+            advances: CachePadded::default(),
+            driver: OnceLock::new(),
+            blocked: Blocked::default(),
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn wheel(&self) -> &Wheel {
+        &self.wheel
+    }
+
+    /// Registers a cell for its deadline, unless its wheel word says that the wheel looks at it by then. Wakes the
+    /// driver if that sleeps for longer.
+    #[inline]
+    pub(super) fn register<L: Layout>(
+        &self,
+        table: &Table<L>,
+        cell: u32,
+        word: u64,
+        deadline: u64,
+    ) {
+        if self.wheel.covers(word, deadline) {
+            return;
+        }
+        let asleep = guard(self, Self::wake_driver);
+        if self.wheel.register(table, cell, deadline) {
+            drop(asleep);
+        } else {
+            ScopeGuard::into_inner(asleep);
+        }
+    }
+
+    fn set_driver(&self, driver: Thread) {
+        // A second call would be a bug, and must not replace the driver that sleeps.
+        let _ = self.driver.set(driver);
+    }
+
+    pub(crate) fn has_driver(&self) -> bool {
+        self.driver.get().is_some()
+    }
+
+    /// Whether this thread is the driver.
+    fn is_driven_here(&self) -> bool {
+        let me = thread::current().id();
+        self.driver.get().is_some_and(|driver| driver.id() == me)
+    }
+
+    /// Wakes the thread that turns the wheel: the driver, or the first blocked thread.
+    pub(super) fn wake_driver(&self) {
+        match self.driver.get() {
+            Some(driver) => driver.unpark(),
+            None => self.blocked.wake_first(),
+        }
+    }
+}
+
+impl<L: Layout> Cells for Table<L> {
+    #[inline(always)]
+    fn wheel(&self, cell: u32) -> &AtomicU64 {
+        self.cell(cell).wheel()
+    }
+
+    #[inline(always)]
+    fn wheel_next(&self, cell: u32) -> &AtomicU64 {
+        self.cell(cell).wheel_next()
+    }
+}
+
+impl<L: Layout> Cells for Turned<'_, L> {
+    #[inline(always)]
+    fn wheel(&self, cell: u32) -> &AtomicU64 {
+        self.table.wheel(cell)
+    }
+
+    #[inline(always)]
+    fn wheel_next(&self, cell: u32) -> &AtomicU64 {
+        self.table.wheel_next(cell)
+    }
+
+    #[inline(always)]
+    fn words(&self, cell: u32) -> (&AtomicU64, &AtomicU64) {
+        let cell = self.table.cell(cell);
+        (cell.wheel(), cell.wheel_next())
+    }
+
+    fn is_large(&self) -> bool {
+        self.is_large()
+    }
+
+    fn fetch(&self, cells: &[u32]) {
+        self.fetch(cells);
+    }
+}

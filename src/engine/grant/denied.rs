@@ -1,0 +1,102 @@
+//! Why a request was not granted, and the error that the caller gets for it.
+
+use std::time::Duration;
+
+use crate::engine::Engine;
+use crate::engine::ticks::{BadTtl, Timeline};
+use crate::error::AcquireError;
+use crate::queue::PlainRequest;
+use crate::table::{Contents, Layout, MAX_TOKEN, Refused};
+use crate::types::{FencingToken, OwnerId};
+
+/// Why there is no lease.
+///
+/// All fields are whole words: a caller that passes on half of a word has to wait until that word is written.
+#[derive(Clone, Debug)]
+pub(crate) enum Denied {
+    Held {
+        owner: u64,
+        token: u64,
+        /// In nanoseconds.
+        remaining: u64,
+    },
+    /// No lease holds the key, but it is kept free: no caller is granted it for this many nanoseconds.
+    Delayed {
+        remaining: u64,
+    },
+    /// The lease that stood in the way has just ended: ask again. Never leaves the engine.
+    Again,
+    Other(AcquireError),
+}
+
+impl Denied {
+    /// That lease is in the way, at the clock reading `now`.
+    #[inline(always)]
+    pub(in crate::engine) fn held(time: &Timeline, lease: &Contents, now: u64) -> Self {
+        Self::Held {
+            owner: lease.owner,
+            token: lease.token,
+            remaining: time.nanos_until(lease.deadline, now),
+        }
+    }
+
+    /// The table has refused. `capacity` is the number of leases to name if there is no room.
+    pub(in crate::engine) fn refused<L: Layout>(
+        engine: &Engine<L>,
+        refused: Refused,
+        capacity: usize,
+        now: u64,
+    ) -> Self {
+        Self::Other(match refused {
+            Refused::Held(lease) => return Self::held(&engine.time, &lease, now),
+            // The next round finds that the key needs a queue.
+            Refused::Crowded | Refused::InSession => return Self::Again,
+            Refused::NoToken { wanted } => match engine.table.last_allowed() {
+                MAX_TOKEN => AcquireError::TokensExhausted { wanted },
+                // The table is shut.
+                0 => engine.authority().shut_error(wanted, now),
+                last => AcquireError::TokensNotReserved { wanted, last },
+            },
+            // `Marked` does not occur here: an acquisition by way of the queue passes the mark, and all others
+            // have gone to the queue by now.
+            Refused::Marked | Refused::NoCell => AcquireError::CapacityExceeded { capacity },
+        })
+    }
+}
+
+impl From<Denied> for AcquireError {
+    #[inline(always)]
+    fn from(denied: Denied) -> Self {
+        match denied {
+            Denied::Held {
+                owner,
+                token,
+                remaining,
+            } => Self::Held {
+                owner: OwnerId(owner),
+                token: FencingToken::granted(token),
+                remaining: Duration::from_nanos(remaining),
+            },
+            Denied::Delayed { remaining } => Self::Delayed {
+                remaining: Duration::from_nanos(remaining),
+            },
+            Denied::Again => Self::TimedOut,
+            Denied::Other(error) => error,
+        }
+    }
+}
+
+impl PlainRequest {
+    /// The error of a request that is refused whatever the state of its key.
+    pub(crate) fn refused(&self, bad: Option<BadTtl>) -> AcquireError {
+        let ttl = self.ttl;
+        match bad {
+            Some(BadTtl::TooShort { min }) => AcquireError::TtlTooShort { ttl, min },
+            Some(BadTtl::TooLong { max }) => AcquireError::TtlTooLong { ttl, max },
+            Some(BadTtl::NoAuthority) => AcquireError::AuthorityLost,
+            None => AcquireError::TokensExhausted {
+                wanted: self.at_least,
+            },
+        }
+    }
+}

@@ -1,0 +1,318 @@
+//! Grants: the functions behind `try_acquire`, from the fastest to the slowest.
+//!
+//! They run in this order, until one gives an answer:
+//!
+//! 1. [`grant_fast`](Engine::grant_fast): the thread has a *stamp* for this TTL and this reading of the clock, which is
+//!    the deadline in all forms that a grant needs. If not, `restamp` reads the clock and makes one.
+//! 2. `grant_stamped`: the bucket of the key is empty, and one compare-and-swap grants the lease. Or the first lease in
+//!    the bucket is the key's, and the caller is refused.
+//! 3. `grant_chain`, or `grant_beside` for a lease that is not exclusive: the bucket has a few leases and no mark.
+//! 4. `grant_slow` in `slow.rs`: everything else that the table can decide, such as expired leases, a resize, or the
+//!    limit on leases.
+//! 5. `enter_now` in `queued/enter.rs`: the key has a queue, which decides.
+//!
+//! Steps 1 and 2 are inlined into the caller. A value that only a later step needs would take one of their registers.
+//! So those steps find the time and the TTL in the stamp.
+
+mod batches;
+mod denied;
+mod slow;
+
+use std::time::Duration;
+
+pub(crate) use self::denied::Denied;
+pub(super) use self::slow::GrantHandler;
+use super::Engine;
+use super::thread_state::{self, ThreadState};
+use crate::error::AcquireError;
+use crate::queue::{Acquired, PlainRequest};
+pub(crate) use crate::table::CHUNK;
+use crate::table::{Ask, Cell, ChainGrant, Granted, LastStamp, Layout, Local, Stamp};
+use crate::types::{FencingToken, Key, Mode};
+use crate::wheel::Wheel;
+
+/// The highest `at_least` that a caller may ask for. A jump of tokens moves the tokens of all keys, so the
+/// rest of the range is kept for later grants: 2^56 of the busiest key.
+pub(crate) const MAX_AT_LEAST: u64 = FencingToken::MAX.get() - (1 << 56);
+
+/// A lease with the address of its cell, which spares its release the look-up. For a lease that a queue holds, that is
+/// the null cell.
+pub(crate) type Located<'e> = (Acquired, Cell<'e>);
+
+/// The part of a request that is not in the thread's stamp.
+#[derive(Debug)]
+struct Unstamped {
+    key: Key,
+    owner: u64,
+    at_least: u64,
+}
+
+impl Unstamped {
+    #[inline(always)]
+    fn with(&self, last: &LastStamp) -> PlainRequest {
+        PlainRequest {
+            key: self.key,
+            owner: self.owner,
+            ttl: last.ttl(),
+            at_least: self.at_least,
+        }
+    }
+}
+
+impl<L: Layout> Engine<L> {
+    /// Grants a lease in any mode that the table has room for, or says why not. Never waits. `None` if there is
+    /// no fast path for it: then the caller goes on with [`GrantHandler::grant`].
+    #[inline(always)]
+    pub(crate) fn grant_fast(
+        &self,
+        plain: PlainRequest,
+        mode: Mode,
+    ) -> Option<Result<Located<'_>, AcquireError>> {
+        if plain.at_least > MAX_AT_LEAST {
+            return None;
+        }
+        let mut state = self.take_fast()?;
+        if !state.last.is_of(self.time.now_at_most(), plain.ttl) {
+            state = self.restamp(state, plain.ttl)?;
+        }
+        Some(self.grant_stamped(state, self.table.hash(plain.key), plain, mode))
+    }
+
+    /// The same with its fallback.
+    #[inline(always)]
+    pub(crate) fn grant_in_mode(
+        &self,
+        plain: PlainRequest,
+        mode: Mode,
+    ) -> Result<Located<'_>, AcquireError> {
+        match self.grant_fast(plain, mode) {
+            Some(answer) => answer,
+            // A copy: the original stays in registers.
+            None => Ok(self.locate(self.grants().grant(&{ plain }, mode)?)),
+        }
+    }
+
+    /// Reads the clock, and makes a stamp: for the first grant of a tick, and for all grants with a clock that is not
+    /// coarse.
+    #[cold]
+    #[inline(never)]
+    fn restamp(&self, state: Box<ThreadState>, ttl: Duration) -> Option<Box<ThreadState>> {
+        // The clock may be the user's code.
+        thread_state::put_back(state);
+        self.take_stamped(self.time.now(), ttl)
+    }
+
+    #[inline(always)]
+    pub(crate) fn locate(&self, acquired: Acquired) -> Located<'_> {
+        let cell = self.table.cell(acquired.handle.cell());
+        (acquired, cell)
+    }
+
+    /// Takes the thread's state, with a stamp for that TTL. `None` if there is no fast path for it.
+    #[inline(always)]
+    fn take_stamped(&self, now: u64, ttl: Duration) -> Option<Box<ThreadState>> {
+        let mut state = self.take_fast()?;
+        if state.last.is_of(now, ttl) || self.stamp(&mut state, now, ttl) {
+            return Some(state);
+        }
+        thread_state::put_back(state);
+        None
+    }
+
+    /// Converts a TTL to a deadline, for this grant and for the next ones with the same TTL at the same
+    /// reading of the clock. False if the TTL is not valid.
+    #[inline]
+    pub(super) fn stamp(&self, thread: &mut ThreadState, now: u64, ttl: Duration) -> bool {
+        let deadline = self.time.deadline(now, ttl);
+        if let Ok(deadline) = deadline {
+            thread.last = LastStamp::new(
+                now,
+                ttl,
+                Stamp::new::<L>(deadline),
+                self.timers.wheel().bound(deadline),
+            );
+        }
+        deadline.is_ok()
+    }
+
+    /// Grants or refuses a request that the thread has the stamp for.
+    #[inline(always)]
+    fn grant_stamped(
+        &self,
+        mut state: Box<ThreadState>,
+        hash: u64,
+        plain: PlainRequest,
+        mode: Mode,
+    ) -> Result<Located<'_>, AcquireError> {
+        let ask = plain.ask(hash, state.last.stamp.deadline, mode);
+        let stamp = |local: &Local| local.last.stamp.of_mode(mode);
+        let is_live = |local: &Local, deadline| self.time.is_before(local.last.now, deadline);
+        let answer = self.table.grant_fast(&mut state, &ask, stamp, is_live);
+        match self.conclude(state, answer) {
+            Ok(answer) => answer,
+            Err(state) => {
+                let rest = &Unstamped {
+                    key: plain.key,
+                    owner: plain.owner,
+                    at_least: plain.at_least,
+                };
+                // Taken apart and put together again, so that the answer above stays in registers.
+                Ok(if mode == Mode::Exclusive {
+                    self.grant_chain(state, hash, rest)?
+                } else {
+                    self.locate(self.grant_beside(state, hash, rest, mode)?)
+                })
+            }
+        }
+    }
+
+    /// Ends an operation that a short path of the table has answered by the thread's stamp. If it has not, the state
+    /// comes back.
+    #[inline(always)]
+    fn conclude<'e>(
+        &self,
+        state: Box<ThreadState>,
+        answer: ChainGrant<'e>,
+    ) -> Result<Result<Located<'e>, AcquireError>, Box<ThreadState>> {
+        match answer {
+            ChainGrant::Granted(granted, cell) => {
+                let (deadline, bound) = (state.last.stamp.deadline, state.last.wheel_bound);
+                let is_watched = Wheel::is_within(granted.wheel, bound);
+                thread_state::put_back(state);
+                if !is_watched {
+                    self.schedule_slow(granted.handle.cell(), granted.wheel, deadline);
+                }
+                Ok(Ok((Acquired::new(&granted, deadline), cell)))
+            }
+            ChainGrant::Held(held) => {
+                let now = state.last.now;
+                thread_state::put_back(state);
+                Ok(Err(Denied::held(&self.time, &held, now).into()))
+            }
+            ChainGrant::Neither => Err(state),
+        }
+    }
+
+    /// Asks the table for an exclusive lease with the thread's stamp, by a short walk.
+    #[inline(always)]
+    fn ask_chain(
+        &self,
+        thread: &mut ThreadState,
+        hash: u64,
+        plain: &PlainRequest,
+    ) -> ChainGrant<'_> {
+        let LastStamp { now, stamp, .. } = thread.last;
+        let ask = plain.ask(hash, stamp.deadline, Mode::Exclusive);
+        let is_live = |deadline| self.time.is_before(now, deadline);
+        self.table.grant_chain(thread, &ask, &stamp, is_live)
+    }
+
+    /// Grants the lease or refuses it, in a bucket with a few leases. Falls back on `grant_slow`. (Called
+    /// more often than `#[cold]` says. The attribute makes the compiler favour the caller's other branch.)
+    #[cold]
+    #[inline(never)]
+    fn grant_chain(
+        &self,
+        mut state: Box<ThreadState>,
+        hash: u64,
+        rest: &Unstamped,
+    ) -> Result<Located<'_>, AcquireError> {
+        let plain = rest.with(&state.last);
+        let answer = self.ask_chain(&mut state, hash, &plain);
+        self.conclude(state, answer).unwrap_or_else(|state| {
+            let (now, plain) = (state.last.now, rest.with(&state.last));
+            Ok(self.locate(self.grants().grant_slow(
+                state,
+                (now, hash),
+                &plain,
+                Mode::Exclusive,
+            )?))
+        })
+    }
+
+    /// The same for a lease that others may stand beside.
+    #[cold]
+    #[inline(never)]
+    fn grant_beside(
+        &self,
+        state: Box<ThreadState>,
+        hash: u64,
+        rest: &Unstamped,
+        mode: Mode,
+    ) -> Result<Acquired, Denied> {
+        let (now, plain) = (state.last.now, &rest.with(&state.last));
+        self.try_beside(state, hash, plain, mode)
+            .or_else(|state| self.grants().grant_slow(state, (now, hash), plain, mode))
+    }
+
+    /// Grants such a lease with the thread's stamp, by a short walk. If that fails, the state comes back.
+    #[inline(always)]
+    fn try_beside(
+        &self,
+        mut state: Box<ThreadState>,
+        hash: u64,
+        plain: &PlainRequest,
+        mode: Mode,
+    ) -> Result<Acquired, Box<ThreadState>> {
+        let (now, stamp) = (state.last.now, state.last.stamp.of_mode(mode));
+        let ask = plain.ask(hash, stamp.deadline, mode);
+        let is_live = |deadline| self.time.is_before(now, deadline);
+        let Some(granted) = self.table.grant_beside(&mut state, &ask, &stamp, is_live) else {
+            return Err(state);
+        };
+        self.schedule(granted.handle.cell(), granted.wheel, ask.deadline);
+        self.finish(state, now);
+        Ok(Acquired::new(&granted, ask.deadline))
+    }
+
+    /// Grants the lease if that is simple, for an acquisition that would wait. `Err(true)` if a live lease is in
+    /// the way, and the key has no queue yet.
+    pub(crate) fn grant_or_wait(&self, plain: PlainRequest, mode: Mode) -> Result<Acquired, bool> {
+        let (now, hash) = (self.time.now(), self.table.hash(plain.key));
+        if plain.at_least > MAX_AT_LEAST {
+            return Err(false);
+        }
+        let mut state = self.take_stamped(now, plain.ttl).ok_or(false)?;
+        let answer = if mode == Mode::Exclusive {
+            let answer = self.ask_chain(&mut state, hash, &plain);
+            self.conclude(state, answer)
+                .map(|answer| Some(answer.ok()?.0))
+        } else {
+            self.try_beside(state, hash, &plain, mode).map(Some)
+        };
+        match answer {
+            Ok(acquired) => acquired.ok_or(true),
+            Err(state) => {
+                thread_state::put_back(state);
+                Err(false)
+            }
+        }
+    }
+}
+
+impl PlainRequest {
+    #[inline(always)]
+    pub(super) fn ask(&self, hash: u64, deadline: u64, mode: Mode) -> Ask {
+        Ask {
+            key: self.key,
+            hash,
+            owner: self.owner,
+            deadline,
+            at_least: self.at_least,
+            admitted: false,
+            mode,
+            permits_out: 0,
+        }
+    }
+}
+
+impl Acquired {
+    #[inline(always)]
+    pub(super) fn new(granted: &Granted, deadline: u64) -> Self {
+        Self {
+            handle: granted.handle,
+            token: granted.token,
+            deadline,
+        }
+    }
+}

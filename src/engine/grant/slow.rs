@@ -1,0 +1,169 @@
+//! Grants that no fast path has decided. The table decides them, unless the key has a queue.
+
+use super::{Denied, MAX_AT_LEAST};
+use crate::engine::thread_state::{self, ThreadState};
+use crate::engine::{Engine, after_op};
+use crate::error::AcquireError;
+use crate::queue::{Acquired, PlainRequest, Request};
+use crate::table::{Ask, Granted, Layout, Refused};
+use crate::types::Mode;
+
+/// Grants without the fast paths.
+#[derive(Clone, Copy)]
+pub(crate) struct GrantHandler<'e, L: Layout> {
+    engine: &'e Engine<L>,
+}
+
+impl<'e, L: Layout> GrantHandler<'e, L> {
+    #[inline(always)]
+    pub(in crate::engine) fn new(engine: &'e Engine<L>) -> Self {
+        Self { engine }
+    }
+
+    /// Grants or refuses without the fast paths.
+    #[cold]
+    #[inline(never)]
+    pub(crate) fn grant(self, plain: &PlainRequest, mode: Mode) -> Result<Acquired, AcquireError> {
+        let (now, hash) = (self.engine.time.now(), self.engine.table.hash(plain.key));
+        Ok(self.grant_slow(thread_state::take(self.engine), (now, hash), plain, mode)?)
+    }
+
+    #[inline(never)]
+    pub(super) fn grant_slow(
+        self,
+        state: Box<ThreadState>,
+        (now, hash): (u64, u64),
+        plain: &PlainRequest,
+        mode: Mode,
+    ) -> Result<Acquired, Denied> {
+        let deadline = match self.engine.time.deadline(now, plain.ttl) {
+            Ok(deadline) if plain.at_least <= MAX_AT_LEAST => deadline,
+            refused => {
+                thread_state::put(state);
+                return Err(Denied::Other(plain.refused(refused.err())));
+            }
+        };
+        if self.engine.observers.is_on() {
+            let mut state = state;
+            let granted =
+                self.engine
+                    .queues()
+                    .grant_observed(&mut state, (plain, mode), hash, deadline);
+            after_op::put(state);
+            return match granted {
+                Some(acquired) => Ok(acquired),
+                None => self
+                    .engine
+                    .queues()
+                    .enter_now(&Request::in_mode(*plain, mode)),
+            };
+        }
+
+        let ask = plain.ask(hash, deadline, mode);
+        let granted = if self.engine.capacity.is_limited() {
+            thread_state::put(state);
+            self.grant_within_capacity(&ask, now)
+        } else {
+            self.engine
+                .with_state(state, now, |thread| self.grant_or_mark(thread, &ask))
+                .or_else(|refused| self.grant_after_sweep(refused, &ask, now))
+        };
+        match granted {
+            Ok(Some(granted)) => Ok(Acquired::new(&granted, deadline)),
+            // The key has a queue, which decides.
+            Ok(None) => self
+                .engine
+                .queues()
+                .enter_now(&Request::in_mode(*plain, mode)),
+            Err(denied) => Err(denied),
+        }
+    }
+
+    /// Grants the lease in the table. `None` if the key has a queue: then the queue has to be asked.
+    fn grant_or_mark(
+        self,
+        thread: &mut ThreadState,
+        ask: &Ask,
+    ) -> Result<Option<Granted>, Refused> {
+        match self.grant_and_schedule(thread, ask) {
+            Ok(granted) => Ok(Some(granted)),
+            Err(Refused::Marked | Refused::Crowded | Refused::InSession) => Ok(None),
+            Err(refused) => Err(refused),
+        }
+    }
+
+    /// If all cells were taken, advances the wheel and tries once more: expired leases that are not swept yet
+    /// hold cells.
+    fn grant_after_sweep(
+        self,
+        mut refused: Refused,
+        ask: &Ask,
+        now: u64,
+    ) -> Result<Option<Granted>, Denied> {
+        if refused == Refused::NoCell {
+            self.engine.expiry().advance();
+            match self
+                .engine
+                .with(now, |thread| self.grant_or_mark(thread, ask))
+            {
+                Ok(granted) => return Ok(granted),
+                Err(again) => refused = again,
+            }
+        }
+        Err(Denied::refused(self.engine, refused, L::MAX_LEASES, now))
+    }
+
+    /// Grants a lease in the table, and has the wheel look at it by its deadline.
+    #[inline]
+    pub(in crate::engine) fn grant_and_schedule(
+        self,
+        thread: &mut ThreadState,
+        ask: &Ask,
+    ) -> Result<Granted, Refused> {
+        let granted = self.engine.table.grant(thread, ask)?;
+        self.engine
+            .schedule(granted.handle.cell(), granted.wheel, ask.deadline);
+        Ok(granted)
+    }
+
+    /// Grants within a limit on the number of leases. Counts the lease before it exists, so that there are
+    /// never too many.
+    #[cold]
+    fn grant_within_capacity(self, ask: &Ask, now: u64) -> Result<Option<Granted>, Denied> {
+        let capacity = &self.engine.capacity;
+        let mut swept = false;
+        loop {
+            if capacity.reserve() {
+                let granted = self.engine.with(now, |thread| {
+                    thread.reserved += 1;
+                    self.grant_or_mark(thread, ask)
+                });
+                return granted
+                    .map_err(|refused| Denied::refused(self.engine, refused, capacity.max(), now));
+            }
+            // Ends the key's own leases if they have expired, which makes room.
+            let held = self.engine.with(now, |thread| {
+                let held = self.engine.table.in_the_way(thread, ask);
+                let marked =
+                    held.is_none() && self.engine.table.has_mark(thread, ask.key, ask.hash);
+                held.map(Some).or_else(|| marked.then_some(None))
+            });
+            match held {
+                Some(Some(held)) => return Err(Denied::held(&self.engine.time, &held, now)),
+                // The key has a queue, which may have a place for this caller.
+                Some(None) => return Ok(None),
+                None => {}
+            }
+            if swept {
+                return Err(Denied::refused(
+                    self.engine,
+                    Refused::NoCell,
+                    capacity.max(),
+                    now,
+                ));
+            }
+            self.engine.expiry().advance();
+            swept = true;
+        }
+    }
+}

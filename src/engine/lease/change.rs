@@ -1,0 +1,129 @@
+//! Changes of a live lease other than a renewal: its mode, an earlier deadline, and its key's token counter.
+//!
+//! In the table a downgrade is one compare-and-swap on the lease's state. An upgrade and an earlier deadline take a
+//! copy of the bucket.
+
+use std::time::Duration;
+
+use super::LeaseHandler;
+use crate::engine::MAX_AT_LEAST;
+use crate::error::{AcquireError, RenewError};
+use crate::queue::{Acquired, Request};
+use crate::table::{Ended, Handle, Layout, Name, Unraised as Refused, Unrenewed};
+use crate::types::{FencingToken, Mode};
+
+/// Why a counter was not raised.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unraised {
+    Ended(Ended),
+    Other(RenewError),
+}
+
+impl<L: Layout> LeaseHandler<'_, L> {
+    /// Gives a lease a weaker mode, with the same token and deadline. If its mode does not cover that one, it
+    /// stays as it is. No other owner has held the key in between.
+    pub(crate) fn weaken(self, name: &Name, mode: Mode) -> Result<Handle, Unrenewed> {
+        self.engine.with(self.engine.time.now(), |thread| {
+            let weaker =
+                self.engine
+                    .queues()
+                    .in_event_order(thread, (name.key, name.hash), |thread| {
+                        let weaker = self.engine.table.weaken(thread, name, mode);
+                        if let Ok((found, true)) = &weaker {
+                            self.engine.events().emit_renewal(
+                                thread,
+                                name,
+                                found.contents.deadline,
+                            );
+                        }
+                        weaker
+                    });
+            match weaker {
+                Ok((found, _)) => Ok(found.handle()),
+                Err(Ended::Queued) => self.engine.queues().weaken(thread, name, mode),
+                Err(ended) => Err(Unrenewed::Ended(ended)),
+            }
+        })
+    }
+
+    /// Upgrades a lease that the table holds, if the key has no queue and no other lease is in the way, by a copy
+    /// of its bucket. `None` if the case is not that simple; then the lease is as it was.
+    pub(crate) fn upgrade_in_table(self, request: &Request) -> Option<Acquired> {
+        let plain = &request.plain;
+        let token = request.upgrade?;
+        let now = self.engine.time.now();
+        let deadline = self.engine.time.deadline(now, plain.ttl).ok()?;
+        let name = self.engine.name(plain.key, token);
+        if self.engine.observers.is_on() {
+            return None;
+        }
+        let tick = || self.engine.time.tick_of(self.engine.time.now());
+        self.engine.with(now, |thread| {
+            let terms = (request.mode, deadline);
+            let (lease, handle) = self.engine.table.upgrade(thread, &name, terms, tick)?;
+            Some(Acquired {
+                handle,
+                token: lease.token,
+                deadline: lease.deadline,
+            })
+        })
+    }
+
+    /// Gives a live lease another deadline, which `ttl` has led to, and returns it. Its token stays.
+    pub(crate) fn set_deadline(
+        self,
+        name: &Name,
+        deadline: u64,
+        ttl: Duration,
+    ) -> Result<u64, Unrenewed> {
+        let engine = self.engine;
+        let _intervention = self.intervene(name);
+        engine.authority().replace_extension(name, ttl);
+        engine.with(engine.time.now(), |thread| {
+            let tick = || engine.time.tick_of(engine.time.now());
+            let changed = engine
+                .queues()
+                .in_event_order(thread, (name.key, name.hash), |thread| {
+                    let changed = engine.table.set_deadline(thread, name, deadline, tick);
+                    if changed.is_some() {
+                        engine.events().emit_renewal(thread, name, deadline);
+                    }
+                    changed
+                });
+            if changed.is_some() {
+                return Ok(deadline);
+            }
+            // The queue holds it, its bucket is too long, or others change that all the time.
+            engine.queues().set_deadline(thread, name, deadline)
+        })
+    }
+
+    /// Has all later grants of the key get a higher token than `to`, if the lease is live. It may have ended by the
+    /// time that this returns: only a renewal afterwards shows that it lasted so long.
+    pub(crate) fn raise(self, name: &Name, to: u64) -> Result<(), Unraised> {
+        let now = self.engine.time.now();
+        // A caller without a lease must not use up tokens.
+        self.validate(name, now).map_err(Unraised::Ended)?;
+        let most = if to > MAX_AT_LEAST {
+            0
+        } else {
+            self.engine.max_raise
+        };
+        let raised = self.engine.with(now, |thread| {
+            self.engine.table.raise(thread, name.hash, to, most)
+        });
+        raised.map_err(|refused| {
+            let wanted = FencingToken::granted(to);
+            Unraised::Other(match refused {
+                Refused::TooFar => RenewError::RaiseTooFar {
+                    wanted,
+                    most: self.engine.max_raise,
+                },
+                Refused::NotReserved => match self.engine.authority().shut_error(to, now) {
+                    AcquireError::AuthorityLost => RenewError::AuthorityLost,
+                    _ => RenewError::TokensNotReserved { wanted },
+                },
+            })
+        })
+    }
+}

@@ -1,0 +1,159 @@
+//! The fast paths of a lease that exists: the table answers at once, or nothing has happened.
+
+use crate::engine::{Engine, thread_state};
+use crate::sync::hint::unlikely;
+use crate::table::{Cell, Contents, Ended, FEW, Handle, Layout, Name, Table, Wanted};
+use crate::types::Key;
+
+impl<L: Layout> Engine<L> {
+    /// Whether the lease is still in the state in which the handle saw it, and lasts until that tick at least.
+    #[inline(always)]
+    pub(crate) fn is_unchanged(&self, handle: Handle, key: Key, token: u64, until: u64) -> bool {
+        self.table.is_unchanged(handle, key, token, until)
+    }
+
+    /// Renews a lease that is still in that state, to a later deadline.
+    #[inline(always)]
+    pub(crate) fn renew_unchanged(
+        &self,
+        handle: Handle,
+        key: Key,
+        token: u64,
+        wanted: &impl Wanted,
+    ) -> Option<(u64, Handle)> {
+        self.table.renew_unchanged(handle, key, token, wanted)
+    }
+
+    /// Renews through a handle, if the lease still stands in the cell that the handle names. Needs no thread
+    /// state. If this returns `None`, `renew_by_key` decides.
+    #[inline]
+    pub(crate) fn renew_fast(
+        &self,
+        handle: Handle,
+        name: &Name,
+        wanted: &impl Wanted,
+    ) -> Option<(u64, Handle)> {
+        self.table.renew_fast(handle, name, wanted)
+    }
+
+    /// Renews by token, if that is simple, and returns the new deadline. If this returns `None`,
+    /// `renew_by_key` decides.
+    #[inline(always)]
+    pub(crate) fn renew_by_key_fast(&self, name: &Name, wanted: &impl Wanted) -> Option<u64> {
+        self.with_fast(
+            #[inline(always)]
+            |thread| self.table.renew_by_key_fast(thread, name, wanted),
+        )
+    }
+
+    /// Releases by token, if that is simple. If this returns false, `release_by_key`
+    /// decides.
+    #[inline(always)]
+    pub(crate) fn release_by_key_fast(&self, name: &Name, now: u64) -> bool {
+        let is_live = |deadline| self.time.is_before(now, deadline);
+        self.with_fast(
+            #[inline(always)]
+            |thread| {
+                let released = self.table.release_by_key_fast(thread, name, is_live);
+                released.then_some(())
+            },
+        )
+        .is_some()
+    }
+
+    /// The lease of the key that is live at the clock reading `now`, if it is found simply. If this returns
+    /// `None`, `live` decides.
+    #[inline(always)]
+    pub(crate) fn live_fast(&self, key: Key, hash: u64, now: u64) -> Option<Contents> {
+        let is_live = |deadline| self.time.is_before(now, deadline);
+        self.with_fast(
+            #[inline(always)]
+            |thread| self.table.live_fast(thread, (key, hash), FEW, is_live),
+        )
+    }
+
+    /// Releases through a handle. The caller knows that the lease lasts until `deadline` or longer, unless it
+    /// was ended. It may know the cell that the lease was granted in.
+    #[inline(always)]
+    pub(crate) fn release(
+        &self,
+        (handle, cell): (Handle, Option<Cell<'_>>),
+        deadline: u64,
+        key: Key,
+        token: u64,
+    ) -> Result<(), Ended> {
+        let now = self.time.now_for(deadline);
+        if self.release_fast(now, (handle, cell), deadline, token) {
+            return Ok(());
+        }
+        self.leases().release_slow(handle, key, token, now, false)
+    }
+
+    /// The same for a guard that is dropped. If a panic drops it, its entry has ended uncleanly.
+    #[inline(always)]
+    pub(crate) fn release_dropped(
+        &self,
+        (handle, cell): (Handle, Option<Cell<'_>>),
+        deadline: u64,
+        key: Key,
+        token: u64,
+    ) {
+        let now = self.time.now_for(deadline);
+        if !self.release_fast(now, (handle, cell), deadline, token) {
+            // An error says that the lease has expired, which is as good.
+            let _ = self.leases().release_slow(handle, key, token, now, true);
+        }
+    }
+
+    /// Releases if that is simple, at a time that is not after `now`. If this returns false, nothing has happened.
+    #[inline(always)]
+    pub(crate) fn release_fast(
+        &self,
+        now: u64,
+        (handle, cell): (Handle, Option<Cell<'_>>),
+        deadline: u64,
+        token: u64,
+    ) -> bool {
+        if self.time.is_before(now, deadline)
+            && let Some(mut state) = self.take_fast()
+        {
+            let cell = cell.unwrap_or_else(
+                #[inline(always)]
+                || self.table.cell(handle.cell()),
+            );
+            if Table::<L>::release_by_grant_word(&mut state, handle, token, cell) {
+                thread_state::put_back(state);
+                return true;
+            }
+            unlikely();
+            thread_state::put_back(state);
+        }
+        false
+    }
+
+    /// Loads the memory that the releases of these leases will read. Takes at most [`CHUNK`](crate::table::CHUNK)
+    /// handles.
+    pub(crate) fn fetch_leases(&self, handles: impl Iterator<Item = Handle>) {
+        let state = thread_state::take(self);
+        self.table.fetch_leases(&state.local, handles);
+        thread_state::put(state);
+    }
+
+    /// Like [`release`](Self::release), but one reading of the clock serves all releases that are simple.
+    #[inline(always)]
+    pub(crate) fn release_in_chunk(
+        &self,
+        now: &mut u64,
+        (handle, cell): (Handle, Option<Cell<'_>>),
+        deadline: u64,
+        key: Key,
+        token: u64,
+    ) -> Result<(), Ended> {
+        if self.release_fast(*now, (handle, cell), deadline, token) {
+            return Ok(());
+        }
+        let released = self.leases().release_slow(handle, key, token, *now, false);
+        *now = self.time.now();
+        released
+    }
+}

@@ -1,0 +1,198 @@
+//! Interventions: changes of a lease that bypass its guard. These are `revoke`, `replace`, `transfer`, `set_ttl` and a
+//! release by token.
+//!
+//! A transaction has to know at each grant that it still has all its locks. Before its deadline a lock is lost only by
+//! an intervention. So interventions are counted by owner, and the transaction validates its locks only if its owner's
+//! counter has changed. Owners share counters, which costs a needless validation now and then.
+//!
+//! | the counter | meaning | the transaction |
+//! |---|---|---|
+//! | as before the last validation | no intervention has begun since | trusts that validation |
+//! | another value, none under way | some have finished | validates, and remembers the value |
+//! | some under way | a lock may end at any moment | validates, and does so the next time too |
+//!
+//! The counter changes before the lease does, and the transaction reads it after its grant. So a grant that follows
+//! the loss of a lock sees the change.
+//!
+//! # Large transactions
+//!
+//! Needless validations would make a large transaction quadratic. So at its first one it registers a [`KeyWatch`]: its
+//! keys, with a counter of their own. An intervention changes the owner's counter, *then* looks for watches of its key.
+//! The transaction adds keys, *then* reads the owner's counter. If that shows none under way, every later intervention
+//! finds these keys, and the watch *covers* their locks. Covered locks are validated only if the watch's counter changes.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::OnceLock;
+
+use foldhash::fast::RandomState;
+
+use super::LeaseHandler;
+use crate::sync::{Arc, AtomicU64, MODELLED, Mutex, Ordering};
+use crate::table::{Layout, Name};
+use crate::types::Key;
+
+const COUNTER_BITS: u32 = if MODELLED { 1 } else { 10 };
+/// One finished intervention. The bits below count those under way.
+const FINISHED: u64 = 1 << 20;
+
+/// The counters of all owners. A manager has none before its first transaction.
+#[derive(Debug, Default)]
+pub(crate) struct Interventions {
+    slots: OnceLock<Box<[Slot]>>,
+    /// By owner.
+    watches: Mutex<HashMap<u64, Vec<Arc<WatchedKeys>>, RandomState>>,
+}
+
+/// Shared by some owners.
+#[derive(Debug, Default)]
+struct Slot {
+    counter: InterventionCounter,
+    /// The number of their watches. Without any, an intervention takes no lock.
+    watches: AtomicU64,
+}
+
+/// The interventions in some leases.
+#[derive(Debug, Default)]
+pub(crate) struct InterventionCounter(AtomicU64);
+
+#[derive(Debug, Default)]
+struct WatchedKeys {
+    keys: Mutex<HashSet<Key, RandomState>>,
+    counter: InterventionCounter,
+}
+
+/// An intervention that is under way until this is dropped.
+pub(crate) struct Intervention<'e> {
+    counter: &'e InterventionCounter,
+    watches: Vec<Arc<WatchedKeys>>,
+}
+
+/// Counts the interventions in some keys of one owner, until it is dropped.
+pub(crate) struct KeyWatch<'e> {
+    all: &'e Interventions,
+    owner: u64,
+    watched: Arc<WatchedKeys>,
+    /// The number of the transaction's first locks that it covers.
+    pub(crate) covered: usize,
+    /// The version of its counter before these were validated.
+    pub(crate) validated: u64,
+}
+
+impl Interventions {
+    /// The counter of that owner. From now on, interventions are counted.
+    #[inline]
+    pub(crate) fn counter(&self, owner: u64) -> &InterventionCounter {
+        &self.slot(owner).counter
+    }
+
+    #[inline]
+    fn slot(&self, owner: u64) -> &Slot {
+        let new = || (0..1 << COUNTER_BITS).map(|_| Slot::default()).collect();
+        let at = owner.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - COUNTER_BITS);
+        &self.slots.get_or_init(new)[at as usize]
+    }
+
+    /// Begins an intervention in a lease of that owner, which the caller has found.
+    pub(in crate::engine) fn begin(&self, owner: u64, key: Key) -> Option<Intervention<'_>> {
+        self.slots.get()?;
+        let slot = self.slot(owner);
+        slot.counter.begin();
+        let mut watches = vec![];
+        if slot.watches.load(Ordering::SeqCst) > 0 {
+            for watched in self.watches.lock().get(&owner).into_iter().flatten() {
+                if watched.keys.lock().contains(&key) {
+                    watched.counter.begin();
+                    watches.push(Arc::clone(watched));
+                }
+            }
+        }
+        Some(Intervention {
+            counter: &slot.counter,
+            watches,
+        })
+    }
+
+    pub(crate) fn watch(&self, owner: u64) -> KeyWatch<'_> {
+        let watched = Arc::new(WatchedKeys::default());
+        self.watches
+            .lock()
+            .entry(owner)
+            .or_default()
+            .push(Arc::clone(&watched));
+        self.slot(owner).watches.fetch_add(1, Ordering::SeqCst);
+        KeyWatch {
+            all: self,
+            owner,
+            watched,
+            covered: 0,
+            validated: 0,
+        }
+    }
+}
+
+impl KeyWatch<'_> {
+    pub(crate) fn add(&self, keys: impl Iterator<Item = Key>) {
+        self.watched.keys.lock().extend(keys);
+    }
+
+    pub(crate) fn counter(&self) -> &InterventionCounter {
+        &self.watched.counter
+    }
+}
+
+impl Drop for KeyWatch<'_> {
+    fn drop(&mut self) {
+        self.all
+            .slot(self.owner)
+            .watches
+            .fetch_sub(1, Ordering::SeqCst);
+        let mut watches = self.all.watches.lock();
+        match watches.get_mut(&self.owner) {
+            Some(own) if own.len() > 1 => own.retain(|it| !Arc::ptr_eq(it, &self.watched)),
+            _ => _ = watches.remove(&self.owner),
+        }
+    }
+}
+
+impl InterventionCounter {
+    fn begin(&self) {
+        self.0.fetch_add(1, Ordering::SeqCst);
+    }
+
+    fn finish(&self) {
+        self.0.fetch_add(FINISHED - 1, Ordering::SeqCst);
+    }
+
+    /// A value to remember, read before a validation. If an intervention is under way, the counter never has it.
+    #[inline]
+    pub(crate) fn version(&self) -> u64 {
+        self.0.load(Ordering::SeqCst) & !(FINISHED - 1)
+    }
+
+    /// Whether no intervention has been under way since that version was read.
+    #[inline]
+    pub(crate) fn is_still(&self, version: u64) -> bool {
+        self.0.load(Ordering::SeqCst) == version
+    }
+}
+
+impl Drop for Intervention<'_> {
+    fn drop(&mut self) {
+        for watched in &self.watches {
+            watched.counter.finish();
+        }
+        self.counter.finish();
+    }
+}
+
+impl<'e, L: Layout> LeaseHandler<'e, L> {
+    /// Begins an intervention in the lease with that token.
+    #[inline]
+    pub(crate) fn intervene(self, name: &Name) -> Option<Intervention<'e>> {
+        self.engine.interventions.slots.get()?;
+        let lease = self.find(name, self.engine.time.now())?;
+        self.engine
+            .interventions
+            .begin(lease.contents.owner, name.key)
+    }
+}

@@ -1,0 +1,278 @@
+//! Renews, releases, revokes, changes and finds leases, by handle or by token, in the table or in a key's queue.
+//!
+//! The fast paths (`fast.rs`) come first. Each operation here asks the table. If the table answers that the key has a
+//! queue ([`Ended::Queued`], or `marked`), `queued/leases.rs` does the same there.
+
+mod change;
+mod fast;
+mod interventions;
+mod seen;
+
+pub(crate) use self::change::Unraised;
+pub(crate) use self::interventions::{InterventionCounter, Interventions, KeyWatch};
+pub(crate) use self::seen::Seen;
+pub(super) use self::seen::all_in_table;
+use super::thread_state::{self, ThreadState};
+use super::{Engine, after_op};
+use crate::queue::Request;
+use crate::table::{BY_TOKEN, Contents, Ended, Handle, Layout, Name, Unrenewed};
+use crate::types::Key;
+
+/// The operations on leases that exist, without the fast paths.
+#[derive(Clone, Copy)]
+pub(crate) struct LeaseHandler<'e, L: Layout> {
+    engine: &'e Engine<L>,
+}
+
+impl<'e, L: Layout> LeaseHandler<'e, L> {
+    #[inline(always)]
+    pub(super) fn new(engine: &'e Engine<L>) -> Self {
+        Self { engine }
+    }
+
+    pub(crate) fn renew_by_key(
+        self,
+        name: &Name,
+        deadline: u64,
+        now: u64,
+    ) -> Result<(u64, Handle), Unrenewed> {
+        self.engine.with(now, |thread| {
+            let renewed =
+                self.engine
+                    .queues()
+                    .in_event_order(thread, (name.key, name.hash), |thread| {
+                        let renewed = self.engine.table.renew_by_key(thread, name, deadline);
+                        if let Ok((deadline, _)) = renewed {
+                            self.engine.events().emit_renewal(thread, name, deadline);
+                        }
+                        renewed
+                    });
+            match renewed {
+                Err(Unrenewed::Ended(Ended::Queued)) => {
+                    self.engine.queues().renew(thread, name, deadline)
+                }
+                renewed => renewed,
+            }
+        })
+    }
+
+    /// Releases a lease that has expired, is held by a session or a queue, or whose bucket has changed.
+    #[cold]
+    #[inline(never)]
+    fn release_slow(
+        self,
+        handle: Handle,
+        key: Key,
+        token: u64,
+        now: u64,
+        dropped: bool,
+    ) -> Result<(), Ended> {
+        // Of a coarse clock, the caller may have a bound only: see `Timeline::now_for`.
+        let now = if self.engine.time.is_coarse() {
+            self.engine.time.now()
+        } else {
+            now
+        };
+        if handle.is_in_session() && self.engine.sessions().release(handle, (key, token), now) {
+            return Ok(());
+        }
+        let mut state = thread_state::take(self.engine);
+        if self.engine.observers.is_on()
+            && self
+                .engine
+                .queues()
+                .release_observed(&mut state, handle, (key, token))
+        {
+            after_op::put(state);
+            return Ok(());
+        }
+        let name = Name {
+            entry: handle.entry(),
+            ..self.engine.name(key, token)
+        };
+        self.engine.with_state(state, now, |thread| {
+            let released =
+                self.engine
+                    .queues()
+                    .in_event_order(thread, (key, name.hash), |thread| {
+                        self.engine.table.release(thread, handle, &name)
+                    });
+            self.or_queued(thread, &name, released, dropped)
+        })
+    }
+
+    pub(crate) fn release_by_key(self, name: &Name, now: u64) -> Result<(), Ended> {
+        self.engine.with(now, |thread| {
+            let released =
+                self.engine
+                    .queues()
+                    .in_event_order(thread, (name.key, name.hash), |thread| {
+                        self.engine.table.release_by_key(thread, name)
+                    });
+            self.or_queued(thread, name, released, false)
+        })
+    }
+
+    /// The table's answer, or the queue's answer if the table says that the key has a queue.
+    fn or_queued(
+        self,
+        thread: &mut ThreadState,
+        name: &Name,
+        released: Result<(), Ended>,
+        dropped: bool,
+    ) -> Result<(), Ended> {
+        match released {
+            Err(Ended::Queued) => self.engine.queues().release(thread, name, dropped),
+            released => released,
+        }
+    }
+
+    pub(crate) fn validate(self, name: &Name, now: u64) -> Result<Seen, Ended> {
+        self.engine.with(now, |thread| {
+            let found =
+                self.engine
+                    .queues()
+                    .in_event_order(thread, (name.key, name.hash), |thread| {
+                        self.engine.table.validate(thread, name)
+                    });
+            match found {
+                Ok(found) => Ok(Seen::in_table(&found)),
+                Err(Ended::Queued) => {
+                    let seen = self.engine.queues().find(thread, name);
+                    seen.ok_or_else(|| self.engine.table.over(thread, name))
+                }
+                Err(ended) => Err(ended),
+            }
+        })
+    }
+
+    pub(crate) fn deadline_by_handle(self, handle: Handle, name: &Name) -> Option<(u64, Handle)> {
+        if handle.is_in_session() {
+            return Some((self.engine.sessions().deadline_of(handle, name)?, handle));
+        }
+        self.engine.table.deadline_by_handle(handle, name)
+    }
+
+    /// Ends the leases of the key, and returns them.
+    pub(crate) fn revoke(self, key: Key, now: u64) -> Vec<Seen> {
+        let hash = self.engine.table.hash(key);
+        self.engine.with(now, |thread| {
+            let live = self
+                .engine
+                .queues()
+                .in_event_order(thread, (key, hash), |thread| {
+                    let announce = |owner| self.engine.interventions.begin(owner, key);
+                    self.engine
+                        .table
+                        .revoke_exclusive(thread, (key, hash), announce)
+                });
+            match live {
+                Ok(Some(found)) => vec![Seen::in_table(&found)],
+                Ok(None) => self.engine.queues().lock(thread, key, hash).revoke(),
+                Err(gone) if gone.marked => self.engine.queues().lock(thread, key, hash).revoke(),
+                Err(_) => vec![],
+            }
+        })
+    }
+
+    /// The live lease of the key; if there are several, the one that lasts longest. Ends leases that are
+    /// over.
+    pub(crate) fn live(self, key: Key, now: u64) -> Option<Seen> {
+        let all = self.all_live(key, now);
+        all.into_iter().max_by_key(|seen| seen.contents.deadline)
+    }
+
+    /// All live leases of the key, in the order of their tokens. Ends leases that are over.
+    pub(crate) fn all_live(self, key: Key, now: u64) -> Vec<Seen> {
+        let hash = self.engine.table.hash(key);
+        self.engine.with(now, |thread| {
+            let (found, marked, _) =
+                self.engine
+                    .queues()
+                    .in_event_order(thread, (key, hash), |thread| {
+                        all_in_table(self.engine, thread, (key, hash), None)
+                    });
+            if marked {
+                self.engine.queues().lock(thread, key, hash).all_live()
+            } else {
+                found.iter().map(Seen::in_table).collect()
+            }
+        })
+    }
+
+    /// The leases that have expired since the last call, if the manager keeps them.
+    pub(crate) fn take_expired(self) -> Vec<Contents> {
+        let expired = self.engine.table.expired.as_ref();
+        expired.map_or_else(Vec::new, |expired| std::mem::take(&mut *expired.lock()))
+    }
+
+    /// The lease with that key and token, if it is still there, over or not.
+    pub(crate) fn find(self, name: &Name, now: u64) -> Option<Seen> {
+        self.engine.with(now, |thread| {
+            match self.engine.table.find_named(thread, name) {
+                Ok(found) => Some(Seen::in_table(&found)),
+                Err(gone) if gone.marked => self.engine.queues().find(thread, name),
+                Err(_) => None,
+            }
+        })
+    }
+
+    /// A tick before which the lease, or its named entry, does not expire. `None` if it is over or was transferred.
+    pub(crate) fn owned_until(self, name: &Name) -> Option<u64> {
+        let seen = self.validate(name, self.engine.time.now()).ok()?;
+        if seen.handle.queued_code().is_none() {
+            return Some(seen.contents.deadline);
+        }
+        self.engine.queues().read_holder(name, |holder| {
+            let deadline = match name.entry {
+                BY_TOKEN => Some(holder.deadline()),
+                // Another entry may be left at any time, and takes its deadline along.
+                entry => holder.entry_deadline(entry),
+            };
+            deadline.filter(|_| !holder.was_transferred)
+        })
+    }
+
+    /// Releases a lease unless it was transferred. False if it was, or was over. `dropped` means that its guard was
+    /// dropped, maybe by a panic.
+    #[inline(never)]
+    pub(crate) fn release_if_owned(self, name: &Name, dropped: bool) -> bool {
+        self.engine.with(self.engine.time.now(), |thread| {
+            let released =
+                self.engine
+                    .queues()
+                    .in_event_order(thread, (name.key, name.hash), |thread| {
+                        self.engine.table.release_by_key(thread, name)
+                    });
+            if released != Err(Ended::Queued) {
+                return released.is_ok();
+            }
+            self.engine.queues().release_if_owned(thread, name, dropped)
+        })
+    }
+
+    /// Whether the request would enter a live lease of its owner if it were reentrant.
+    pub(crate) fn enters(self, request: &Request, now: u64) -> bool {
+        let plain = &request.plain;
+        let (key, hash) = (plain.key, self.engine.table.hash(plain.key));
+        let own =
+            |lease: &Contents| lease.owner == plain.owner && lease.mode.get().covers(request.mode);
+        self.engine.with(now, |thread| {
+            let live = self
+                .engine
+                .queues()
+                .in_event_order(thread, (key, hash), |thread| {
+                    self.engine.table.live_of(thread, (key, hash), own)
+                });
+            match live {
+                Ok(_) => true,
+                Err(gone) if gone.marked => self
+                    .engine
+                    .queues()
+                    .lock(thread, key, hash)
+                    .is_entered_by(request),
+                Err(_) => false,
+            }
+        })
+    }
+}

@@ -1,0 +1,205 @@
+//! Turns changes of leases into events. The caller of each `emit` holds the lock of the key's queue.
+
+use crate::engine::thread_state::ThreadState;
+use crate::engine::{Engine, Seen};
+use crate::events::{Event, EventKind, Stream};
+use crate::queue::Holder;
+use crate::sync::Arc;
+use crate::table::{Contents, Layout, LeaseEnd, Name};
+use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Timestamp};
+
+/// A change of a lease, as events tell it.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::engine) struct Change {
+    kind: EventKind,
+    contents: Contents,
+    mode: Mode,
+    /// When the lease was granted, if that is known.
+    granted: Option<u64>,
+    /// The lease stands in the table.
+    plain: bool,
+}
+
+impl Change {
+    pub(in crate::engine) fn of_holder(kind: EventKind, key: Key, holder: &Holder) -> Self {
+        let Seen { contents, mode, .. } = Seen::queued(key, holder, holder.deadline());
+        Self {
+            kind,
+            contents,
+            mode,
+            granted: holder.granted,
+            plain: false,
+        }
+    }
+
+    pub(in crate::engine) fn of_plain(kind: EventKind, contents: Contents) -> Self {
+        Self {
+            kind,
+            contents,
+            mode: contents.mode.get(),
+            granted: None,
+            plain: true,
+        }
+    }
+}
+
+/// The kind of event for the end of a lease.
+pub(in crate::engine) fn kind_of(loss: Loss) -> EventKind {
+    match loss {
+        Loss::Revoked => EventKind::Revoked,
+        Loss::Expired | Loss::MaxHold | Loss::SessionOver => EventKind::Expired,
+        Loss::Released | Loss::Closed | Loss::Unwatched => EventKind::Released,
+    }
+}
+
+/// Emits events to the engine's observers.
+#[derive(Clone, Copy)]
+pub(crate) struct EventHandler<'e, L: Layout> {
+    engine: &'e Engine<L>,
+}
+
+impl<'e, L: Layout> EventHandler<'e, L> {
+    #[inline(always)]
+    pub(in crate::engine) fn new(engine: &'e Engine<L>) -> Self {
+        Self { engine }
+    }
+
+    /// A new stream with room for `room` events.
+    pub(crate) fn subscribe(self, room: usize) -> Arc<Stream> {
+        self.engine
+            .observers
+            .subscribe(room, || self.engine.is_closed())
+    }
+
+    /// Emits the event of a change, if the engine is observed.
+    #[inline]
+    pub(in crate::engine) fn emit(self, thread: &mut ThreadState, change: &Change) {
+        if thread.observed {
+            self.emit_slow(thread, change);
+        }
+    }
+
+    fn emit_slow(self, thread: &mut ThreadState, change: &Change) {
+        let Change { kind, contents, .. } = *change;
+        let now = self.engine.time.now();
+        let ends = matches!(
+            kind,
+            EventKind::Released | EventKind::Expired | EventKind::Revoked
+        );
+        let mut name = None;
+        if let Some(tracked) = &self.engine.observers.tracked {
+            if kind == EventKind::Granted && change.plain {
+                tracked.granted(&contents, now);
+            } else if ends {
+                // Also for a lease that a queue has taken over: its record has to go.
+                let in_table = tracked.ended(contents.key, contents.token);
+                if let Some(granted) = change.granted.or(in_table) {
+                    self.engine
+                        .metrics
+                        .held(thread, now.saturating_sub(granted));
+                }
+            }
+            name = match kind {
+                EventKind::Reclaimed => tracked.forget(contents.key),
+                _ => tracked.name_of(contents.key),
+            };
+        }
+        if ends {
+            thread.last_end = Some(contents);
+        }
+        let event = Event {
+            name,
+            mode: change.mode,
+            ..self.event(kind, now, &contents)
+        };
+        self.write(thread, &std::iter::once(event));
+    }
+
+    /// Emits what has happened to a lease in the table, in that order. For an engine without introspection.
+    pub(in crate::engine) fn emit_plain(
+        self,
+        thread: &mut ThreadState,
+        kinds: &[EventKind],
+        lease: &Contents,
+    ) {
+        // Read under the lock, so that the times rise with the order of events.
+        let now = self.engine.time.now();
+        self.write(
+            thread,
+            &kinds.iter().map(|&kind| self.event(kind, now, lease)),
+        );
+    }
+
+    /// Emits the end of a plain lease, unless that was done before.
+    pub(in crate::engine) fn emit_end(self, thread: &mut ThreadState, end: &mut LeaseEnd) {
+        if thread.observed && !end.told {
+            let contents = Contents {
+                key: end.key,
+                token: end.token,
+                owner: end.owner,
+                deadline: end.deadline,
+                mode: end.mode,
+            };
+            self.emit_slow(thread, &Change::of_plain(kind_of(end.loss), contents));
+        }
+        end.told = true;
+    }
+
+    /// Emits the ends of the plain leases that this operation has ended so far.
+    #[inline]
+    pub(in crate::engine) fn emit_ends(self, thread: &mut ThreadState) {
+        if thread.observed {
+            self.emit_ends_slow(thread);
+        }
+    }
+
+    fn emit_ends_slow(self, thread: &mut ThreadState) {
+        let mut lease_ends = std::mem::take(&mut thread.lease_ends);
+        // Ends that were emitted already come first. The search starts behind them: when many leases are due at
+        // once, there are many ends, and this is called for each.
+        let emitted = lease_ends.iter().rposition(|end| end.told);
+        for end in &mut lease_ends[emitted.map_or(0, |last| last + 1)..] {
+            self.emit_end(thread, end);
+        }
+        thread.lease_ends = lease_ends;
+    }
+
+    /// Emits the renewal of a plain lease.
+    pub(in crate::engine) fn emit_renewal(
+        self,
+        thread: &mut ThreadState,
+        name: &Name,
+        deadline: u64,
+    ) {
+        if !thread.observed {
+            return;
+        }
+        if let Ok(found) = self.engine.table.find_named(thread, name) {
+            let contents = Contents {
+                deadline,
+                ..found.contents
+            };
+            self.emit_slow(thread, &Change::of_plain(EventKind::Renewed, contents));
+        }
+    }
+
+    #[inline]
+    fn event(self, kind: EventKind, now: u64, lease: &Contents) -> Event {
+        Event {
+            kind,
+            at: Timestamp::from_nanos(now),
+            key: lease.key,
+            name: None,
+            owner: OwnerId(lease.owner),
+            token: FencingToken::granted(lease.token),
+            mode: lease.mode.get(),
+            deadline: self.engine.time.start_of(lease.deadline),
+        }
+    }
+
+    #[inline]
+    fn write(self, thread: &mut ThreadState, events: &(impl Iterator<Item = Event> + Clone)) {
+        self.engine.metrics.events(thread, events.clone());
+        self.engine.observers.write(events, &mut thread.wakes);
+    }
+}

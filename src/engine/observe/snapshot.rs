@@ -1,0 +1,98 @@
+//! Snapshots of keys, with their holders and waiters.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::time::Duration;
+
+use super::{Survey, Surveyed};
+use crate::engine::queued::terms;
+use crate::queue::KeyQueue;
+use crate::snapshot::{HolderSnapshot, KeySnapshot, WaiterSnapshot};
+use crate::table::{Contents, Layout};
+use crate::types::{FencingToken, Key, OwnerId};
+
+impl<L: Layout> Survey<'_, L> {
+    /// Snapshots of all keys that are held, waited for or kept free, in their order.
+    pub(crate) fn snapshot(self) -> Vec<KeySnapshot> {
+        let mut keys: BTreeMap<Key, KeySnapshot> = BTreeMap::new();
+        self.all(|part, now| {
+            let found = match part {
+                Surveyed::Lease(lease) => self.plain_snapshot(lease, now),
+                Surveyed::Queue(key, queue) => self.queue_snapshot(key, queue, now),
+            };
+            match keys.entry(found.key) {
+                Entry::Vacant(entry) => _ = entry.insert(found),
+                Entry::Occupied(mut entry) => {
+                    let key = entry.get_mut();
+                    key.holders.extend(found.holders);
+                    key.waiters.extend(found.waiters);
+                    key.delayed = key.delayed.max(found.delayed);
+                }
+            }
+        });
+        let mut keys: Vec<KeySnapshot> = keys.into_values().collect();
+        keys.retain(|key| !key.is_empty());
+        for key in &mut keys {
+            key.holders.sort_unstable_by_key(|holder| holder.token);
+        }
+        keys
+    }
+
+    fn queue_snapshot(self, key: Key, queue: &KeyQueue, now: u64) -> KeySnapshot {
+        let tick = self.engine.time.tick_of(now);
+        let age = |since: u64| Duration::from_nanos(now.saturating_sub(since));
+        let (over, kept) = terms::over_and_kept(&self.engine.time, queue, tick);
+        let holders = queue.holders.iter();
+        let holders = holders.filter(|holder| !over.contains_key(&holder.token));
+        let holders = holders.map(|holder| HolderSnapshot {
+            owner: OwnerId(holder.owner),
+            token: FencingToken::granted(holder.token),
+            mode: holder.mode_at(tick),
+            entries: holder.count(tick),
+            age: holder.granted.map(age),
+            remaining: Duration::from_nanos(terms::remaining(&self.engine.time, holder, now)),
+            in_session: holder.session.is_some(),
+        });
+        let waiters = queue.waiters().map(|waiter| WaiterSnapshot {
+            owner: OwnerId(waiter.request.plain.owner),
+            mode: waiter.request.mode,
+            age: age(waiter.since),
+            upgrades: waiter.request.upgrade.is_some(),
+        });
+        KeySnapshot {
+            key,
+            name: self.engine.observers.name_of(key),
+            holders: holders.collect(),
+            waiters: waiters.collect(),
+            delayed: kept.map(|until| self.engine.time.until(until, now)),
+        }
+    }
+
+    /// A snapshot of one lease in the table. The key may have others.
+    fn plain_snapshot(self, lease: &Contents, now: u64) -> KeySnapshot {
+        let Contents {
+            key,
+            token,
+            owner,
+            deadline,
+            mode,
+        } = *lease;
+        let granted = self.engine.observers.granted_at(key, token);
+        let age = granted.map(|granted| Duration::from_nanos(now.saturating_sub(granted)));
+        KeySnapshot {
+            key,
+            name: self.engine.observers.name_of(key),
+            holders: vec![HolderSnapshot {
+                owner: OwnerId(owner),
+                token: FencingToken::granted(token),
+                mode: mode.get(),
+                entries: 1,
+                age,
+                remaining: self.engine.time.until(deadline, now),
+                in_session: false,
+            }],
+            waiters: vec![],
+            delayed: None,
+        }
+    }
+}

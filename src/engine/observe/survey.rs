@@ -1,0 +1,126 @@
+//! Looks at all keys: for `iter`, snapshots and checkpoints.
+//!
+//! # Why no lease is missed, and each key is seen as it was at one moment
+//!
+//! The table is read one class of buckets after the other, and each bucket at one moment
+//! ([`Table::collect`](crate::table::Table::collect)). A key has a queue as long as it has a mark in its bucket
+//! (rule 8). So a key without a mark has all of its leases in the bucket, at the moment at which that was read.
+//!
+//! A key with a mark is looked at once more, with its queue locked. Under that lock no lease of the key comes,
+//! and none moves from the table to the queue. So the two together have all of its leases, also if the queue
+//! has gone meanwhile.
+//!
+//! The clock is read before the leases are, and time goes on. If one of several leases is over by then, another one
+//! may have ended later, and before it was looked at: then the one that is left was alone at no moment. So the clock
+//! is read again afterwards. If a lease is over at that reading, the key is looked at once more.
+
+use crate::engine::thread_state::ThreadState;
+use crate::engine::{Engine, Seen};
+use crate::queue::KeyQueue;
+use crate::table::{Collected, Contents, Layout};
+use crate::types::{Key, Mode};
+
+/// A part of what there is to see.
+pub(in crate::engine) enum Surveyed<'q> {
+    /// A live lease in the table.
+    Lease(&'q Contents),
+    /// A queue, with the leases that it holds. Some of them may be over. Those that the table holds of the same
+    /// key come right before it.
+    Queue(Key, &'q KeyQueue),
+}
+
+/// Looks at all keys of an engine.
+#[derive(Clone, Copy)]
+pub(crate) struct Survey<'e, L: Layout> {
+    pub(super) engine: &'e Engine<L>,
+}
+
+impl<'e, L: Layout> Survey<'e, L> {
+    pub(in crate::engine) fn new(engine: &'e Engine<L>) -> Self {
+        Self { engine }
+    }
+
+    /// The number of classes, as a power of two: one class for each bucket.
+    pub(crate) fn class_bits(self) -> u32 {
+        self.engine.table.size().0.ilog2()
+    }
+
+    /// Shows all keys to `look`, each with the reading of the clock that it is of.
+    pub(in crate::engine) fn all(self, mut look: impl FnMut(Surveyed<'_>, u64)) {
+        let (bits, mut collected) = (self.class_bits(), Collected::default());
+        for class in 0..1 << bits {
+            self.class((class, bits), &mut collected, &mut look);
+        }
+    }
+
+    /// The same for one class of keys. `collected` is a buffer.
+    fn class(
+        self,
+        (class, bits): (usize, u32),
+        collected: &mut Collected,
+        mut look: impl FnMut(Surveyed<'_>, u64),
+    ) {
+        let engine = self.engine;
+        let now = engine.time.now();
+        engine.with(now, |thread| {
+            engine.table.collect(thread, class, bits, collected);
+            thread.refresh_now(&engine.time);
+            let Collected { leases, marked } = &mut *collected;
+            let over = leases.iter().filter(|it| it.deadline <= thread.now);
+            let over = over.filter(|it| it.mode != Mode::Exclusive.into());
+            marked.extend(over.map(|it| it.key));
+            marked.sort_unstable();
+            marked.dedup();
+            let Collected { leases, marked } = &*collected;
+            for lease in leases {
+                if marked.binary_search(&lease.key).is_err()
+                    && let Some(lease) = self.seen_live(thread, lease)
+                {
+                    look(Surveyed::Lease(&lease), now);
+                }
+            }
+            for &key in marked {
+                let hash = engine.table.hash(key);
+                engine.queues().lock(thread, key, hash).survey(&mut look);
+            }
+        });
+    }
+
+    /// The lease, if it is live. One that is over is ended: a caller that is not told of a lease must not see
+    /// it renewed later, by a thread that read the clock before (I4).
+    fn seen_live(self, thread: &mut ThreadState, lease: &Contents) -> Option<Contents> {
+        if lease.deadline > thread.now {
+            return Some(*lease);
+        }
+        let name = self.engine.name(lease.key, lease.token);
+        let live = self
+            .engine
+            .queues()
+            .in_event_order(thread, (name.key, name.hash), |thread| {
+                self.engine.table.validate(thread, &name)
+            });
+        // It may have been renewed.
+        live.ok().map(|found| found.contents)
+    }
+
+    /// The live leases of one class of keys.
+    pub(crate) fn collect(self, class: usize, bits: u32) -> Vec<Seen> {
+        let mut seen = vec![];
+        self.class(
+            (class, bits),
+            &mut Collected::default(),
+            |part, now| match part {
+                Surveyed::Lease(lease) => seen.push(Seen::plain(*lease)),
+                Surveyed::Queue(key, queue) => {
+                    let tick = self.engine.time.tick_of(now);
+                    let holders = queue.holders.iter().filter(|it| !it.is_ended());
+                    seen.extend(holders.map(|holder| Seen {
+                        mode: holder.mode_at(tick),
+                        ..Seen::told(&self.engine.time, key, holder)
+                    }));
+                }
+            },
+        );
+        seen
+    }
+}

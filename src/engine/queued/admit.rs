@@ -1,0 +1,243 @@
+//! How a queue grants its key, to a new acquisition or to its first waiter, and which obstacle it names if it can't.
+//!
+//! A lease without options still stands in the table, unless too many share the key. The queue holds any other lease,
+//! with a token from the table.
+
+use super::{LockedQueue, terms};
+use crate::engine::capacity::Wanted;
+use crate::engine::grant::Denied;
+use crate::engine::observe::Change;
+use crate::error::AcquireError;
+use crate::events::EventKind;
+use crate::queue::{Acquired, Holder, Request, Shortage, Terms};
+use crate::sync::failpoint::failpoint;
+use crate::table::{Ask, Contents, FIRST_ENTRY, Layout, Refused};
+use crate::types::Mode;
+
+/// Why an acquisition is not granted its key now.
+#[derive(Debug)]
+pub(super) enum Obstacle {
+    Denied(Denied),
+    Wants(Shortage),
+}
+
+impl From<Denied> for Obstacle {
+    fn from(denied: Denied) -> Self {
+        Self::Denied(denied)
+    }
+}
+
+impl Obstacle {
+    /// Tells what the request can wait for from what ends it.
+    fn of(denied: Denied, request: &Request) -> Self {
+        match &denied {
+            Denied::Other(error) => match Shortage::of(error, request) {
+                Some(want) => Self::Wants(want),
+                None => Self::Denied(denied),
+            },
+            _ => Self::Denied(denied),
+        }
+    }
+}
+
+/// Which acquisition asks for the key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Arrival {
+    /// A new one, and the key has no queue, and needs none.
+    Plain,
+    /// A new one, for which the key gets a queue.
+    Anew,
+    /// A new one, and the key's queue has no waiters.
+    Alone,
+    /// The first waiter of the queue, with its number.
+    Next(u64),
+}
+
+/// A lease that another one may have to wait for.
+enum Rival<'l> {
+    Queued(&'l Holder),
+    InTable(&'l Contents),
+}
+
+impl Rival<'_> {
+    /// By the end, and then by the token.
+    fn rank(&self) -> (u64, u64) {
+        match self {
+            Self::Queued(holder) => (holder.until(), holder.token),
+            Self::InTable(lease) => (lease.deadline, lease.token),
+        }
+    }
+}
+
+impl<L: Layout> LockedQueue<'_, L> {
+    /// Grants the request, if the queue's leases allow it and the key is not kept free. The caller has swept
+    /// the queue, and knows that no waiter comes before this one.
+    pub(super) fn admit(
+        &mut self,
+        request: &Request,
+        now: u64,
+        arrival: Arrival,
+    ) -> Result<Acquired, Obstacle> {
+        let (engine, plain) = (self.engine, &request.plain);
+        if self.queue.quarantine.is_some() || !self.queue.holders.admit(request.mode) {
+            return Err(self.busy(request, now));
+        }
+        let obstacle = |denied| Obstacle::of(denied, request);
+        let deadline = engine.time.deadline(now, plain.ttl);
+        let deadline = deadline.map_err(|bad| obstacle(Denied::Other(plain.refused(Some(bad)))))?;
+        let in_table = request.fits_table() && arrival != Arrival::Anew;
+        let ask = Ask {
+            admitted: true,
+            permits_out: self.queue.holders.permits(),
+            ..plain.ask(self.hash, deadline, request.mode)
+        };
+        let refused =
+            |refused| obstacle(Denied::refused(engine, refused, engine.capacity.max(), now));
+        let kept = engine.capacity.is_limited() && self.find_place(&ask, arrival, now)?;
+        if in_table {
+            match engine.grants().grant_and_schedule(self.thread, &ask) {
+                Ok(granted) => {
+                    self.thread.vacated -= i64::from(kept);
+                    self.emit_ends();
+                    self.emit(&Change::of_plain(
+                        EventKind::Granted,
+                        ask.contents(granted.token),
+                    ));
+                    return Ok(Acquired::new(&granted, deadline));
+                }
+                // Too many share the key. Its queue holds this lease.
+                Err(Refused::Crowded) if arrival != Arrival::Plain => {}
+                Err(Refused::Held(_)) => return Err(self.busy(request, now)),
+                Err(cause) => return Err(refused(cause)),
+            }
+        }
+        if request.session.is_none() || request.terms != Terms::default() {
+            // Now, because a lease that is granted must not fail later because there is no timer.
+            self.need_timer().map_err(refused)?;
+        }
+        let token = match engine
+            .table
+            .issue(self.thread, &ask, arrival == Arrival::Anew)
+        {
+            Ok(token) => token,
+            Err(cause) => {
+                self.drop_timer();
+                return Err(match cause {
+                    Refused::Held(_) => self.busy(request, now),
+                    cause => refused(cause),
+                });
+            }
+        };
+        failpoint!("queue/issued");
+        let holder = self.new_holder(request, token, now, deadline);
+        let acquired = Acquired::queued(&holder, FIRST_ENTRY);
+        if let Some(session) = &request.session {
+            // Others may have been granted the key in the table since the clock was read. A lease with a later token
+            // is granted later.
+            self.refresh_now();
+            if !session.add_lease(self.thread.now, (self.key, token), self.hash, deadline) {
+                // The caller tidies up, which drops the empty queue with its mark.
+                return Err(Denied::Other(AcquireError::SessionOver).into());
+            }
+        }
+        self.thread.counters.add_grant();
+        self.thread.vacated -= i64::from(kept);
+        self.emit_ends();
+        self.emit(&Change::of_holder(EventKind::Granted, self.key, &holder));
+        self.queue.holders.insert(holder);
+        Ok(acquired)
+    }
+
+    /// Finds a place for a new lease within the limit on the number of leases (`capacity.rs`). Returns true if it is
+    /// the place of a lease of this very key that has just ended: so a key that passes on to its next waiter is never
+    /// short of a place.
+    fn find_place(&mut self, ask: &Ask, arrival: Arrival, now: u64) -> Result<bool, Obstacle> {
+        let (engine, thread) = (self.engine, &mut *self.thread);
+        let held = |lease: Contents| Obstacle::Denied(Denied::held(&engine.time, &lease, now));
+        let no_place = Obstacle::Wants(Shortage::Place);
+        if engine.capacity.has_vacated(thread) {
+            return Ok(true);
+        }
+        let Arrival::Next(number) = arrival else {
+            if engine.capacity.take_for_new(thread) {
+                return Ok(false);
+            }
+            return Err(engine.table.in_the_way(thread, ask).map_or(no_place, held));
+        };
+        // While the key is held, its next waiter waits for the end of that lease, and does not stand in line.
+        if let Some(lease) = engine.table.in_the_way(thread, ask) {
+            return Err(held(lease));
+        }
+        let (key, hash) = (self.key, self.hash);
+        let taken = engine.capacity.take_for_waiter(
+            thread,
+            number,
+            Wanted { key, hash },
+            &mut self.queue.in_line,
+        );
+        taken.then_some(false).ok_or(no_place)
+    }
+
+    /// Why the request is not admitted.
+    pub(super) fn busy(&mut self, request: &Request, now: u64) -> Obstacle {
+        if let Some(denied) = self.rival(request.mode, 0, now) {
+            return denied.into();
+        }
+        // If the first waiter is tried again at a tick, this caller is not granted the key before that either.
+        let kept = self.queue.quarantine.max(self.queue.retry);
+        match (kept, self.queue.wants) {
+            (Some(until), _) => Obstacle::Denied(Denied::Delayed {
+                remaining: self.engine.time.nanos_until(until, now),
+            }),
+            (None, Some(want)) => Obstacle::Wants(want),
+            // The key's lease has just ended, and the first waiter comes before this caller.
+            (None, None) => Denied::Again.into(),
+        }
+    }
+
+    /// The lease of the key that a refusal names, in the queue or in the table; but not that with the token
+    /// `but`. `None` if the key has no other lease.
+    ///
+    /// Of the leases that exclude the wanted mode it is the one that lasts longest. If all permits are taken, it
+    /// is the one that makes room for another. If no lease is in the way, the caller comes behind others that
+    /// wait, and is told of the lease that lasts longest. So the answer follows from what is held, and not from
+    /// where the leases stand: replicas have to give the same answers.
+    pub(super) fn rival(&mut self, mode: Mode, but: u64, now: u64) -> Option<Denied> {
+        let (time, queue) = (&self.engine.time, &*self.queue);
+        let (mut found, _) = self.engine.table.all_live(self.thread, self.key, self.hash);
+        found.retain(|it| it.contents.token != but);
+        let rival = |spared: &dyn Fn(Mode) -> bool| {
+            let spares = |it: &Holder| it.token == but || spared(it.mode);
+            let queued = queue.holders.last_but(spares).map(Rival::Queued);
+            let others = found.iter().map(|it| &it.contents);
+            let others = others
+                .filter(|it| !spared(it.mode.get()))
+                .map(Rival::InTable);
+            others.chain(queued).max_by_key(Rival::rank)
+        };
+        let excludes = rival(&|held| mode.is_compatible(held));
+        let rival = match (excludes, mode) {
+            (None, Mode::Permit { of }) => {
+                let out = queue.holders.len() + found.len();
+                let too_many = out.saturating_sub(of as usize);
+                let queued = queue.holders.first(too_many + 1).into_iter();
+                let others = found.iter().map(|it| Rival::InTable(&it.contents));
+                let mut all: Vec<Rival<'_>> = queued.map(Rival::Queued).chain(others).collect();
+                all.sort_by_key(Rival::rank);
+                all.into_iter().nth(too_many)
+            }
+            (None, _) => rival(&|_| false),
+            (excludes, _) => excludes,
+        }?;
+        Some(match rival {
+            // The lease's session has been closed since the queue was swept.
+            Rival::Queued(holder) if holder.until() <= self.thread.now => Denied::Again,
+            Rival::Queued(holder) => Denied::Held {
+                owner: holder.owner,
+                token: holder.token,
+                remaining: terms::remaining(time, holder, now),
+            },
+            Rival::InTable(lease) => Denied::held(time, lease, now),
+        })
+    }
+}

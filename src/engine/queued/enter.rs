@@ -1,0 +1,296 @@
+//! Acquisitions by way of the key's queue: grants the key, or adds the caller to the waiters.
+//!
+//! The functions call each other in this order:
+//!
+//! 1. [`QueueHandler::enter`] checks the request, locks the key, and runs the rest once. If all places are taken, it
+//!    ends expired leases, and runs the rest once more.
+//! 2. `grant_or_join` loops: it ends what is over ([`LockedKey::serve`]), asks the queue, and adds a waiter if the key
+//!    can't be granted.
+//! 3. `ask_queue` enters a lease that the owner holds already, lets the caller wait behind the other waiters,
+//!    or calls `admit` (`admit.rs`), which grants the key.
+//! 4. `join` puts the key's mark in the table, and adds the caller to the waiters.
+
+use super::admit::{Arrival, Obstacle};
+use super::{LockedKey, QueueHandler};
+use crate::engine::grant::{Denied, MAX_AT_LEAST};
+use crate::engine::ticks::BadTtl;
+use crate::error::AcquireError;
+use crate::queue::{Acquired, KeyQueue, Request, Shortage, WaitPolicy, Waiter};
+use crate::sync::Arc;
+use crate::sync::failpoint::failpoint;
+use crate::table::{Contents, Layout, Marked};
+use crate::types::{MAX_PERMITS, Mode};
+
+/// What an acquisition is ready to wait for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum WaitsFor {
+    Nothing,
+    /// The key, but not a place: one may be free once the wheel has been turned.
+    Key,
+    All,
+}
+
+/// The result of an acquisition that may wait.
+#[derive(Debug)]
+pub(crate) enum Entered {
+    Granted(Acquired),
+    Waiting(Arc<Waiter>),
+}
+
+impl<L: Layout> QueueHandler<'_, L> {
+    /// Grants the request if that is possible. If not, adds the caller to the queue, provided that it `may_wait`.
+    ///
+    /// If all places are taken, this ends expired leases and asks a second time, since expired leases that
+    /// are not swept yet take places. Only then does the caller wait for a place.
+    pub(crate) fn enter(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
+        let (engine, plain) = (self.engine, &request.plain);
+        let bad = engine.time.deadline(engine.time.now(), plain.ttl).err();
+        let waits =
+            may_wait && bad == Some(BadTtl::NoAuthority) && engine.authority.is_awaited_by(request);
+        if bad.is_some() && !waits || plain.at_least > MAX_AT_LEAST {
+            return Err(Denied::Other(plain.refused(bad)));
+        }
+        if let Mode::Permit { of } = request.mode
+            && !(1..=MAX_PERMITS).contains(&of)
+        {
+            return Err(Denied::Other(AcquireError::Permits { of }));
+        }
+        if let Some(acquired) = engine.sessions().grant_request(request) {
+            return Ok(Entered::Granted(acquired));
+        }
+        let hash = engine.table.hash(plain.key);
+        let enter =
+            |waits_for| self.with_key(plain.key, hash, |locked| locked.enter(request, waits_for));
+        let (first, second) = match may_wait {
+            false => (WaitsFor::Nothing, WaitsFor::Nothing),
+            true if matches!(request.waits, WaitPolicy::ForKey | WaitPolicy::ForNoPlace) => {
+                (WaitsFor::Key, WaitsFor::Key)
+            }
+            true => (WaitsFor::Key, WaitsFor::All),
+        };
+        let entered = match enter(first) {
+            Err(Denied::Other(AcquireError::CapacityExceeded { .. })) => {
+                engine.expiry().advance();
+                enter(second)
+            }
+            entered => entered,
+        };
+        match entered {
+            Ok(Entered::Waiting(waiter)) => self.stay_unless_deadlocked(waiter),
+            entered => entered,
+        }
+    }
+
+    /// Grants the request at once, or says why not. Never waits.
+    pub(crate) fn enter_now(self, request: &Request) -> Result<Acquired, Denied> {
+        match self.enter(request, false)? {
+            Entered::Granted(acquired) => Ok(acquired),
+            // Does not happen to a caller that may not wait.
+            Entered::Waiting(waiter) => {
+                self.leave(&waiter);
+                Err(Denied::Other(AcquireError::TimedOut))
+            }
+        }
+    }
+
+    /// Adds a waiter for a key that has just been found to be held, and has no queue yet. `None` if the case is not
+    /// that simple; then [`enter`](Self::enter) goes on.
+    pub(crate) fn wait_behind(self, request: &Request) -> Option<Result<Entered, Denied>> {
+        let (key, now) = (request.plain.key, self.engine.time.now());
+        let hash = self.engine.table.hash(key);
+        let joined = self.engine.with(now, |thread| {
+            let mut locked = self.lock(thread, key, hash);
+            if locked.stripe.is_closed() || locked.has_queue() {
+                return None;
+            }
+            locked.join(request, now, false).transpose()
+        })?;
+        Some(joined.and_then(|waiter| self.stay_unless_deadlocked(waiter)))
+    }
+}
+
+impl<L: Layout> LockedKey<'_, L> {
+    fn enter(&mut self, request: &Request, waits_for: WaitsFor) -> Result<Entered, Denied> {
+        self.engine.observers.keep_name(request);
+        let entered = self.changing(|locked| locked.grant_or_join(request, waits_for));
+        if entered.is_err() {
+            self.forget_name();
+        }
+        entered
+    }
+
+    fn grant_or_join(&mut self, request: &Request, waits_for: WaitsFor) -> Result<Entered, Denied> {
+        let (engine, key, hash) = (self.engine, self.key, self.hash);
+        loop {
+            if self.stripe.is_closed() {
+                return Err(Denied::Other(AcquireError::Closed));
+            }
+            self.serve();
+            let now = self.refresh_now();
+            if let Some(session) = &request.session
+                && session.is_over(self.thread.now)
+            {
+                return Err(Denied::Other(AcquireError::SessionOver));
+            }
+            // Only a queue can count the entries of a lease. If there is no memory for one, the owner's own
+            // lease is in its way.
+            let own = |lease: &Contents| request.reentrant && lease.owner == request.plain.owner;
+            let enters = request.reentrant && self.take_over(own);
+            let obstacle = match self.ask_queue(request, now) {
+                Ok(acquired) => {
+                    self.tidy();
+                    return Ok(Entered::Granted(acquired));
+                }
+                Err(obstacle) => obstacle,
+            };
+            let wants = match obstacle {
+                Obstacle::Wants(want) if self.waits_out(want, request, waits_for) => true,
+                Obstacle::Wants(want) => {
+                    self.tidy();
+                    return Err(Denied::Other(want.error(&engine.capacity)));
+                }
+                Obstacle::Denied(Denied::Again) => continue,
+                Obstacle::Denied(Denied::Other(error)) => {
+                    self.tidy();
+                    return Err(Denied::Other(error));
+                }
+                // The owner has been granted the key elsewhere, since the queue took over its leases.
+                Obstacle::Denied(_)
+                    if enters && engine.table.live_of(self.thread, (key, hash), own).is_ok() =>
+                {
+                    continue;
+                }
+                // The same, and that lease has ended again. An earlier one of the owner would be in a queue.
+                Obstacle::Denied(Denied::Held { owner, .. })
+                    if enters && owner == request.plain.owner && !self.has_queue() =>
+                {
+                    continue;
+                }
+                Obstacle::Denied(denied) => {
+                    if waits_for == WaitsFor::Nothing {
+                        return Err(denied);
+                    }
+                    if request.reentrant
+                        && let Some(mut queued) = self.queue()
+                        && queued.queue.is_barred_by_own(request)
+                    {
+                        return Err(Denied::Other(queued.deadlock_of(&[request.plain.owner])));
+                    }
+                    false
+                }
+            };
+            if let Some(waiter) = self.join(request, now, wants)? {
+                return Ok(Entered::Waiting(waiter));
+            }
+        }
+    }
+
+    /// Whether a new acquisition waits until the shortage is over.
+    fn waits_out(&self, want: Shortage, request: &Request, waits_for: WaitsFor) -> bool {
+        let may_wait = waits_for != WaitsFor::Nothing;
+        match want {
+            Shortage::Place => waits_for == WaitsFor::All,
+            Shortage::Authority => may_wait && self.engine.authority.is_awaited_by(request),
+            Shortage::Tokens { .. } => may_wait && request.waits != WaitPolicy::ForKey,
+            // The other waiters hold no memory that they could give back.
+            Shortage::Memory => false,
+        }
+    }
+
+    /// Asks the key's queue, or an empty one if the key has none.
+    fn ask_queue(&mut self, request: &Request, now: u64) -> Result<Acquired, Obstacle> {
+        let Some(mut queued) = self.queue() else {
+            let mut crowded = || {
+                request.mode != Mode::Exclusive
+                    && self.engine.table.has_many(self.thread, self.key, self.hash)
+            };
+            if request.fits_table() && !crowded() {
+                // The table holds the lease, so the key needs no queue.
+                return self.with_queue(&mut KeyQueue::default()).admit(
+                    request,
+                    now,
+                    Arrival::Plain,
+                );
+            }
+            // The queue must be there before the mark, as in `join`.
+            let acquired = self.queue_or_new().admit(request, now, Arrival::Anew);
+            if acquired.is_err() {
+                self.tidy();
+            }
+            return acquired;
+        };
+        if request.reentrant
+            && let Some(token) = queued.queue.holders.entered_by(request)
+        {
+            return queued
+                .enter_again(request, token, now)
+                .map_err(|denied| match denied {
+                    Denied::Other(AcquireError::AuthorityLost) => {
+                        Obstacle::Wants(Shortage::Authority)
+                    }
+                    denied => Obstacle::Denied(denied),
+                });
+        }
+        if queued.queue.has_waiters() {
+            return Err(queued.busy(request, now));
+        }
+        queued.admit(request, now, Arrival::Alone)
+    }
+
+    /// Adds a waiter to the queue. `None` if the key is free after all. If the caller `wants` something other
+    /// than the end of a lease, it waits although the key is free.
+    fn join(
+        &mut self,
+        request: &Request,
+        now: u64,
+        wants: bool,
+    ) -> Result<Option<Arc<Waiter>>, Denied> {
+        let (engine, key, hash) = (self.engine, self.key, self.hash);
+        let waiter = Waiter::new(request.clone(), hash, now);
+        if let Some(session) = &request.session
+            && !session.book.lock().add_waiter(&waiter)
+        {
+            return Err(Denied::Other(AcquireError::SessionOver));
+        }
+        // The mark comes first, together with a queue: a release that finds no mark does not look for
+        // waiters. If the waiter is not added after all, the queue is empty, and the next thread that serves
+        // it drops it with its mark.
+        let mut marked = Marked::Yes;
+        if !self.has_queue() {
+            if wants {
+                let ask = request.plain.ask(hash, 0, request.mode);
+                marked = engine.table.put_lone_mark(self.thread, &ask);
+            }
+            // The key may be held all the same, whatever else the caller wants.
+            if marked == Marked::Yes {
+                marked = engine.table.put_mark(self.thread, key, hash);
+            }
+            match marked {
+                Marked::Yes | Marked::Ended => _ = self.stripe.get_or_insert(key),
+                Marked::Full if wants || engine.table.live(self.thread, key, hash).is_ok() => {
+                    return Err(Denied::Other(Shortage::Memory.error(&engine.capacity)));
+                }
+                Marked::Full | Marked::Free => return Ok(None),
+            }
+        }
+        failpoint!("wait/marked");
+        if let Err(full) = engine.queues.0.push(&mut self.stripe, &waiter) {
+            self.tidy();
+            return Err(Denied::Other(full));
+        }
+        // An empty queue of this key may have been dropped in between, and the key's name with it.
+        engine.observers.keep_name(request);
+        failpoint!("wait/queued");
+        if request.reentrant
+            && let Some(mut queued) = self.queue()
+        {
+            // The lease may have been given to this owner before the mark was there (`transfer`).
+            let now = queued.refresh_now();
+            queued.admit_reentrants(request.plain.owner, now);
+        }
+        if wants || marked == Marked::Ended {
+            self.serve();
+        }
+        Ok(Some(waiter))
+    }
+}

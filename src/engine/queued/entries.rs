@@ -1,0 +1,130 @@
+//! How an acquisition becomes an entry of a lease that a queue holds, and how the entry is left; see
+//! `queue/entries.rs`.
+
+use super::{LockedQueue, QueueHandler, terms};
+use crate::engine::grant::Denied;
+use crate::error::AcquireError;
+use crate::queue::{Acquired, Holder, LeaveOutcome, Request};
+use crate::table::{BY_TOKEN, Handle, Layout, Name};
+use crate::types::{Loss, Mode};
+
+impl<L: Layout> QueueHandler<'_, L> {
+    /// Takes back an entry that was granted to an acquisition which has been given up. It leaves no trace,
+    /// such as a lock-delay.
+    pub(super) fn cancel_entry(self, name: &Name) {
+        self.change_lease(name, |queued| {
+            let tick = queued.thread.now;
+            let cancel = |holder: &mut Holder| holder.cancel(name.entry, tick);
+            let token = queued.queue.holders.current(name.token);
+            if queued.change_holder(token, false, cancel) == Some(LeaveOutcome::Last) {
+                queued.end_holder(token, Loss::Released);
+            }
+        });
+    }
+
+    /// Notes that the entry has no guard any more. The entry stays, and can be left by token.
+    pub(crate) fn unguard(self, name: &Name) {
+        self.change_lease(name, |queued| {
+            let unguard = |holder: &mut Holder| holder.unguard(name.entry);
+            queued.queue.holders.change(name.token, unguard);
+        });
+    }
+
+    /// The deadline of that entry of a lease that a queue holds, whatever the other entries ask for.
+    pub(crate) fn entry_deadline(self, name: &Name) -> Option<u64> {
+        self.read_holder(name, |holder| holder.entry_deadline(name.entry))
+    }
+
+    /// Makes the guard's entry ask for that mode, if the lease covers it now. Then the lease keeps it when the
+    /// other entries are left. Returns the token under which the lease has that mode; `None` if it does not cover it.
+    pub(crate) fn keep_mode(self, name: &Name, mode: Mode) -> Option<u64> {
+        self.change_lease(name, |queued| {
+            let tick = queued.thread.now;
+            queued.queue.holders.change(name.token, |holder| {
+                let kept = holder.mode.covers(mode)
+                    && holder.set_mode(name.entry, tick, |own| own.join(mode));
+                kept.then(|| holder.update_token(name.entry))
+            })?
+        })?
+    }
+}
+
+impl<L: Layout> LockedQueue<'_, L> {
+    /// The lease that is granted to that request.
+    pub(super) fn new_holder(
+        &self,
+        request: &Request,
+        token: u64,
+        now: u64,
+        deadline: u64,
+    ) -> Holder {
+        let mut entry = terms::entry(&self.engine.time, self.thread.now, request, deadline);
+        // As if it came from the table, which does not know of guards.
+        entry.unguarded |= request.fits_table();
+        let mut holder = Holder::new(token, request.plain.owner, Some(now), entry);
+        holder.session.clone_from(&request.session);
+        holder
+    }
+
+    /// Enters a lease that the owner holds already once more.
+    pub(super) fn enter_again(
+        &mut self,
+        request: &Request,
+        token: u64,
+        now: u64,
+    ) -> Result<Acquired, Denied> {
+        let (time, tick, plain) = (&self.engine.time, self.thread.now, &request.plain);
+        let deadline = time.deadline(now, plain.ttl);
+        let deadline = deadline.map_err(|bad| Denied::Other(plain.refused(Some(bad))))?;
+        if self
+            .queue
+            .holders
+            .get(token)
+            .is_some_and(|it| !it.has_room())
+        {
+            let capacity = u32::MAX as usize;
+            return Err(Denied::Other(AcquireError::CapacityExceeded { capacity }));
+        }
+        let entry = terms::entry(time, tick, request, deadline);
+        let entered = self.change_holder(token, true, |holder| {
+            let number = holder.enter(entry, tick, |tick, length| time.after(tick, length));
+            Acquired::queued(holder, number)
+        });
+        entered.ok_or(Denied::Again)
+    }
+
+    /// Leaves an entry; leaving the last one frees the key. `dropped` means that the guard was dropped, maybe
+    /// by a panic.
+    pub(super) fn leave_entry(&mut self, name: &Name, dropped: bool) -> LeaveOutcome {
+        let (time, tick) = (&self.engine.time, self.thread.now);
+        // A former token may go with the entry.
+        let token = self.queue.holders.current(name.token);
+        let left = self.change_holder(token, false, |holder| {
+            if dropped && std::thread::panicking() {
+                let after = |tick, length| time.after(tick, length);
+                holder.fail(name.entry, tick, after);
+            }
+            let entry = match name.entry {
+                BY_TOKEN => holder.entry_of(name.token, tick),
+                entry => Some(entry),
+            };
+            entry.map_or(LeaveOutcome::Lapsed, |entry| holder.leave(entry, tick))
+        });
+        let left = left.unwrap_or(LeaveOutcome::Lapsed);
+        if left == LeaveOutcome::Last {
+            self.end_holder(token, Loss::Released);
+        }
+        left
+    }
+}
+
+impl Acquired {
+    /// The entry with that number, of a lease that a queue holds.
+    pub(super) fn queued(holder: &Holder, number: u64) -> Self {
+        Self {
+            handle: Handle::queued(holder.mode.code(), number),
+            token: holder.token,
+            deadline: holder.deadline(),
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! How a key passes on to its next waiter.
+//!
+//! A release, a revocation or an expiry ends a lease in the table. If the key has a queue, the thread notes
+//! that end ([`Table::note_end`](crate::table::Table)). At the end of its operation it does the rest, in this
+//! order:
+//!
+//! 1. `follow_ends` (`after_op.rs`) locks the key, and calls [`LockedKey::lease_ended`], which calls `serve`.
+//! 2. `serve` ends the queue's own leases that are over (`sweep` in `holders.rs`).
+//! 3. It calls `admit` (`admit.rs`) for the first waiter, which grants the key if that is free.
+//! 4. `answer` gives the waiter its lease, and takes it out of the queue. If the key is shared, the next
+//!    waiter follows.
+//! 5. `tidy` sets the timer for what comes next, or drops the queue if it is empty.
+//! 6. `notify` (`after_op.rs`) wakes the waiters, when no lock is held.
+
+use super::admit::{Arrival, Obstacle};
+use super::upgrade::Served;
+use super::{LockedKey, LockedQueue};
+use crate::engine::grant::Denied;
+use crate::engine::ticks::BadTtl;
+use crate::error::AcquireError;
+use crate::queue::{Acquired, Holder, Shortage, Terms, Timer, Waiter};
+use crate::sync::Arc;
+use crate::sync::failpoint::failpoint;
+use crate::table::{Contents, Due, Layout, LeaseEnd, Refused};
+use crate::types::Mode;
+
+impl<L: Layout> LockedKey<'_, L> {
+    /// Passes the key on after the end of a lease that the table held.
+    pub(in crate::engine) fn lease_ended(&mut self, end: &mut LeaseEnd) {
+        self.engine.events().emit_end(self.thread, end);
+        if let Some(queue) = self.stripe.get(self.key) {
+            queue.tell(end.token, end.loss, &mut self.thread.wakes);
+        }
+        self.thread.vacated += 1;
+        failpoint!("queue/hearing");
+        self.serve();
+    }
+
+    /// Called when the wheel has found the key due.
+    pub(in crate::engine) fn timer_fired(&mut self) {
+        if self.thread.observed {
+            // The wheel has not ended the leases in the table of an observed manager, but left that to this thread,
+            // which has the lock of the queue.
+            let _ = self.engine.table.all_live(self.thread, self.key, self.hash);
+        }
+        self.serve();
+    }
+
+    /// Brings the key's queue up to date, and grants the key to the next waiters.
+    pub(super) fn serve(&mut self) {
+        self.changing(|locked| {
+            locked.engine.events().emit_ends(locked.thread);
+            locked.take_over_session_lease();
+            if let Some(mut queued) = locked.queue() {
+                let wants = queued.serve_waiters();
+                locked.stripe.wants_authority |= wants.is_some_and(Shortage::is_for_keeper);
+                locked.tidy();
+            } else {
+                let last = locked.thread.last_end.take();
+                locked.emit_if_idle(last);
+            }
+        });
+        // A place that a lease of this key has left, and that none of its waiters needs, is for the line
+        // (`capacity.rs`).
+        self.thread.vacated = 0;
+    }
+
+    /// Drops the key's queue, with its mark, if it is empty. Otherwise sets its timer.
+    pub(super) fn tidy(&mut self) {
+        let Some(mut queued) = self.queue() else {
+            return;
+        };
+        if !queued.queue.is_empty() {
+            queued.set_timer();
+            return;
+        }
+        queued.drop_timer();
+        let last = queued.queue.last.filter(|_| self.thread.observed);
+        self.engine
+            .table
+            .take_mark(self.thread, self.key, self.hash);
+        // The queue goes after its mark: a mark without a queue would stand for ever.
+        failpoint!("queue/emptied");
+        self.stripe.remove(self.key);
+        if last.is_none() {
+            // A key that was only waited for has no event, so its name is forgotten here.
+            self.forget_name();
+        }
+        self.emit_if_idle(last);
+    }
+}
+
+impl<L: Layout> LockedQueue<'_, L> {
+    /// Returns what the first waiter now waits for, if that is not the end of a lease. The caller tidies up.
+    fn serve_waiters(&mut self) -> Option<Shortage> {
+        (self.queue.wants, self.queue.retry) = (None, None);
+        let wants = self.answer_waiters();
+        self.set_wants(wants);
+        self.emit_ends();
+        self.queue.last = self.thread.last_end.take().or(self.queue.last);
+        wants
+    }
+
+    /// Answers waiters in their order, up to the first one that has to go on waiting.
+    fn answer_waiters(&mut self) -> Option<Shortage> {
+        let engine = self.engine;
+        loop {
+            let now = self.refresh_now();
+            self.sweep(now);
+            self.drop_abandoned();
+            if !self.queue.upgraders.is_empty() {
+                let (waiter, answer) = match self.serve_upgraders(now) {
+                    Served::Answered(waiter, answer) => (waiter, answer),
+                    Served::Wants(want) => return Some(want),
+                    Served::No => return None,
+                };
+                let failed = answer.is_err();
+                self.answer(&waiter, answer, now);
+                if failed {
+                    self.admit_reentrants(waiter.request.plain.owner, now);
+                }
+                continue;
+            }
+            let head = Arc::clone(self.queue.head()?);
+            let (request, owner) = (&head.request, head.request.plain.owner);
+            let session = request.session.as_ref();
+            let answer = if session.is_some_and(|session| session.is_over(self.thread.now)) {
+                Err(AcquireError::SessionOver)
+            } else {
+                match self.admit(request, now, Arrival::Next(head.number())) {
+                    Ok(acquired) => Ok(acquired),
+                    Err(Obstacle::Wants(want)) if self.keeps_turn(want) => return Some(want),
+                    Err(Obstacle::Wants(want)) => Err(want.error(&engine.capacity)),
+                    Err(Obstacle::Denied(denied)) => match denied {
+                        // A reentrant acquisition that came while the manager could not grant. It enters the lease that
+                        // its owner holds.
+                        Denied::Held { owner: holder, .. }
+                            if request.reentrant
+                                && (holder == owner
+                                    || self.queue.holders.entered_by(request).is_some()) =>
+                        {
+                            self.admit_reentrants(owner, now);
+                            if head.is_answered() {
+                                continue;
+                            }
+                            if engine.time.deadline(now, request.plain.ttl)
+                                != Err(BadTtl::NoAuthority)
+                            {
+                                return None;
+                            }
+                            if self.keeps_turn(Shortage::Authority) {
+                                return Some(Shortage::Authority);
+                            }
+                            Err(AcquireError::AuthorityLost)
+                        }
+                        // The thread that ends that lease, or the queue's timer, serves this queue again.
+                        Denied::Held { .. } | Denied::Delayed { .. } => return None,
+                        Denied::Again => continue,
+                        Denied::Other(error) => Err(error),
+                    },
+                }
+            };
+            let granted = answer.is_ok();
+            failpoint!("handover/granted");
+            self.answer(&head, answer, now);
+            if granted {
+                self.admit_reentrants(owner, now);
+                if request.mode == Mode::Exclusive {
+                    return None;
+                }
+            }
+        }
+    }
+
+    /// Gives a waiter its answer, and takes it out of the queue.
+    fn answer(&mut self, waiter: &Arc<Waiter>, answer: Result<Acquired, AcquireError>, now: u64) {
+        if let Ok(acquired) = &answer
+            && waiter.request.terms != Terms::default()
+            && waiter.request.upgrade.is_none()
+        {
+            let entry = acquired.handle.entry();
+            let offer = |holder: &mut Holder| holder.offer(entry, waiter);
+            self.queue.holders.change(acquired.token, offer);
+        }
+        // The answer comes first: a waiter that is neither in the queue nor answered would wait for ever.
+        self.thread.wakes.extend(waiter.answer(answer));
+        failpoint!("handover/settled");
+        self.engine.queues.0.remove(self.queue, waiter);
+        failpoint!("handover/popped");
+        self.engine
+            .metrics
+            .waited(self.thread, now.saturating_sub(waiter.since));
+    }
+
+    /// Takes abandoned waiters out of the head of the queue. A caller that gives up takes its waiter out
+    /// itself, unless its thread has died of a panic before it could.
+    fn drop_abandoned(&mut self) {
+        while let Some(abandoned) = self.queue.first_abandoned() {
+            self.engine.queues.0.remove(self.queue, &abandoned);
+            self.engine.metrics.gave_up(self.thread);
+            // Kept until no lock is held: the last reference to a waiter drops a waker, which is the user's
+            // code.
+            self.thread.waiters.push(abandoned);
+        }
+    }
+
+    /// Called after an owner has been granted the key, or has given up an upgrade. Waiting reentrant
+    /// acquisitions of that owner enter its lease now. If its lease keeps such an acquisition out, that would
+    /// wait for ever, and is told of the deadlock.
+    pub(super) fn admit_reentrants(&mut self, owner: u64, now: u64) {
+        for waiter in self.queue.reentrants(owner) {
+            if !self.take_over(|lease: &Contents| lease.owner == owner) {
+                return;
+            }
+            if let Some(token) = self.queue.holders.entered_by(&waiter.request) {
+                if let Ok(acquired) = self.enter_again(&waiter.request, token, now) {
+                    self.answer(&waiter, Ok(acquired), now);
+                }
+            } else if self.queue.is_barred_by_own(&waiter.request) {
+                let deadlock = self.deadlock_of(&[owner]);
+                self.answer(&waiter, Err(deadlock), now);
+            }
+        }
+    }
+
+    /// Makes sure that the queue has a timer.
+    pub(super) fn need_timer(&mut self) -> Result<(), Refused> {
+        if self.queue.timer.is_none() {
+            let (engine, key, hash) = (self.engine, self.key, self.hash);
+            // The wheel does not know of it before it is set.
+            let timer = engine.table.timer(
+                self.thread,
+                Due::KeyQueue { key, hash },
+                engine.time.last_tick(),
+            );
+            let (cell, _) = timer.ok_or(Refused::NoCell)?;
+            self.queue.timer = Some(Timer {
+                cell,
+                set_to: u64::MAX,
+            });
+        }
+        Ok(())
+    }
+
+    /// Sets the timer to the next tick at which the queue has to be served.
+    fn set_timer(&mut self) {
+        let Some(due) = self.queue.next_due() else {
+            return;
+        };
+        // A queue that has only waiters may have no timer yet. If there is no cell for one, it does without:
+        // each operation on the key tries again.
+        if self.need_timer().is_err() {
+            return;
+        }
+        if let Some(timer) = &mut self.queue.timer
+            // A timer that fires earlier than `due` is set again when it fires.
+            && !(self.thread.now + 1..=due).contains(&timer.set_to)
+        {
+            timer.set_to = due;
+            let word = self.engine.table.set_timer(timer.cell, due);
+            self.engine.schedule(timer.cell, word, due);
+        }
+    }
+
+    /// Gives back the timer of a queue that turns out not to be needed.
+    pub(super) fn drop_timer(&mut self) {
+        if self.queue.is_empty()
+            && let Some(timer) = self.queue.timer.take()
+        {
+            self.engine.table.stop_timer(self.thread, timer.cell);
+        }
+    }
+}

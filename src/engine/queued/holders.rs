@@ -1,0 +1,166 @@
+//! The leases that a queue holds: how they change, are renewed by the manager, and end.
+//!
+//! `sweep` runs each time that a queue is served (`hand_over.rs`).
+
+use super::terms::{self, KEPT_TICKS};
+use super::{LockedKey, LockedQueue};
+use crate::engine::Seen;
+use crate::engine::observe::{Change, kind_of};
+use crate::engine::ticks::BadTtl;
+use crate::events::EventKind;
+use crate::queue::{AutoRenewal, Entry, Holder};
+use crate::sync::failpoint::failpoint;
+use crate::table::Layout;
+use crate::types::Loss;
+
+impl<L: Layout> LockedKey<'_, L> {
+    /// Ends the lease with that token, whose session is over.
+    pub(in crate::engine) fn end_session_lease(&mut self, token: u64) {
+        self.take_over_session_lease();
+        if let Some(mut queued) = self.queue() {
+            // It may have been transferred since it was taken out of the session's book.
+            let holder = queued.queue.holders.get(token);
+            if holder.is_some_and(|it| it.session.is_some()) {
+                queued.end_holder(token, Loss::SessionOver);
+            }
+            failpoint!("session/winding");
+            self.serve();
+        }
+    }
+}
+
+impl<L: Layout> LockedQueue<'_, L> {
+    /// Ends the queue's leases that are over, and renews those that the manager renews.
+    pub(super) fn sweep(&mut self, now: u64) {
+        for (token, loss) in self.queue.holders.over(self.thread.now) {
+            failpoint!("queue/sweeping");
+            self.end_holder(token, loss);
+        }
+        for token in self.queue.holders.to_tend(self.thread.now) {
+            self.tend_holder(token, now);
+        }
+        if self
+            .queue
+            .quarantine
+            .is_some_and(|until| until <= self.thread.now)
+        {
+            self.end_quarantine();
+        }
+    }
+
+    /// Renews the entries that the manager renews, and updates the lease's mode and deadline after entries
+    /// have lapsed.
+    fn tend_holder(&mut self, token: u64, now: u64) {
+        let (time, key, tick) = (&self.engine.time, self.key, self.thread.now);
+        let renew = |entry: &mut Entry| {
+            let Some(AutoRenewal { ttl, .. }) = entry.auto_renewal else {
+                return;
+            };
+            let deadline = match time.deadline(now, ttl) {
+                Ok(deadline) => deadline.max(tick + KEPT_TICKS),
+                // The authority may come back in time, so the entry is not given up. (`limit_tick` below must
+                // not decide this: it may have risen since.)
+                Err(BadTtl::NoAuthority) => entry.deadline,
+                Err(_) => u64::MAX,
+            };
+            entry.extend(deadline.min(time.limit_tick()));
+            entry.renew_next(tick, time.part(tick, ttl, 3));
+            if entry.deadline >= entry.cap {
+                entry.auto_renewal = None;
+            }
+        };
+        let given_up = self.change_holder(token, false, |holder| {
+            let kept = holder.is_auto_renewed();
+            holder.tend(tick, renew);
+            let given_up = Change::of_holder(EventKind::GivenUp, key, holder);
+            (kept && !holder.is_auto_renewed()).then_some(given_up)
+        });
+        if let Some(Some(given_up)) = given_up {
+            self.engine
+                .metrics
+                .auto_renewal_ended(self.thread, key, token);
+            self.emit(&given_up);
+        }
+    }
+
+    /// Changes a lease. Emits an event if `always` is set, or if the lease's mode or deadline has changed. If the
+    /// lease's mode no longer covers a lapsed entry, the guard of that entry is told that it has lost the lease.
+    pub(super) fn change_holder<R>(
+        &mut self,
+        token: u64,
+        always: bool,
+        f: impl FnOnce(&mut Holder) -> R,
+    ) -> Option<R> {
+        let (key, tick) = (self.key, self.thread.now);
+        let (result, renewed, lapsed) = self.queue.holders.change(token, |holder| {
+            let before = (holder.mode, holder.deadline);
+            let result = f(holder);
+            let lapsed = if holder.mode == before.0 {
+                holder.take_gone()
+            } else {
+                holder.take_lapsed_watches(tick)
+            };
+            let changed = (holder.mode, holder.deadline) != before && holder.deadline > tick;
+            let renewed = Change::of_holder(EventKind::Renewed, key, holder);
+            (result, (always || changed).then_some(renewed), lapsed)
+        })?;
+        self.thread.signal_loss(&lapsed, Loss::Expired);
+        if let Some(renewed) = renewed {
+            self.emit(&renewed);
+        }
+        Some(result)
+    }
+
+    /// Ends a lease that the queue holds: counts it, sets the signals, and keeps the key free for a while if
+    /// the lease's terms say so.
+    pub(super) fn end_holder(&mut self, token: u64, loss: Loss) {
+        let Some(holder) = self.queue.holders.remove(token) else {
+            return;
+        };
+        let (engine, key, thread) = (self.engine, self.key, &mut *self.thread);
+        thread.counters.add_end();
+        thread.vacated += 1;
+        let clean = terms::is_clean(&holder, loss);
+        // One without a deadline of its own belongs to a caller that never got it: it waits for other keys.
+        if !clean && loss != Loss::Revoked && holder.deadline() < engine.time.last_tick() {
+            let seen = Seen::queued(key, &holder, holder.deadline());
+            engine.table.keep_expired(&seen.contents);
+        }
+        let lag = thread.now - holder.deadline().min(thread.now);
+        match loss {
+            Loss::Expired | Loss::MaxHold => thread.counters.add_expired(lag),
+            Loss::SessionOver if !clean => thread.counters.add_expired(lag),
+            Loss::Revoked => thread.counters.add_revoked(),
+            _ => {}
+        }
+        if let Some(until) = terms::kept_until(&engine.time, &holder, loss, thread.now) {
+            self.quarantine_until(until);
+        }
+        self.thread.signal_loss(holder.watches(), loss);
+        if let Some(session) = &holder.session {
+            let watches = session.book.lock().lose_lease(key, holder.token, loss);
+            self.thread.signal_loss(&watches, loss);
+        }
+        let kind = if clean {
+            EventKind::Released
+        } else {
+            kind_of(loss)
+        };
+        self.emit(&Change::of_holder(kind, key, &holder));
+        self.queue.last = self.thread.last_end.take();
+    }
+
+    /// Keeps the key free until that tick. Meanwhile it takes the place of a lease.
+    pub(super) fn quarantine_until(&mut self, tick: u64) {
+        if self.queue.keep_until(tick) {
+            self.engine.capacity.count_kept(self.thread, 1);
+        }
+    }
+
+    /// Returns the tick until which the key would have been kept free.
+    pub(super) fn end_quarantine(&mut self) -> Option<u64> {
+        let until = self.queue.quarantine.take()?;
+        self.engine.capacity.count_kept(self.thread, -1);
+        Some(until)
+    }
+}

@@ -1,0 +1,196 @@
+//! Operations on the leases of a key that has a queue. `engine/lease` calls them when the table has answered that it
+//! does.
+
+use super::{LockedKey, LockedQueue, QueueHandler};
+use crate::engine::Seen;
+use crate::engine::lease::all_in_table;
+use crate::engine::thread_state::ThreadState;
+use crate::queue::{Holder, LeaveOutcome, Request};
+use crate::table::{BY_TOKEN, Ended, Handle, Layout, Name, Unrenewed};
+use crate::types::Loss;
+
+impl<L: Layout> QueueHandler<'_, L> {
+    /// Runs `f` on a live lease that the queue holds, and then serves the queue. `None` if the lease is not
+    /// there, or is over.
+    pub(super) fn with_holder<R>(
+        self,
+        thread: &mut ThreadState,
+        name: &Name,
+        f: impl FnOnce(&mut LockedQueue<'_, L>) -> R,
+    ) -> Option<R> {
+        let mut locked = self.lock(thread, name.key, name.hash);
+        locked.serve();
+        let mut queued = locked.queue()?;
+        queued.queue.holders.get(name.token)?;
+        let result = f(&mut queued);
+        locked.serve();
+        Some(result)
+    }
+
+    /// The same as an operation of its own.
+    pub(super) fn change_lease<R>(
+        self,
+        name: &Name,
+        f: impl FnOnce(&mut LockedQueue<'_, L>) -> R,
+    ) -> Option<R> {
+        self.engine.with(self.engine.time.now(), |thread| {
+            self.with_holder(thread, name, f)
+        })
+    }
+
+    /// Looks at a lease that the queue holds, be it over or not.
+    pub(in crate::engine) fn read_holder<R>(
+        self,
+        name: &Name,
+        f: impl FnOnce(&Holder) -> Option<R>,
+    ) -> Option<R> {
+        let mut stripe = self.engine.queues.0.lock(name.hash);
+        f(stripe.get(name.key)?.holders.get(name.token)?)
+    }
+
+    /// Leaves one entry of a lease. Leaving the last one frees the key.
+    pub(in crate::engine) fn release(
+        self,
+        thread: &mut ThreadState,
+        name: &Name,
+        dropped: bool,
+    ) -> Result<(), Ended> {
+        match self.with_holder(thread, name, |queued| queued.leave_entry(name, dropped)) {
+            Some(LeaveOutcome::StillHeld | LeaveOutcome::Last) => Ok(()),
+            Some(LeaveOutcome::Lapsed) => Err(Ended::Expired),
+            None => Err(self.engine.table.over(thread, name)),
+        }
+    }
+
+    /// The same unless the lease was transferred. False if it was, or was over.
+    pub(in crate::engine) fn release_if_owned(
+        self,
+        thread: &mut ThreadState,
+        name: &Name,
+        dropped: bool,
+    ) -> bool {
+        let left = self.with_holder(thread, name, |queued| {
+            let holder = queued.queue.holders.get(name.token);
+            holder.is_some_and(|it| !it.was_transferred)
+                && queued.leave_entry(name, dropped) != LeaveOutcome::Lapsed
+        });
+        left == Some(true)
+    }
+
+    pub(in crate::engine) fn renew(
+        self,
+        thread: &mut ThreadState,
+        name: &Name,
+        deadline: u64,
+    ) -> Result<(u64, Handle), Unrenewed> {
+        let renewed = self.with_holder(thread, name, |queued| {
+            let tick = queued.thread.now;
+            let holder = queued.queue.holders.get(name.token);
+            if holder.is_some_and(|holder| holder.session.is_some()) {
+                return Err(Unrenewed::InSession);
+            }
+            let good = holder.is_some_and(|holder| holder.is_good(name.entry, tick));
+            let renewed = queued.change_holder(name.token, good, |holder| {
+                let until = holder.renew(name.entry, deadline, tick)?;
+                Some((until, Handle::queued(holder.mode.code(), name.entry)))
+            });
+            renewed.flatten().ok_or(Unrenewed::Ended(Ended::Expired))
+        });
+        renewed.unwrap_or_else(|| Err(Unrenewed::Ended(self.engine.table.over(thread, name))))
+    }
+
+    /// The queue's lease with that token.
+    pub(in crate::engine) fn find(self, thread: &mut ThreadState, name: &Name) -> Option<Seen> {
+        let mut locked = self.lock(thread, name.key, name.hash);
+        locked.serve();
+        let holder = locked.stripe.get(name.key)?.holders.get(name.token)?;
+        if !holder.is_good(name.entry, locked.thread.now) {
+            return None;
+        }
+        let seen = Seen::told(&self.engine.time, name.key, holder);
+        Some(match name.entry {
+            BY_TOKEN => seen,
+            // The guard that asks gets the number of its own entry back.
+            entry => Seen {
+                handle: Handle::queued(holder.mode.code(), entry),
+                ..seen
+            },
+        })
+    }
+}
+
+impl<L: Layout> LockedKey<'_, L> {
+    /// Whether a reentrant request would enter a live lease that the queue holds.
+    pub(in crate::engine) fn is_entered_by(&mut self, request: &Request) -> bool {
+        self.serve();
+        let queue = self.stripe.get(self.key);
+        queue.is_some_and(|queue| queue.holders.entered_by(request).is_some())
+    }
+
+    /// The key's live leases, in the order of their tokens.
+    pub(in crate::engine) fn all_live(&mut self) -> Vec<Seen> {
+        self.serve();
+        self.list_leases()
+    }
+
+    /// The leases in the queue and those in the table. The key is locked, so there are no others.
+    fn list_leases(&mut self) -> Vec<Seen> {
+        let (engine, key) = (self.engine, self.key);
+        let found = loop {
+            let queue = self.stripe.get(key).map(|queue| &*queue);
+            let (found, ..) = all_in_table(engine, self.thread, (key, self.hash), queue);
+            engine.events().emit_ends(self.thread);
+            if queue.is_none_or(|queue| queue.holders.over(self.thread.now).is_empty()) {
+                break found;
+            }
+            self.serve();
+        };
+        let mut seen: Vec<Seen> = found.iter().map(Seen::in_table).collect();
+        if let Some(queue) = self.stripe.get(key) {
+            seen.extend(
+                queue
+                    .holders
+                    .iter()
+                    .map(|holder| Seen::told(&engine.time, key, holder)),
+            );
+            seen.sort_unstable_by_key(|seen| seen.contents.token);
+        }
+        seen
+    }
+
+    /// Ends all leases of a key that has a queue, or that several may share, and returns them.
+    ///
+    /// All end at one moment: meanwhile the key has a mark, so that none of them is upgraded, and no other one
+    /// comes. (Without memory for a mark, a lease may come or be upgraded in between, and stay.)
+    pub(in crate::engine) fn revoke(&mut self) -> Vec<Seen> {
+        self.serve();
+        let seen = self.end_all();
+        self.serve();
+        seen
+    }
+
+    /// The same for a caller that serves the queue before and afterwards.
+    pub(super) fn end_all(&mut self) -> Vec<Seen> {
+        let (engine, key, hash) = (self.engine, self.key, self.hash);
+        if !self.has_queue() && !self.stripe.is_closed() {
+            self.mark();
+        }
+        let mut seen = self.list_leases();
+        seen.retain(|lease| {
+            let token = lease.contents.token;
+            let _intervention = engine.interventions.begin(lease.contents.owner, key);
+            match self
+                .queue()
+                .filter(|locked| locked.queue.holders.get(token).is_some())
+            {
+                Some(mut locked) => {
+                    locked.end_holder(token, Loss::Revoked);
+                    true
+                }
+                // Its holder may have been faster.
+                None => engine.table.revoke(self.thread, (key, hash), token).is_ok(),
+            }
+        });
+        seen
+    }
+}

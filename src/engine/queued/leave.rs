@@ -1,0 +1,84 @@
+//! How a waiter leaves its queue without the key: it gives up, is the victim of a deadlock, or its session ends.
+
+use super::{LockedKey, QueueHandler};
+use crate::error::AcquireError;
+use crate::queue::Waiter;
+use crate::sync::Arc;
+use crate::sync::failpoint::failpoint;
+use crate::table::{Layout, Name};
+
+impl<L: Layout> QueueHandler<'_, L> {
+    /// Gives up waiting. A lease that has been granted meanwhile passes on to the next waiter.
+    pub(crate) fn leave(self, waiter: &Arc<Waiter>) {
+        let key = waiter.key();
+        failpoint!("cancel/leaving");
+        self.leave_queue(waiter, None);
+        // Taken at the end: no caller has had it.
+        if let Some(acquired) = waiter.untaken() {
+            failpoint!("cancel/returning");
+            if acquired.handle.queued_code().is_some() {
+                self.cancel_entry(&Name {
+                    entry: acquired.handle.entry(),
+                    ..self.engine.name(key, acquired.token)
+                });
+            } else {
+                // An error says that the lease has expired meanwhile, which is as good.
+                let _ = self.engine.release(
+                    (acquired.handle, None),
+                    acquired.deadline,
+                    key,
+                    acquired.token,
+                );
+            }
+            waiter.take();
+        }
+    }
+
+    /// Takes a waiter out of the queue, and tells it that error, if there is one. It may have been granted the lease
+    /// meanwhile: then its answer stays, and the result is false.
+    pub(crate) fn leave_queue(self, waiter: &Arc<Waiter>, error: Option<AcquireError>) -> bool {
+        self.with_key(waiter.key(), waiter.hash, |locked| {
+            locked.remove_waiter(waiter, error)
+        })
+    }
+}
+
+impl<L: Layout> LockedKey<'_, L> {
+    fn remove_waiter(&mut self, waiter: &Arc<Waiter>, error: Option<AcquireError>) -> bool {
+        let Some(queue) = self.stripe.get(self.key).filter(|queue| queue.has(waiter)) else {
+            return false;
+        };
+        self.engine.queues.0.remove(queue, waiter);
+        if let Some(error) = error {
+            self.thread.wakes.extend(waiter.answer(Err(error)));
+        }
+        self.changing(|locked| {
+            failpoint!("cancel/left");
+            locked.engine.metrics.gave_up(locked.thread);
+            if waiter.request.upgrade.is_some()
+                && let Some(mut queued) = locked.queue()
+            {
+                let now = queued.refresh_now();
+                queued.admit_reentrants(waiter.request.plain.owner, now);
+            }
+            // The next waiter may be admitted where this one was not.
+            locked.serve();
+        });
+        true
+    }
+
+    /// Answers a waiter with `SessionOver`, if it still waits.
+    pub(in crate::engine) fn end_session_waiter(&mut self, waiter: &Arc<Waiter>) {
+        let engine = self.engine;
+        if let Some(queue) = self.stripe.get(self.key)
+            && engine.queues.0.remove(queue, waiter)
+        {
+            self.thread
+                .wakes
+                .extend(waiter.answer(Err(AcquireError::SessionOver)));
+            let nanos = engine.time.now().saturating_sub(waiter.since);
+            engine.metrics.waited(self.thread, nanos);
+            self.serve();
+        }
+    }
+}

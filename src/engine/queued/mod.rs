@@ -1,0 +1,253 @@
+//! Queued keys: everything that happens under the lock of a key's queue.
+//!
+//! `src/queue` has the data structures and the order of locks. This module keeps a key's queue and its mark in the
+//! table in step (rule 8). Other modules lock a key through [`QueueHandler::lock`], and can change its queue only by
+//! the methods of [`LockedKey`].
+//!
+//! | type | stands for |
+//! |---|---|
+//! | [`QueuedKeys`] | the state: the queues of all keys |
+//! | [`QueueHandler`] | the operations, for a caller that holds no lock of a queue |
+//! | [`LockedKey`] | one key whose lock is held. The key may have no queue |
+//! | [`LockedQueue`] | the same for a key that has a queue |
+//!
+//! A change that may let a waiter go on ends with [`LockedKey::serve`]. That ends the leases that are over, grants the
+//! key to the next waiters in their order, and sets the timer for what comes next.
+//!
+//! | file | job |
+//! |---|---|
+//! | `enter.rs`, `leave.rs` | an acquisition is granted the key or joins the queue; a waiter leaves it |
+//! | `admit.rs` | a queue grants its key, to a new acquisition or to its first waiter |
+//! | `hand_over.rs` | `serve` |
+//! | `holders.rs`, `entries.rs`, `terms.rs` | the leases that a queue holds, their entries, and their times |
+//! | `leases.rs`, `reassign.rs`, `upgrade.rs`, `watch.rs` | operations on a lease by its token |
+//! | `take_over.rs` | a lease moves into a queue |
+//! | `waits.rs`, `shortages.rs` | waiters in a deadlock; waiters for a place, for tokens or for the authority |
+//! | `observed.rs` | the order of a key's events, and its leases for a survey |
+
+mod admit;
+mod enter;
+mod entries;
+mod hand_over;
+mod holders;
+mod leases;
+mod leave;
+mod observed;
+mod reassign;
+mod shortages;
+mod take_over;
+pub(super) mod terms;
+mod upgrade;
+mod waits;
+mod watch;
+
+use std::task::Waker;
+
+pub(crate) use self::enter::Entered;
+use super::Engine;
+use super::observe::Change;
+use super::thread_state::ThreadState;
+use crate::queue::{KeyQueue, Queues, Stripe};
+use crate::sync::MutexGuard;
+use crate::sync::shrink::shrink;
+use crate::table::{Due, Layout, Marked};
+use crate::types::Key;
+
+/// The queues of all keys.
+#[derive(Debug)]
+pub(super) struct QueuedKeys(Queues);
+
+impl QueuedKeys {
+    pub(super) fn new(max_waiters_per_key: usize, max_waiters: usize) -> Self {
+        Self(Queues::new(max_waiters_per_key, max_waiters))
+    }
+
+    /// Returns when every operation that holds the lock of a queue now has released it.
+    pub(super) fn synchronize(&self) {
+        for stripe in self.0.stripes() {
+            drop(stripe.lock());
+        }
+    }
+
+    /// Gives back the memory of queues that have gone.
+    pub(super) fn trim(&self) {
+        for stripe in self.0.stripes() {
+            shrink(&mut stripe.lock().queues);
+        }
+    }
+
+    /// Refuses all waiters and all later acquisitions. The caller wakes the returned wakers.
+    pub(super) fn close(&self) -> Vec<Waker> {
+        self.0.close()
+    }
+
+    #[cfg(all(test, not(tenure_loom)))]
+    pub(super) fn stripes(&self) -> impl Iterator<Item = &crate::sync::Mutex<Stripe>> {
+        self.0.stripes()
+    }
+}
+
+/// The operations on queued keys. The caller holds no lock of a queue.
+#[derive(Clone, Copy)]
+pub(crate) struct QueueHandler<'e, L: Layout> {
+    engine: &'e Engine<L>,
+}
+
+impl<'e, L: Layout> QueueHandler<'e, L> {
+    #[inline(always)]
+    pub(super) fn new(engine: &'e Engine<L>) -> Self {
+        Self { engine }
+    }
+
+    /// Locks the key's queue, within an operation. `hash` is the table's hash of the key.
+    #[inline]
+    pub(super) fn lock<'a>(
+        self,
+        thread: &'a mut ThreadState,
+        key: Key,
+        hash: u64,
+    ) -> LockedKey<'a, L>
+    where
+        'e: 'a,
+    {
+        LockedKey {
+            stripe: self.engine.queues.0.lock(hash),
+            engine: self.engine,
+            thread,
+            key,
+            hash,
+            is_changing: false,
+        }
+    }
+
+    /// Runs `f` as an operation of its own, under the lock of the key's queue.
+    #[inline]
+    fn with_key<R>(self, key: Key, hash: u64, f: impl FnOnce(&mut LockedKey<'_, L>) -> R) -> R {
+        let now = self.engine.time.now();
+        self.engine
+            .with(now, |thread| f(&mut self.lock(thread, key, hash)))
+    }
+
+    /// The number of waiters.
+    pub(crate) fn waiting(self) -> usize {
+        self.engine.queues.0.waiting()
+    }
+}
+
+/// A key whose lock is held. No other thread can make or change its queue, or grant the key while it has one.
+pub(super) struct LockedKey<'a, L: Layout> {
+    engine: &'a Engine<L>,
+    thread: &'a mut ThreadState,
+    stripe: MutexGuard<'a, Stripe>,
+    key: Key,
+    hash: u64,
+    /// A change is under way: see [`changing`](Self::changing).
+    is_changing: bool,
+}
+
+impl<L: Layout> LockedKey<'_, L> {
+    #[inline]
+    fn has_queue(&self) -> bool {
+        self.stripe.queues.contains_key(&self.key)
+    }
+
+    #[inline]
+    fn queue(&mut self) -> Option<LockedQueue<'_, L>> {
+        Some(LockedQueue {
+            queue: self.stripe.get(self.key)?,
+            engine: self.engine,
+            thread: self.thread,
+            key: self.key,
+            hash: self.hash,
+        })
+    }
+
+    /// The key's queue, or a new one. The caller puts the mark, or drops the queue again with `tidy`.
+    #[inline]
+    fn queue_or_new(&mut self) -> LockedQueue<'_, L> {
+        LockedQueue {
+            queue: self.stripe.get_or_insert(self.key),
+            engine: self.engine,
+            thread: self.thread,
+            key: self.key,
+            hash: self.hash,
+        }
+    }
+
+    /// Treats `queue` as the key's, although the stripe does not have it.
+    #[inline]
+    fn with_queue<'q>(&'q mut self, queue: &'q mut KeyQueue) -> LockedQueue<'q, L> {
+        LockedQueue {
+            queue,
+            engine: self.engine,
+            thread: self.thread,
+            key: self.key,
+            hash: self.hash,
+        }
+    }
+
+    /// Gives a key that has no queue a mark and an empty queue, if the table holds a lease of it.
+    fn mark(&mut self) -> Marked {
+        let marked = self.engine.table.put_mark(self.thread, self.key, self.hash);
+        if matches!(marked, Marked::Yes | Marked::Ended) {
+            self.stripe.get_or_insert(self.key);
+        }
+        marked
+    }
+
+    /// Runs a change of the queue. If a panic cuts it off, the key is noted as due, so that the thread serves the queue
+    /// while it unwinds.
+    #[inline(always)]
+    fn changing<R>(&mut self, change: impl FnOnce(&mut Self) -> R) -> R {
+        let outer = std::mem::replace(&mut self.is_changing, true);
+        let result = change(self);
+        self.is_changing = outer;
+        result
+    }
+
+    /// Reads the clock again. The thread may have waited for the lock, and a TTL counts from the grant.
+    fn refresh_now(&mut self) -> u64 {
+        self.thread.refresh_now(&self.engine.time)
+    }
+}
+
+impl<L: Layout> Drop for LockedKey<'_, L> {
+    #[inline(always)]
+    fn drop(&mut self) {
+        // Still set only if a panic has interrupted the change.
+        if self.is_changing {
+            note_due(self.thread, self.key, self.hash);
+        }
+    }
+}
+
+#[cold]
+fn note_due(thread: &mut ThreadState, key: Key, hash: u64) {
+    thread.add_due(Due::KeyQueue { key, hash });
+}
+
+/// The queue of a [`LockedKey`].
+struct LockedQueue<'a, L: Layout> {
+    engine: &'a Engine<L>,
+    thread: &'a mut ThreadState,
+    queue: &'a mut KeyQueue,
+    key: Key,
+    hash: u64,
+}
+
+impl<L: Layout> LockedQueue<'_, L> {
+    /// See [`LockedKey::refresh_now`].
+    fn refresh_now(&mut self) -> u64 {
+        self.thread.refresh_now(&self.engine.time)
+    }
+
+    #[inline]
+    fn emit(&mut self, change: &Change) {
+        self.engine.events().emit(self.thread, change);
+    }
+
+    #[inline]
+    fn emit_ends(&mut self) {
+        self.engine.events().emit_ends(self.thread);
+    }
+}

@@ -1,0 +1,149 @@
+//! What observers need of a key's lock (`engine/observe`): events in the order of the changes, and the leases of a key
+//! at one moment.
+//!
+//! With event streams, plain leases have a short path. A lease that stands alone in its bucket, of a key without a
+//! queue, is granted and released by the table's fast paths. The event is emitted before the key's lock is free again.
+//! Everything else goes the long way, and so does an engine with introspection.
+
+use super::{LockedKey, QueueHandler};
+use crate::engine::lease::all_in_table;
+use crate::engine::observe::{Change, Surveyed};
+use crate::engine::thread_state::ThreadState;
+use crate::events::EventKind;
+use crate::queue::{Acquired, PlainRequest};
+use crate::table::{Contents, Handle, Layout, Stamp};
+use crate::types::{Key, Mode};
+
+impl<L: Layout> QueueHandler<'_, L> {
+    /// Runs `f`, which may change a plain lease of the key. If the engine is observed, `f` runs under the key's lock,
+    /// and the event is emitted before the lock is free again.
+    pub(in crate::engine) fn in_event_order<R>(
+        self,
+        thread: &mut ThreadState,
+        (key, hash): (Key, u64),
+        f: impl FnOnce(&mut ThreadState) -> R,
+    ) -> R {
+        if !thread.observed {
+            return f(thread);
+        }
+        let mut locked = self.lock(thread, key, hash);
+        let result = f(locked.thread);
+        self.engine.events().emit_ends(locked.thread);
+        locked.serve();
+        result
+    }
+
+    /// Grants a lease, and emits its event. `None` if the case is not that simple; then nothing has happened.
+    #[inline]
+    pub(in crate::engine) fn grant_observed(
+        self,
+        thread: &mut ThreadState,
+        (plain, mode): (&PlainRequest, Mode),
+        hash: u64,
+        deadline: u64,
+    ) -> Option<Acquired> {
+        let engine = self.engine;
+        if engine.observers.keeps_names() || engine.capacity.is_limited() || engine.table.exact {
+            return None;
+        }
+        let locked = self.lock(thread, plain.key, hash);
+        if locked.stripe.is_closed() || locked.has_queue() {
+            return None;
+        }
+        let stamp = Stamp::new::<L>(deadline).of_mode(mode);
+        let ask = plain.ask(hash, deadline, mode);
+        let granted = engine.table.grant_if_empty(locked.thread, &ask, &stamp)?;
+        engine.schedule(granted.handle.cell(), granted.wheel, deadline);
+        engine.events().emit_plain(
+            locked.thread,
+            &[EventKind::Granted],
+            &ask.contents(granted.token),
+        );
+        Some(Acquired::new(&granted, deadline))
+    }
+
+    /// Releases a lease that is in the state in which its guard saw it last, and emits its events. False if the case is
+    /// not that simple; then nothing has happened.
+    #[inline]
+    pub(in crate::engine) fn release_observed(
+        self,
+        thread: &mut ThreadState,
+        handle: Handle,
+        (key, token): (Key, u64),
+    ) -> bool {
+        let engine = self.engine;
+        if engine.observers.keeps_names() || engine.capacity.is_limited() {
+            return false;
+        }
+        let locked = self.lock(thread, key, engine.table.hash(key));
+        // Without observers no renewal or end needs that lock. None is under way any more, but for those that began
+        // before the first observer came.
+        let Some(lease) = engine.table.unchanged_lease(handle, key, token) else {
+            return false;
+        };
+        let live = engine.time.is_before(engine.time.now(), lease.deadline);
+        if !live
+            || !handle.was_alone()
+            || locked.has_queue()
+            || !engine.table.release_fast(locked.thread, handle, token)
+        {
+            return false;
+        }
+        // The bucket is empty now, so the key is no longer in use.
+        engine.events().emit_plain(
+            locked.thread,
+            &[EventKind::Released, EventKind::Reclaimed],
+            &lease,
+        );
+        true
+    }
+}
+
+impl<L: Layout> LockedKey<'_, L> {
+    /// Shows all leases of the key to `look`, with the reading of the clock that they are of. Serves no waiter.
+    pub(in crate::engine) fn survey(&mut self, look: &mut impl FnMut(Surveyed<'_>, u64)) {
+        let (engine, key, hash) = (self.engine, self.key, self.hash);
+        let queue = self.stripe.get(key).map(|queue| &*queue);
+        let (found, _, now) = all_in_table(engine, self.thread, (key, hash), queue);
+        engine.events().emit_ends(self.thread);
+        // After the others, so that it is alone when it is found.
+        let in_session = if queue.is_none() && found.is_empty() {
+            engine.sessions().as_queue(self.thread, key, hash)
+        } else {
+            None
+        };
+        for found in &found {
+            look(Surveyed::Lease(&found.contents), now);
+        }
+        if let Some(queue) = queue.or(in_session.as_ref()) {
+            look(Surveyed::Queue(key, queue), now);
+        }
+    }
+
+    /// Emits that a key without a queue is no longer in use, if that is so. `last` is its last lease that has ended,
+    /// which is known while the engine is observed.
+    pub(super) fn emit_if_idle(&mut self, last: Option<Contents>) {
+        if let Some(last) = last
+            && self.is_free_in_table()
+        {
+            self.engine
+                .events()
+                .emit(self.thread, &Change::of_plain(EventKind::Reclaimed, last));
+        }
+    }
+
+    /// Forgets the name that a request has brought, if the key is not in use.
+    pub(super) fn forget_name(&mut self) {
+        let observers = &self.engine.observers;
+        if observers.keeps_names() && !self.has_queue() && self.is_free_in_table() {
+            observers.forget(self.key);
+        }
+    }
+
+    fn is_free_in_table(&mut self) -> bool {
+        self.engine
+            .table
+            .find(self.thread, self.key, self.hash)
+            .is_err()
+    }
+}

@@ -1,0 +1,197 @@
+//! Changes that a holder or an operator makes against the usual rules: an earlier deadline, another owner, another
+//! lease in place of the present ones, or the end of a lock-delay.
+//!
+//! A transferred lease is held by its key's queue, which marks it for the rest of its life. Transactions and recipes go
+//! by that mark and not by the owner: a lease that has come back was another owner's in between, with the same token.
+
+use std::time::Duration;
+
+use super::admit::{Arrival, Obstacle};
+use super::{LockedKey, LockedQueue, QueueHandler, terms};
+use crate::engine::grant::{Denied, MAX_AT_LEAST};
+use crate::engine::thread_state::ThreadState;
+use crate::error::AcquireError;
+use crate::queue::{Acquired, KeyQueue, Request};
+use crate::table::{Contents, Ended, Layout, Name, Unrenewed};
+use crate::types::{Key, Loss};
+
+impl<L: Layout> QueueHandler<'_, L> {
+    /// Gives a live lease another deadline, and returns it.
+    pub(in crate::engine) fn set_deadline(
+        self,
+        thread: &mut ThreadState,
+        name: &Name,
+        deadline: u64,
+    ) -> Result<u64, Unrenewed> {
+        self.change_in_queue(thread, name, |queued| {
+            let (holder, tick) = (queued.queue.holders.get(name.token), queued.thread.now);
+            if holder.is_some_and(|holder| holder.session.is_some()) {
+                return Err(Unrenewed::InSession);
+            }
+            let changed = queued.change_holder(name.token, true, |holder| {
+                holder.set_deadline(deadline, tick);
+                holder.deadline()
+            });
+            changed.ok_or(Unrenewed::Ended(Ended::Expired))
+        })
+    }
+
+    /// Gives a live lease another owner. Its token and its deadline stay.
+    pub(crate) fn transfer(self, name: &Name, owner: u64) -> Result<(), Unrenewed> {
+        let _intervention = self.engine.leases().intervene(name);
+        self.engine.with(self.engine.time.now(), |thread| {
+            self.change_in_queue(thread, name, |queued| {
+                queued.change_owner(name, owner)?;
+                // Subscribers get the event of a renewal.
+                queued.change_holder(name.token, true, |_| ());
+                queued.admit_reentrants(owner, queued.thread.now);
+                Ok(())
+            })
+        })?;
+        self.break_cycles_of(owner);
+        Ok(())
+    }
+
+    /// Runs `change` under the lock of the key's queue, which takes the lease over if the table holds it.
+    pub(super) fn change_in_queue<R>(
+        self,
+        thread: &mut ThreadState,
+        name: &Name,
+        change: impl FnOnce(&mut LockedQueue<'_, L>) -> Result<R, Unrenewed>,
+    ) -> Result<R, Unrenewed> {
+        let (table, key, hash) = (&self.engine.table, name.key, name.hash);
+        loop {
+            // If it is over, that event comes before any other of the key.
+            match self.in_event_order(thread, (key, hash), |thread| table.validate(thread, name)) {
+                Err(Ended::Queued) => break,
+                Err(ended) => return Err(Unrenewed::Ended(ended)),
+                Ok(_) => {
+                    let mut locked = self.lock(thread, key, hash);
+                    locked.serve();
+                    if !locked.take_over(|lease: &Contents| lease.token == name.token) {
+                        return Err(Unrenewed::NoMemory);
+                    }
+                }
+            }
+        }
+        let changed = self.with_holder(thread, name, change);
+        changed.unwrap_or_else(|| Err(Unrenewed::Ended(table.over(thread, name))))
+    }
+
+    /// Ends all leases of the key, and grants it to the request, in one step: no waiter and no other caller is granted
+    /// the key in between.
+    pub(crate) fn replace(self, request: &Request) -> Result<Acquired, AcquireError> {
+        let (engine, plain) = (self.engine, &request.plain);
+        let bad = engine.time.deadline(engine.time.now(), plain.ttl).err();
+        if bad.is_some() || plain.at_least > MAX_AT_LEAST {
+            return Err(plain.refused(bad));
+        }
+        let (key, hash) = (plain.key, engine.table.hash(plain.key));
+        let acquired = engine.with(engine.time.now(), |thread| {
+            let acquired = self.lock(thread, key, hash).replace(request)?;
+            if engine.table.has_mark(thread, key, hash) {
+                self.lock(thread, key, hash).admit_owner(plain.owner);
+            }
+            Ok::<_, AcquireError>(acquired)
+        })?;
+        self.break_cycles_of(plain.owner);
+        Ok(acquired)
+    }
+
+    /// Ends the lock-delay or minimum hold that keeps the key free, and hands the key to the waiters. Returns how long
+    /// the key would have been kept free; `None` if it was not. Terms of leases that are live stay as they are.
+    pub(crate) fn lift_delay(self, key: Key) -> Option<Duration> {
+        let time = &self.engine.time;
+        self.with_key(key, self.engine.table.hash(key), |locked| {
+            // The delay of a lease that is over but not swept yet starts here, so that it can be lifted too.
+            locked.serve();
+            // Before the waiters are served: the first of them may need that place.
+            let until = locked.queue()?.end_quarantine()?;
+            let lifted = time.until(until, time.now());
+            locked.serve();
+            Some(lifted)
+        })
+    }
+}
+
+impl<L: Layout> LockedKey<'_, L> {
+    fn replace(&mut self, request: &Request) -> Result<Acquired, AcquireError> {
+        loop {
+            self.engine.observers.keep_name(request);
+            if self.stripe.is_closed() {
+                return Err(AcquireError::Closed);
+            }
+            self.serve();
+            let granted = self.changing(|locked| {
+                let ended = locked.end_all();
+                // The new lease takes the place of one of them, also if waiters of other keys stand in line.
+                locked.thread.vacated = locked.thread.vacated.max(i64::from(!ended.is_empty()));
+                let now = locked.refresh_now();
+                if let Some(mut queued) = locked.queue() {
+                    queued.end_quarantine();
+                    queued.admit(request, now, Arrival::Alone)
+                } else {
+                    locked
+                        .with_queue(&mut KeyQueue::default())
+                        .admit(request, now, Arrival::Plain)
+                }
+            });
+            self.serve();
+            if granted.is_err() {
+                self.forget_name();
+            }
+            match granted {
+                Ok(acquired) => return Ok(acquired),
+                Err(Obstacle::Wants(want)) => return Err(want.error(&self.engine.capacity)),
+                Err(Obstacle::Denied(Denied::Other(error))) => return Err(error),
+                // Another caller was granted the key after its leases had ended, since it had no queue.
+                Err(Obstacle::Denied(_)) => {}
+            }
+        }
+    }
+
+    /// The owner of a new lease may wait for the key, and want to enter its own lease again.
+    fn admit_owner(&mut self, owner: u64) {
+        let now = self.refresh_now();
+        if let Some(mut queued) = self.queue() {
+            queued.admit_reentrants(owner, now);
+        }
+        self.serve();
+    }
+}
+
+impl<L: Layout> LockedQueue<'_, L> {
+    /// Gives a lease of the queue another owner. It leaves its session, and keeps the deadline that it has there.
+    fn change_owner(&mut self, name: &Name, owner: u64) -> Result<(), Unrenewed> {
+        let time = &self.engine.time;
+        self.need_timer().map_err(|_| Unrenewed::NoMemory)?;
+        let holder = self
+            .queue
+            .holders
+            .get(name.token)
+            .filter(|it| it.owner != owner);
+        if let Some(deadline) = holder.map(|holder| terms::told_deadline(time, holder))
+            && let Some(mut holder) = self.queue.holders.remove(name.token)
+        {
+            self.engine.authority().cancel_extension(name);
+            self.thread
+                .signal_loss(&holder.transfer(owner), Loss::Revoked);
+            if let Some(session) = holder.session.take() {
+                // An unfinished `acquire_all` has no deadline that the authority has allowed.
+                let limit = if session.deadline() < time.last_tick() {
+                    deadline
+                } else {
+                    time.limit_tick()
+                };
+                holder.set_deadline(deadline.min(limit), self.thread.now);
+                let watches = session
+                    .book
+                    .lock()
+                    .lose_lease(name.key, holder.token, Loss::Revoked);
+                self.thread.signal_loss(&watches, Loss::Revoked);
+            }
+            self.queue.holders.insert(holder);
+        }
+        Ok(())
+    }
+}

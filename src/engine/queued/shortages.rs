@@ -1,0 +1,150 @@
+//! Waiters whose key is free, but for which the manager lacks something else: a place, tokens, memory or the authority.
+//!
+//! | shortage | the queue is served again by |
+//! |---|---|
+//! | a place | the thread that frees one: [`QueueHandler::hand_on_places`] |
+//! | the authority | the keeper: [`QueueHandler::serve_for_keeper`] |
+//! | tokens | the keeper, and the timer at the next tick |
+//! | memory | the timer at the next tick |
+
+use super::{LockedQueue, QueueHandler};
+use crate::engine::after_op;
+use crate::engine::capacity::{Capacity, Wanted};
+use crate::engine::thread_state::ThreadState;
+use crate::error::AcquireError;
+use crate::queue::{KeyQueue, Request, Shortage};
+use crate::table::Layout;
+
+impl Shortage {
+    /// What to wait for, if `error` goes away without anything that the caller does.
+    pub(super) fn of(error: &AcquireError, request: &Request) -> Option<Self> {
+        match *error {
+            AcquireError::AuthorityLost => Some(Self::Authority),
+            // The next block of tokens is on its way, unless the caller asked for more than is reserved.
+            AcquireError::TokensNotReserved { wanted, last }
+                if (1..=last).contains(&request.plain.at_least.max(1)) =>
+            {
+                Some(Self::Tokens { wanted, last })
+            }
+            AcquireError::CapacityExceeded { .. } => Some(Self::Memory),
+            _ => None,
+        }
+    }
+
+    /// The error for an acquisition that does not wait.
+    pub(super) fn error(self, capacity: &Capacity) -> AcquireError {
+        match self {
+            Self::Place | Self::Memory => AcquireError::CapacityExceeded {
+                capacity: capacity.max(),
+            },
+            Self::Authority => AcquireError::AuthorityLost,
+            Self::Tokens { wanted, last } => AcquireError::TokensNotReserved { wanted, last },
+        }
+    }
+}
+
+impl<L: Layout> QueueHandler<'_, L> {
+    /// Hands free places to the waiters in line, in their order.
+    #[cold]
+    #[inline(never)]
+    pub(in crate::engine) fn hand_on_places(self, thread: &mut ThreadState) {
+        let (engine, capacity) = (self.engine, &self.engine.capacity);
+        if !capacity.is_limited() {
+            return;
+        }
+        // Set until this is done: if a panic comes, the thread goes on with it on the way out.
+        thread.hands_on = true;
+        let mut served = None;
+        while let Some((number, Wanted { key, hash })) = capacity.next() {
+            let mut locked = self.lock(thread, key, hash);
+            let stands_by = |queue: &mut KeyQueue| {
+                queue.in_line.is_some() && queue.wants != Some(Shortage::Place)
+            };
+            if served == Some(number) && locked.stripe.get(key).is_some_and(stands_by) {
+                // So do all others. When the manager grants again, the keeper hands the places on. This must be
+                // a second look: a place that the waiter was given and could not use has come free again only
+                // after the first, and the keeper may have served the queue before.
+                break;
+            }
+            served = Some(number);
+            if locked.has_queue() {
+                locked.serve();
+            } else {
+                // The manager has been closed.
+                capacity.leave(number);
+            }
+            drop(locked);
+            after_op::between_keys(engine, thread);
+            if thread.has_chores() {
+                after_op::chores(engine, thread);
+            }
+            capacity.account(thread);
+        }
+        thread.hands_on = false;
+    }
+
+    /// Serves the queues that wait for the authority or for tokens, in the order in which their waiters arrived.
+    pub(in crate::engine) fn serve_for_keeper(self) {
+        let engine = self.engine;
+        let mut turns = vec![];
+        for stripe in engine.queues.0.stripes() {
+            let mut stripe = stripe.lock();
+            if stripe.wants_authority {
+                let before = turns.len();
+                for (&key, queue) in &stripe.queues {
+                    if queue.wants.is_some_and(Shortage::is_for_keeper) {
+                        // Upgrades come first.
+                        let head = queue.head().filter(|_| queue.upgraders.is_empty());
+                        turns.push((head.map_or(0, |head| head.number()), key));
+                    }
+                }
+                stripe.wants_authority = turns.len() > before;
+            }
+        }
+        turns.sort_unstable();
+        for (_, key) in turns {
+            let hash = engine.table.hash(key);
+            engine.with(engine.time.now(), |thread| {
+                self.lock(thread, key, hash).serve();
+            });
+        }
+        // Those that wait for a place only may have been left where they stand in line.
+        engine.with(engine.time.now(), |thread| self.hand_on_places(thread));
+    }
+}
+
+impl<L: Layout> LockedQueue<'_, L> {
+    /// Whether the first waiter keeps its turn until the shortage is over.
+    pub(super) fn keeps_turn(&self, want: Shortage) -> bool {
+        want != Shortage::Authority || self.engine.authority.campaigns()
+    }
+
+    /// Notes what the first waiter waits for, after the queue was served.
+    pub(super) fn set_wants(&mut self, wants: Option<Shortage>) {
+        let is_told = matches!(wants, None | Some(Shortage::Place | Shortage::Authority));
+        self.queue.retry = (!is_told).then_some(self.thread.now + 1);
+        self.queue.wants = wants;
+        if self.engine.capacity.is_limited() {
+            self.keep_in_line();
+        }
+    }
+
+    /// Updates the queue's entry in the line for places.
+    fn keep_in_line(&mut self) {
+        let stands_by = match self.queue.wants {
+            Some(Shortage::Place) => return,
+            Some(Shortage::Authority) => true,
+            // If the table is open and lacks just this token, it may have lower ones for other keys.
+            Some(Shortage::Tokens { wanted, .. }) => {
+                !(1..wanted).contains(&self.engine.table.last_allowed())
+            }
+            Some(Shortage::Memory) | None => false,
+        };
+        let (capacity, key, hash) = (&self.engine.capacity, self.key, self.hash);
+        if let Some(head) = self.queue.head().filter(|_| stands_by) {
+            capacity.stand_by(head.number(), Wanted { key, hash }, &mut self.queue.in_line);
+        } else if let Some(number) = self.queue.in_line.take() {
+            capacity.leave(number);
+        }
+    }
+}

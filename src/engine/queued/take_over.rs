@@ -1,0 +1,141 @@
+//! How a lease that exists already comes into a queue: from the table, or from a checkpoint.
+
+use scopeguard::{ScopeGuard, guard};
+
+use super::{LockedKey, LockedQueue};
+use crate::queue::{Entry, Holder, KeyQueue};
+use crate::sync::failpoint::failpoint;
+use crate::table::{Contents, Layout, Marked, Refused};
+
+impl<L: Layout> LockedKey<'_, L> {
+    /// Moves the key's live leases that are `meant` from the table into its queue. Token, owner, mode and
+    /// deadline stay the same, and no other caller can be granted the key in between. False if there is no
+    /// memory for it.
+    pub(super) fn take_over(&mut self, meant: impl Fn(&Contents) -> bool) -> bool {
+        if self
+            .engine
+            .table
+            .live_of(self.thread, (self.key, self.hash), &meant)
+            .is_err()
+        {
+            return true;
+        }
+        self.changing(|locked| {
+            if !locked.has_queue() {
+                match locked.mark() {
+                    Marked::Yes | Marked::Ended => {}
+                    Marked::Free => return true,
+                    Marked::Full => return false,
+                }
+            }
+            let taken = locked.queue_or_new().take_over(meant);
+            locked.tidy();
+            taken
+        })
+    }
+
+    /// If the key has no queue, and the table holds a session's lease on it, makes a queue that holds this lease
+    /// (`session/leases.rs`).
+    #[inline]
+    pub(super) fn take_over_session_lease(&mut self) {
+        // Most managers have no sessions.
+        if self.engine.sessions.is_used() && !self.stripe.is_closed() && !self.has_queue() {
+            self.take_over_session_lease_slow();
+        }
+    }
+
+    fn take_over_session_lease_slow(&mut self) {
+        let (engine, key, hash) = (self.engine, self.key, self.hash);
+        while let Some(lease) = engine.table.session_lease(self.thread, key, hash) {
+            let Some((session, holder)) = engine.sessions().holder_of(&lease) else {
+                // The session has gone with the manager.
+                engine
+                    .table
+                    .end_session_lease(self.thread, &lease, key, hash);
+                continue;
+            };
+            // The queue comes first: a mark without a queue would stand for ever.
+            self.stripe.get_or_insert(key).holders.insert(holder);
+            if engine.table.mark_session_lease(&lease) {
+                let mut book = session.book.lock();
+                book.queue_lease(lease.holder.place, (key, lease.token), hash);
+                return;
+            }
+            // It has ended, or moved.
+            if let Some(queue) = self.stripe.get(key) {
+                queue.holders.remove(lease.token);
+            }
+            self.stripe.remove(key);
+        }
+    }
+
+    /// Makes the key's queue from a checkpoint, with its mark and its timer. The key is kept free until the tick
+    /// `kept`.
+    pub(in crate::engine) fn restore(
+        &mut self,
+        holders: Vec<Holder>,
+        kept: Option<u64>,
+    ) -> Result<(), Refused> {
+        let (engine, key, hash) = (self.engine, self.key, self.hash);
+        let mut queue = KeyQueue::default();
+        let mut queued = self.with_queue(&mut queue);
+        queued.need_timer()?;
+        engine.table.put_first_mark(queued.thread, key, hash)?;
+        for holder in holders {
+            queued.thread.counters.add_grant();
+            queued.queue.holders.insert(holder);
+        }
+        if let Some(until) = kept {
+            queued.quarantine_until(until);
+        }
+        self.stripe.queues.insert(key, Box::new(queue));
+        self.tidy();
+        Ok(())
+    }
+}
+
+impl<L: Layout> LockedQueue<'_, L> {
+    /// See [`LockedKey::take_over`].
+    pub(super) fn take_over(&mut self, meant: impl Fn(&Contents) -> bool) -> bool {
+        let (engine, key, hash) = (self.engine, self.key, self.hash);
+        while let Ok(found) = engine.table.live_of(self.thread, (key, hash), &meant) {
+            // The wheel has to look at the lease here too.
+            if self.need_timer().is_err() {
+                return false;
+            }
+            let Contents {
+                token,
+                owner,
+                deadline,
+                mode,
+                ..
+            } = found.contents;
+            let entry = Entry {
+                mode: mode.get(),
+                ..Entry::plain(deadline)
+            };
+            let queue = &mut *self.queue;
+            let mut holder =
+                Holder::new(token, owner, engine.observers.granted_at(key, token), entry);
+            holder.adopt(queue.take_watches(token));
+            // The lease goes into the queue first, because it must never be in neither place. A thread that
+            // looks for it in between finds the mark, and waits for the queue's lock.
+            queue.holders.insert(holder);
+            let take_back = |queue: &mut KeyQueue| {
+                if let Some(holder) = queue.holders.remove(token) {
+                    queue.return_watches(token, holder.into_watches());
+                }
+            };
+            let untaken = guard(&mut *queue, take_back);
+            failpoint!("queue/inflating");
+            ScopeGuard::into_inner(untaken);
+            if engine.table.take_out(self.thread, hash, &found) {
+                failpoint!("queue/inflated");
+            } else {
+                // The lease has been renewed, or is over: look again.
+                take_back(queue);
+            }
+        }
+        true
+    }
+}

@@ -1,0 +1,111 @@
+//! The times that follow from the terms of a queue's lease. These functions change nothing.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crate::engine::ticks::{Timeline, nanos};
+use crate::queue::{AutoRenewal, Entry, Holder, KeyQueue, Request, delayed};
+use crate::types::Loss;
+
+/// The least length of a lease that the manager renews, in ticks: one tick for each third.
+pub(super) const KEPT_TICKS: u64 = 3;
+
+/// What the request asks of its lease, counted from `tick`.
+pub(super) fn entry(time: &Timeline, tick: u64, request: &Request, deadline: u64) -> Entry {
+    let ttl = request.plain.ttl;
+    let after = |length| time.after(tick + 1, length);
+    let cap = request.terms.max_hold.map_or(u64::MAX, after);
+    let mut entry = Entry {
+        mode: request.mode,
+        deadline,
+        cap,
+        lock_delay: request.terms.lock_delay,
+        min_until: match request.terms.min_hold {
+            Duration::ZERO => 0,
+            length => after(length),
+        },
+        auto_renewal: None,
+        times: 1,
+        unguarded: request.unguarded,
+        unwinding: request.unwinding,
+    };
+    if request.session.is_some() {
+        // The session is kept alive, and with it the lease.
+        entry.deadline = cap;
+    } else if request.terms.max_hold.is_some() {
+        // Long enough for at least one tick between a renewal and the end.
+        let least = (tick + KEPT_TICKS).min(time.limit_tick());
+        entry.deadline = deadline.max(least).min(cap);
+        let next = time.part(tick, ttl, 3);
+        entry.auto_renewal = Some(AutoRenewal { ttl, next });
+        entry.renew_next(tick, next);
+    }
+    entry
+}
+
+/// The deadline that other callers are told. It differs from the lease's own in two cases. If the lease's
+/// session has been closed since the lease was found live, it is the deadline that the session had. If
+/// the lease is one of an unfinished `acquire_all`, its time begins with the last key, so it is told as
+/// if that were granted now.
+pub(in crate::engine) fn told_deadline(time: &Timeline, holder: &Holder) -> u64 {
+    let deadline = holder.deadline();
+    match &holder.session {
+        Some(session) if deadline >= time.last_tick() => {
+            let (now, ttl) = (time.now(), session.ttl);
+            let from_now = time.deadline(now, ttl).ok();
+            // Without an authority there is no deadline to compute. The session is granted no more keys
+            // for now, so the TTL counts as it would with one.
+            let from_now = from_now.or_else(|| time.resumed(now, nanos(ttl)));
+            from_now.unwrap_or(deadline)
+        }
+        _ => deadline,
+    }
+}
+
+/// How long the lease lasts, in nanoseconds, as other callers are told.
+pub(in crate::engine) fn remaining(time: &Timeline, holder: &Holder, now: u64) -> u64 {
+    time.nanos_until(told_deadline(time, holder), now)
+}
+
+/// The tick until which the key is kept free after a lease that has ended in that way.
+pub(super) fn kept_until(time: &Timeline, holder: &Holder, loss: Loss, now: u64) -> Option<u64> {
+    let end = match loss {
+        _ if is_clean(holder, loss) => None,
+        // The lease ended in the middle of this tick.
+        Loss::Revoked => Some(now + 1),
+        // Not this thread's time: the clock of the thread that found the session over may be ahead.
+        _ => Some(holder.deadline()),
+    };
+    let by_entry = |entry: &Entry| {
+        let lapsed = (entry.deadline <= now).then_some(entry.deadline);
+        let after = |tick, length| time.after(tick, length);
+        let delayed = lapsed.or(end).map(|end| delayed(entry, end, after));
+        delayed.unwrap_or(0).max(entry.min_until)
+    };
+    let until = holder.taken().map(by_entry).chain([holder.kept_until]);
+    until.max().filter(|&until| until > now)
+}
+
+/// The queue's leases that are over at that tick, swept or not, and the tick until which the key is kept
+/// free.
+pub(in crate::engine) fn over_and_kept(
+    time: &Timeline,
+    queue: &KeyQueue,
+    tick: u64,
+) -> (BTreeMap<u64, Loss>, Option<u64>) {
+    let over: BTreeMap<u64, Loss> = queue.holders.over(tick).into_iter().collect();
+    let left_by = |(&token, &loss)| {
+        let holder = queue.holders.get(token)?;
+        kept_until(time, holder, loss, tick)
+    };
+    // A lease that is not swept yet keeps the key free as it will when it is swept.
+    let kept = over.iter().filter_map(left_by).chain(queue.quarantine);
+    let kept = kept.filter(|&until| until > tick).max();
+    (over, kept)
+}
+
+/// Whether the holder has ended the lease itself, by a release or by closing its session.
+pub(super) fn is_clean(holder: &Holder, loss: Loss) -> bool {
+    let closed = holder.session.as_ref().is_some_and(|it| it.was_closed());
+    loss == Loss::Released || loss == Loss::SessionOver && closed
+}

@@ -1,0 +1,281 @@
+//! Changes of a lease's mode in its key's queue: upgrades to a stronger one, and downgrades to a weaker one.
+//!
+//! A downgrade keeps the token. An upgrade is a new grant with a new token, which takes the place of the old lease. If
+//! no other lease is in the way and no caller waits for the key, the table does it (`upgrade_in_table` in
+//! `engine/lease`). Otherwise the queue takes the lease over, and the upgrade waits there, before all other waiters.
+
+use super::{Entered, LockedKey, LockedQueue, QueueHandler};
+use crate::engine::grant::{Denied, MAX_AT_LEAST};
+use crate::engine::observe::Change;
+use crate::engine::thread_state::ThreadState;
+use crate::engine::ticks::BadTtl;
+use crate::error::AcquireError;
+use crate::events::EventKind;
+use crate::queue::{Acquired, Holder, Request, Shortage, Waiter};
+use crate::sync::Arc;
+use crate::table::{Ask, Ended, Handle, Layout, Name, Refused, Unrenewed};
+use crate::types::{FencingToken, Loss, Mode};
+
+/// What became of the upgrades that wait for a key.
+pub(super) enum Served {
+    Answered(Arc<Waiter>, Result<Acquired, AcquireError>),
+    /// One of them can go on as soon as there is this.
+    Wants(Shortage),
+    /// Leases of others are in their way.
+    No,
+}
+
+fn lapsed(token: u64) -> AcquireError {
+    AcquireError::Lapsed {
+        token: FencingToken::granted(token),
+    }
+}
+
+impl<L: Layout> QueueHandler<'_, L> {
+    /// Gives a lease of the queue a weaker mode.
+    pub(in crate::engine) fn weaken(
+        self,
+        thread: &mut ThreadState,
+        name: &Name,
+        mode: Mode,
+    ) -> Result<Handle, Unrenewed> {
+        let weaker = |old: Mode| if old.covers(mode) { mode } else { old };
+        let weakened = self.with_holder(thread, name, |queued| {
+            let tick = queued.thread.now;
+            queued.change_holder(name.token, false, |holder| {
+                let good = holder.set_mode(name.entry, tick, weaker);
+                (good, Handle::queued(holder.mode.code(), name.entry))
+            })
+        });
+        match weakened.flatten() {
+            Some((true, handle)) => Ok(handle),
+            Some((false, _)) => Err(Unrenewed::Ended(Ended::Expired)),
+            None => Err(Unrenewed::Ended(self.engine.table.over(thread, name))),
+        }
+    }
+
+    /// Upgrades at once, or waits before all other waiters.
+    pub(crate) fn enter_upgrade(self, request: &Request) -> Result<Entered, AcquireError> {
+        let (engine, plain) = (self.engine, &request.plain);
+        if let Some(acquired) = engine.leases().upgrade_in_table(request) {
+            return Ok(Entered::Granted(acquired));
+        }
+        match engine.time.deadline(engine.time.now(), plain.ttl) {
+            Err(BadTtl::NoAuthority) if engine.authority.is_awaited_by(request) => {}
+            Err(bad) => return Err(plain.refused(Some(bad))),
+            Ok(_) => {}
+        }
+        debug_assert!(plain.at_least <= MAX_AT_LEAST, "an upgrade asks for none");
+        let (key, hash) = (plain.key, engine.table.hash(plain.key));
+        let mut request = request.clone();
+        match self.with_key(key, hash, |locked| locked.enter_upgrade(&mut request))? {
+            Entered::Waiting(waiter) => Ok(self.stay_unless_deadlocked(waiter)?),
+            granted @ Entered::Granted(_) => {
+                if engine.detector.is_on() {
+                    self.break_cycles_of(request.plain.owner);
+                }
+                Ok(granted)
+            }
+        }
+    }
+
+    /// Upgrades at once, or says which lease is in the way. Never waits.
+    pub(crate) fn upgrade_now(self, request: &Request) -> Result<Acquired, Denied> {
+        let (engine, key) = (self.engine, request.plain.key);
+        let token = request.upgrade.unwrap_or(1);
+        self.with_key(key, engine.table.hash(key), |locked| {
+            locked.take_over_token(token).map_err(Denied::Other)?;
+            let now = locked.refresh_now();
+            let mut queued = locked.queue().ok_or_else(|| Denied::Other(lapsed(token)))?;
+            if let Some(upgraded) = queued.try_upgrade(request, now) {
+                locked.serve();
+                return upgraded.map_err(Denied::Other);
+            }
+            let token = queued.queue.holders.current(token);
+            if let Some(denied) = queued.rival(request.mode, token, now) {
+                return Err(denied);
+            }
+            let until = queued.queue.quarantine.unwrap_or(queued.thread.now);
+            Err(Denied::Delayed {
+                remaining: engine.time.nanos_until(until, now),
+            })
+        })
+    }
+}
+
+impl<L: Layout> LockedKey<'_, L> {
+    /// Serves the queue, and has it take over the lease with that token.
+    fn take_over_token(&mut self, token: u64) -> Result<(), AcquireError> {
+        self.serve();
+        if !self.take_over(|it| it.token == token) {
+            return Err(Shortage::Memory.error(&self.engine.capacity));
+        }
+        Ok(())
+    }
+
+    /// Sets the request's owner to that of the lease, unless it is a transaction's.
+    fn enter_upgrade(&mut self, request: &mut Request) -> Result<Entered, AcquireError> {
+        if self.stripe.is_closed() {
+            return Err(AcquireError::Closed);
+        }
+        let (engine, token) = (self.engine, request.upgrade.unwrap_or(1));
+        self.take_over_token(token)?;
+        let now = engine.time.now();
+        // Checked first: a caller without a lease does not block another upgrade, so there is no deadlock.
+        let mut queued = self.queue().ok_or_else(|| lapsed(token))?;
+        let holder = queued
+            .queue
+            .holders
+            .get(token)
+            .ok_or_else(|| lapsed(token))?;
+        // A guard goes with a transferred lease, and a transaction does not.
+        if request.work.is_none() {
+            request.plain.owner = holder.owner;
+        }
+        let request = &*request;
+        if let Some(other) = queued.deadlocked_upgrader(request) {
+            return Err(queued.deadlock_of(&[request.plain.owner, other]));
+        }
+        // An obstacle that goes away by itself is waited for, as the other holders are.
+        let passes = |answer: &Result<_, _>| match answer {
+            Ok(_) => false,
+            Err(error) => match Shortage::of(error, request) {
+                Some(Shortage::Authority) => engine.authority.is_awaited_by(request),
+                want => want.is_some(),
+            },
+        };
+        if let Some(answer) = queued
+            .try_upgrade(request, now)
+            .filter(|answer| !passes(answer))
+        {
+            self.serve();
+            return answer.map(Entered::Granted);
+        }
+        let waiter = Waiter::new(request.clone(), queued.hash, now);
+        engine.queues.0.push_upgrader(queued.queue, &waiter)?;
+        self.serve();
+        Ok(Entered::Waiting(waiter))
+    }
+}
+
+impl<L: Layout> LockedQueue<'_, L> {
+    /// The owner of another upgrade, if each of the two would wait for the other one to leave. `None` also if the
+    /// detector's search will find that cycle, and choose its victim.
+    fn deadlocked_upgrader(&self, request: &Request) -> Option<u64> {
+        // The search follows no wait for a permit.
+        let is_searched = |request: &Request| {
+            let held = request
+                .upgrade
+                .and_then(|token| self.queue.holders.get(token));
+            let mut modes = held.map(|it| it.mode).into_iter().chain([request.mode]);
+            self.engine.detector.chooses_for(request)
+                && !modes.any(|mode| matches!(mode, Mode::Permit { .. }))
+        };
+        let other = &self.queue.deadlocked_upgrader(request)?.request;
+        (!(is_searched(request) && is_searched(other))).then_some(other.plain.owner)
+    }
+
+    /// Gives a lease of the queue a stronger mode, with a new token, if no other lease is in the way. `None` if
+    /// there is one, or if the key is kept free.
+    fn try_upgrade(
+        &mut self,
+        request: &Request,
+        now: u64,
+    ) -> Option<Result<Acquired, AcquireError>> {
+        let (engine, plain) = (self.engine, &request.plain);
+        let token = request.upgrade?;
+        let lapsed = Some(Err(lapsed(token)));
+        let token = self.queue.holders.current(token);
+        // A lease that was transferred meanwhile keeps its token.
+        let is_own = |it: &&Holder| {
+            it.owner == plain.owner && !(it.was_transferred && request.work.is_some())
+        };
+        let Some(old) = self.queue.holders.get(token).filter(is_own) else {
+            return lapsed;
+        };
+        let tick = self.thread.now;
+        if !old.is_good(request.entry, tick) || !old.may_go_on(request.entry, tick) {
+            return lapsed;
+        }
+        let mode = old.mode.join(request.mode);
+        if self.queue.quarantine.is_some() || self.queue.holders.is_in_the_way(token, mode) {
+            return None;
+        }
+        let deadline = match engine.time.deadline(now, plain.ttl) {
+            Ok(deadline) => deadline,
+            Err(bad) => return Some(Err(plain.refused(Some(bad)))),
+        };
+        let ask = Ask {
+            admitted: true,
+            ..plain.ask(self.hash, deadline, mode)
+        };
+        let issued = match engine.table.issue(self.thread, &ask, false) {
+            Ok(issued) => issued,
+            // The table holds leases of others.
+            Err(Refused::Held(_)) => return None,
+            Err(refused) => {
+                return Some(Err(Denied::refused(
+                    engine,
+                    refused,
+                    engine.capacity.max(),
+                    now,
+                )
+                .into()));
+            }
+        };
+        self.emit_ends();
+        // The table's leases may have ended since the clock was read. It may be too late for this one, too.
+        self.refresh_now();
+        let tick = self.thread.now;
+        let is_in_force =
+            |old: &Holder| old.over(tick).is_none() && old.is_good(request.entry, tick);
+        if !self.queue.holders.get(token).is_some_and(is_in_force) {
+            return lapsed;
+        }
+        let mut holder = self.queue.holders.remove(token)?;
+        if let Some(session) = &holder.session {
+            let mut book = session.book.lock();
+            book.remove_lease(self.key, token);
+            book.add_lease(self.key, issued, self.hash);
+        }
+        let released = Change::of_holder(EventKind::Released, self.key, &holder);
+        let after = |tick, length| engine.time.after(tick, length);
+        let (entry, others) =
+            holder.upgrade(request.entry, (issued, mode, deadline), tick, after)?;
+        self.thread.signal_loss(&others, Loss::Released);
+        if request.work.is_some() {
+            // The transaction may learn its new token only after a term.
+            engine
+                .authority()
+                .record_extension(&engine.name(self.key, issued), plain.ttl);
+        }
+        // The upgraded lease is a new grant, and its time begins now.
+        holder.granted = Some(now);
+        // For the counts, the old lease has ended, and the new one was granted.
+        self.thread.counters.add_end();
+        self.thread.counters.add_grant();
+        self.emit(&released);
+        self.thread.last_end = None;
+        self.emit(&Change::of_holder(EventKind::Granted, self.key, &holder));
+        let acquired = Acquired::queued(&holder, entry);
+        self.queue.holders.insert(holder);
+        self.admit_reentrants(plain.owner, now);
+        Some(Ok(acquired))
+    }
+
+    /// Answers the first of the waiting upgrades that can be answered now.
+    pub(super) fn serve_upgraders(&mut self, now: u64) -> Served {
+        for waiter in self.queue.upgraders.clone() {
+            let Some(answer) = self.try_upgrade(&waiter.request, now) else {
+                continue;
+            };
+            let error = answer.as_ref().err();
+            let want = error.and_then(|error| Shortage::of(error, &waiter.request));
+            if let Some(want) = want.filter(|&want| self.keeps_turn(want)) {
+                return Served::Wants(want);
+            }
+            return Served::Answered(waiter, answer);
+        }
+        Served::No
+    }
+}

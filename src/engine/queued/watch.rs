@@ -1,0 +1,86 @@
+//! Signals that are set when a lease is lost. A watched key has a queue, so that the end of its lease is noticed.
+
+use super::{LockedKey, QueueHandler};
+use crate::queue::{Holder, KeyQueue, Signal};
+use crate::sync::Arc;
+use crate::table::{Layout, Marked, Name, Unrenewed};
+use crate::types::Loss;
+
+impl<L: Layout> QueueHandler<'_, L> {
+    /// Returns a signal that is set when the lease ends. It is set at once if the lease is over.
+    pub(crate) fn signal(self, name: &Name, deadline: u64) -> Arc<Signal> {
+        let signal = Signal::new();
+        self.with_key(name.key, name.hash, |locked| {
+            locked.watch(name, deadline, &signal);
+        });
+        signal
+    }
+
+    /// Has a transfer of the lease set the signal, too.
+    pub(crate) fn watch_transfer(self, name: &Name, signal: &Arc<Signal>) {
+        self.engine.with(self.engine.time.now(), |thread| {
+            let watched = self.change_in_queue(thread, name, |queued| {
+                let watch = |holder: &mut Holder| holder.watch_transfer(signal);
+                Ok(queued.queue.holders.change(name.token, watch))
+            });
+            let loss = match watched {
+                Ok(Some(false)) => Loss::Revoked,
+                Err(Unrenewed::NoMemory) => Loss::Unwatched,
+                _ => return,
+            };
+            thread.wakes.extend(signal.set(loss));
+        });
+    }
+}
+
+impl<L: Layout> LockedKey<'_, L> {
+    fn watch(&mut self, name: &Name, deadline: u64, signal: &Arc<Signal>) {
+        if self.stripe.is_closed() {
+            signal.set(Loss::Closed);
+            return;
+        }
+        self.serve();
+        let tick = self.thread.now;
+        let watch = |queue: &mut KeyQueue| {
+            queue.holders.change(name.token, |holder| {
+                let good = holder.is_good(name.entry, tick);
+                if good {
+                    holder.watch(name.entry, signal);
+                }
+                good
+            })
+        };
+        if let Some(good) = self.stripe.get(self.key).and_then(watch) {
+            if !good {
+                signal.set(Loss::Expired);
+            }
+            return;
+        }
+        let marked = if self.has_queue() {
+            Marked::Yes
+        } else {
+            self.mark()
+        };
+        if marked == Marked::Full {
+            signal.set(Loss::Unwatched);
+            return;
+        }
+        if let Some(queue) = self.stripe.get(self.key) {
+            queue.watch(name.token, signal);
+        }
+        // Checked after the mark is there: a thread that ends the lease later sees the mark, and sets the
+        // signal.
+        if marked == Marked::Free || self.engine.table.validate(self.thread, name).is_err() {
+            let expired = deadline <= self.thread.now;
+            signal.set(if expired {
+                Loss::Expired
+            } else {
+                Loss::Revoked
+            });
+            if let Some(queue) = self.stripe.get(self.key) {
+                queue.unwatch(signal);
+            }
+        }
+        self.serve();
+    }
+}

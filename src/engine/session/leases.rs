@@ -1,0 +1,205 @@
+//! Leases that last as long as a session, while the table holds them.
+//!
+//! Such a lease is granted and released here, without the lock of its key's queue. Everything else is up to the queue:
+//! a thread that has its lock and finds that the key has none calls `take_over_session_lease` first
+//! (`table/session.rs` has the protocol). The session's book knows the lease from its grant to its end, wherever it
+//! stands. So the end of the session finds it.
+//!
+//! Other sessions' leases begin in the queue: those with options, permits, and those of an unfinished `acquire_all`.
+//! So do all leases of a manager that is observed or has a limit on its leases.
+
+use super::SessionHandler;
+use crate::engine::grant::MAX_AT_LEAST;
+use crate::engine::thread_state::ThreadState;
+use crate::engine::ticks::nanos;
+use crate::queue::{Acquired, Entry, Holder, KeyQueue, PlainRequest, Request, SessionCore, Terms};
+use crate::sync::Arc;
+use crate::table::{Contents, Handle, InSession, Layout, Name, SessionLease};
+use crate::types::{Key, Mode};
+
+impl<L: Layout> SessionHandler<'_, L> {
+    /// Grants the request if it is for a lease in a session, and simple. `None` says nothing.
+    pub(in crate::engine) fn grant_request(self, request: &Request) -> Option<Acquired> {
+        let session = request.session.as_ref()?;
+        let permit = matches!(request.mode, Mode::Permit { .. });
+        let plain = request.terms == Terms::default() && request.upgrade.is_none() && !permit;
+        if !plain || request.unguarded {
+            return None;
+        }
+        self.grant(session, &request.plain, request.mode)
+    }
+
+    /// Grants a lease that lasts as long as the session, if the key has no other lease and no queue. `None` if the case
+    /// is not that simple; then nothing has happened.
+    pub(crate) fn grant(
+        self,
+        session: &Arc<SessionCore>,
+        plain: &PlainRequest,
+        mode: Mode,
+    ) -> Option<Acquired> {
+        let now = self.engine.time.now();
+        let mut state = self.engine.take_fast()?;
+        let granted = self.grant_on(&mut state, session, plain, mode, now);
+        // Its leases are most often released by the thread that has acquired them.
+        if state
+            .session
+            .as_ref()
+            .is_none_or(|last| last.id != session.id)
+        {
+            state.session = Some(Arc::clone(session));
+        }
+
+        self.engine.finish(state, now);
+        granted
+    }
+
+    #[inline(always)]
+    fn grant_on(
+        self,
+        thread: &mut ThreadState,
+        session: &SessionCore,
+        plain: &PlainRequest,
+        mode: Mode,
+        now: u64,
+    ) -> Option<Acquired> {
+        // The manager must be able to grant a lease of that length now.
+        let valid = thread.last.is_of(now, plain.ttl) || self.engine.stamp(thread, now, plain.ttl);
+        if !valid || plain.at_least > MAX_AT_LEAST {
+            return None;
+        }
+        let (key, hash) = (plain.key, self.engine.table.hash(plain.key));
+        let mut book = session.book.lock();
+        let until = session.until_if_whole();
+        if book.closed || !self.engine.time.is_before(now, until) {
+            return None;
+        }
+
+        // Under the lock of the book: a thread that ends the session now waits, and then finds the lease there. Nothing
+        // may fail between the grant and the entry.
+        let holder = InSession::new(session.id, book.in_table.next())?;
+        let stamp = thread.last.stamp;
+        let ask = plain.ask(hash, stamp.deadline, mode);
+        let granted = self
+            .engine
+            .table
+            .grant_in_session(thread, &ask, holder, &stamp)?;
+        book.in_table.add(key, granted.token, hash);
+
+        Some(Acquired {
+            handle: granted.handle,
+            token: granted.token,
+            deadline: until,
+        })
+    }
+
+    /// Releases a session's lease that is still in the table. False if the lease is not there, or is over.
+    #[inline]
+    pub(in crate::engine) fn release(
+        self,
+        handle: Handle,
+        (key, token): (Key, u64),
+        now: u64,
+    ) -> bool {
+        let Some(holder) = self.engine.table.session_of(handle, key, token) else {
+            return false;
+        };
+        let Some(mut state) = self.engine.take_fast() else {
+            return false;
+        };
+        let is_last = |last: &Arc<SessionCore>| last.id == holder.session;
+        if !state.session.as_ref().is_some_and(is_last) {
+            state.session = self.engine.sessions.get(holder.session);
+        }
+        let ThreadState { session, local, .. } = &mut *state;
+        let ended = session.as_ref().is_some_and(|session| {
+            let hash = self.engine.table.hash(key);
+            let live = self.engine.time.is_before(now, session.until_if_whole());
+            let ended = live && self.engine.table.end_by_handle(local, handle, key, hash);
+            if ended {
+                session.book.lock().in_table.remove(holder.place, token);
+            }
+            ended
+        });
+        self.engine.finish(state, now);
+        ended
+    }
+
+    /// The deadline of a session's lease that is still in the table. `None` if it is not there, or is over.
+    #[cold]
+    pub(in crate::engine) fn deadline_of(self, handle: Handle, name: &Name) -> Option<u64> {
+        let holder = self.engine.table.session_of(handle, name.key, name.token)?;
+        let until = self.engine.sessions.get(holder.session)?.until();
+        (until > 0 && self.engine.table.is_in_place(handle)).then_some(until)
+    }
+
+    /// A session's lease as the key's queue would hold it. The table still has it.
+    pub(in crate::engine) fn holder_of(
+        self,
+        lease: &SessionLease<L>,
+    ) -> Option<(Arc<SessionCore>, Holder)> {
+        let session = self.engine.sessions.get(lease.holder.session)?;
+
+        let entry = Entry {
+            mode: lease.mode,
+            unguarded: false,
+            ..Entry::plain(u64::MAX)
+        };
+        let granted = self.engine.time.start_of(lease.deadline).as_nanos();
+        let granted = granted.saturating_sub(nanos(session.ttl));
+        let mut holder = Holder::new(lease.token, session.owner, Some(granted), entry);
+        holder.session = Some(Arc::clone(&session));
+        Some((session, holder))
+    }
+
+    /// A queue that holds the session's lease on the key, for a caller that only looks. The caller holds the lock of
+    /// the key's queue, and there is none.
+    pub(in crate::engine) fn as_queue(
+        self,
+        thread: &mut ThreadState,
+        key: Key,
+        hash: u64,
+    ) -> Option<KeyQueue> {
+        let lease = self.engine.table.session_lease(thread, key, hash)?;
+        let mut queue = KeyQueue::default();
+        queue.holders.insert(self.holder_of(&lease)?.1);
+
+        Some(queue)
+    }
+
+    /// Ends a lease together with its session, if the table still holds it. False if it does not, or if there are
+    /// observers: then the queue has to emit its event.
+    pub(super) fn end_in_table(
+        self,
+        thread: &mut ThreadState,
+        session: &Arc<SessionCore>,
+        (key, token): (Key, u64),
+        hash: u64,
+    ) -> bool {
+        if thread.observed {
+            return false;
+        }
+        while let Some(lease) = self.engine.table.session_lease(thread, key, hash)
+            && lease.token == token
+        {
+            if self
+                .engine
+                .table
+                .end_session_lease(thread, &lease, key, hash)
+            {
+                if !session.was_closed() {
+                    self.engine.table.keep_expired(&Contents {
+                        key,
+                        token,
+                        owner: session.owner,
+                        deadline: session.deadline(),
+                        mode: lease.mode.into(),
+                    });
+                    let lag = thread.now.saturating_sub(session.deadline());
+                    thread.counters.add_expired(lag);
+                }
+                return true;
+            }
+        }
+        false
+    }
+}

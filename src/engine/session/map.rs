@@ -1,0 +1,104 @@
+//! The sessions of a manager, by number.
+
+use std::collections::HashMap;
+use std::sync::Weak;
+use std::task::Waker;
+
+use foldhash::fast::RandomState;
+
+use crate::queue::SessionCore;
+use crate::sync::shrink::shrink;
+use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
+use crate::types::Loss;
+
+type Shard = HashMap<u64, Arc<SessionCore>, RandomState>;
+
+/// A power of two. The release of a session's lease locks one of them.
+const SHARDS: usize = 16;
+
+/// The sessions that have not been wound up yet.
+#[derive(Debug)]
+pub(in crate::engine) struct Sessions {
+    shards: [Mutex<Shard>; SHARDS],
+    next_id: AtomicU64,
+}
+
+impl Sessions {
+    pub(in crate::engine) fn new() -> Self {
+        Self {
+            shards: std::array::from_fn(|_| Mutex::new(Shard::default())),
+            next_id: AtomicU64::new(0),
+        }
+    }
+
+    pub(super) fn next_id(&self) -> u64 {
+        self.next_id.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Whether a session was ever opened.
+    #[inline]
+    pub(in crate::engine) fn is_used(&self) -> bool {
+        self.next_id.load(Ordering::Relaxed) != 0
+    }
+
+    fn shard(&self, id: u64) -> &Mutex<Shard> {
+        &self.shards[id as usize % SHARDS]
+    }
+
+    /// Adds a session, unless the manager `is_closed`. So each one is added, and then found by [`close`](Self::close),
+    /// or is not added.
+    pub(super) fn insert(&self, core: &Arc<SessionCore>, is_closed: impl Fn() -> bool) -> bool {
+        let mut shard = self.shard(core.id).lock();
+        if is_closed() {
+            return false;
+        }
+        shard.insert(core.id, Arc::clone(core));
+        true
+    }
+
+    pub(super) fn get(&self, id: u64) -> Option<Arc<SessionCore>> {
+        self.shard(id).lock().get(&id).map(Arc::clone)
+    }
+
+    pub(super) fn remove(&self, id: u64) {
+        // Dropped when the lock is free again.
+        let _removed = self.shard(id).lock().remove(&id);
+    }
+
+    /// All of them, one shard after the other.
+    pub(in crate::engine) fn all(&self) -> Vec<Arc<SessionCore>> {
+        let of_shard =
+            |shard: &Mutex<Shard>| -> Vec<_> { shard.lock().values().map(Arc::clone).collect() };
+        self.shards.iter().flat_map(of_shard).collect()
+    }
+
+    /// Ends all of them, with the manager. The caller wakes the returned wakers.
+    pub(in crate::engine) fn close(&self) -> Vec<Waker> {
+        let of_shard = |shard: &Mutex<Shard>| std::mem::take(&mut *shard.lock());
+        let mut wakes = vec![];
+        for (_, session) in self.shards.iter().flat_map(of_shard) {
+            session.close();
+            let watches = session.book.lock().close();
+            for signal in watches.iter().filter_map(Weak::upgrade) {
+                wakes.extend(signal.set(Loss::Closed));
+            }
+        }
+        wakes
+    }
+
+    pub(in crate::engine) fn trim(&self) {
+        for shard in &self.shards {
+            shrink(&mut shard.lock());
+        }
+    }
+
+    #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+    pub(in crate::engine) fn capacity(&self) -> usize {
+        self.shards.iter().map(|it| it.lock().capacity()).sum()
+    }
+
+    #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+    pub(in crate::engine) fn is_empty(&self) -> bool {
+        self.shards.iter().all(|it| it.lock().is_empty())
+    }
+}

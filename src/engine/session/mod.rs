@@ -1,0 +1,246 @@
+//! Sessions: how they open and end, and how the session of an `acquire_all` is kept alive
+//! (`manager/acquire_all.rs`).
+
+mod leases;
+mod map;
+
+use std::sync::Weak;
+use std::time::Duration;
+
+use scopeguard::{ScopeGuard, guard};
+
+pub(super) use self::map::Sessions;
+use super::thread_state::ThreadState;
+use super::ticks::{BadTtl, nanos};
+use super::{Engine, after_op};
+use crate::error::AcquireError;
+use crate::queue::{PlainRequest, SessionCore};
+use crate::sync::Arc;
+use crate::sync::failpoint::failpoint;
+use crate::table::{Due, Layout};
+use crate::types::{Loss, OwnerId};
+
+/// The least number of ticks for which an `acquire_all` keeps its keys without a poll. Its future is woken
+/// three times in that time, and each needs a tick.
+const MIN_POLL_TICKS: u64 = 3;
+
+/// The operations on sessions and on their leases.
+#[derive(Clone, Copy)]
+pub(crate) struct SessionHandler<'e, L: Layout> {
+    engine: &'e Engine<L>,
+}
+
+impl<'e, L: Layout> SessionHandler<'e, L> {
+    #[inline(always)]
+    pub(super) fn new(engine: &'e Engine<L>) -> Self {
+        Self { engine }
+    }
+
+    /// Opens a session that lasts for `ttl` from now. If it `gathers` keys for an `acquire_all`, it lasts for
+    /// `ttl` after each call of [`keep_gathering`](Self::keep_gathering).
+    pub(crate) fn open(
+        self,
+        owner: OwnerId,
+        ttl: Duration,
+        gathers: bool,
+    ) -> Result<Arc<SessionCore>, AcquireError> {
+        let now = self.engine.time.now();
+        let plain = PlainRequest {
+            key: crate::Key::from_raw(0),
+            owner: owner.0,
+            ttl,
+            at_least: 0,
+        };
+        let deadline = match self.engine.time.deadline(now, ttl) {
+            // Without an authority, its acquisitions wait for one, or are refused each by itself.
+            Err(BadTtl::NoAuthority) if gathers => self.poll_deadline(now, ttl),
+            Ok(deadline) => deadline,
+            Err(bad) => return Err(plain.refused(Some(bad))),
+        };
+        let id = self.engine.sessions.next_id();
+        let core = if gathers {
+            let (until, last) = (self.poll_deadline(now, ttl), self.engine.time.last_tick());
+            SessionCore::gathering(id, owner.0, ttl, until, last)
+        } else {
+            SessionCore::new(id, owner.0, ttl, deadline)
+        };
+        let core = Arc::new(core);
+        if !self
+            .engine
+            .sessions
+            .insert(&core, || self.engine.is_closed())
+        {
+            return Err(AcquireError::Closed);
+        }
+        let untimed = guard(&self.engine.sessions, |sessions| sessions.remove(id));
+        failpoint!("session/opened");
+        let timed = self.engine.with(now, |thread| {
+            let mut book = core.book.lock();
+            let timer = self.engine.table.timer(thread, Due::Session(id), deadline);
+            if let Some((cell, word)) = timer {
+                book.timer = Some(cell);
+                self.engine.schedule(cell, word, deadline);
+            }
+            timer.is_some()
+        });
+        ScopeGuard::into_inner(untimed);
+        if timed {
+            if !gathers {
+                self.engine.authority().extend_session(&core, now, ttl);
+            }
+            return Ok(core);
+        }
+        self.close(&core);
+        let capacity = self.engine.capacity.max();
+        Err(AcquireError::CapacityExceeded { capacity })
+    }
+
+    /// Ends a session. False if it was over before.
+    pub(crate) fn close(self, core: &Arc<SessionCore>) -> bool {
+        self.end(core, false)
+    }
+
+    /// The same. If the session has `failed`, it ends uncleanly, as if it had expired.
+    pub(crate) fn end(self, core: &Arc<SessionCore>, failed: bool) -> bool {
+        let now = self.engine.time.now();
+        self.engine.with(now, |thread| {
+            let closed = !core.is_over(thread.now)
+                && if failed {
+                    core.fail(thread.now)
+                } else {
+                    core.close()
+                };
+            self.wind_up(thread, core);
+            closed
+        })
+    }
+
+    /// Ends the session of each `acquire_all` that has some of its keys, and waits for others. (One that is granted its
+    /// last key at this moment stays.)
+    pub(super) fn close_gathering(self) {
+        for core in self.engine.sessions.all() {
+            let holds = core.book.lock().leases() > 0;
+            if holds && core.close_gathering() {
+                self.engine
+                    .with(self.engine.time.now(), |thread| self.wind_up(thread, &core));
+            }
+        }
+    }
+
+    /// Called when the future of an `acquire_all` is polled: it keeps its keys for another TTL. False if it
+    /// has lost them.
+    pub(crate) fn keep_gathering(self, core: &SessionCore) -> bool {
+        let now = self.engine.time.now();
+        let until = self.poll_deadline(now, core.ttl);
+        core.keep_alive(self.engine.time.tick_of(now), until)
+            .is_some()
+    }
+
+    /// The tick until which an `acquire_all` keeps its keys, if it was polled at the clock reading `now`. An
+    /// authority matters only for the last grant, so its limit does not count here.
+    fn poll_deadline(self, now: u64, ttl: Duration) -> u64 {
+        let last = self.engine.time.last_tick();
+        let until = self.engine.time.resumed(now, nanos(ttl)).unwrap_or(last);
+        until
+            .max(self.engine.time.tick_of(now) + MIN_POLL_TICKS)
+            .min(last)
+    }
+
+    /// Called when the session's timer has fired.
+    pub(super) fn timer_fired(self, thread: &mut ThreadState, id: u64) {
+        let Some(core) = self.engine.sessions.get(id) else {
+            return;
+        };
+        if core.is_over(thread.now) {
+            self.wind_up(thread, &core);
+            return;
+        }
+        if core.gathers() {
+            let waiters = core.book.lock().waiters.clone();
+            for waiter in waiters.iter().filter_map(Weak::upgrade) {
+                thread.wakes.extend(waiter.ask());
+                // The acquisition may be dropped meanwhile. Then this is the last reference to its waiter,
+                // which drops a waker and so must be kept until no lock is held.
+                thread.waiters.push(waiter);
+            }
+        }
+        self.set_timer(&core);
+    }
+
+    /// Sets the session's timer, if it still has one: to its deadline, or to the tick at which the future of
+    /// an `acquire_all` is woken next.
+    pub(crate) fn set_timer(self, core: &SessionCore) {
+        let book = core.book.lock();
+        if let Some(timer) = book.timer {
+            // Set even if the session is over: the thread that has found it over may leave the rest to the
+            // timer.
+            let due = if core.gathers() {
+                let now = self.engine.time.tick_of(self.engine.time.now());
+                let until = core.until().max(now + 1);
+                self.engine.time.part(now, core.ttl, 3).min(until)
+            } else {
+                core.deadline()
+            };
+            let word = self.engine.table.set_timer(timer, due);
+            self.engine.schedule(timer, word, due);
+        }
+    }
+
+    /// Frees what a session has held, and refuses the acquisitions that wait in it. The session is over.
+    fn wind_up(self, thread: &mut ThreadState, core: &Arc<SessionCore>) {
+        let (mut held, mut waiters, mut watches) = {
+            let mut book = core.book.lock();
+            // A session that is closed while it opens gets its timer afterwards.
+            if book.closed && book.is_empty() && book.timer.is_none() {
+                return;
+            }
+            book.closed = true;
+            if let Some(timer) = book.timer.take() {
+                self.engine.table.stop_timer(thread, timer);
+            }
+            (
+                book.take_leases(),
+                std::mem::take(&mut book.waiters),
+                std::mem::take(&mut book.watches),
+            )
+        };
+        let mut left = guard(
+            (&mut *thread, &mut held, &mut waiters, &mut watches),
+            |(thread, held, waiters, watches)| {
+                let mut book = core.book.lock();
+                book.return_leases(held.drain(..));
+                book.waiters.append(waiters);
+                book.watches.append(watches);
+                thread.due.push(Due::Session(core.id));
+            },
+        );
+        let (thread, held, waiters, watches) = &mut *left;
+        let queues = self.engine.queues();
+        failpoint!("session/over");
+        while let Some(waiter) = waiters.last() {
+            if let Some(waiter) = waiter.upgrade() {
+                // Kept for the same reason as in `timer_fired`.
+                thread.waiters.push(Arc::clone(&waiter));
+                queues
+                    .lock(thread, waiter.key(), waiter.hash)
+                    .end_session_waiter(&waiter);
+            }
+            waiters.pop();
+        }
+        while let Some(&((key, token), hash)) = held.last() {
+            if !self.end_in_table(thread, core, (key, token), hash) {
+                queues.lock(thread, key, hash).end_session_lease(token);
+                after_op::between_keys(self.engine, thread);
+            }
+            held.pop();
+        }
+        for signal in watches.drain(..) {
+            let signal = signal.upgrade();
+            thread
+                .wakes
+                .extend(signal.and_then(|signal| signal.set(Loss::SessionOver)));
+        }
+        ScopeGuard::into_inner(left);
+        self.engine.sessions.remove(core.id);
+    }
+}
