@@ -52,8 +52,12 @@ impl BootClock {
         /// Shared by all clocks, so that their readings can be compared.
         static ORIGIN: OnceLock<Option<Duration>> = OnceLock::new();
         let origin = *ORIGIN.get_or_init(|| {
-            let now = Duration::from_nanos(SystemClock::new().now().as_nanos());
-            Some(since_boot()?.saturating_sub(now))
+            let measure = |_| {
+                let now = Duration::from_nanos(SystemClock::new().now().as_nanos());
+                Some(since_boot()?.saturating_sub(now))
+            };
+            // A pause between the two readings makes the difference too large.
+            (0..4).filter_map(measure).min()
         });
         Some(Self {
             origin: origin?,
