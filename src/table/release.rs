@@ -50,7 +50,10 @@ impl<L: Layout> Table<L> {
         Self::release_by_grant_word(local, handle, token, cell)
     }
 
-    /// Releases by key and token, if the lease is the first of its bucket and its deadline `is_live`.
+    /// Releases by key and token, if the lease is the first of its bucket and its deadline `is_live`. May leave chores.
+    ///
+    /// This is a kill (rule 4), not rule G. The lease's guard may still exist, and renews by the state alone: the state
+    /// has to change before the key is free.
     #[inline(always)]
     pub(crate) fn release_by_key_fast(
         &self,
@@ -61,12 +64,13 @@ impl<L: Layout> Table<L> {
         let Some(spotted) = self.spot(&local.array, (name.key, name.hash), 1) else {
             return false;
         };
-        let (head, cell, state) = (spotted.word.head(), spotted.cell, spotted.state);
-        let (token, link) = (cell.token(), cell.link());
-        let simple = head.has_hint() && token == name.token && spotted.stands();
-        simple
-            && is_live(state.deadline(link.era()))
-            && Self::release_by_grant_word(local, Handle::new(name.hash, head, state), token, cell)
+        let (found, state) = ((spotted.word.cell(), spotted.cell), spotted.state);
+        let lease = spotted.cell.contents(state);
+        // Publishes the end. If a renewal, a freeze or another end comes first, this fails, and `release_by_key` decides.
+        lease.token == name.token
+            && spotted.stands()
+            && is_live(lease.deadline)
+            && self.kill_seen(local, name.hash, found, state, &lease, KILLED_RELEASED)
     }
 
     /// One CAS from the word that the grant published to the same version with the chain behind the cell.

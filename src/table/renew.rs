@@ -10,7 +10,8 @@
 //!
 //! The CAS does not decide against a release that unlinks the cell: the state says `HELD` until that thread stores `DEAD`.
 //! A renewal by key finds the cell gone. One by handle does not load the bucket, so it succeeds in between, although the
-//! key may have been granted again. A guard's own release can't meet it; `release_by_key_fast` can.
+//! key may have been granted again. So only the guard releases in that way, and gives up its handle by it. Every other
+//! end is a kill.
 //!
 //! A renewal needs no ordering against the wheel: the deadline only moves later, and the wheel reads it at its look.
 
@@ -155,7 +156,8 @@ impl<L: Layout> Table<L> {
         name: &Name,
         deadline: u64,
     ) -> Result<(u64, Handle), Unrenewed> {
-        let mut moved = false;
+        // The cell and its life when this call first asked for a rebuild.
+        let mut asked_in = None;
         loop {
             let found = match self.find_named(local, name) {
                 Ok(found) => found,
@@ -191,9 +193,14 @@ impl<L: Layout> Table<L> {
                 }
                 Some(_) => {}
                 // Rule H. The deadline is beyond the cell's era. A rebuild copies the lease to a cell of a
-                // later one. If that is not enough, the deadline is out of all bounds.
-                None if !moved && self.shed_dead(local, name.hash) => moved = true,
-                None => return Err(Unrenewed::NoMemory),
+                // later one. A rebuild may lose to another change of the bucket, so it is repeated until the lease has
+                // moved. If that is not enough, the deadline is out of all bounds.
+                None => {
+                    let here = (found.cell, found.state.life());
+                    if *asked_in.get_or_insert(here) != here || !self.shed_dead(local, name.hash) {
+                        return Err(Unrenewed::NoMemory);
+                    }
+                }
             }
         }
     }

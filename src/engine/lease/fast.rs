@@ -51,14 +51,12 @@ impl<L: Layout> Engine<L> {
     #[inline(always)]
     pub(crate) fn release_by_key_fast(&self, name: &Name, now: u64) -> bool {
         let is_live = |deadline| self.time.is_before(now, deadline);
-        self.with_fast(
-            #[inline(always)]
-            |thread| {
-                let released = self.table.release_by_key_fast(thread, name, is_live);
-                released.then_some(())
-            },
-        )
-        .is_some()
+        let Some(mut state) = self.take_fast() else {
+            return false;
+        };
+        let released = self.table.release_by_key_fast(&mut state, name, is_live);
+        self.finish(state, now);
+        released
     }
 
     /// The lease of the key that is live at the clock reading `now`, if it is found simply. If this returns

@@ -23,6 +23,51 @@ fn a_renewal_and_a_theft_never_both_succeed() {
     });
 }
 
+/// A release by token against the lease's guard, which lives on. Once the key has been granted again, the guard can't
+/// renew its lease (I1, I5).
+///
+/// Fails if a release by token unlinks the cell without killing the state first.
+#[test]
+fn a_guard_renews_nothing_once_its_lease_was_released_by_token_and_granted_again() {
+    explore(5, "ByKey", || {
+        let table = table(1);
+        let mut a = Hand::new(&table, Path::ByKey, 0);
+        let mut guard = Hand::new(&table, Path::Fast, 0);
+        let held = guard.lease(1, 10);
+        let other = spawn(guard, move |guard| {
+            let granted = guard.grant(1, 20).is_ok();
+            assert!(!(granted && guard.renew(&held, 30).is_ok()), "two holders");
+            granted
+        });
+        assert_eq!(a.release(&held), Ok(()));
+        let (granted, mut guard) = other.join().unwrap();
+        assert_eq!(
+            settle(&mut [&mut a, &mut guard]),
+            totals(granted.into(), 0, 0)
+        );
+    });
+}
+
+/// A renewal into the next era against a grant of another key in the bucket, which may beat the rebuild (rule H).
+///
+/// Fails if the renewal gives up after a rebuild that has not taken place.
+#[test]
+fn a_renewal_into_the_next_era_succeeds_beside_a_grant() {
+    model(2, |path| {
+        let table = table(1);
+        let era = 1 << Wide::ERA_SHIFT;
+        let (mut a, b) = (Hand::new(&table, path, 0), Hand::new(&table, path, 0));
+        let [own, neighbour] = keys_of(&table, 0);
+        let held = a.lease(own, 10);
+        let (_, held) = a.renew(&held, 2 * era - 1).expect("within its era");
+        let other = spawn(b, move |b| b.lease(neighbour, 10));
+        let renewed = a.renew(&held, 2 * era + 1).map(|(deadline, _)| deadline);
+        assert_eq!(renewed, Ok(2 * era + 1));
+        let (_, mut b) = other.join().unwrap();
+        assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
+    });
+}
+
 /// Two renewals on clocks a tick apart: once one has been told that the lease is over, no other
 /// succeeds (I5).
 ///
