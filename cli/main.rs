@@ -23,12 +23,6 @@ mod stress;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-/// Counts the allocated bytes, which `stress --soak` and `stress --spike` judge. The resident set also shows the habits
-/// of the allocator.
-#[cfg(feature = "cli")]
-#[global_allocator]
-static HEAP: cap::Cap<std::alloc::System> = cap::Cap::new(std::alloc::System, usize::MAX);
-
 fn main() -> ExitCode {
     match run() {
         Ok(true) => ExitCode::SUCCESS,

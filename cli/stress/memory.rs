@@ -2,6 +2,11 @@
 
 use std::fs;
 
+/// Counts the allocated bytes, which `stress --soak` and `stress --spike` judge. The resident set also shows the habits
+/// of the allocator.
+#[global_allocator]
+static HEAP: cap::Cap<std::alloc::System> = cap::Cap::new(std::alloc::System, usize::MAX);
+
 /// A reading of this process's resident memory, in bytes.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Memory {
@@ -19,7 +24,7 @@ impl Memory {
 
     /// The bytes that the program has allocated and not freed.
     pub(super) fn allocated() -> u64 {
-        crate::HEAP.allocated() as u64
+        HEAP.allocated() as u64
     }
 
     fn parse(status: &str) -> Option<Self> {
