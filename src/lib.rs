@@ -66,14 +66,12 @@ pub mod internals {
     pub use crate::wheel::internals::Timers;
 }
 
-/// A page of the documentation as a module. The links come first, since the first definition of a name counts. The plots
-/// of the repository are not in the package, so their places are hidden.
+/// A page of the documentation as a module. The links come first, since the first definition of a name counts.
 #[cfg(doc)]
 macro_rules! page {
     ($name:ident, $file:literal) => {
         #[doc = include_str!("../docs/links.md")]
         #[doc = include_str!($file)]
-        #[doc = "\n<style>img[src*='/plots/'] { display: none }</style>"]
         pub mod $name {}
     };
 }
