@@ -121,6 +121,27 @@ pub(crate) struct Options {
     pub(crate) origin: Origin,
 }
 
+#[cfg(all(test, not(tenure_loom)))]
+impl Options {
+    /// With a fixed seed, and without limits.
+    fn plain(time: Timeline, buckets: usize) -> Self {
+        Self {
+            seed: HashSeed::new(3),
+            time,
+            buckets,
+            max_leases: None,
+            max_waiters_per_key: usize::MAX,
+            max_waiters: usize::MAX,
+            deadlock_depth: 0,
+            deadlock_victim: Victim::default(),
+            introspection: false,
+            keep_expired: false,
+            max_raise: u64::MAX,
+            origin: Origin::default(),
+        }
+    }
+}
+
 impl<L: Layout> Engine<L> {
     /// `None` if there is no memory for the table.
     pub(crate) fn new(options: Options) -> Option<Arc<Self>> {

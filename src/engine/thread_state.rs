@@ -33,7 +33,7 @@ pub(crate) trait StateOwner: Debug + Send + Sync {
     fn id(&self) -> u64;
     /// The table's part of a new thread state.
     fn open(&self) -> Local;
-    /// Does what an operation that was cut off has left to do, as far as possible.
+    /// Does what an operation that was interrupted has left to do, as far as possible.
     fn wind_up(&self, state: &mut ThreadState);
     /// Takes back the cells and the counters of a state that is dropped.
     fn close(&self, state: &mut ThreadState);
@@ -116,7 +116,7 @@ impl Drop for ThreadState {
             return;
         };
         if thread::panicking() {
-            // An operation was cut off by a panic. What it has left to do is done now. A second panic on the
+            // An operation was interrupted by a panic. What it has left to do is done now. A second panic on the
             // way out would end the process, so it is caught.
             let _ = catch_unwind(AssertUnwindSafe(|| engine.wind_up(self)));
         } else {

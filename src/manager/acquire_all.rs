@@ -84,8 +84,8 @@ impl LockManager {
     /// use tenure::LockManager;
     ///
     /// let locks = LockManager::new();
-    /// let (ttl, patience) = (Duration::from_secs(10), Duration::from_secs(1));
-    /// let both = locks.acquire_all(["from", "to"], 1, ttl).wait_timeout(patience)?;
+    /// let (ttl, timeout) = (Duration::from_secs(10), Duration::from_secs(1));
+    /// let both = locks.acquire_all(["from", "to"], 1, ttl).wait_timeout(timeout)?;
     /// assert_eq!(both.tokens().len(), 2);
     /// both.release()?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())

@@ -56,7 +56,7 @@ impl LockManager {
         }
     }
 
-    /// Runs one step of the reservation: asks for authority for up to `patience`, keeps it alive,
+    /// Runs one step of the reservation: asks for authority for up to `timeout`, keeps it alive,
     /// and reserves blocks of tokens.
     ///
     /// Returns the time after which to call it again, or `None` if there is nothing to do before a
@@ -69,8 +69,8 @@ impl LockManager {
         clippy::must_use_candidate,
         reason = "a caller may have a schedule of its own"
     )]
-    pub fn tend_reservation(&self, patience: Duration) -> Option<Duration> {
-        let next = tend(&self.engine, patience).unwrap_or_else(|panic| resume_unwind(panic));
+    pub fn tend_reservation(&self, timeout: Duration) -> Option<Duration> {
+        let next = tend(&self.engine, timeout).unwrap_or_else(|panic| resume_unwind(panic));
         // If there is a thread as well, the time that it waits for may have changed.
         self.engine.authority.wake();
         next

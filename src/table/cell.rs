@@ -236,7 +236,7 @@ pub(crate) struct Link(pub(super) u64);
 const PERMIT_BITS: u32 = 6;
 pub(super) const PERMITS_SHIFT: u32 = u64::BITS - PERMIT_BITS;
 
-/// The table holds permits of keys that have so many at the most. It has to fit into a cell's link, and into a
+/// The table holds permits of keys that have at most so many. It has to fit into a cell's link, and into a
 /// handle beside the bits of the hash that choose a bucket.
 const MOST_PERMITS: u32 = (1 << PERMIT_BITS) - 1;
 

@@ -32,7 +32,7 @@ use crate::sync::process::Process;
 use crate::sync::wake::{has_postponed, wake_before_blocking};
 
 /// How long a campaign waits. Closing a manager may have to wait as long.
-const PATIENCE: Duration = Duration::from_millis(250);
+const CAMPAIGN_TIMEOUT: Duration = Duration::from_millis(250);
 /// How soon a campaign is tried again that has found another manager with the authority.
 const RETRY_HELD: Duration = Duration::from_millis(50);
 /// How soon a call that failed is tried again.
@@ -95,16 +95,16 @@ impl Keeper {
         }
     }
 
-    /// Does what is due, and waits for the authority for `patience` at most. Returns how soon it has to be
+    /// Does what is due, and waits for the authority for up to `timeout`. Returns how soon it has to be
     /// called again; `None` if only when the thread is woken.
-    fn tend(&mut self, engine: &Engine, patience: Duration) -> Option<Duration> {
+    fn tend(&mut self, engine: &Engine, timeout: Duration) -> Option<Duration> {
         self.resumes = std::mem::take(&mut self.paused);
         if engine.authority.is_resigning() {
             return self.resign(engine);
         }
         let tended = match self.state {
             KeeperState::Resigned => return None,
-            KeeperState::Without => self.campaign(engine, patience),
+            KeeperState::Without => self.campaign(engine, timeout),
             KeeperState::With { term, open } => self.keep(engine, term, open),
         };
         let next = match tended {
@@ -132,9 +132,9 @@ impl Keeper {
     fn campaign(
         &mut self,
         engine: &Engine,
-        patience: Duration,
+        timeout: Duration,
     ) -> Result<Option<Duration>, ReservationError> {
-        self.backend.campaign(patience)?;
+        self.backend.campaign(timeout)?;
         let asked = self.ask_term(engine);
         if asked.is_err() {
             // The backend has granted the authority, but did not say for how long. Nothing was granted under
@@ -423,7 +423,7 @@ fn keep(engine: &Engine) {
 pub(crate) fn step(engine: &Engine) -> Option<Duration> {
     let began = Instant::now();
     engine.authority.start_step();
-    let tended = tend(engine, PATIENCE);
+    let tended = tend(engine, CAMPAIGN_TIMEOUT);
     // If this runs within a waker, the step has only noted which tasks to wake.
     wake_before_blocking();
     match tended {
@@ -441,7 +441,7 @@ pub(crate) fn step(engine: &Engine) -> Option<Duration> {
 
 /// Runs a step of the keeper, and wakes the tasks that it has news for. Returns how soon to call this again;
 /// `None` if only when the keeper's thread is woken. The error is a panic of the backend.
-pub(crate) fn tend(engine: &Engine, patience: Duration) -> thread::Result<Option<Duration>> {
+pub(crate) fn tend(engine: &Engine, timeout: Duration) -> thread::Result<Option<Duration>> {
     loop {
         let Some(mut tending) = engine.authority.tend() else {
             return Ok(Some(Duration::ZERO));
@@ -452,7 +452,7 @@ pub(crate) fn tend(engine: &Engine, patience: Duration) -> thread::Result<Option
         // Caught here, so that the wakers do not run while the thread panics: a guard that they drop would end
         // uncleanly.
         let next = panic::catch_unwind(AssertUnwindSafe(|| {
-            let next = keeper.tend(engine, patience);
+            let next = keeper.tend(engine, timeout);
             engine.authority().serve_waiters();
             next
         }));
@@ -519,7 +519,7 @@ mod tests {
         }
     }
 
-    /// A thread reads the clock while its lease is live, and then stands still. Meanwhile the authority is
+    /// A thread reads the clock while its lease is live, and then is paused. Meanwhile the authority is
     /// lost and won again, and no operation touches the lease. The thread must not renew the lease then:
     /// another owner may have been granted the key (I5).
     #[test]

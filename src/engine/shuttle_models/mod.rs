@@ -90,8 +90,7 @@ use crate::engine::driver::Driver;
 use crate::engine::ticks::Timeline;
 use crate::error::AcquireError;
 use crate::sync::Arc;
-use crate::table::Origin;
-use crate::types::{HashSeed, Key};
+use crate::types::Key;
 use crate::{Acquire, Clock, FencingToken, Lease, LockManager, ManualClock, Timestamp};
 
 const TICK: Duration = Duration::from_millis(1);
@@ -211,18 +210,8 @@ impl World {
             LONG,
         );
         let options = Options {
-            seed: HashSeed::new(3),
-            time,
-            buckets,
             max_leases,
-            max_waiters_per_key: usize::MAX,
-            max_waiters: usize::MAX,
-            deadlock_depth: 0,
-            deadlock_victim: crate::Victim::default(),
-            introspection: false,
-            keep_expired: false,
-            max_raise: u64::MAX,
-            origin: Origin::default(),
+            ..Options::plain(time, buckets)
         };
         let engine = Engine::new(options).expect("memory");
         let driver = drives.then(|| Driver::spawn(&engine, "driver".to_owned()).expect("a thread"));

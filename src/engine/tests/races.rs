@@ -12,8 +12,8 @@ use crate::engine::{Denied, Engine, Entered, Options};
 use crate::error::AcquireError;
 use crate::queue::{Holder, PlainRequest, Request};
 use crate::reservation::{Memory, Reservation};
-use crate::table::{Ended, Narrow, Origin, Unrenewed, Wide};
-use crate::types::{HashSeed, Mode};
+use crate::table::{Ended, Narrow, Unrenewed, Wide};
+use crate::types::Mode;
 use crate::{Key, LockManager, ManualClock};
 
 const MS: Duration = Duration::from_millis(1);
@@ -25,21 +25,7 @@ fn engine(clock: &ManualClock) -> Arc<Engine<Wide>> {
         Duration::from_nanos(1),
         Duration::from_secs(1000),
     );
-    Engine::new(Options {
-        seed: HashSeed::new(3),
-        time,
-        buckets: 64,
-        max_leases: None,
-        max_waiters_per_key: usize::MAX,
-        max_waiters: usize::MAX,
-        deadlock_depth: 0,
-        deadlock_victim: crate::Victim::default(),
-        introspection: false,
-        keep_expired: false,
-        max_raise: u64::MAX,
-        origin: Origin::default(),
-    })
-    .expect("memory")
+    Engine::new(Options::plain(time, 64)).expect("memory")
 }
 
 /// While the engine is observed, the wheel does not end an expired lease itself. It leaves that to the thread
@@ -105,18 +91,8 @@ fn narrow(clock: &ManualClock, max_leases: Option<usize>) -> Arc<Engine<Narrow>>
         Duration::from_millis(500),
     );
     Engine::new(Options {
-        seed: HashSeed::new(3),
-        time,
-        buckets: 64,
         max_leases,
-        max_waiters_per_key: usize::MAX,
-        max_waiters: usize::MAX,
-        deadlock_depth: 0,
-        deadlock_victim: crate::Victim::default(),
-        introspection: false,
-        keep_expired: false,
-        max_raise: u64::MAX,
-        origin: Origin::default(),
+        ..Options::plain(time, 64)
     })
     .expect("memory")
 }

@@ -9,8 +9,7 @@ use crate::engine::ticks::Timeline;
 use crate::engine::{Engine, Entered, Options};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, PlainRequest};
-use crate::table::{Name, Narrow, Origin};
-use crate::types::HashSeed;
+use crate::table::{Name, Narrow};
 use crate::{Key, ManualClock};
 
 const TICK: u64 = 1_000_000;
@@ -29,21 +28,7 @@ fn engine(clock: &ManualClock) -> Arc<Engine<Narrow>> {
         Duration::from_nanos(1),
         Duration::from_secs(10),
     );
-    Engine::new(Options {
-        seed: HashSeed::new(3),
-        time,
-        buckets: 2,
-        max_leases: None,
-        max_waiters_per_key: usize::MAX,
-        max_waiters: usize::MAX,
-        deadlock_depth: 0,
-        deadlock_victim: crate::Victim::default(),
-        introspection: false,
-        keep_expired: false,
-        max_raise: u64::MAX,
-        origin: Origin::default(),
-    })
-    .expect("memory")
+    Engine::new(Options::plain(time, 2)).expect("memory")
 }
 
 fn next(random: &mut u64) -> u64 {

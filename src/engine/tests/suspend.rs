@@ -10,7 +10,7 @@ use crate::{AcquireError, CoarseClock, LockManager};
 const DAY: Duration = Duration::from_secs(24 * 3600);
 const TTL: Duration = Duration::from_secs(3600);
 /// In real time: long enough for any scheduler, and reached only if the test fails.
-const PATIENCE: Duration = Duration::from_secs(30);
+const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// An authority that is always won, and lasts for a day.
 #[derive(Default)]
@@ -56,7 +56,7 @@ fn a_thread_that_goes_on_granting_after_a_suspend_is_stopped_by_the_next_tick_of
                 Ok(lease) => drop(lease),
                 Err(refused) => break refused,
             }
-            assert!(woken.elapsed() < PATIENCE, "it never knew");
+            assert!(woken.elapsed() < TIMEOUT, "it never knew");
         };
         windows.push(woken.elapsed());
         assert_eq!(refused, AcquireError::AuthorityLost);
@@ -71,11 +71,11 @@ fn after_a_suspend_holders_are_told_and_the_manager_campaigns_long_before_its_ti
     let (locks, boot) = manager(true);
     let lease = locks.try_acquire("a", 1, TTL).unwrap();
     boot.suspend(2 * DAY);
-    let told = lease.lost().wait_timeout(PATIENCE);
+    let told = lease.lost().wait_timeout(TIMEOUT);
     assert!(told.is_some(), "not told");
     let woken = Instant::now();
     while locks.standing().unwrap().terms < 2 {
-        assert!(woken.elapsed() < PATIENCE, "it does not campaign");
+        assert!(woken.elapsed() < TIMEOUT, "it does not campaign");
         std::thread::sleep(Duration::from_millis(5));
     }
     let again = locks.try_acquire("a", 1, TTL).unwrap();

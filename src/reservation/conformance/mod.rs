@@ -31,7 +31,7 @@
 //! | [`after_a_loss_nothing_is_handed_out`] | until the next campaign, even if the shard has no holder then | elected, real time |
 //! | [`the_last_token_is_the_end`] | `Exhausted`, and nothing handed out; fewer tokens can still be had | all; last, since it uses the shard up |
 //!
-//! The backend's own tests have to cover a full disk, a killed server and a network that is cut off: these checks can't
+//! The backend's own tests have to cover a full disk, a killed server and a network partition: these checks can't
 //! cause them.
 //!
 //! All checks hold in real time on a busy machine: a slow answer is no failure, except where a limit says so

@@ -1,4 +1,4 @@
-/* A shard that moves between the nodes of a cluster (cli/serve/cluster.rs): N nodes, one name of a lock, OPENINGS openings
+/* A shard that moves between the nodes of a cluster (src/server/cluster/member.rs): N nodes, one name of a lock, OPENINGS openings
  * of the shard, LOCKS locks of that name, one after the other.
  *
  * What is checked: a node that opens a shard has the lock that a client holds, and no other, so nobody is granted a lock

@@ -1,4 +1,4 @@
-/* A transaction of the lock server (cli/serve/commands/transaction.rs, cli/serve/durable.rs) against an expiry, another
+/* A transaction of the lock server (src/server/command/transaction.rs) against an expiry, another
  * client, a snapshot and a crash. The transaction watches a lock, renews it, and sets two names without a TTL.
  *
  * Each switch leaves out one step, and has to fail:
