@@ -196,11 +196,11 @@ fn many_managers_come_and_go() {
     assert!(gone, "a driver is left over");
 }
 
-/// Case 20 of the reported faults: a wall-clock jump expires locks or makes them immortal. The clocks
+/// A wall-clock jump must neither expire locks nor make them immortal. The clocks
 /// that the crate offers never go back and keep pace with `Instant`, which no change of the wall clock
 /// moves. A coarse clock may lag by its resolution, and by what the scheduler adds to it.
 #[test]
-fn case_20_the_clocks_keep_pace_with_the_monotonic_clock() {
+fn the_clocks_keep_pace_with_the_monotonic_clock() {
     let _alone = alone();
     let clocks: [Box<dyn Clock>; 3] = [
         Box::new(SystemClock::new()),

@@ -1,4 +1,4 @@
-//! Case 16: holding something that the manager gave out deadlocks later calls.
+//! No call deadlocks while the caller holds something that the manager gave out.
 
 use std::sync::mpsc;
 use std::time::Duration;
@@ -63,7 +63,7 @@ fn every_call(manager: &LockManager, key: u64) {
 /// With a guard in hand, every call works on its key and on others, so many of them that the table
 /// grows and shrinks under it.
 #[test]
-fn case_16_every_call_works_while_leases_are_held() {
+fn every_call_works_while_leases_are_held() {
     within_a_minute(|| {
         let (manager, _clock) = manual();
         let lease = manager
@@ -89,7 +89,7 @@ fn case_16_every_call_works_while_leases_are_held() {
 /// In the middle of a walk every call works, and the walk goes on: what was live throughout is seen
 /// exactly once, although the table doubles several times on the way.
 #[test]
-fn case_16_every_call_works_in_the_middle_of_a_walk() {
+fn every_call_works_in_the_middle_of_a_walk() {
     within_a_minute(|| {
         let (manager, _clock) = manual();
         for key in 0..300_u64 {
@@ -120,7 +120,7 @@ fn case_16_every_call_works_in_the_middle_of_a_walk() {
 
 /// A walk can end what it finds.
 #[test]
-fn case_16_a_walk_can_release_what_it_finds() {
+fn a_walk_can_release_what_it_finds() {
     within_a_minute(|| {
         let (manager, _clock) = manual();
         for key in 0..5_000_u64 {
@@ -153,7 +153,7 @@ impl ToKey for Meddling<'_> {
 
 /// No call runs the user's conversion of a key under a lock, or half-way through a step (I10).
 #[test]
-fn case_16_a_key_may_call_the_manager_while_it_is_converted() {
+fn a_key_may_call_the_manager_while_it_is_converted() {
     within_a_minute(|| {
         let (manager, _clock) = manual();
         let lease = manager

@@ -1,4 +1,4 @@
-//! Case 19: delays of one revolution of a wheel or more drift, or fire early.
+//! Delays of one revolution of a wheel or more neither drift nor fire early.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -57,7 +57,7 @@ fn check(manager: &LockManager, deadlines: &BTreeMap<Key, Timestamp>) {
 
 /// One by one, to just before each deadline and then to it.
 #[test]
-fn case_19_each_ttl_around_a_revolution_ends_at_its_deadline_and_not_before() {
+fn each_ttl_around_a_revolution_ends_at_its_deadline_and_not_before() {
     for start in [0, 1, 999_999, 63_000_000, 4_095_500_000, 1 << 50] {
         let (manager, clock) = manual();
         clock.set(Timestamp::from_nanos(start));
@@ -86,7 +86,7 @@ fn case_19_each_ttl_around_a_revolution_ends_at_its_deadline_and_not_before() {
 
 /// With clock jumps of every size, from a part of a tick to many revolutions.
 #[test]
-fn case_19_random_clock_jumps_end_nothing_early_and_nothing_late() {
+fn random_clock_jumps_end_nothing_early_and_nothing_late() {
     for seed in 1..=if cfg!(debug_assertions) { 12 } else { 100 } {
         let (manager, clock) = manual();
         let mut jumps = Jumps(seed);
@@ -104,7 +104,7 @@ fn case_19_random_clock_jumps_end_nothing_early_and_nothing_late() {
 
 /// Renewed again and again, a lease goes round the wheel many times and ends once, on time.
 #[test]
-fn case_19_a_lease_renewed_through_many_revolutions_ends_at_its_last_deadline() {
+fn a_lease_renewed_through_many_revolutions_ends_at_its_last_deadline() {
     for (ttl, step) in [
         (10, 9),
         (64, 63),
@@ -138,7 +138,7 @@ fn case_19_a_lease_renewed_through_many_revolutions_ends_at_its_last_deadline() 
 /// woken for nothing: for each lease at its deadline, twice before to move it to a finer level of the
 /// wheel, and the same again for each million ticks, when what lies beyond all levels is looked at.
 #[test]
-fn case_19_driven_by_its_wake_ups_alone_the_wheel_is_on_time() {
+fn driven_by_its_wake_ups_alone_the_wheel_is_on_time() {
     const LONGEST: u64 = 1 << 23;
     let (manager, clock) = manual();
     let mut deadlines = take_all(&manager);

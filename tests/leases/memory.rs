@@ -10,20 +10,20 @@ use tenure::{Lease, LockManager, ManualClock};
 
 use super::{Gate, manual, ms};
 
-const CASE_14: &str = "memory::case_14_idle_keys_cost_nothing_and_their_tokens_still_rise";
-const IN_CHILD: &str = "TENURE_CASE_14";
+const IDLE_KEYS: &str = "memory::idle_keys_cost_nothing_and_their_tokens_still_rise";
+const IN_CHILD: &str = "TENURE_TEST_ALONE";
 
-/// Case 14: idle keys and their queues leak. Ten million distinct keys are leased one after the other,
+/// Idle keys and their queues must not leak. Ten million distinct keys are leased one after the other,
 /// some released and some left to expire; in the end nothing is out, memory is where it was when the
 /// first tenth was through, and each key's next token is above its last (I2, I9).
 ///
 /// It runs in a process of its own, so that resident memory is this test's alone.
 #[test]
-fn case_14_idle_keys_cost_nothing_and_their_tokens_still_rise() {
+fn idle_keys_cost_nothing_and_their_tokens_still_rise() {
     if std::env::var_os(IN_CHILD).is_none() {
         let mut child = Command::new(std::env::current_exe().expect("a test is a file"));
         child
-            .args(["--exact", CASE_14, "--nocapture", "--test-threads=1"])
+            .args(["--exact", IDLE_KEYS, "--nocapture", "--test-threads=1"])
             .env(IN_CHILD, "1");
         let output = child.output().expect("a test can be run");
         let said = String::from_utf8_lossy(&output.stdout);
@@ -110,11 +110,11 @@ fn resident() -> Option<u64> {
     Some(kilobytes * 1_024)
 }
 
-/// Case 15: a pooled entry is reused while another thread holds it. Threads flap one key, with other
+/// A pooled entry must not be reused while another thread holds it. Threads flap one key, with other
 /// keys in between so that entries move from key to key: no two ever hold it together, and each
 /// finds itself as the holder (I1, I6).
 #[test]
-fn case_15_a_flapping_key_never_has_two_holders() {
+fn a_flapping_key_never_has_two_holders() {
     const THREADS: u64 = 4;
     let turns: u64 = if cfg!(debug_assertions) {
         15_000
@@ -163,11 +163,11 @@ fn case_15_a_flapping_key_never_has_two_holders() {
     assert_eq!((manager.len(), manager.stats().expired), (0, 0));
 }
 
-/// Case 15, with leases that are forgotten and expire while other threads acquire, renew and sweep. A token is
+/// The same, with leases that are forgotten and expire while other threads acquire, renew and sweep. A token is
 /// above every token that was known before its grant began (I2). After a successful renewal, no other owner is
 /// granted the key before the new deadline (I5). Each grant ends exactly once.
 #[test]
-fn case_15_a_flapping_key_with_expiry_keeps_its_tokens_rising() {
+fn a_flapping_key_with_expiry_keeps_its_tokens_rising() {
     const THREADS: u64 = 3;
     let turns: u64 = if cfg!(debug_assertions) {
         15_000

@@ -60,10 +60,10 @@ fn happen(manager: &LockManager, stale: &Lease<'_>, before: Before) {
     }
 }
 
-/// Case 2: extending a lock succeeds after its expiry. Every order of up to three events between
+/// A renewal must not succeed after the expiry. Every order of up to three events between
 /// the deadline and the late renewal, by guard and by token (I4, I5).
 #[test]
-fn case_2_a_renew_after_the_deadline_is_refused_in_every_order() {
+fn a_renew_after_the_deadline_is_refused_in_every_order() {
     let mut orders = 0;
     for late in [0, 1, 999_999, 1_000_000, 1_000_000_000] {
         for first in BEFORE {
@@ -112,11 +112,11 @@ fn late_renewal(late: u64, events: [Before; 3], by_guard: bool) {
     assert_eq!(manager.len(), usize::from(successor.is_some()));
 }
 
-/// Case 2, with threads: one renews, one takes the key and one sweeps while the clock reaches the
+/// The same, with threads: one renews, one takes the key and one sweeps while the clock reaches the
 /// deadline. A renewal that returned `Ok` keeps the key until its new deadline; one that was told
 /// `Expired` leaves it to the thief; both or neither never happens (I1, I4, I5).
 #[test]
-fn case_2_of_a_renewal_and_a_theft_at_the_deadline_exactly_one_succeeds() {
+fn of_a_renewal_and_a_theft_at_the_deadline_exactly_one_succeeds() {
     const ROUNDS: u64 = if cfg!(debug_assertions) {
         4_000
     } else {
@@ -203,10 +203,10 @@ fn clock_reached(manager: &LockManager, round: u64) -> bool {
     true
 }
 
-/// Case 3: unlocking after expiry went unreported. Here by guard and by token, with and without a successor.
+/// A release after the expiry is reported: by guard and by token, with and without a successor.
 /// The successor is not disturbed, not even by the drop of a stale guard (I4, I6).
 #[test]
-fn case_3_a_stale_release_says_so_and_leaves_the_successor_alone() {
+fn a_stale_release_says_so_and_leaves_the_successor_alone() {
     for swept in [false, true] {
         for successor in [None, Some(1), Some(2)] {
             let (manager, clock) = manual();
@@ -246,9 +246,9 @@ fn case_3_a_stale_release_says_so_and_leaves_the_successor_alone() {
     }
 }
 
-/// Case 3: the same for guards that are dropped, after an expiry and after a revocation.
+/// The same for guards that are dropped, after an expiry and after a revocation.
 #[test]
-fn case_3_dropping_a_stale_guard_leaves_the_successor_alone() {
+fn dropping_a_stale_guard_leaves_the_successor_alone() {
     let (manager, clock) = manual();
     let expired = manager
         .try_acquire(KEY, 1, ms(10))
@@ -273,10 +273,10 @@ fn case_3_dropping_a_stale_guard_leaves_the_successor_alone() {
     assert_eq!(manager.len(), 0);
 }
 
-/// Case 18: a timer that is due but was not drained yet is reset or removed. Every call on a lease
+/// A timer that is due but was not drained yet is reset or removed. Every call on a lease
 /// between its deadline and the sweep; each expiry is reported exactly once (I4, I8).
 #[test]
-fn case_18_calls_between_due_and_sweep_are_refused_and_counted_once() {
+fn calls_between_due_and_sweep_are_refused_and_counted_once() {
     const KEYS: u64 = 900;
     let (manager, clock) = manual();
     let leases = Mutex::new(Vec::new());
@@ -341,10 +341,10 @@ fn case_18_calls_between_due_and_sweep_are_refused_and_counted_once() {
     assert_eq!(manager.stats().revoked, 0);
 }
 
-/// Case 18, the other way round: the wheel fires where it was told to at the grant, but the lease
+/// The other way round: the wheel fires where it was told to at the grant, but the lease
 /// was renewed, released, or replaced by a shorter or a longer one in the meantime.
 #[test]
-fn case_18_a_wheel_that_fires_for_an_earlier_life_harms_no_later_one() {
+fn a_wheel_that_fires_for_an_earlier_life_harms_no_later_one() {
     let (manager, clock) = manual();
     let renewed = manager.try_acquire(1, 1, ms(10)).expect("the key is free");
     let released = manager.try_acquire(2, 1, ms(10)).expect("the key is free");

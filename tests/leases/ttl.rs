@@ -17,10 +17,10 @@ fn manual() -> (LockManager, ManualClock) {
     manual_with(LockManager::builder().min_ttl(ms(1)))
 }
 
-/// Case 17: a huge TTL overflows and fires at once. Zero, one nanosecond and the endless TTL are
+/// A huge TTL must not overflow and fire at once. Zero, one nanosecond and the endless TTL are
 /// refused by name, and leave no trace.
 #[test]
-fn case_17_ttls_beyond_the_limits_are_refused_by_name() {
+fn ttls_beyond_the_limits_are_refused_by_name() {
     let (manager, _clock) = manual();
     for ttl in [Duration::ZERO, NANOSECOND, just_under(ms(1))] {
         let answer = manager.try_acquire("k", 1, ttl).map(drop);
@@ -42,10 +42,10 @@ fn case_17_ttls_beyond_the_limits_are_refused_by_name() {
     assert_eq!((manager.holder("k"), manager.len()), (None, 0));
 }
 
-/// Case 17: what is accepted ends exactly at its deadline, whatever its size: TTLs around 2^31, 2^32
+/// An accepted TTL ends exactly at its deadline, whatever its size: TTLs around 2^31, 2^32
 /// and 2^33 ticks, a year, the longest one, and a nanosecond, at several tick lengths.
 #[test]
-fn case_17_an_accepted_ttl_is_exact() {
+fn an_accepted_ttl_is_exact() {
     for tick in [
         Duration::from_micros(100),
         ms(1),
@@ -128,9 +128,9 @@ fn exact(tick: Duration, ttl: Duration, start: u64) {
     );
 }
 
-/// Case 17: the same with renewals, which are refused without touching the lease.
+/// The same with renewals, which are refused without touching the lease.
 #[test]
-fn case_17_a_renewal_beyond_the_limits_leaves_the_lease_alone() {
+fn a_renewal_beyond_the_limits_leaves_the_lease_alone() {
     let (manager, clock) = manual();
     let lease = manager
         .try_acquire("k", 1, ms(10))
@@ -157,10 +157,10 @@ fn case_17_a_renewal_beyond_the_limits_leaves_the_lease_alone() {
     assert_eq!(manager.advance(), 1);
 }
 
-/// Case 17: a clock that is centuries on, up to its very end. Either a typed error or a lease that is
+/// A clock that is centuries on, up to its very end. Either a typed error or a lease that is
 /// live at least as long as the clock can tell.
 #[test]
-fn case_17_a_clock_near_its_end_makes_no_lease_end_early() {
+fn a_clock_near_its_end_makes_no_lease_end_early() {
     for now in [
         1 << 62,
         (1 << 63) - 1,
@@ -214,10 +214,10 @@ fn on_wall_clock(start: u64) -> (LockManager, WallClock) {
     (built.expect("these options are in order"), clock)
 }
 
-/// Case 20: a wall-clock jump makes locks immortal. Even on a clock that is set back by an hour the
+/// A wall-clock jump must not make locks immortal. Even on a clock that is set back by an hour the
 /// manager's time stands still instead: the lease is neither over early nor any longer.
 #[test]
-fn case_20_a_clock_that_is_set_back_lengthens_no_lease() {
+fn a_clock_that_is_set_back_lengthens_no_lease() {
     let (manager, clock) = on_wall_clock(2 * HOUR);
     let lease = manager
         .try_acquire("k", 1, ms(10_000))
@@ -247,9 +247,9 @@ fn case_20_a_clock_that_is_set_back_lengthens_no_lease() {
     assert_eq!((manager.stats().leases, manager.stats().expired), (0, 2));
 }
 
-/// Case 20: and what is over stays over when the clock is set back to before its deadline (I4).
+/// An expired lease stays over when the clock is set back to before its deadline (I4).
 #[test]
-fn case_20_a_clock_that_is_set_back_resurrects_no_lease() {
+fn a_clock_that_is_set_back_resurrects_no_lease() {
     for swept in [false, true] {
         let (manager, clock) = on_wall_clock(2 * HOUR);
         let lease = manager
@@ -281,10 +281,10 @@ fn case_20_a_clock_that_is_set_back_resurrects_no_lease() {
     }
 }
 
-/// Case 21: a non-positive extension deletes the lock and reports success. Zero, and what negative
+/// A non-positive renewal must not delete the lock and report success. Zero, and what negative
 /// numbers become on their way into a `Duration`, are refused, and the lease is as it was.
 #[test]
-fn case_21_a_non_positive_renewal_is_refused_and_the_lease_untouched() {
+fn a_non_positive_renewal_is_refused_and_the_lease_untouched() {
     let (manager, clock) = manual();
     let lease = manager
         .try_acquire("k", 1, ms(10))
@@ -312,9 +312,9 @@ fn case_21_a_non_positive_renewal_is_refused_and_the_lease_untouched() {
     assert_eq!(manager.len(), 1);
 }
 
-/// Case 21: a renewal can't shorten either. A shorter TTL than what is left changes nothing (I5).
+/// A renewal can't shorten either. A shorter TTL than what is left changes nothing (I5).
 #[test]
-fn case_21_a_shorter_renewal_keeps_the_longer_deadline() {
+fn a_shorter_renewal_keeps_the_longer_deadline() {
     let (manager, clock) = manual();
     let lease = manager
         .try_acquire("k", 1, ms(100))

@@ -99,9 +99,9 @@ fn dropped_or_timed_out_it_leaves_nothing() {
     assert_idle(&manager);
 }
 
-/// Case 13: AB against BA, with cancellation: all or nothing, and always progress.
+/// AB against BA, with cancellation: all or nothing, and always progress.
 #[test]
-fn case_13_those_who_want_the_same_keys_in_any_order_all_get_them() {
+fn those_who_want_the_same_keys_in_any_order_all_get_them() {
     let manager = LockManager::new();
     let keys = [0_u64, 1, 2, 3];
     thread::scope(|scope| {

@@ -120,9 +120,9 @@ fn a_keeper_tells_of_renewals_that_move_the_deadline_only() {
     assert!(lease.is_live());
 }
 
-/// Case 6: lost and retaken, it is kept again.
+/// Lost and retaken, it is kept again.
 #[test]
-fn case_6_a_kept_lease_is_kept_again_after_a_retake() {
+fn a_kept_lease_is_kept_again_after_a_retake() {
     let (manager, clock) = manual();
     let kept = || {
         manager
@@ -177,10 +177,10 @@ fn a_keeper_that_is_held_up_revives_nothing() {
     assert_idle(&manager);
 }
 
-/// Case 5: no renewal outlives the lease. (Whether a lease is kept in time is for the manual clock to tell:
+/// No renewal outlives the lease. (Whether a lease is kept in time is for the manual clock to tell:
 /// here any thread may be held up.)
 #[test]
-fn case_5_a_storm_of_kept_leases_leaves_nothing() {
+fn a_storm_of_kept_leases_leaves_nothing() {
     let manager = LockManager::new();
     std::thread::scope(|scope| {
         for owner in 0..4_u64 {

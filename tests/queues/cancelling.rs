@@ -3,7 +3,7 @@
 use super::*;
 use std::sync::atomic::AtomicBool;
 
-/// Case 8: at every point of its life.
+/// At every point of its life.
 #[test]
 fn a_waiter_that_leaves_is_passed_over() {
     let (locks, _clock) = manual();
@@ -64,7 +64,7 @@ fn what_was_never_polled_has_no_place() {
     assert!(locks.is_empty());
 }
 
-/// Queues come and go: the memory that they take does not grow (case 14).
+/// Queues come and go: the memory that they take does not grow (I9).
 #[test]
 fn empty_queues_leave_nothing() {
     let (locks, _clock) = manual();
@@ -124,7 +124,7 @@ fn waits_that_are_given_up_leave_nothing() {
 /// An interrupted acquisition left an orphan that "owned" the lock later: whatever the moment, and
 /// whatever it asks for, dropping it leaves nothing.
 #[test]
-fn case_8_a_cancelled_acquisition_leaves_no_ghost() {
+fn a_cancelled_acquisition_leaves_no_ghost() {
     for what in 0..6 {
         for moment in 0..5 {
             let (manager, _) = manual();
@@ -171,7 +171,7 @@ fn case_8_a_cancelled_acquisition_leaves_no_ghost() {
 
 /// A dropped future left a flag that said that a writer waits, and readers blocked for ever.
 #[test]
-fn case_9_writers_that_give_up_leave_no_readers_blocked() {
+fn writers_that_give_up_leave_no_readers_blocked() {
     let manager = LockManager::new();
     let done = AtomicBool::new(false);
     thread::scope(|scope| {

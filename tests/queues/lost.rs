@@ -70,9 +70,9 @@ fn all_who_still_watch_a_lease_are_told() {
     assert_idle(&manager);
 }
 
-/// Case 4: the holder learns of its loss within a tick.
+/// The holder learns of its loss within a tick.
 #[test]
-fn case_4_a_lost_lease_says_so_within_a_tick() {
+fn a_lost_lease_says_so_within_a_tick() {
     let (manager, clock) = manual();
     let lease = manager.try_acquire("k", 1, ms(10)).expect("free");
     let mut lost = Task::pending(lease.lost());

@@ -133,7 +133,7 @@ fn a_queue_outlives_growing_and_shrinking() {
 }
 
 #[test]
-fn case_11_every_waiter_resolves_when_the_number_of_leases_is_limited() {
+fn every_waiter_resolves_when_the_number_of_leases_is_limited() {
     let clock = ManualClock::new();
     let locks = on(&clock)
         .max_keys(2)
@@ -250,9 +250,9 @@ fn an_acquisition_can_go_to_any_task() {
     assert!(owned.poll().is_pending(), "nothing comes after the end");
 }
 
-/// Case 7: waiters were purged after some minutes.
+/// No timer purges a waiter that has no timeout.
 #[test]
-fn case_7_a_waiter_waits_for_a_day() {
+fn a_waiter_waits_for_a_day() {
     let (locks, clock) = manual();
     let held = locks.try_acquire("a", 1, 48 * HOUR).expect("it is free");
     let mut tasks = queue(&locks, "a", 3);
@@ -267,9 +267,9 @@ fn case_7_a_waiter_waits_for_a_day() {
     }
 }
 
-/// Case 12: one wake for each release.
+/// One wake for each release.
 #[test]
-fn case_12_a_thousand_waiters_are_woken_a_thousand_times() {
+fn a_thousand_waiters_are_woken_a_thousand_times() {
     let (locks, _clock) = manual();
     let held = locks.try_acquire("a", 1, HOUR).expect("it is free");
     let mut tasks = queue(&locks, "a", 1_000);
@@ -363,7 +363,7 @@ fn the_driver_passes_an_expired_lease_on() {
 
 /// After an expiry, two waiters acquired together.
 #[test]
-fn case_1_an_expiry_grants_the_key_to_one_waiter_only() {
+fn an_expiry_grants_the_key_to_one_waiter_only() {
     let (manager, clock) = manual();
     for steps in 1..4 {
         let dead = manager.try_acquire("k", 0, ms(10)).expect("free").detach();
@@ -393,7 +393,7 @@ fn case_1_an_expiry_grants_the_key_to_one_waiter_only() {
 
 /// The same with threads that wait for the driver to act on the expiry.
 #[test]
-fn case_1_threads_that_wait_for_an_expiry_come_in_one_by_one() {
+fn threads_that_wait_for_an_expiry_come_in_one_by_one() {
     let manager = LockManager::new();
     let inside = AtomicUsize::new(0);
     let _dead = manager.try_acquire("k", 0, ms(5)).expect("free").detach();

@@ -114,9 +114,9 @@ fn an_upgrade_is_no_loss() {
     assert_eq!(lost.poll(), Some(Loss::Released));
 }
 
-/// Case 22: a sole holder is not in its own way.
+/// A sole holder is not in its own way.
 #[test]
-fn case_22_a_sole_shared_holder_upgrades() {
+fn a_sole_shared_holder_upgrades() {
     let (manager, _) = manual();
     let mut lease = manager
         .acquire("k", 1, ms(20))
@@ -137,9 +137,9 @@ fn case_22_a_sole_shared_holder_upgrades() {
     assert_idle(&manager);
 }
 
-/// Case 22: of two upgraders, exactly one is told `Deadlock`.
+/// Of two upgraders, exactly one is told `Deadlock`.
 #[test]
-fn case_22_the_second_of_two_upgraders_is_told() {
+fn the_second_of_two_upgraders_is_told() {
     let (manager, _) = manual();
     let share = |owner| {
         manager

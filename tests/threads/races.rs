@@ -262,10 +262,10 @@ fn closing_a_session_under_fire_leaves_no_quarantine() {
     assert_eq!(delayed, 0, "keys quarantined after a clean close");
 }
 
-/// Case 10: the check whether others wait said no although one did. A release and an enqueueing that meet never
+/// The check for waiters must not miss one. A release and an enqueueing that meet never
 /// leave a waiter behind. (The models explore the interleavings. This test runs real threads.)
 #[test]
-fn case_10_a_release_that_meets_an_enqueueing_leaves_nobody_behind() {
+fn a_release_that_meets_an_enqueueing_leaves_nobody_behind() {
     let manager = LockManager::new();
     for round in 0..3_000_u64 {
         let held = manager.try_acquire(round % 3, 1, ms(60_000)).expect("free");
