@@ -618,8 +618,10 @@ fn everywhere(workload: &Workload, processes: &[As]) -> Vec<Workload> {
 }
 
 fn check(workload: &Workload, processes: &[As]) {
+    // For each clock and each kind of process. Unoptimised, the checker takes ten times as long.
+    let histories = if cfg!(debug_assertions) { 10 } else { 20 };
     for (seed, workload) in everywhere(workload, processes).into_iter().enumerate() {
-        workload.check(20 * scale(), seed as u64);
+        workload.check(histories * scale(), seed as u64);
     }
 }
 

@@ -12,7 +12,7 @@ use tenure::{Clock, CoarseClock, LockManager, ManualClock, Mode, SystemClock};
 
 use crate::check::Spec;
 use crate::history::{Answer, Ask, Op};
-use crate::process::{Menu, Pace, Process, Shared};
+use crate::process::{Choice, Menu, Pace, Process, Shared};
 use crate::spec::was_cut_short;
 
 const MILLI: u64 = 1_000_000;
@@ -182,6 +182,7 @@ impl Workload {
         let began = Instant::now();
         let mut counts = Counts::default();
         let (mut checking, mut runs) = (Duration::ZERO, 0);
+        let upgrading = self.upgrading();
         while counts.histories < histories || !counts.has(self.wants, histories) {
             assert!(
                 began.elapsed() < Duration::from_secs(120 + 5 * histories),
@@ -191,7 +192,16 @@ impl Workload {
                 self.time,
                 self.wants
             );
-            let by_key = self.run(seed.wrapping_add(runs), &mut counts);
+            // With the usual menu, a deadlock may take a thousand histories.
+            let mut others = self.wants.iter().filter(|want| want.0 != Kind::Deadlocks);
+            let lacks_only_deadlocks =
+                counts.histories >= histories && others.all(|want| counts.has(&[*want], histories));
+            let workload = if lacks_only_deadlocks {
+                &upgrading
+            } else {
+                self
+            };
+            let by_key = workload.run(seed.wrapping_add(runs), &mut counts);
             runs += 1;
             let since = Instant::now();
             for ops in by_key.values() {
@@ -221,6 +231,18 @@ impl Workload {
             began.elapsed()
         );
         counts
+    }
+
+    /// The same workload, but its holders mostly upgrade their leases of one key.
+    fn upgrading(&self) -> Self {
+        let mut workload = self.clone();
+        workload.menu.keys = 1;
+        workload.menu.choices = &[
+            (45, Choice::Try),
+            (45, Choice::Upgrade),
+            (10, Choice::Release),
+        ];
+        workload
     }
 
     /// Those of one run, by key.
