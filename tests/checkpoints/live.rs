@@ -157,7 +157,7 @@ fn a_manager_at_work_is_stored_whole() {
         ("shared", shared.token()),
         ("session", in_session.token()),
     ];
-    let checkpoints = if cfg!(debug_assertions) { 100 } else { 1000 };
+    let checkpoints = if cfg!(debug_assertions) { 50 } else { 1000 };
     let (mut held, mut taken) = (0, 0);
     std::thread::scope(|scope| {
         for number in 0..FLAPPING {

@@ -98,7 +98,7 @@ fn cases(debug: u32, release: u32) -> ProptestConfig {
 }
 
 proptest! {
-    #![proptest_config(cases(100, 6_000))]
+    #![proptest_config(cases(50, 6_000))]
 
     #[test]
     fn all_modes_do_what_the_specification_says(

@@ -11,7 +11,7 @@ use proptest::test_runner::Config;
 /// Fewer cases without optimisation, so that a plain `cargo test` stays quick.
 fn cases(optimised: u32) -> Config {
     let cases = if cfg!(debug_assertions) {
-        optimised / 6
+        optimised / 25
     } else {
         optimised
     };

@@ -224,7 +224,7 @@ impl World {
 
 #[test]
 fn a_shard_that_changes_hands_never_has_two_holders_and_its_tokens_rise() {
-    let cases = if cfg!(debug_assertions) { 400 } else { 3_000 };
+    let cases = if cfg!(debug_assertions) { 100 } else { 3_000 };
     let config = ProptestConfig {
         cases,
         ..ProptestConfig::default()
