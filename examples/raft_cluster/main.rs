@@ -49,6 +49,8 @@ mod network;
 mod node;
 mod state_machine;
 mod story;
+#[cfg(test)]
+mod tests;
 mod types;
 mod wire;
 mod worker;

@@ -8,6 +8,8 @@ mod checkpoint;
 mod checkpoint_formats;
 #[cfg(feature = "etcd")]
 mod etcd;
+#[cfg(feature = "object-store")]
+mod object;
 mod once;
 #[cfg(feature = "postgres")]
 mod postgres;

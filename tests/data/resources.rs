@@ -4,14 +4,11 @@ use std::fs;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use object_store::memory::InMemory;
-use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt};
 use tenure::LockManager;
 use tenure::reservation::{File, Reservation};
-use tenure::resources::{file, object, sqlite};
+use tenure::resources::{file, sqlite};
 
-use crate::{bytes, copies, token};
+use crate::{copies, token};
 
 #[test]
 fn a_reservation_hands_out_tokens_above_the_old_mark() {
@@ -43,30 +40,6 @@ fn a_fenced_file_is_read_and_refuses_stale_tokens() {
     let path = directory.path().join("file-without-a-value");
     assert!(file::read(&path, token(33)).is_err());
     assert_eq!(file::read(&path, token(34)).unwrap(), None);
-}
-
-#[test]
-fn a_fenced_object_is_read_and_refuses_stale_tokens() {
-    let runtime = tokio::runtime::Builder::new_current_thread()
-        .build()
-        .unwrap();
-    runtime.block_on(async {
-        let (store, path) = (InMemory::new(), Path::from("account/7"));
-        store
-            .put(&path, bytes("format-1/object").into())
-            .await
-            .unwrap();
-        let store: &dyn ObjectStore = &store;
-        let stale = object::write(store, &path, token(33), b"110")
-            .await
-            .unwrap_err();
-        assert_eq!(stale.stale().unwrap().highest, token(34));
-        let value = object::read(store, &path, token(34)).await.unwrap();
-        assert_eq!(value.as_deref(), Some(&b"125"[..]));
-        object::write(store, &path, token(35), b"135")
-            .await
-            .unwrap();
-    });
 }
 
 #[test]

@@ -116,7 +116,6 @@ fn serve_stores_its_data_in_the_same_directory_unless_it_is_in_memory() {
     }
 }
 
-#[cfg(feature = "cli")]
 #[test]
 fn the_report_on_a_server_has_the_keys_that_programs_read() {
     let directory = tempfile::tempdir().unwrap();

@@ -8,7 +8,9 @@
 mod servers;
 
 mod file;
+#[cfg(feature = "object-store")]
 mod object;
+#[cfg(feature = "object-store")]
 mod object_faults;
 #[cfg(feature = "postgres")]
 mod postgres;

@@ -11,7 +11,6 @@ fn ask(port: u16, question: &[u8], patience: std::time::Duration) -> std::io::Re
     Ok(answer)
 }
 
-#[cfg(feature = "redis")]
 mod redis {
     use std::io::ErrorKind;
     use std::time::Duration;
@@ -72,7 +71,6 @@ mod redis {
     }
 }
 
-#[cfg(feature = "postgres")]
 mod postgres {
     use std::time::Duration;
 
@@ -129,7 +127,6 @@ mod postgres {
     }
 }
 
-#[cfg(feature = "etcd")]
 mod etcd {
     use std::time::Duration;
 

@@ -2,6 +2,7 @@
 # Breaks one invariant after another, as the patches beside this file say, and runs the test that each of them
 # names: it has to pass before, and to fail after.
 # Usage: tests/teeth/run.sh [REGEX]     only the patches whose name matches
+#        tests/teeth/run.sh --apply-only     only checks that the patches apply
 #
 # All patches are in one build, so that it takes as long as one: each break is there if TENURE_BROKEN is the name of its
 # patch (`crate::is_broken`). A patch that no longer applies is a failure too: make it anew. What breaks by it, and what
@@ -24,6 +25,7 @@ for patch in $patches; do
         exit 1
     fi
 done
+[ "${1:-}" != --apply-only ] || exit 0
 cat >>"$tree/src/lib.rs" <<'END'
 
 /// Whether this run breaks the invariant as that patch says.
@@ -40,7 +42,7 @@ tests=$(sed -n 's/^Noticed by: //p' $patches | sort -u)
 # Of "--test NAME case" or "--lib case", all but the case.
 targets=$(sed 's/ [^ ]*$//' <<<"$tests" | sort -u | tr '\n' ' ')
 # shellcheck disable=SC2086
-if ! (cd "$tree" && cargo test --quiet --no-run $targets) >"$log" 2>&1; then
+if ! (cd "$tree" && cargo test --quiet --profile dev --no-run $targets) >"$log" 2>&1; then
     echo 'FAIL the patches do not build'
     tail -20 "$log"
     exit 1
@@ -53,7 +55,7 @@ run() { # the words after "Noticed by:"
     local last=$((${#words[@]} - 1))
     (
         cd "$tree"
-        timeout "$LIMIT" cargo test --quiet "${words[@]:0:last}" -- --exact "${words[last]}" >"$log" 2>&1 || exit 1
+        timeout "$LIMIT" cargo test --quiet --profile dev "${words[@]:0:last}" -- --exact "${words[last]}" >"$log" 2>&1 || exit 1
         grep -q '1 passed' "$log" || exit 102
     )
 }

@@ -1,4 +1,4 @@
-//! Threads that meet: leases, waiters and all modes under fire, and races that were lost once. `.ci/run` has them optimised
+//! Threads that meet: leases, waiters and all modes under fire, and races that were lost once. `.ci/stale` has them optimised
 //! too. On manual clocks, unless said otherwise.
 
 mod races;

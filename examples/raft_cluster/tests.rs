@@ -1,32 +1,4 @@
-//! The replicated lock manager of `examples/raft_cluster`, in less time, and whether its checkers would
-//! see a fault.
-
-#[path = "../examples/raft_cluster/checkers.rs"]
-mod checkers;
-#[path = "../examples/raft_cluster/client.rs"]
-mod client;
-#[path = "../examples/raft_cluster/cluster.rs"]
-mod cluster;
-#[path = "../examples/raft_cluster/disk.rs"]
-mod disk;
-#[path = "../examples/raft_cluster/journal.rs"]
-mod journal;
-#[path = "../examples/raft_cluster/log_store.rs"]
-mod log_store;
-#[path = "../examples/raft_cluster/network.rs"]
-mod network;
-#[path = "../examples/raft_cluster/node.rs"]
-mod node;
-#[path = "../examples/raft_cluster/state_machine.rs"]
-mod state_machine;
-#[path = "../examples/raft_cluster/story.rs"]
-mod story;
-#[path = "../examples/raft_cluster/types.rs"]
-mod types;
-#[path = "../examples/raft_cluster/wire.rs"]
-mod wire;
-#[path = "../examples/raft_cluster/worker.rs"]
-mod worker;
+//! The example in less time, and whether its checkers would see a fault.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -37,16 +9,16 @@ use openraft::testing::{StoreBuilder, Suite};
 use tenure::replica::{Command, Outcome, Refusal, Replica};
 use tenure::{FencingToken, HashSeed, Key, OwnerId, Timestamp, ToKey};
 
-use checkers::{Agreement, Holding, Timeline, check_holdings};
-use client::Acquired;
-use cluster::Cluster;
-use disk::Disk;
-use journal::Journal;
-use log_store::LogStore;
-use state_machine::StateMachine;
-use story::Plan;
-use types::{Entry, Leadership, Locks, LogId, Proposal, StorageError};
-use worker::Account;
+use crate::checkers::{Agreement, Holding, Timeline, check_holdings};
+use crate::client::Acquired;
+use crate::cluster::{self, Cluster};
+use crate::disk::Disk;
+use crate::journal::Journal;
+use crate::log_store::LogStore;
+use crate::state_machine::StateMachine;
+use crate::story::{self, Plan};
+use crate::types::{Entry, Leadership, Locks, LogId, Proposal, StorageError};
+use crate::worker::Account;
 
 const TTL: Duration = Duration::from_millis(300);
 const KEY: Key = Key::from_raw(7);
