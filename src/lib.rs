@@ -91,6 +91,8 @@ pub mod manual {
     page!(replication, "../docs/replication.md");
     page!(reservations, "../docs/reservations.md");
     page!(security, "../SECURITY.md");
+    // Its example needs the feature.
+    #[cfg(any(feature = "serve", not(doctest)))]
     page!(server, "../docs/server.md");
     page!(verification, "../docs/verification.md");
 }

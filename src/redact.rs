@@ -1,4 +1,4 @@
-//! Hides the passwords in URLs, for the program `tenure` and its fuzz target. No part of what versions promise.
+//! Hides the passwords in URLs, for the program `tenure` and its fuzz target. Not covered by semver.
 
 /// Printed in place of a secret.
 pub const HIDDEN: &str = "***";

@@ -60,7 +60,8 @@ impl ServerBuilder {
 
     /// Requires authentication, and sets the password of clients that name no user.
     ///
-    /// A password is refused if it is empty, has a line break, or is a placeholder such as `${PASSWORD}`.
+    /// A password is refused if it is empty, has a line break, or is a placeholder such as `${PASSWORD}`. Clients
+    /// can send 4,096 bytes of it at most.
     pub fn password(mut self, password: impl Into<String>) -> Self {
         self.config.credentials.password = Some(password.into());
         self
@@ -98,8 +99,8 @@ impl ServerBuilder {
     }
 
     /// The limit of connected clients; 10,000 by default.
-    pub fn max_clients(mut self, count: u64) -> Self {
-        self.config.max_clients = count;
+    pub fn max_clients(mut self, count: usize) -> Self {
+        self.config.max_clients = count as u64;
         self
     }
 
@@ -121,7 +122,7 @@ impl ServerBuilder {
         self
     }
 
-    /// The suffix by which `GET` reads a lock's fencing token; `:token` by default.
+    /// The suffix by which `GET` reads a lock's fencing token; `:token` by default. An empty one turns that off.
     pub fn token_suffix(mut self, suffix: impl Into<String>) -> Self {
         self.config.token_suffix = suffix.into();
         self

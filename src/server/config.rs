@@ -79,6 +79,17 @@ impl Config {
                 format!("{mode:#o} is not a mode of a socket: write it in octal, such as 0o660");
             return Err(ServerError::invalid("unix-socket-mode", cause));
         }
+        #[cfg(unix)]
+        if self
+            .unix_socket
+            .as_ref()
+            .is_some_and(|(path, _)| path.as_os_str().is_empty())
+        {
+            return Err(ServerError::invalid(
+                "unix-socket",
+                "the path of the Unix socket is empty: name a file",
+            ));
+        }
         self.credentials.check()
     }
 

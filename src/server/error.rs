@@ -23,7 +23,7 @@ pub enum ErrorKind {
     Tls,
     /// Another server uses the data directory.
     InUse,
-    /// A file of the data directory is damaged or missing, and the directory needs a [repair](super::repair).
+    /// A file of the data directory is damaged or missing, and the directory needs `tenure serve --repair`.
     Damaged,
     /// The data directory can't be read or written.
     Storage,

@@ -24,7 +24,8 @@ const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 /// A running lock server. The [module](super) has an example.
 ///
 /// Dropping it begins a graceful shutdown in the background. If the runtime ends before that is complete, the next
-/// start recovers as from a crash. So await [`shutdown`](Self::shutdown) before the program ends.
+/// start recovers as from a crash. So await [`shutdown`](Self::shutdown) before the program ends,
+/// and before another server starts with the same address or directory.
 #[derive(Debug)]
 #[must_use = "the server shuts down when this is dropped"]
 pub struct Server {

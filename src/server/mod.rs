@@ -20,9 +20,10 @@
 //! The server logs through `tracing`. It installs no subscriber and no signal handler, prints nothing, reads no
 //! environment variable, and never exits the process. A process can run several servers.
 //!
-//! Commands run on the runtime's worker threads. A command blocks its thread for a disk sync if it changes a lock
-//! without a TTL, or asks for a longer TTL than any recent one. If your other tasks can't afford that, give the server
-//! a runtime of its own. [The manual](crate::manual::server) describes the commands, and what a crash costs.
+//! In this version, commands run on the runtime's worker threads. A command blocks its thread for a disk sync if it
+//! changes a lock without a TTL, or asks for a longer TTL than any recent one. If your other tasks can't afford that,
+//! give the server a runtime of its own. [The manual](crate::manual::server) describes the commands, and what a crash
+//! costs.
 
 // Each module uses only those below it, and the crate's public API. `.ci/layers` checks that there is no cycle.
 //
@@ -69,5 +70,6 @@ pub use self::builder::ServerBuilder;
 pub use self::cluster::ClusterOptions;
 pub use self::error::{ErrorKind, ServerError};
 pub use self::handle::Server;
+#[doc(hidden)]
 pub use self::recovery::repair;
 pub use self::storage::Storage;

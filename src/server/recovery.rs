@@ -172,8 +172,7 @@ fn damage_error(path: &Path, contents: &Contents) -> io::Error {
     };
     lines.push(format!(
         "To repair it, run this as the user of the server:\n  tenure serve --data {} --repair LONGEST_TTL{flag}\n\
-         LONGEST_TTL is the longest TTL that clients use, such as 30s or 1h. No lock is granted for that time.{token}\n\
-         A program that embeds the server can call `tenure::server::repair` instead.",
+         LONGEST_TTL is the longest TTL that clients use, such as 30s or 1h. No lock is granted for that time.{token}",
         quoted(&path.to_string_lossy())
     ));
     io::Error::other(ServerError::new(ErrorKind::Damaged, lines.join("\n")))
@@ -191,7 +190,8 @@ fn quoted(text: &str) -> String {
     }
 }
 
-/// Repairs a data directory whose files are damaged or missing, and returns a report for the operator.
+/// Repairs a data directory whose files are damaged or missing, and returns a report for the operator. It is public for
+/// `tenure serve --repair` only, and not covered by semver.
 ///
 /// It keeps all that can be read. The next server grants no lock for `longest_ttl`, which must be the longest TTL that
 /// clients use. If the file of tokens is lost, `tokens_above` must be above every token that was granted.
@@ -205,6 +205,7 @@ fn quoted(text: &str) -> String {
 /// - [`ErrorKind::Damaged`] if the file of tokens is lost and `tokens_above` is `None`.
 /// - [`ErrorKind::InvalidOption`] if no server has used the directory, or `tokens_above` exceeds 2^62.
 /// - [`ErrorKind::InUse`] if a server uses it, and [`ErrorKind::Storage`] for an I/O error.
+#[doc(hidden)]
 pub fn repair(
     directory: impl AsRef<Path>,
     longest_ttl: Duration,

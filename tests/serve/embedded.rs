@@ -125,6 +125,44 @@ fn a_shutdown_frees_addresses_and_directory_for_a_restart() {
     eventually(|| (runtime.metrics().num_alive_tasks() == 0).then_some(()));
 }
 
+/// The client is still sending when the server closes the connection.
+#[test]
+fn a_pipelining_client_gets_the_reply_of_every_grant_at_a_shutdown() {
+    let (runtime, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
+    let server = start(&runtime, directory.path()).expect("it starts");
+    let mut replies = TcpStream::connect(server.local_addr()).expect("it listens");
+    let mut requests = replies.try_clone().expect("a descriptor");
+    let mut observer = client(&server);
+    let acknowledged = std::thread::scope(|scope| {
+        scope.spawn(move || {
+            let batch = |at| {
+                (0..1000)
+                    .map(|it| format!("SET lock-{at}-{it} me PX 600000\r\n"))
+                    .collect::<Vec<_>>()
+                    .concat()
+            };
+            (0..).find(|&at: &u64| requests.write_all(batch(at).as_bytes()).is_err())
+        });
+        eventually(|| (observer.ask("EXISTS lock-5-0") == Number(1)).then_some(()));
+        let shutdown = runtime.spawn(server.shutdown());
+        assert!(is_closed(observer));
+        let mut received = vec![];
+        let read = replies.read_to_end(&mut received);
+        let _ = replies.shutdown(std::net::Shutdown::Both);
+        read.expect("no reset");
+        runtime
+            .block_on(shutdown)
+            .expect("no panic")
+            .expect("saved");
+        received.len() / "+OK\r\n".len()
+    });
+    let server = start(&runtime, directory.path()).expect("it starts again");
+    assert_eq!(
+        client(&server).ask("DBSIZE"),
+        Number(i64::try_from(acknowledged).expect("in range"))
+    );
+}
+
 #[test]
 fn dropping_the_handle_shuts_down_gracefully() {
     let (runtime, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
@@ -192,10 +230,7 @@ fn a_damaged_directory_is_refused_until_it_is_repaired() {
     fs::remove_file(path.join("tokens")).expect("removed");
     let error = start(&runtime, path).expect_err("tokens would restart");
     assert_eq!(error.kind(), ErrorKind::Damaged);
-    assert!(
-        error.to_string().contains("tenure::server::repair"),
-        "{error}"
-    );
+    assert!(error.to_string().contains("--repair"), "{error}");
     assert_eq!(
         repair(path, Duration::ZERO, None)
             .expect_err("no bound")
@@ -271,6 +306,8 @@ fn a_bad_option_is_a_typed_error_that_says_what_to_do() {
             "keep one",
         ),
         (good().max_clients(0), "max-clients", "raise it"),
+        #[cfg(unix)]
+        (good().unix_socket("", None), "unix-socket", "name a file"),
         (good().max_argument(0), "max-argument", "raise it"),
         (
             good().snapshot_every(Duration::ZERO),

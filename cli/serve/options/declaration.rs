@@ -279,7 +279,7 @@ impl Options {
             .listen(self.listen)
             .snapshot_every(Duration::from_secs(self.snapshot_every))
             .databases(self.databases)
-            .max_clients(self.max_clients)
+            .max_clients(usize::try_from(self.max_clients).unwrap_or(usize::MAX))
             .max_waiting(self.max_waiting)
             .max_argument(self.max_argument)
             .idle_timeout(Duration::from_secs(self.idle_timeout))

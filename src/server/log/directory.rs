@@ -20,8 +20,24 @@ use super::journal::Journal;
 /// A directory that no other process uses, even if its lock file was deleted.
 #[derive(Debug)]
 pub(crate) struct DirectoryLock {
+    /// Absolute, since the program may change its working directory.
     path: PathBuf,
-    _lock: Option<File>,
+    lock: Option<File>,
+    /// The process that took the lock.
+    process: u32,
+}
+
+impl Drop for DirectoryLock {
+    /// Closing the file is not enough: a child process that another thread is just starting has a copy of it.
+    fn drop(&mut self) {
+        if let Some(lock) = self
+            .lock
+            .as_ref()
+            .filter(|_| self.process == std::process::id())
+        {
+            let _ = lock.unlock();
+        }
+    }
 }
 
 impl DirectoryLock {
@@ -41,8 +57,9 @@ impl DirectoryLock {
             )));
         }
         Ok(Self {
-            path: path.to_owned(),
-            _lock: lock,
+            path: std::path::absolute(path).map_err(about(path))?,
+            lock,
+            process: std::process::id(),
         })
     }
 }
@@ -367,5 +384,28 @@ mod tests {
         assert_eq!(recovery_wait(), Duration::ZERO);
         open.record_ttl(Duration::from_secs(1)).expect("noted");
         assert_eq!(recovery_wait(), Duration::from_millis(1_500));
+    }
+
+    #[test]
+    fn a_directory_does_not_move_with_the_working_directory() {
+        let lock = DirectoryLock::new(Path::new(".")).expect("free");
+        assert_eq!(lock.path, std::env::current_dir().expect("it exists"));
+    }
+
+    /// A process that is forked has such a copy until it runs its own program.
+    #[cfg(unix)]
+    #[test]
+    fn a_copy_of_the_descriptor_does_not_keep_a_directory_locked() {
+        let directory = tempfile::tempdir().expect("a directory");
+        let lock = DirectoryLock::new(directory.path()).expect("free");
+        let _copy = lock
+            .lock
+            .as_ref()
+            .expect("locked")
+            .try_clone()
+            .expect("a descriptor");
+        assert!(DirectoryLock::new(directory.path()).is_err());
+        drop(lock);
+        DirectoryLock::new(directory.path()).expect("free again");
     }
 }

@@ -31,6 +31,10 @@ const MAX_ARGUMENTS: usize = 4096;
 /// Replies are sent at this size, even if the client has sent more commands.
 const FLUSH_AT: usize = 64 * 1024;
 
+/// A connection that is being closed waits so long for any input, and then so long for its end.
+const LINGER_QUIET: Duration = Duration::from_millis(100);
+const LINGER_TIMEOUT: Duration = Duration::from_secs(5);
+
 /// Room for the replies to a few commands.
 const REPLY_CAPACITY: usize = 256;
 
@@ -74,7 +78,7 @@ pub(super) async fn serve(
     };
     // An error means that the client has disconnected.
     let _ = if others < node.config.max_clients {
-        connection.run().await
+        connection.run_and_close().await
     } else {
         tracing::warn!(from = %peer, "refused: too many clients");
         connection
@@ -96,6 +100,25 @@ struct Connection<'n, S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
+    /// Serves the client, and then discards its input until it closes. To close a socket with unread input resets
+    /// the connection, and the client would lose the replies to commands that have run.
+    async fn run_and_close(&mut self) -> io::Result<()> {
+        self.run().await?;
+        let linger = async {
+            self.stream.shutdown().await?;
+            // An idle client may never notice the end. One that sends reads replies too, finds the end, and closes.
+            let mut unread =
+                tokio::time::timeout(LINGER_QUIET, read(&mut self.stream, &mut self.input))
+                    .await??;
+            while unread > 0 {
+                self.input.clear();
+                unread = read(&mut self.stream, &mut self.input).await?;
+            }
+            Ok(())
+        };
+        tokio::time::timeout(LINGER_TIMEOUT, linger).await?
+    }
+
     /// Serves the client until it disconnects, or the server shuts down.
     async fn run(&mut self) -> io::Result<()> {
         let limits = Limits {

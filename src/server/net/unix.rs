@@ -58,6 +58,7 @@ fn listen(path: &Path, mode: Option<u32>) -> io::Result<Socket> {
     socket.set_nonblocking(true)?;
     Ok(Socket {
         listener: UnixListener::from_std(OwnedFd::from(socket).into())?,
-        path: path.to_owned(),
+        // The program may change its working directory before the file is removed.
+        path: std::path::absolute(path)?,
     })
 }

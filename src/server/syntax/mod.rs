@@ -1,4 +1,4 @@
-//! The syntax and the limits of option values. No part of what versions promise.
+//! The syntax and the limits of option values. Not covered by semver.
 //!
 //! [`ServerBuilder`](super::ServerBuilder) applies these rules. `tenure serve` applies them earlier, to name the flag,
 //! variable or line at fault.
