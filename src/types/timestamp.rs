@@ -209,7 +209,7 @@ mod tests {
 
     #[test]
     fn a_huge_duration_saturates_and_never_wraps() {
-        // Case 17: a wrapped deadline would lie in the past and fire at once.
+        // A wrapped deadline would lie in the past and fire at once.
         let longest = Duration::from_nanos(u64::MAX);
         for start in [0, 1, u64::MAX / 2, u64::MAX] {
             for by in [

@@ -1,5 +1,5 @@
 //! Plain leases: acquire, renew, release and expire; tokens and TTLs; batches; transactions and ranges; memory; what the manager shows of all
-//! this. (`case_2`, `case_14` and so on are faults that people reported in systems like this one.)
+//! this.
 
 mod batches;
 mod cells;

@@ -130,7 +130,14 @@ fn a_shutdown_frees_addresses_and_directory_for_a_restart() {
 fn a_pipelining_client_gets_the_reply_of_every_grant_at_a_shutdown() {
     let (runtime, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
     let server = start(&runtime, directory.path()).expect("it starts");
-    let mut replies = TcpStream::connect(server.local_addr()).expect("it listens");
+    // A small window, so that most replies wait in the server's socket.
+    let socket =
+        socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).expect("a socket");
+    socket.set_recv_buffer_size(4096).expect("a size");
+    socket
+        .connect(&server.local_addr().into())
+        .expect("it listens");
+    let mut replies = TcpStream::from(socket);
     let mut requests = replies.try_clone().expect("a descriptor");
     let mut observer = client(&server);
     let acknowledged = std::thread::scope(|scope| {
@@ -146,6 +153,8 @@ fn a_pipelining_client_gets_the_reply_of_every_grant_at_a_shutdown() {
         eventually(|| (observer.ask("EXISTS lock-5-0") == Number(1)).then_some(()));
         let shutdown = runtime.spawn(server.shutdown());
         assert!(is_closed(observer));
+        // Time for the server to close the other connection too.
+        std::thread::sleep(Duration::from_millis(500));
         let mut received = vec![];
         let read = replies.read_to_end(&mut received);
         let _ = replies.shutdown(std::net::Shutdown::Both);
