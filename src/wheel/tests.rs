@@ -24,7 +24,7 @@ fn an_idle_wheel_is_never_due_and_never_looks() {
 
 #[test]
 fn every_ttl_about_a_level_or_a_span_fires_on_its_tick() {
-    // I3, I8, CASES 19, for a driver that comes only when it must.
+    // I3, I8, for a driver that comes only when it must.
     for start in [0, 1, RANGE - 1, FAR_RANGE, SPAN - 1, SPAN + 77, 1 << 40] {
         for step in [
             RANGE,
@@ -399,7 +399,7 @@ fn step() -> impl Strategy<Value = Step> {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 256, ..ProptestConfig::default() })]
 
-    /// I3, I8, I9, CASES 19.
+    /// I3, I8, I9.
     #[test]
     fn the_wheel_fires_what_a_sorted_list_would(
         shards in 1..5_usize,

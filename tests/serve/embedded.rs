@@ -148,7 +148,7 @@ fn a_pipelining_client_gets_the_reply_of_every_grant_at_a_shutdown() {
                     .collect::<Vec<_>>()
                     .concat()
             };
-            (0..).find(|&at: &u64| requests.write_all(batch(at).as_bytes()).is_err())
+            (0..u64::MAX).find(|&at| requests.write_all(batch(at).as_bytes()).is_err())
         });
         eventually(|| (observer.ask("EXISTS lock-5-0") == Number(1)).then_some(()));
         let shutdown = runtime.spawn(server.shutdown());
