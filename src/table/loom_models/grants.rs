@@ -61,12 +61,13 @@ fn a_refusal_tells_of_one_grant() {
         let other = spawn(b, |b| b.grant(1, 30));
         a.release(&held).expect("held");
         let next = a.lease(2, 20);
-        assert_eq!(
-            next.handle.cell(),
-            held.handle.cell(),
+        let (asked, mut b) = other.join().unwrap();
+        // A release by key kills the cell first, so a grant that gets the key may be the one that frees it.
+        let freed_by_b = path == Path::ByKey && asked.is_ok();
+        assert!(
+            next.handle.cell() == held.handle.cell() || freed_by_b,
             "the cell is used again"
         );
-        let (asked, mut b) = other.join().unwrap();
         if let Err(refused) = asked {
             let before = Refused::Held(Contents {
                 mode: Mode::Exclusive.into(),
