@@ -388,7 +388,11 @@ impl Membership {
                 }
             });
         }
-        moves.join_all().await;
+        while let Some(moved) = moves.join_next().await {
+            if let Err(Ok(panic)) = moved.map_err(tokio::task::JoinError::try_into_panic) {
+                std::panic::resume_unwind(panic);
+            }
+        }
         let _heartbeat = self.heartbeat_lock.lock().await;
         let name = format!("{}/nodes/{}/", self.name, self.address);
         if let Err(error) = self.registry.remove(&name).await {
