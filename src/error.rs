@@ -5,6 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::reservation::ReservationError;
+use crate::routing::{NotServed, ShardState};
 use crate::{FencingToken, Key, OwnerId};
 
 /// The reason why an acquisition failed; see [`try_acquire`](crate::LockManager::try_acquire) and
@@ -117,9 +118,28 @@ pub enum AcquireError {
     TimedOut,
     /// Every handle of the manager was dropped, so no lease will be granted any more.
     Closed,
-    /// The [`Space`](crate::Space) was made by another manager, or the mode is a permit, which spaces
-    /// do not have.
+    /// The [`Space`](crate::Space) was made by another manager, or by a [`Node`](crate::Node), or the
+    /// mode is a permit, which spaces do not have.
     NotInSpace,
+    /// The key's shard is not served by this [`Node`](crate::Node). A waiter gets this as soon as the shard
+    /// is frozen or closed.
+    NotServed {
+        /// The state of the shard on this node.
+        state: ShardState,
+        /// Its last epoch here, or 0.
+        epoch: u64,
+    },
+    /// The key's shard has as many leases as
+    /// [`max_leases_per_shard`](crate::node::NodeBuilder::max_leases_per_shard) allows.
+    ShardFull {
+        /// That limit.
+        limit: usize,
+    },
+    /// The shard's epoch has no tokens left, or its next token is below `at_least`.
+    EpochExhausted {
+        /// The epoch of the shard.
+        epoch: u64,
+    },
 }
 
 /// A deadlock: a cycle of owners that wait for each other.
@@ -145,6 +165,14 @@ pub enum SessionError {
     AuthorityLost,
     /// Every handle of the manager was dropped.
     Closed,
+    /// A lease of the session is in a shard that is frozen, or has left this [`Node`](crate::Node). The call has
+    /// worked for all other leases. See [`Session::take_moved`](crate::Session::take_moved).
+    NotServed {
+        /// The state of the shard on this node.
+        state: ShardState,
+        /// Its last epoch here, or 0.
+        epoch: u64,
+    },
 }
 
 /// The reason why a transaction could not be kept alive or committed.
@@ -164,6 +192,14 @@ pub enum TransactionError {
     AuthorityLost,
     /// A lock could not be renewed: out of memory. The locks last until their deadlines.
     OutOfMemory,
+    /// The shard of a lock is frozen, or has left this [`Node`](crate::Node). The lock goes on by its token where the
+    /// shard is served next: renew or release it there. [`Transaction::tokens`](crate::Transaction::tokens) lists all.
+    Moved {
+        /// The key of the lock.
+        key: Key,
+        /// The fencing token of the lock.
+        token: FencingToken,
+    },
 }
 
 /// The reason why a renewal failed. The lease, if there is one, is as it was.
@@ -228,6 +264,13 @@ pub enum RenewError {
         /// The token that was passed.
         token: FencingToken,
     },
+    /// The key's shard is not served by this [`Node`](crate::Node). Renew the lease by its token where it is.
+    NotServed {
+        /// The state of the shard on this node.
+        state: ShardState,
+        /// Its last epoch here, or 0.
+        epoch: u64,
+    },
 }
 
 /// The reason why a release failed. No other lease was touched.
@@ -246,6 +289,15 @@ pub enum ReleaseError {
     },
     /// Every handle of the manager was dropped, so the lease no longer protects the key.
     Closed,
+    /// The key's shard is not served by this [`Node`](crate::Node). Release the lease by its token where it is.
+    ///
+    /// A release by token has changed nothing. That of a guard has ended the lease here, but not in an export.
+    NotServed {
+        /// The state of the shard on this node.
+        state: ShardState,
+        /// Its last epoch here, or 0.
+        epoch: u64,
+    },
 }
 
 /// The reason why a token does not belong to a live lease of the key.
@@ -262,6 +314,13 @@ pub enum ValidateError {
         /// The token that was passed.
         token: FencingToken,
     },
+    /// The key's shard is not served by this [`Node`](crate::Node).
+    NotServed {
+        /// The state of the shard on this node.
+        state: ShardState,
+        /// Its last epoch here, or 0.
+        epoch: u64,
+    },
 }
 
 /// The reason why a revocation failed.
@@ -270,6 +329,13 @@ pub enum ValidateError {
 pub enum RevokeError {
     /// The key has no live lease.
     NotHeld,
+    /// The key's shard is not served by this [`Node`](crate::Node).
+    NotServed {
+        /// The state of the shard on this node.
+        state: ShardState,
+        /// Its last epoch here, or 0.
+        epoch: u64,
+    },
 }
 
 /// The reason why [`lift_delay`](crate::LockManager::lift_delay) failed.
@@ -278,6 +344,13 @@ pub enum RevokeError {
 pub enum LiftError {
     /// No lock-delay and no minimum hold keeps the key free. It is free, or a live lease holds it.
     NotDelayed,
+    /// The key's shard is not served by this [`Node`](crate::Node).
+    NotServed {
+        /// The state of the shard on this node.
+        state: ShardState,
+        /// Its last epoch here, or 0.
+        epoch: u64,
+    },
 }
 
 /// The reason why a manager could not be [built](crate::Builder::build).
@@ -329,6 +402,11 @@ pub enum BuildError {
     Reservation {
         /// The error of the reservation's backend.
         error: ReservationError,
+    },
+    /// An option of a [`Node`](crate::Node) is out of range.
+    Node {
+        /// Which one, and its range.
+        reason: &'static str,
     },
 }
 
@@ -399,8 +477,19 @@ impl fmt::Display for AcquireError {
             ),
             Self::Closed => closed(f),
             Self::NotInSpace => f.write_str(
-                "a space grants no permits, and only in transactions of the manager that made it: \
-                 choose another mode, or call `space` of this manager",
+                "a space grants no permits, and only in transactions of the manager that made it, \
+                 which is no node: choose another mode, or call `space` of this manager",
+            ),
+            &Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
+            Self::ShardFull { limit } => write!(
+                f,
+                "the shard has {limit} leases, which is its limit: release some, split the shard, or raise \
+                 `max_leases_per_shard`"
+            ),
+            Self::EpochExhausted { epoch } => write!(
+                f,
+                "epoch {epoch} of the shard has no such token left: call `raise_epoch`, or ask without \
+                 `at_least`"
             ),
         }
     }
@@ -427,6 +516,7 @@ impl fmt::Display for SessionError {
             }
             Self::AuthorityLost => authority_lost(f),
             Self::Closed => closed(f),
+            &Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
         }
     }
 }
@@ -443,6 +533,11 @@ impl fmt::Display for TransactionError {
             Self::OutOfMemory => f.write_str(
                 "out of memory renewing the locks, which are unchanged: free some memory and try \
                  again",
+            ),
+            Self::Moved { key, token } => write!(
+                f,
+                "the shard of key {key} is moving or has moved: renew or release the lock of token {token} on \
+                 the node that serves it next"
             ),
         }
     }
@@ -480,6 +575,7 @@ impl fmt::Display for RenewError {
                 "token {wanted} is more than {most} above those of the key: check where it comes \
                  from, or raise `max_raise`"
             ),
+            &Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
         }
     }
 }
@@ -490,6 +586,7 @@ impl fmt::Display for ReleaseError {
             Self::Expired { token } => expired(f, *token),
             Self::NeverGranted { token } => never_granted(f, *token),
             Self::Closed => closed(f),
+            &Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
         }
     }
 }
@@ -499,6 +596,7 @@ impl fmt::Display for ValidateError {
         match self {
             Self::Expired { token } => expired(f, *token),
             Self::NeverGranted { token } => never_granted(f, *token),
+            &Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
         }
     }
 }
@@ -510,6 +608,7 @@ impl fmt::Display for RevokeError {
                 "no live lease holds the key, so there is nothing to revoke: check the key, or \
                  acquire it",
             ),
+            &Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
         }
     }
 }
@@ -521,6 +620,7 @@ impl fmt::Display for LiftError {
                 "the key is not kept free after a lease, so there is nothing to lift: acquire it, \
                  or revoke the lease that holds it",
             ),
+            &Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
         }
     }
 }
@@ -568,9 +668,21 @@ impl fmt::Display for BuildError {
                 "out of memory for the initial table: lower `initial_capacity`, or free some memory",
             ),
             Self::Reservation { error } => write!(f, "no tokens to grant: {error}"),
+            Self::Node { reason } => write!(f, "the node can't be built: {reason}"),
         }
     }
 }
+
+macro_rules! from_not_served {
+    ($($error:ty)*) => { $(
+        impl From<NotServed> for $error {
+            fn from(NotServed { state, epoch }: NotServed) -> Self {
+                Self::NotServed { state, epoch }
+            }
+        }
+    )* };
+}
+from_not_served!(AcquireError SessionError RenewError ReleaseError ValidateError RevokeError LiftError);
 
 fn too_short(f: &mut fmt::Formatter<'_>, ttl: Duration, min: Duration) -> fmt::Result {
     write!(f, "a TTL of {ttl:?} is too short: ask for at least {min:?}")

@@ -9,6 +9,7 @@ mod error;
 mod events;
 mod fence;
 mod manager;
+pub mod node;
 mod queue;
 pub mod recipes;
 #[cfg(any(feature = "cli", feature = "server"))]
@@ -17,6 +18,7 @@ pub mod redact;
 pub mod replica;
 pub mod reservation;
 pub mod resources;
+mod routing;
 #[cfg(feature = "server")]
 pub mod server;
 mod snapshot;
@@ -41,6 +43,7 @@ pub use self::manager::{
     Acquire, AcquireAll, Builder, Events, Lease, LockManager, Lost, MultiLease, Savepoint, Session,
     Space, SpaceLock, Stats, Transaction, TransactionLock, Upgrade,
 };
+pub use self::node::{Node, Shard, ShardState};
 pub use self::snapshot::{Holder, HolderSnapshot, KeySnapshot, WaiterSnapshot};
 pub use self::types::{
     FencingToken, HashSeed, Key, Loss, Mode, OwnerId, Timestamp, ToKey, TokenError, Victim,

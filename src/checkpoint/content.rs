@@ -82,8 +82,8 @@ pub(crate) struct Terms {
     pub(crate) min_hold: u64,
     /// The lease ends after this time at the latest.
     pub(crate) max_hold: Option<u64>,
-    /// The automatic renewal of the lease. Earlier versions write it; this one ignores it, since
-    /// the lease's guard is gone.
+    /// The automatic renewal of the lease. Exports have it. In a checkpoint of an earlier version it is
+    /// ignored, since the lease's guard is gone.
     pub(crate) renewal: Option<Renewal>,
 }
 
@@ -124,6 +124,20 @@ impl Saved {
 }
 
 impl Content {
+    /// Sorted leases and kept keys alone, as the export of a shard has them.
+    pub(crate) fn of_leases(leases: Vec<Saved>, kept: Vec<Kept>) -> Self {
+        Self {
+            format: Self::format_of(&leases),
+            seed: HashSeed::new(0),
+            tick: MIN_TICK.as_nanos() as u64,
+            now: 0,
+            floor: MAX_FLOOR,
+            log: None,
+            leases,
+            kept,
+        }
+    }
+
     /// Returns the first format that can represent these leases.
     pub(crate) fn format_of(leases: &[Saved]) -> u32 {
         let first = |mode| matches!(mode, Mode::Exclusive | Mode::Shared | Mode::Permit { .. });

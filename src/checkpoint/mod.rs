@@ -11,7 +11,7 @@ mod error;
 use std::fmt;
 use std::time::Duration;
 
-pub(crate) use self::content::{Content, Kept, Log, Saved, Terms};
+pub(crate) use self::content::{Content, Kept, Log, Renewal, Saved, Terms};
 pub use self::error::RestoreError;
 use crate::snapshot::Holder;
 use crate::types::{FencingToken, HashSeed, Key, OwnerId, Timestamp};

@@ -16,6 +16,7 @@
 //! | `authority/` | `Authority` | `authority()` | tokens and leases under a reservation |
 //! | `expiry/` | `Timers` | `expiry()` | the wheel, and the threads that turn it |
 //! | `checkpoint/` | | | saves and restores all leases |
+//! | `shards/` | `Shards` | `shards()` | opens, closes, moves, splits and merges the shards of a node |
 //! | `registry.rs` | `Registry` | | the counters of all threads |
 //!
 //! # How an operation runs
@@ -43,6 +44,7 @@ mod observe;
 mod queued;
 mod registry;
 mod session;
+mod shards;
 #[cfg(all(test, tenure_shuttle))]
 mod shuttle_models;
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
@@ -70,8 +72,11 @@ pub(crate) use self::queued::Entered;
 use self::queued::{QueueHandler, QueuedKeys};
 use self::registry::Registry;
 use self::session::{SessionHandler, Sessions};
+pub(crate) use self::shards::{Exported, NodeHandler, ShardCounts};
+use self::shards::{ShardHandler, Shards};
 use self::thread_state::{StateOwner, ThreadState};
 use self::ticks::Timeline;
+use crate::routing::Routes;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Ordering, wake};
 use crate::table::{BY_TOKEN, Layout, Local, Name, Origin, Table, Wide};
 use crate::types::{HashSeed, Key, Victim};
@@ -90,6 +95,7 @@ pub(crate) struct Engine<L: Layout = Wide> {
     pub(crate) capacity: Capacity,
     queues: QueuedKeys,
     sessions: Sessions,
+    shards: Shards,
     pub(crate) detector: Detector,
     pub(crate) interventions: Interventions,
     /// Written by every waiter, and so apart from what the fast paths read.
@@ -119,6 +125,10 @@ pub(crate) struct Options {
     pub(crate) keep_expired: bool,
     pub(crate) max_raise: u64,
     pub(crate) origin: Origin,
+    /// The seed of the table's own hash.
+    pub(crate) table_seed: HashSeed,
+    /// The shards, if the engine is a node's.
+    pub(crate) routes: Option<Routes>,
 }
 
 #[cfg(all(test, not(tenure_loom)))]
@@ -138,6 +148,8 @@ impl Options {
             keep_expired: false,
             max_raise: u64::MAX,
             origin: Origin::default(),
+            table_seed: HashSeed::new(3),
+            routes: None,
         }
     }
 }
@@ -146,11 +158,15 @@ impl<L: Layout> Engine<L> {
     /// `None` if there is no memory for the table.
     pub(crate) fn new(options: Options) -> Option<Arc<Self>> {
         static NEXT_ID: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
-        let hasher = crate::types::BucketHasher::new(&options.seed);
+        let hasher = crate::types::BucketHasher::new(&options.table_seed);
         let table = Table::new(options.buckets, hasher)?.with_origin(options.origin)?;
+        let shards = Shards::new(options.routes.as_ref(), options.introspection);
+        let table = table.with_routes(options.routes);
+        let is_node = table.routes.is_some();
         let id = NEXT_ID.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
         // The fast paths count no leases, and may skip tokens.
-        let has_fast_paths = options.max_leases.is_none() && !options.origin.exact;
+        let has_fast_paths =
+            options.max_leases.is_none() && !options.origin.exact && !table.counts_leases;
         Some(Arc::new_cyclic(|me| Self {
             id,
             me: me.clone(),
@@ -158,10 +174,11 @@ impl<L: Layout> Engine<L> {
             timers: Timers::new(options.time.start()),
             time: options.time,
             table: table.keeping_expired(options.keep_expired),
-            observers: Observers::new(options.introspection, has_fast_paths.then_some(id)),
+            observers: Observers::new(options.introspection, has_fast_paths.then_some(id), is_node),
             capacity: Capacity::new(options.max_leases, L::MAX_LEASES),
             queues: QueuedKeys::new(options.max_waiters_per_key, options.max_waiters),
             sessions: Sessions::new(),
+            shards,
             detector: Detector::new(options.deadlock_depth, options.deadlock_victim),
             interventions: Interventions::default(),
             metrics: CachePadded::default(),
@@ -211,6 +228,11 @@ impl<L: Layout> Engine<L> {
     #[inline(always)]
     pub(crate) fn expiry(&self) -> ExpiryHandler<'_, L> {
         ExpiryHandler::new(self)
+    }
+
+    #[inline(always)]
+    pub(crate) fn shards(&self) -> ShardHandler<'_, L> {
+        ShardHandler::new(self)
     }
 
     /// Another strong reference to this engine.
@@ -302,6 +324,12 @@ impl<L: Layout> Engine<L> {
     #[inline(never)]
     fn schedule_slow(&self, cell: u32, word: u64, deadline: u64) {
         self.timers.register(&self.table, cell, word, deadline);
+    }
+
+    /// Whether there is a limit on the leases of the engine, or on those of each shard.
+    #[inline]
+    fn counts_leases(&self) -> bool {
+        self.capacity.is_limited() | self.table.counts_leases
     }
 
     pub(crate) fn table_size(&self) -> (usize, bool) {

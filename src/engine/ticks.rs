@@ -171,6 +171,13 @@ impl Timeline {
             .store(nanos.min(self.last_end), Ordering::Release);
     }
 
+    /// The same, but the limit never falls, and stays a limit.
+    pub(crate) fn raise_limit(&self, nanos: u64) {
+        // Of two threads that raise it, the later limit counts. Partners: the acquires of all readers.
+        self.limit
+            .fetch_max(nanos.min(self.last_end - 1), Ordering::AcqRel);
+    }
+
     /// How long the authority lasts from `now`; `None` if it has no end.
     pub(crate) fn authority(&self, now: u64) -> Option<Duration> {
         let limit = self.limit.load(Ordering::Acquire);

@@ -23,8 +23,8 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use crate::engine::Entered;
 use crate::engine::block_on::block_on;
+use crate::engine::{Engine, Entered};
 use crate::error::AcquireError;
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::{Lease, LockManager};
@@ -110,8 +110,8 @@ impl LockManager {
             ttl,
             at_least: 0,
         };
-        let options = if self.engine.observers.keeps_names() {
-            named(plain, &key)
+        let options = if self.engine.shards().wants_names() {
+            named(&self.engine, plain, &key)
         } else {
             None
         };
@@ -122,9 +122,10 @@ impl LockManager {
 /// Returns the options of a request whose key has a name.
 #[cold]
 #[inline(never)]
-fn named(plain: PlainRequest, key: &impl ToKey) -> Option<Box<Request>> {
+fn named(engine: &Engine, plain: PlainRequest, key: &impl ToKey) -> Option<Box<Request>> {
+    let name = engine.shards().name_of(plain.key, key)?;
     let mut request = Box::new(Request::plain(plain));
-    request.name = Some(key.name()?);
+    request.name = Some(name);
     Some(request)
 }
 

@@ -97,10 +97,9 @@ impl LockManager {
         ttl: Duration,
     ) -> AcquireAll<'_> {
         let seed = &self.engine.seed;
-        let named = self.engine.observers.keeps_names();
-        let keys = keys.into_iter().map(|key| {
-            let name = if named { key.name() } else { None };
-            (key.to_key(seed), name)
+        let keys = keys.into_iter().map(|named| {
+            let key = named.to_key(seed);
+            (key, self.engine.shards().name_of(key, &named))
         });
         let keys = keys.collect();
         AcquireAll::new(EngineRef::Borrowed(&self.engine), keys, owner.into(), ttl)
@@ -464,16 +463,17 @@ impl MultiLease<'_> {
             return Err(RenewError::Closed);
         }
         if let Some(token) = self.lost_token() {
+            self.session.check_served()?;
             return Err(RenewError::Expired { token });
         }
         let time = &engine.get().time;
         let now = time.now();
         let deadline = time.deadline(now, ttl).map_err(|bad| bad_ttl(ttl, bad))?;
-        self.session
-            .prolong(now, ttl, deadline)
-            .ok_or(RenewError::Expired {
-                token: self.held.first().map_or(FencingToken::MIN, |held| held.1),
-            })
+        let deadline = self.session.prolong(now, ttl, deadline);
+        self.session.check_served()?;
+        deadline.ok_or(RenewError::Expired {
+            token: self.held.first().map_or(FencingToken::MIN, |held| held.1),
+        })
     }
 
     /// Returns a future that resolves when the first of the leases is lost. A transfer counts as

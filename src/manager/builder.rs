@@ -15,6 +15,7 @@ use crate::engine::{Engine, Options};
 use crate::error::BuildError;
 use crate::manager::LockManager;
 use crate::reservation::Reservation;
+use crate::routing::Routes;
 use crate::sync::Arc;
 use crate::table::{Layout, Origin, Wide};
 use crate::types::{HashSeed, Victim};
@@ -74,6 +75,8 @@ pub struct Builder {
     /// The clock has to count the time for which the machine is suspended.
     counts_suspend: bool,
     origin: Origin,
+    /// For a node: its shards, and the seed of keys that all nodes share.
+    node: Option<(Routes, HashSeed)>,
 }
 
 impl Default for Builder {
@@ -100,6 +103,7 @@ impl Default for Builder {
             margin: None,
             counts_suspend: false,
             origin: Origin::default(),
+            node: None,
         }
     }
 }
@@ -340,8 +344,7 @@ impl Builder {
         let name = self.thread_name.clone();
         let reservation = self.reservation.take().map(Mutex::into_inner);
         if reservation.as_ref().is_some_and(|it| it.has_term()) {
-            self.clock = Some(counting_suspend(self.clock_or_default()));
-            self.counts_suspend = true;
+            self.count_suspend();
         }
         let keeper = reservation.map(|it| Keeper::new(it, self.tokens, self.margin));
         let (engine, real_time) = self.engine()?;
@@ -369,6 +372,34 @@ impl Builder {
             locks.driven_by(Some(driver), None);
         }
         Ok(locks)
+    }
+
+    /// Builds the manager of a node.
+    pub(crate) fn build_for_node(
+        mut self,
+        seed: HashSeed,
+        routes: Routes,
+        has_term: bool,
+    ) -> Result<LockManager, BuildError> {
+        self.node = Some((routes, seed));
+        if has_term {
+            self.count_suspend();
+        }
+        self.build_with(|engine| {
+            if has_term {
+                engine.time.set_limit(0);
+            }
+            Ok(())
+        })
+    }
+
+    fn count_suspend(&mut self) {
+        self.clock = Some(counting_suspend(self.clock_or_default()));
+        self.counts_suspend = true;
+    }
+
+    pub(crate) fn has_reservation(&self) -> bool {
+        self.reservation.is_some()
     }
 
     /// Returns the seed that was set, if there is one.
@@ -425,8 +456,13 @@ impl Builder {
         if self.counts_suspend {
             time = time.counting_suspend();
         }
+        // The seed of a node's keys may be known to all. That of its table is still a secret.
+        let table_seed = self.hash_seed.unwrap_or_else(HashSeed::random);
+        let (routes, seed) = self.node.unzip();
         let engine = Engine::new(Options {
-            seed: self.hash_seed.unwrap_or_else(HashSeed::random),
+            seed: seed.unwrap_or(table_seed),
+            table_seed,
+            routes,
             time,
             buckets: crate::table::buckets_for(self.initial_capacity).max(MIN_BUCKETS),
             max_leases: self.max_keys,

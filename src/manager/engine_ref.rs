@@ -46,7 +46,13 @@ impl EngineRef<'_> {
             owner,
             acquired,
         ));
-        !self.is_closed() && lease.lasts_by_itself()
+        // If its shard has left, the lease may be in the export. Only its holder could release it there.
+        let has_moved = || {
+            let engine = self.get();
+            engine.shards().refusal(key).is_some()
+                && engine.time.is_before(engine.time.now(), acquired.deadline)
+        };
+        !self.is_closed() && (lease.lasts_by_itself() || has_moved())
     }
 
     /// Returns `true` if every handle of the manager was dropped. Only an owned reference can see

@@ -69,6 +69,7 @@ use crate::engine::{Engine, Seen};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
 use crate::manager::lease::{bad_ttl, release_error, renew_error};
 use crate::queue::{Acquired, PlainRequest, Request};
+use crate::routing::NotServed;
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::process::Process;
@@ -267,7 +268,7 @@ impl LockManager {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> Result<Lease<'_>, AcquireError> {
-        self.acquire_now(key, owner.into(), ttl, 0)
+        self.acquire_now::<false>(key, owner.into(), ttl, 0)
     }
 
     /// Acquires a lease like [`try_acquire`](Self::try_acquire), with a token of at least
@@ -293,11 +294,12 @@ impl LockManager {
         ttl: Duration,
         at_least: FencingToken,
     ) -> Result<Lease<'_>, AcquireError> {
-        self.acquire_now(key, owner.into(), ttl, at_least.get())
+        self.acquire_now::<false>(key, owner.into(), ttl, at_least.get())
     }
 
+    /// `NODE` says that the caller knows the manager to be a node's.
     #[inline(always)]
-    fn acquire_now(
+    pub(crate) fn acquire_now<const NODE: bool>(
         &self,
         named: impl ToKey,
         owner: OwnerId,
@@ -311,10 +313,11 @@ impl LockManager {
             ttl,
             at_least,
         };
-        let acquired = match self.engine.grant_fast(plain, Mode::Exclusive) {
+        let _pin = NODE.then(|| self.engine.shards().pin(key, &named));
+        let acquired = match self.engine.grant_fast_on::<NODE>(plain, Mode::Exclusive) {
             Some(answer) => answer?,
             // Copies: the originals stay in registers.
-            None if !self.engine.observers.keeps_names() => self
+            None if !self.engine.shards().wants_names() => self
                 .engine
                 .locate(self.engine.grants().grant(&{ plain }, Mode::Exclusive)?),
             None => self
@@ -333,7 +336,7 @@ impl LockManager {
         named: &impl ToKey,
     ) -> Result<Acquired, AcquireError> {
         let mut request = Request::plain(*plain);
-        request.name = named.name();
+        request.name = self.engine.shards().name_of(plain.key, named);
         Ok(self.engine.queues().enter_now(&request)?)
     }
 
@@ -384,7 +387,10 @@ impl LockManager {
         let name = engine.name(key.to_key(&engine.seed), token.get());
         match engine.renew_by_key_fast(&name, &wanted) {
             Some(deadline) => Ok(engine.time.start_of(deadline)),
-            None => self.renew_slow(&{ name }, wanted.ticks().1, now),
+            None => {
+                let _pin = engine.shards().pin(name.key, &key);
+                self.renew_slow(&{ name }, wanted.ticks().1, now)
+            }
         }
     }
 
@@ -392,10 +398,8 @@ impl LockManager {
     #[cold]
     #[inline(never)]
     fn renew_slow(&self, name: &Name, deadline: u64, now: u64) -> Result<Timestamp, RenewError> {
-        match self.engine.leases().renew_by_key(name, deadline, now) {
-            Ok((deadline, _)) => Ok(self.engine.time.start_of(deadline)),
-            Err(unrenewed) => Err(renew_error(unrenewed, FencingToken::granted(name.token))),
-        }
+        let (deadline, _) = lease::renew_by_key(&self.engine, name, deadline, now)?;
+        Ok(self.engine.time.start_of(deadline))
     }
 
     /// Releases a lease by its token.
@@ -420,8 +424,10 @@ impl LockManager {
         if engine.release_by_key_fast(&name, now) {
             return Ok(());
         }
-        let released = engine.leases().release_by_key(&name, now);
-        released.map_err(|ended| release_error(ended, token))
+        self.in_shard(name.key, &key, || {
+            let released = engine.leases().release_by_key(&name, now);
+            released.map_err(|ended| release_error(ended, token))
+        })
     }
 
     /// Returns the live lease of `key` that has this `token`.
@@ -443,12 +449,32 @@ impl LockManager {
         {
             return Ok(holder);
         }
-        let now = engine.time.now();
-        match engine.leases().validate(&name, now) {
-            Ok(seen) => Ok(self.holder_of(&seen, now)),
-            Err(Ended::Expired | Ended::Queued) => Err(ValidateError::Expired { token }),
-            Err(Ended::NeverGranted) => Err(ValidateError::NeverGranted { token }),
-        }
+        let _pin = engine.shards().pin(name.key, &key);
+        self.validate_slow(&{ name })
+    }
+
+    #[inline(never)]
+    fn validate_slow(&self, name: &Name) -> Result<Holder, ValidateError> {
+        let (engine, token) = (&*self.engine, FencingToken::granted(name.token));
+        engine.shards().in_shard(name.key, || {
+            let now = engine.time.now();
+            match engine.leases().validate(name, now) {
+                Ok(seen) => Ok(self.holder_of(&seen, now)),
+                Err(Ended::Expired | Ended::Queued) => Err(ValidateError::Expired { token }),
+                Err(Ended::NeverGranted) => Err(ValidateError::NeverGranted { token }),
+            }
+        })
+    }
+
+    /// Runs an operation on the leases of a key. On a node, it fails if the key's shard is not open.
+    fn in_shard<T, E: From<NotServed>>(
+        &self,
+        key: Key,
+        named: &impl ToKey,
+        operation: impl Fn() -> Result<T, E>,
+    ) -> Result<T, E> {
+        let _pin = self.engine.shards().pin(key, named);
+        self.engine.shards().in_shard(key, operation)
     }
 
     /// Revokes all live leases of `key`, and returns the first of them.
@@ -466,15 +492,13 @@ impl LockManager {
     ///
     /// [`RevokeError::NotHeld`] if the key has no live lease.
     pub fn revoke(&self, key: impl ToKey) -> Result<Holder, RevokeError> {
-        let now = self.engine.time.now();
-        let revoked = self
-            .engine
-            .leases()
-            .revoke(key.to_key(&self.engine.seed), now);
-        match revoked.first() {
-            Some(seen) => Ok(self.holder_of(seen, now)),
-            None => Err(RevokeError::NotHeld),
-        }
+        let raw = self.key(&key);
+        self.in_shard(raw, &key, || {
+            let now = self.engine.time.now();
+            let revoked = self.engine.leases().revoke(raw, now);
+            let first = revoked.first().ok_or(RevokeError::NotHeld)?;
+            Ok(self.holder_of(first, now))
+        })
     }
 
     /// Ends the time for which `key` is kept free after a lease, and returns the rest of that time.
@@ -514,11 +538,13 @@ impl LockManager {
     #[doc(alias = "clear_lock_delay")]
     #[doc(alias = "force_unlock")]
     pub fn lift_delay(&self, key: impl ToKey) -> Result<Duration, LiftError> {
-        let lifted = self
-            .engine
-            .queues()
-            .lift_delay(key.to_key(&self.engine.seed));
-        lifted.ok_or(LiftError::NotDelayed)
+        let raw = self.key(&key);
+        self.in_shard(raw, &key, || {
+            self.engine
+                .queues()
+                .lift_delay(raw)
+                .ok_or(LiftError::NotDelayed)
+        })
     }
 
     /// Returns the number of leases that are out.

@@ -52,6 +52,7 @@ impl LockManager {
     pub fn lost(&self, key: impl ToKey, token: FencingToken) -> Lost {
         let engine = &*self.engine;
         let name = engine.name(key.to_key(&engine.seed), token.get());
+        let _pin = engine.shards().pin(name.key, &key);
         Lost::new(engine.queues().signal(&name, u64::MAX)).of(engine)
     }
 

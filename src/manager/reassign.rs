@@ -47,11 +47,13 @@ impl LockManager {
         let time = &self.engine.time;
         let deadline = time.deadline(time.now(), ttl);
         let deadline = deadline.map_err(|bad| bad_ttl(ttl, bad))?;
-        let name = self.engine.name(self.key(key), token.get());
-        let deadline = self.engine.leases().set_deadline(&name, deadline, ttl);
-        deadline
-            .map(|deadline| time.start_of(deadline))
-            .map_err(|unchanged| renew_error(unchanged, token))
+        let name = self.engine.name(self.key(&key), token.get());
+        self.in_shard(name.key, &key, || {
+            let deadline = self.engine.leases().set_deadline(&name, deadline, ttl);
+            deadline
+                .map(|deadline| time.start_of(deadline))
+                .map_err(|unchanged| renew_error(unchanged, token))
+        })
     }
 
     /// Renews a lease like [`renew`](Self::renew), and raises the tokens of its key: every later
@@ -87,15 +89,15 @@ impl LockManager {
         at_least: FencingToken,
     ) -> Result<Timestamp, RenewError> {
         let engine = &*self.engine;
-        let key = key.to_key(&engine.seed);
-        let raised = engine
-            .leases()
-            .raise(&engine.name(key, token.get()), at_least.get());
-        raised.map_err(|unraised| match unraised {
-            Unraised::Ended(ended) => renew_error(Unrenewed::Ended(ended), token),
-            Unraised::Other(error) => error,
-        })?;
-        self.renew(key, token, ttl)
+        let name = engine.name(self.key(&key), token.get());
+        self.in_shard(name.key, &key, || {
+            let raised = engine.leases().raise(&name, at_least.get());
+            raised.map_err(|unraised| match unraised {
+                Unraised::Ended(ended) => renew_error(Unrenewed::Ended(ended), token),
+                Unraised::Other(error) => error,
+            })?;
+            self.renew(name.key, token, ttl)
+        })
     }
 
     /// Gives a lease to another owner. Its token and its deadline stay.
@@ -139,13 +141,14 @@ impl LockManager {
         token: FencingToken,
         owner: impl Into<OwnerId>,
     ) -> Result<(), RenewError> {
-        let key = self.key(key);
-        if self.life.spaces.has_claim_key(key) {
+        let (name, owner) = (self.engine.name(self.key(&key), token.get()), owner.into());
+        if self.life.spaces.has_claim_key(name.key) {
             return Err(RenewError::OfRange { token });
         }
-        let name = self.engine.name(key, token.get());
-        let transferred = self.engine.queues().transfer(&name, owner.into().0);
-        transferred.map_err(|unchanged| renew_error(unchanged, token))
+        self.in_shard(name.key, &key, || {
+            let transferred = self.engine.queues().transfer(&name, owner.0);
+            transferred.map_err(|unchanged| renew_error(unchanged, token))
+        })
     }
 
     /// Ends all leases of `key` and acquires a new one for `owner`, in one step.
@@ -188,9 +191,7 @@ impl LockManager {
             at_least: 0,
         };
         let mut request = Request::plain(plain);
-        if engine.observers.keeps_names() {
-            request.name = key.name();
-        }
+        request.name = engine.shards().name_of(plain.key, &key);
         let acquired = engine.queues().replace(&request)?;
         Ok(Lease::new(
             engine,

@@ -10,8 +10,9 @@ use crate::manager::engine_ref::EngineRef;
 use crate::manager::lost::Lost;
 use crate::manager::{Acquire, LockManager};
 use crate::queue::{PlainRequest, Request, SessionCore, Signal, Terms, add_watch};
+use crate::routing::{NotServed, ShardState};
 use crate::sync::Arc;
-use crate::types::{Loss, Mode, OwnerId, Timestamp, ToKey};
+use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Timestamp, ToKey};
 
 impl LockManager {
     /// Opens a session for `owner`: one TTL for any number of leases.
@@ -84,6 +85,8 @@ pub struct Session<'m> {
     /// The session was opened during a panic, so its drop during one does not count as an unclean
     /// end.
     unwinding: bool,
+    /// The slot of its names, on a node whose callers route them.
+    slot: Option<u32>,
 }
 
 impl<'m> Session<'m> {
@@ -94,7 +97,13 @@ impl<'m> Session<'m> {
             terms: Terms::default(),
             closes: true,
             unwinding: std::thread::panicking(),
+            slot: None,
         }
+    }
+
+    pub(crate) fn in_slot(mut self, slot: Option<u32>) -> Self {
+        self.slot = slot;
+        self
     }
 
     /// Sets a lock-delay for the leases that the session acquires from now on.
@@ -158,13 +167,16 @@ impl<'m> Session<'m> {
     /// - [`SessionError::Over`] if the session is over. Open another one.
     /// - [`SessionError::AuthorityLost`] if the manager may not prolong leases at the moment.
     /// - [`SessionError::Closed`] if every handle of the manager was dropped.
+    /// - [`SessionError::NotServed`] if the shard of one of its leases is frozen, or has left the node. The session and
+    ///   its other leases were kept alive all the same.
     pub fn keep_alive(&self) -> Result<Timestamp, SessionError> {
         if self.engine.is_closed() {
             return Err(SessionError::Closed);
         }
         let time = &self.engine.get().time;
         let now = time.now();
-        let Some(deadline) = time.full_deadline(now, self.core.ttl) else {
+        let is_plain = |_: &u64| !self.engine.get().shards().is_node();
+        let Some(deadline) = time.full_deadline(now, self.core.ttl).filter(is_plain) else {
             return self.keep_alive_slow(now);
         };
         match self.core.keep_alive(time.tick_of(now), deadline) {
@@ -173,7 +185,7 @@ impl<'m> Session<'m> {
         }
     }
 
-    /// Keeps a session alive whose TTL reaches beyond the authority.
+    /// Keeps a session alive whose TTL reaches beyond the authority, or whose leases may have left with a shard.
     #[cold]
     #[inline(never)]
     fn keep_alive_slow(&self, now: u64) -> Result<Timestamp, SessionError> {
@@ -186,8 +198,39 @@ impl<'m> Session<'m> {
             }
             _ => SessionError::Over,
         })?;
-        self.prolong(now, self.core.ttl, deadline)
-            .ok_or(SessionError::Over)
+        let deadline = self.prolong(now, self.core.ttl, deadline);
+        let deadline = deadline.ok_or(SessionError::Over)?;
+        self.check_served()?;
+        Ok(deadline)
+    }
+
+    /// Fails if a lease is leaving with its shard. The caller has changed the session before
+    /// (`engine/queued/frozen.rs`).
+    pub(super) fn check_served(&self) -> Result<(), NotServed> {
+        if !self.engine.get().shards().is_node() {
+            return Ok(());
+        }
+        let book = self.core.book.lock();
+        book.leaving.values().next().copied().map_or(Ok(()), Err)
+    }
+
+    /// Returns the keys and tokens of its leases whose shards have left the [`Node`](crate::Node), and forgets them.
+    ///
+    /// Each is a lease of its own where the shard was imported, and lasts as long as the session did at the freeze.
+    /// Renew and release it there by its token. Until this call, [`keep_alive`](Self::keep_alive) reports them.
+    #[must_use]
+    pub fn take_moved(&self) -> Vec<(Key, FencingToken)> {
+        let mut moved = vec![];
+        self.core
+            .book
+            .lock()
+            .leaving
+            .retain(|&(key, token), refusal| {
+                let is_frozen = refusal.state == ShardState::Frozen;
+                moved.extend((!is_frozen).then(|| (key, FencingToken::granted(token))));
+                is_frozen
+            });
+        moved
     }
 
     /// Makes the session last until `deadline`, which is as much of `ttl` as the authority allows now.
@@ -208,6 +251,7 @@ impl<'m> Session<'m> {
     pub fn try_acquire(&self, key: impl ToKey) -> Result<Lease<'m>, AcquireError> {
         let plain = self.plain(&key);
         let engine = self.engine.get();
+        let _pin = engine.shards().pin(plain.key, &key);
         if self.terms.lock_delay.is_zero()
             && let Some(acquired) = engine.sessions().grant(&self.core, &plain, Mode::Exclusive)
         {
@@ -220,7 +264,7 @@ impl<'m> Session<'m> {
 
     fn plain(&self, key: &impl ToKey) -> PlainRequest {
         PlainRequest {
-            key: key.to_key(&self.engine.get().seed),
+            key: Key::of_name(key, self.slot, &self.engine.get().seed),
             owner: self.core.owner,
             ttl: self.core.ttl,
             at_least: 0,
@@ -237,9 +281,7 @@ impl<'m> Session<'m> {
         let mut request = Request::plain(self.plain(&key));
         request.session = Some(Arc::clone(&self.core));
         request.terms = self.terms;
-        if self.engine.get().observers.keeps_names() {
-            request.name = key.name();
-        }
+        request.name = self.engine.get().shards().name_of(request.plain.key, &key);
         Acquire::of_request(self.engine.clone(), request)
     }
 
@@ -270,13 +312,14 @@ impl<'m> Session<'m> {
     /// # Errors
     ///
     /// [`SessionError::Over`] if the session was over before, and [`SessionError::Closed`] if every
-    /// handle of the manager was dropped.
+    /// handle of the manager was dropped. [`SessionError::NotServed`] if it is closed now, but one of its leases may go
+    /// on where its shard has moved.
     pub fn close(self) -> Result<(), SessionError> {
         if self.engine.is_closed() {
             return Err(SessionError::Closed);
         }
         if self.engine.get().sessions().close(&self.core) {
-            Ok(())
+            Ok(self.check_served()?)
         } else {
             Err(SessionError::Over)
         }
@@ -296,6 +339,7 @@ impl<'m> Session<'m> {
             terms: this.terms,
             closes: true,
             unwinding: this.unwinding,
+            slot: this.slot,
         }
     }
 }

@@ -427,7 +427,9 @@ impl Transaction<'_> {
 
     /// Fails if the space or the mode is wrong, or if a lock is lost.
     fn may_lock(&mut self, space: &Space, mode: Mode) -> Result<(), AcquireError> {
-        let is_own = space.0.engine == self.engine_ref().get().id;
+        let engine = self.engine_ref().get();
+        // The ranges of a space could not move with a shard.
+        let is_own = space.0.engine == engine.id && !engine.shards().is_node();
         if is_own && !matches!(mode, Mode::Permit { .. }) {
             self.check()
         } else {

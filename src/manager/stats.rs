@@ -89,7 +89,12 @@ impl LockManager {
             memory_bytes: self.engine.memory(),
             cells: self.engine.cells(),
             wheel_bytes: self.engine.timers.wheel().memory(),
-            names: self.engine.observers.names(),
+            names: self.engine.observers.names()
+                + self
+                    .engine
+                    .shards()
+                    .node()
+                    .map_or(0, |it| it.routes.names.len()),
         }
     }
 

@@ -20,7 +20,7 @@ use foldhash::fast::RandomState;
 use super::space::{Claims, OwnClaim};
 use super::upgrade::Upgrading;
 use crate::engine::block_on::block_on;
-use crate::engine::{InterventionCounter, Interventions, KeyWatch};
+use crate::engine::{Engine, InterventionCounter, Interventions, KeyWatch};
 use crate::error::{AcquireError, RenewError, TransactionError};
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::{Acquire, Lease, LockManager};
@@ -90,6 +90,7 @@ impl LockManager {
             claims: Vec::new(),
             strengthened: Vec::new(),
             savepoints: Vec::new(),
+            slot: None,
         }
     }
 }
@@ -161,6 +162,8 @@ pub struct Transaction<'m> {
     strengthened: Vec<(usize, Mode)>,
     /// Those to which it can still return, from the first.
     savepoints: Vec<Savepoint>,
+    /// The slot of its names, on a node whose callers route them.
+    slot: Option<u32>,
 }
 
 /// A set of keys that errs on one side: it has all that were added, and some others. Most keys of a transaction are
@@ -208,6 +211,16 @@ pub(super) struct Point {
 }
 
 impl<'m> Transaction<'m> {
+    pub(crate) fn in_slot(mut self, slot: Option<u32>) -> Self {
+        self.slot = slot;
+        self
+    }
+
+    #[inline(always)]
+    fn key_of(&self, named: &impl ToKey) -> Key {
+        Key::of_name(named, self.slot, &self.engine.get().seed)
+    }
+
     /// Returns the owner of the transaction and of its locks.
     #[must_use]
     pub fn owner(&self) -> OwnerId {
@@ -232,8 +245,15 @@ impl<'m> Transaction<'m> {
     /// A lock that gets a stronger mode gets a new token, too.
     #[must_use]
     pub fn token(&self, key: impl ToKey) -> Option<FencingToken> {
-        let at = self.place_of(key.to_key(&self.engine.get().seed))?;
+        let at = self.place_of(self.key_of(&key))?;
         Some(self.locks[at].lease.token())
+    }
+
+    /// Returns the key and the fencing token of each lock, in the order in which they were taken.
+    pub fn tokens(&self) -> impl Iterator<Item = (Key, FencingToken)> {
+        self.locks
+            .iter()
+            .map(|it| (it.lease.key(), it.lease.token()))
     }
 
     /// Locks `key` now, or returns why that is not possible. Never waits.
@@ -248,12 +268,8 @@ impl<'m> Transaction<'m> {
     #[inline]
     pub fn try_lock(&mut self, key: impl ToKey, mode: Mode) -> Result<FencingToken, AcquireError> {
         let engine = self.engine.get();
-        let raw = key.to_key(&engine.seed);
-        let name = if engine.observers.keeps_names() {
-            key.name()
-        } else {
-            None
-        };
+        let raw = self.key_of(&key);
+        let name = engine.shards().name_of(raw, &key);
         self.try_lock_key(raw, name, mode)
     }
 
@@ -351,13 +367,18 @@ impl<'m> Transaction<'m> {
 
     /// Makes a lock last for the TTL from now, and returns its deadline.
     fn renew(&self, lease: &Lease<'_>) -> Result<Timestamp, TransactionError> {
+        let lost = || lost(self.engine.get(), lease.key(), lease.token());
         if self.is_taken(lease) {
-            return Err(lost(lease));
+            return Err(lost());
         }
         let deadline = lease.renew(self.ttl).map_err(|error| match error {
             RenewError::AuthorityLost if lease.is_live() => TransactionError::AuthorityLost,
             RenewError::OutOfMemory => TransactionError::OutOfMemory,
-            _ => lost(lease),
+            RenewError::NotServed { .. } => TransactionError::Moved {
+                key: lease.key(),
+                token: lease.token(),
+            },
+            _ => lost(),
         })?;
         self.extend(lease);
         Ok(deadline)
@@ -396,15 +417,11 @@ impl<'m> Transaction<'m> {
     /// others can go on.
     pub fn lock(&mut self, key: impl ToKey, mode: Mode) -> TransactionLock<'_, 'm> {
         let engine = self.engine.get();
-        let raw = key.to_key(&engine.seed);
+        let raw = self.key_of(&key);
         if let Some(at) = self.place_of(raw) {
             return self.lock_again(at, mode);
         }
-        let name = if engine.observers.keeps_names() {
-            key.name()
-        } else {
-            None
-        };
+        let name = engine.shards().name_of(raw, &key);
         let acquire = self.acquire(raw, mode).in_transaction(self.work(), name);
         TransactionLock {
             step: Step::Acquire(acquire),
@@ -532,7 +549,7 @@ impl<'m> Transaction<'m> {
     ///
     /// [`TransactionError::Lost`] if a lock was over before. What was read or written under it may
     /// be out of date: undo it, and begin again. A fenced resource has rejected such writes if
-    /// another owner was faster.
+    /// another owner was faster. On a node, [`TransactionError::Moved`] if the shard of a lock is moving or has moved.
     pub fn commit(mut self) -> Result<(), TransactionError> {
         self.release_all()
     }
@@ -553,7 +570,7 @@ impl<'m> Transaction<'m> {
             let lease = &mut self.locks[at].lease;
             let (key, token) = (lease.key(), lease.token());
             if !lease.release_if_owned(&mut now) {
-                released = released.and(Err(TransactionError::Lost { key, token }));
+                released = released.and(Err(lost(self.engine.get(), key, token)));
             }
             self.cancel_extension(key, token);
         }
@@ -688,10 +705,12 @@ impl<'m> Transaction<'m> {
     }
 }
 
-fn lost(lease: &Lease<'_>) -> TransactionError {
-    TransactionError::Lost {
-        key: lease.key(),
-        token: lease.token(),
+/// Why a lock is not there any more.
+#[cold]
+fn lost(engine: &Engine, key: Key, token: FencingToken) -> TransactionError {
+    match engine.shards().refusal(key) {
+        Some(_) => TransactionError::Moved { key, token },
+        None => TransactionError::Lost { key, token },
     }
 }
 

@@ -198,6 +198,8 @@ fn learn(
         Ok(())
     } else if lease.engine_ref().is_closed() {
         Err(AcquireError::Closed)
+    } else if let Some(refusal) = lease.engine_ref().get().shards().refusal(lease.key()) {
+        Err(refusal.into())
     } else {
         Err(AcquireError::Lapsed { token: old })
     }

@@ -1,6 +1,6 @@
 //! The state of a session: whether it lives, and what ends with it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -8,6 +8,7 @@ use foldhash::fast::RandomState;
 
 use super::session_places::Places;
 use super::{Signal, Waiter, add_weak};
+use crate::routing::NotServed;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 use crate::types::{Key, Loss};
 
@@ -58,6 +59,8 @@ pub(crate) struct Book {
     sealed: bool,
     /// The token of the first of these that was lost, and how.
     pub(crate) lost: Option<(u64, Loss)>,
+    /// Its leases in shards that are frozen or have left, by key and token (`engine/queued/frozen.rs`).
+    pub(crate) leaving: BTreeMap<(Key, u64), NotServed>,
 }
 
 impl Book {

@@ -25,6 +25,7 @@ use super::cell::{Cell, Contents, DEAD, EXCLUSIVE, KILLED_EXPIRED, Stamp, State,
 use super::layout::Layout;
 use super::local::{Local, Moved};
 use super::{BucketWord, Handle, Head, MAX_TOKEN, Table, WALK_CHECK};
+use crate::routing::NoToken;
 use crate::sync::Ordering;
 use crate::sync::failpoint::failpoint;
 use crate::sync::hint::unlikely;
@@ -117,6 +118,10 @@ pub(crate) enum Refused {
     NoToken {
         wanted: u64,
     },
+    /// The key's gate gives no token (rule N).
+    Gate(NoToken),
+    /// The key's shard has so many leases, which is its limit.
+    ShardFull(usize),
 }
 
 /// The result of [`Table::grant_fast`] and [`Table::grant_chain`].
@@ -179,10 +184,43 @@ impl<L: Layout> Table<L> {
         stamp: impl Fn(&Local) -> Stamp,
         is_live: impl Fn(&Local, u64) -> bool,
     ) -> ChainGrant<'_> {
+        debug_assert!(self.routes.is_none(), "it passes no gate");
+        self.grant_first(local, ask, stamp, Some, is_live)
+    }
+
+    /// The same on a node. Keys without a slot are left to [`grant_chain`](Self::grant_chain).
+    #[inline(always)]
+    pub(crate) fn grant_fast_in_slot(
+        &self,
+        local: &mut Local,
+        ask: &Ask,
+        stamp: impl Fn(&Local) -> Stamp,
+        is_live: impl Fn(&Local, u64) -> bool,
+    ) -> ChainGrant<'_> {
+        self.grant_first(
+            local,
+            ask,
+            stamp,
+            #[inline(always)]
+            |counter| self.gated_by_slot(ask.key, counter),
+            is_live,
+        )
+    }
+
+    #[inline(always)]
+    fn grant_first(
+        &self,
+        local: &mut Local,
+        ask: &Ask,
+        stamp: impl Fn(&Local) -> Stamp,
+        token: impl FnOnce(u64) -> Option<u64>,
+        is_live: impl Fn(&Local, u64) -> bool,
+    ) -> ChainGrant<'_> {
         self.grant_with(
             local,
             ask,
             stamp,
+            token,
             #[inline(always)]
             |local, bucket, word| {
                 if word.is_empty() {
@@ -214,6 +252,7 @@ impl<L: Layout> Table<L> {
             local,
             ask,
             |_| *stamp,
+            |counter| self.gated(ask.key, counter),
             |_, _, word| word.is_empty().then_some(Head::EMPTY).ok_or(None),
         )
         .granted()
@@ -226,6 +265,7 @@ impl<L: Layout> Table<L> {
         local: &mut Local,
         ask: &Ask,
         stamp: impl Fn(&Local) -> Stamp,
+        token: impl FnOnce(u64) -> Option<u64>,
         walk: impl FnOnce(&Local, Bucket<'_>, BucketWord<L>) -> ShortWalk,
     ) -> ChainGrant<'_> {
         debug_assert!(!self.exact, "no short path leads here");
@@ -239,7 +279,11 @@ impl<L: Layout> Table<L> {
             Err(None) => return ChainGrant::Neither,
         };
         let version = word.version() + 1;
-        let token = array.base + version;
+        // Rule N: after the load of the bucket.
+        let Some(token) = token(array.base + version) else {
+            unlikely();
+            return ChainGrant::Neither;
+        };
         if version > array.grant_limit() || token < ask.at_least {
             unlikely();
             return ChainGrant::Neither;
@@ -282,6 +326,7 @@ impl<L: Layout> Table<L> {
             local,
             ask,
             |_| *stamp,
+            |counter| self.gated(ask.key, counter),
             #[inline(always)]
             |_, bucket, word| {
                 self.walk_short::<false>(word, ask, |at, cell, state| {
@@ -372,7 +417,7 @@ impl<L: Layout> Table<L> {
             let Some(version) = self.version_with_token(local, word, ask)? else {
                 continue;
             };
-            let token = self.token(local, version, ask);
+            let token = self.token(local, version, ask)?;
             let cell = self.cell(new);
             debug_assert!(has_room_for(ask.mode));
             let state = cell.prepare::<L>(&ask.contents(token), room.keep);
@@ -440,7 +485,13 @@ impl<L: Layout> Table<L> {
         ask: &Ask,
     ) -> Result<Option<u64>, Refused> {
         let base = local.array.base;
-        let version = (word.version() + 1).max(ask.at_least.saturating_sub(base));
+        // The counters of a node are never raised: that would use up the epochs of other shards.
+        let at_least = if self.routes.is_some() {
+            0
+        } else {
+            ask.at_least
+        };
+        let version = (word.version() + 1).max(at_least.saturating_sub(base));
         if version <= local.array.grant_limit() {
             return Ok(Some(version));
         }
@@ -493,12 +544,16 @@ impl<L: Layout> Table<L> {
 
     /// The token of a grant that raises its bucket to that version.
     #[inline]
-    pub(super) fn token(&self, local: &Local, version: u64, ask: &Ask) -> u64 {
-        if self.exact {
-            ask.at_least
-        } else {
-            local.array.base + version
-        }
+    pub(super) fn token(&self, local: &Local, version: u64, ask: &Ask) -> Result<u64, Refused> {
+        let counter = local.array.base + version;
+        let Some(routes) = &self.routes else {
+            return Ok(if self.exact { ask.at_least } else { counter });
+        };
+        // Rule N: after the load of the bucket.
+        let gate = routes.gate(ask.key);
+        let token = gate.token(counter, routes.counter_bits);
+        let token = token.filter(|&token| token >= ask.at_least);
+        token.ok_or_else(|| Refused::Gate(gate.no_token()))
     }
 
     #[cold]
@@ -532,6 +587,14 @@ impl<L: Layout> Table<L> {
             Err(Refused::Held(held)) => Some(held),
             _ => None,
         }
+    }
+
+    /// Fails as [`grant`](Self::grant) would for the leases and the mark of the key, but grants nothing.
+    pub(crate) fn check_room(&self, local: &mut Local, ask: &Ask) -> Result<(), Refused> {
+        let (_, room) = self.find_room(local, ask)?;
+        (!room.marked || ask.admitted)
+            .then_some(())
+            .ok_or(Refused::Marked)
     }
 
     /// Looks for leases and for a mark of the key along the chain of `word`.

@@ -234,7 +234,7 @@ impl<L: Layout> Table<L> {
         keep: Head,
     ) {
         let link = cell.link();
-        Self::count(local, killed, killed.deadline(link.era()));
+        self.count(local, killed, killed.deadline(link.era()), || cell.key());
         cell.set_state(killed.with_tag(DEAD));
         self.give_cell(local, at);
         if link.behind() != keep {
@@ -244,17 +244,17 @@ impl<L: Layout> Table<L> {
 
     /// Rule 6: `KILLED_* -> DEAD`, and the winner reports.
     pub(super) fn report_once(&self, local: &mut Local, at: u32, killed: State<L>) {
-        // The deadline is read before the CAS: afterwards the cell may be in another life.
-        let deadline = killed.deadline(self.cell(at).era());
+        // These are read before the CAS: afterwards the cell may be in another life.
+        let (deadline, key) = (killed.deadline(self.cell(at).era()), self.cell(at).key());
         // Publishes: the end is reported. The killer, a thread that skips the cell and one that frees its chain may all
         // try. The first one counts the end; the others fail, and count nothing.
         if self.cell(at).change(killed, killed.with_tag(DEAD)) {
-            Self::count(local, killed, deadline);
+            self.count(local, killed, deadline, || key);
         }
     }
 
     #[inline(always)]
-    fn count(local: &mut Local, killed: State<L>, deadline: u64) {
+    fn count(&self, local: &mut Local, killed: State<L>, deadline: u64, key: impl FnOnce() -> Key) {
         match killed.tag() {
             // The lease goes on in its queue.
             KILLED_TAKEN => return,
@@ -265,5 +265,6 @@ impl<L: Layout> Table<L> {
             _ => {}
         }
         local.counters.add_end();
+        self.uncount(key);
     }
 }

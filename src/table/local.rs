@@ -273,6 +273,8 @@ pub(crate) struct Local {
     /// The newest array this thread has met; a later one may exist.
     pub(crate) array: Arc<Array>,
     pub(crate) counters: Arc<Counters>,
+    /// The bits in which a token equals base + version: all, except on a node.
+    pub(super) counter_mask: u64,
     pub(crate) last: LastStamp,
     /// The clock's tick, as read at the start of the operation under way.
     pub(crate) now: u64,
@@ -334,6 +336,7 @@ impl Local {
             free: FreeCells::new(),
             array,
             counters,
+            counter_mask: u64::MAX,
             last: LastStamp::default(),
             now: 0,
             moved: Vec::new(),

@@ -246,7 +246,8 @@ impl<L: Layout> Table<L> {
                 self.help_bucket(local, hash);
                 continue;
             }
-            let newest = local.array.base + word.version();
+            // A node can't tell which tokens were granted elsewhere.
+            let newest = (local.array.base + word.version()) | !local.counter_mask;
             let mut gathered = G::default();
             let mut at = word.cell();
             let (mut steps, mut marked) = (0, false);

@@ -248,7 +248,7 @@ impl<L: Layout> Table<L> {
                     .prepare_mark::<L>(ask.key, version, room.keep);
                 Head::plain(new)
             };
-            let token = self.token(local, version, ask);
+            let token = self.token(local, version, ask)?;
             let bucket = local.array.bucket(ask.hash);
             // Publishes the version, and so the token: no later grant of the key gets it or a lower one. If any other
             // change of the bucket comes first, this fails, and the chain is walked again: there may be a lease of the

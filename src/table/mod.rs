@@ -62,6 +62,7 @@
 //! | K | Tokens may be granted up to a limit; a table can be shut, and then grants none | `token_limit.rs` |
 //! | L | Raise: one CAS on the bucket raises its version and leaves the chain as it is | `raise.rs` |
 //! | M | Hints in the bucket's word spare a grant and an end the walk | `bucket.rs` |
+//! | N | On a node, a grant reads its key's gate between the load of the bucket and the CAS; a sweep stops those under way | `sweep.rs` |
 //!
 //! `docs/architecture.md` defines all of them in full. The protocol is model-checked: `tests/model`.
 //!
@@ -104,6 +105,7 @@ mod restore;
 mod session;
 mod share;
 mod slab;
+mod sweep;
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;
 mod timer;
@@ -133,6 +135,7 @@ use self::slab::Slab;
 pub(crate) use self::timer::Due;
 use self::token_limit::TokenLimit;
 pub(crate) use self::token_limit::{GROUPS_A_STEP, Steps};
+use crate::routing::Routes;
 use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, Mutex, SharedArc};
 use crate::types::{BucketHasher, Mode};
 
@@ -284,6 +287,10 @@ pub(crate) struct Table<L: Layout> {
     pub(crate) exact: bool,
     /// The leases that have expired since they were last asked for, if anyone asks.
     pub(crate) expired: Option<Mutex<Vec<Contents>>>,
+    /// The shards, if this is the table of a node (rule N).
+    pub(crate) routes: Option<Routes>,
+    /// The shards have a limit on their leases.
+    pub(crate) counts_leases: bool,
 }
 
 impl<L: Layout> Table<L> {
@@ -303,12 +310,16 @@ impl<L: Layout> Table<L> {
             min_buckets,
             exact: false,
             expired: None,
+            routes: None,
+            counts_leases: false,
         })
     }
 
     /// What a thread keeps of this table.
     pub(crate) fn local(&self, counters: Arc<Counters>) -> Local {
-        Local::new(self.newest(), counters)
+        let mut local = Local::new(self.newest(), counters);
+        local.counter_mask = self.routes.as_ref().map_or(u64::MAX, Routes::counter_mask);
+        local
     }
 
     #[inline]

@@ -89,7 +89,7 @@ impl<L: Layout> Table<L> {
             return false;
         };
         // A token below the base of this array wraps, and is out of range.
-        let version = token.wrapping_sub(array.base);
+        let version = token.wrapping_sub(array.base) & local.counter_mask;
         let state = cell.state::<L>();
         if version > array.version_limit || state != handle.state() {
             return false;
@@ -212,6 +212,7 @@ impl<L: Layout> Table<L> {
         let taken = before.tag() == KILLED_TAKEN;
         if !taken {
             local.counters.add_end();
+            self.uncount(|| self.cell(at).key());
         }
         self.give_cell(local, at);
         taken

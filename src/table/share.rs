@@ -35,6 +35,7 @@ impl<L: Layout> Table<L> {
                 local,
                 ask,
                 |_| *stamp,
+                |counter| self.gated(ask.key, counter),
                 |_, _, word| {
                     let (kind, mut sharers) = (ask.mode.kind(), 0);
                     let kept = self.walk_short::<true>(word, ask, |_, cell, state| {

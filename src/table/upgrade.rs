@@ -92,6 +92,12 @@ impl<L: Layout> Table<L> {
                 }
                 continue;
             }
+            let token = if grants {
+                // Rule N.
+                self.gated(name.key, array.base + version)?
+            } else {
+                name.token
+            };
             let fixed = word.with_flag(REBUILD);
             // Publishes: the chain is fixed, as by a freeze. If a grant, a mark, a release or another copy comes first,
             // this fails, and the next attempt judges the new chain. If this comes first, theirs fails, and they help
@@ -110,11 +116,6 @@ impl<L: Layout> Table<L> {
                     return None;
                 }
                 continue;
-            };
-            let token = if grants {
-                array.base + version
-            } else {
-                name.token
             };
             let changed = Contents { token, ..changed };
 

@@ -19,4 +19,7 @@ pub enum Loss {
     /// It may not be lost at all: the table is so full that there is no room to watch it. Ask the lease
     /// itself.
     Unwatched,
+    /// Its shard has left this [`Node`](crate::Node). If the shard was exported, the lease goes on where it was
+    /// imported, by its token.
+    Moved,
 }

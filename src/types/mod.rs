@@ -8,7 +8,7 @@ mod timestamp;
 mod token;
 mod victim;
 
-pub(crate) use self::key::BucketHasher;
+pub(crate) use self::key::{BucketHasher, MAX_SLOTS};
 pub use self::key::{HashSeed, Key, ToKey};
 pub use self::loss::Loss;
 pub use self::mode::Mode;

@@ -133,7 +133,10 @@ impl<L: Layout> AuthorityHandler<'_, L> {
                     wanted.min(limit),
                     self.engine.time.now(),
                 );
-                let is_done = wanted <= limit || matches!(renewed, Err(Unrenewed::Ended(_)));
+                // A frozen shard renews nothing, but may be thawed.
+                let is_frozen = renewed.is_err() && self.engine.shards().is_frozen(key);
+                let is_done =
+                    !is_frozen && (wanted <= limit || matches!(renewed, Err(Unrenewed::Ended(_))));
                 let mut shard = shard.lock();
                 // A keep-alive may have recorded a later deadline meanwhile.
                 if is_done && shard.get(&(key, token)) == Some(&wanted) {

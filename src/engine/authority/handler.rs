@@ -164,6 +164,12 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         true
     }
 
+    /// The same for a node, whose embedder keeps the term. An earlier limit than the present one changes nothing.
+    pub(crate) fn extend_term(self, limit: u64) {
+        self.engine.time.raise_limit(limit);
+        self.extend_all();
+    }
+
     /// Allows the tokens of one more block.
     pub(super) fn add_block(self, block: Block) {
         // Reset first: a thread that passes the new watermark wants the next block.

@@ -1,12 +1,14 @@
-//! Starts an engine with the leases of a checkpoint.
+//! Starts an engine with the leases of a checkpoint, or adds those of a shard's export.
 
 use std::time::Duration;
 
 use crate::checkpoint::{Content, Kept, RestoreError, Saved};
 use crate::engine::Engine;
+use crate::engine::observe::Change;
 use crate::engine::ticks::nanos;
 use crate::error::BuildError;
-use crate::queue::{Entry, Holder};
+use crate::events::EventKind;
+use crate::queue::{AutoRenewal, Entry, Holder};
 use crate::reservation::ReservationError;
 use crate::table::{Contents, Layout};
 use crate::types::Key;
@@ -31,7 +33,40 @@ pub(crate) fn restore<L: Layout>(
         let error = engine.authority.error().unwrap_or(ReservationError::Lost);
         return Err(BuildError::Reservation { error }.into());
     }
-    let restorer = Restorer { engine, now, grace };
+    let restorer = Restorer {
+        engine,
+        now,
+        grace,
+        is_import: false,
+    };
+    put_all(restorer, content)
+}
+
+/// Adds the leases of a shard whose gate is closed, and which has none here.
+pub(in crate::engine) fn import<L: Layout>(
+    engine: &Engine<L>,
+    content: &Content,
+) -> Result<(), RestoreError> {
+    let restorer = Restorer {
+        engine,
+        now: engine.time.now(),
+        grace: Duration::ZERO,
+        is_import: true,
+    };
+    put_all(restorer, content)?;
+    if engine.time.has_limit() {
+        for lease in &content.leases {
+            // The term may have cut it. A lease with several entries is extended by its first.
+            let name = engine.name(lease.key, lease.token);
+            engine
+                .authority()
+                .record_extension(&name, Duration::from_nanos(lease.remaining));
+        }
+    }
+    Ok(())
+}
+
+fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<(), RestoreError> {
     let kept_free = |key: Key| {
         let found = content.kept.binary_search_by_key(&key, |kept| kept.key);
         found.ok().map(|at| content.kept[at].remaining)
@@ -62,6 +97,8 @@ struct Restorer<'e, L: Layout> {
     engine: &'e Engine<L>,
     now: u64,
     grace: Duration,
+    /// The holders are still there, so automatic renewals go on.
+    is_import: bool,
 }
 
 impl<L: Layout> Restorer<'_, L> {
@@ -91,14 +128,20 @@ impl<L: Layout> Restorer<'_, L> {
             mode: lease.mode.into(),
         };
         self.engine.with(self.now, |thread| {
-            let put = self
-                .engine
-                .table
-                .put(thread, &contents, self.engine.table.hash(key));
-            let put = put.map_err(|_| RestoreError::NoRoom { key })?;
-            self.engine
-                .schedule(put.handle.cell(), put.wheel, contents.deadline);
-            Ok(())
+            let (engine, hash) = (self.engine, self.engine.table.hash(key));
+            engine
+                .queues()
+                .in_event_order(thread, (key, hash), |thread| {
+                    let put = engine.table.put(thread, &contents, hash);
+                    let put = put.map_err(|_| RestoreError::NoRoom { key })?;
+                    engine.schedule(put.handle.cell(), put.wheel, contents.deadline);
+                    if self.is_import {
+                        engine
+                            .events()
+                            .emit(thread, &Change::of_plain(EventKind::Granted, contents));
+                    }
+                    Ok(())
+                })
         })
     }
 
@@ -118,7 +161,7 @@ impl<L: Layout> Restorer<'_, L> {
             engine
                 .queues()
                 .lock(thread, key, hash)
-                .restore(holders, kept)
+                .restore(holders, kept, self.is_import)
         });
         restored.map_err(|_| RestoreError::NoRoom { key })
     }
@@ -137,7 +180,7 @@ impl<L: Layout> Restorer<'_, L> {
         Ok(holder)
     }
 
-    /// An entry without a guard. The manager does not renew it, even if it did before.
+    /// An entry without a guard.
     fn entry(self, saved: &Saved) -> Result<Entry, RestoreError> {
         let deadline = self.resumed(saved.key, saved.remaining)?;
         let mut entry = Entry::plain(deadline);
@@ -155,6 +198,11 @@ impl<L: Layout> Restorer<'_, L> {
             entry.cap = self
                 .after(left.saturating_add(nanos(self.grace)))
                 .max(deadline);
+        }
+        if let Some(renewal) = terms.renewal.filter(|_| self.is_import) {
+            let (ttl, next) = (Duration::from_nanos(renewal.ttl), self.after(renewal.due));
+            entry.auto_renewal = Some(AutoRenewal { ttl, next });
+            entry.renew_next(self.engine.time.tick_of(self.now), next);
         }
         Ok(entry)
     }

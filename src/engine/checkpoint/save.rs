@@ -6,7 +6,7 @@
 //! above the tokens of all leases that were seen. The remaining time of each lease counts from the reading of
 //! the clock at the start, before which none of them was over.
 
-use crate::checkpoint::{Content, Kept, Saved, Terms};
+use crate::checkpoint::{Content, Kept, Renewal, Saved, Terms};
 use crate::clock::limits::LONGEST_TTL;
 use crate::engine::Engine;
 use crate::engine::observe::Surveyed;
@@ -18,48 +18,89 @@ use crate::types::Key;
 
 /// The content of a checkpoint of this moment; see the head of this file.
 pub(crate) fn save<L: Layout>(engine: &Engine<L>) -> Content {
-    let time = &engine.time;
-    let now = time.now();
-    let (mut leases, mut kept) = (vec![], vec![]);
-    engine.survey().all(|part, seen| match part {
-        Surveyed::Lease(lease) => leases.push(Saved {
-            key: lease.key,
-            owner: lease.owner,
-            token: lease.token,
-            mode: lease.mode.get(),
-            entries: 1,
-            remaining: remaining(time, lease.deadline, now),
-            terms: None,
-        }),
-        Surveyed::Queue(key, queue) => {
-            let tick = time.tick_of(seen);
-            let (over, until) = over_and_kept(time, queue, tick);
-            kept.extend(until.map(|until| Kept {
-                key,
-                remaining: remaining(time, until, now),
-            }));
-            let holders = queue.holders.iter();
-            let live = holders.filter(|it| !over.contains_key(&it.token));
-            leases.extend(live.flat_map(|holder| save_holder(time, key, holder, tick, now)));
-        }
-    });
-    // A stable sort, which keeps the entries of a lease in their order.
-    leases.sort_by_key(Saved::place);
-    kept.sort_unstable_by_key(|kept| kept.key);
+    let mut saver = Saver::new(engine, false);
+    engine.survey().all(|part, seen| saver.add(&part, seen));
+    let newest = engine.shards().highest_token();
     Content {
-        format: Content::format_of(&leases),
         seed: engine.seed,
-        tick: nanos(time.tick()),
-        now,
-        floor: newest_token(engine),
-        log: None,
-        leases,
-        kept,
+        tick: nanos(engine.time.tick()),
+        now: saver.now,
+        floor: newest.unwrap_or_else(|| newest_token(engine)),
+        ..saver.finish()
+    }
+}
+
+/// Collects the content of a checkpoint, or of an export.
+pub(in crate::engine) struct Saver<'e, L: Layout> {
+    engine: &'e Engine<L>,
+    now: u64,
+    /// Automatic renewals are saved too. After a restart their holders are gone, but not after a move.
+    with_renewals: bool,
+    leases: Vec<Saved>,
+    kept: Vec<Kept>,
+}
+
+impl<'e, L: Layout> Saver<'e, L> {
+    pub(in crate::engine) fn new(engine: &'e Engine<L>, with_renewals: bool) -> Self {
+        Self {
+            engine,
+            now: engine.time.now(),
+            with_renewals,
+            leases: vec![],
+            kept: vec![],
+        }
+    }
+
+    /// Adds a part that was seen at the clock reading `seen`.
+    pub(in crate::engine) fn add(&mut self, part: &Surveyed<'_>, seen: u64) {
+        let (time, now) = (&self.engine.time, self.now);
+        match *part {
+            Surveyed::Lease(lease) => self.leases.push(Saved {
+                key: lease.key,
+                owner: lease.owner,
+                token: lease.token,
+                mode: lease.mode.get(),
+                entries: 1,
+                remaining: remaining(time, lease.deadline, now),
+                terms: None,
+            }),
+            Surveyed::Queue(key, queue) => {
+                let tick = time.tick_of(seen);
+                let (over, until) = over_and_kept(time, queue, tick);
+                self.kept.extend(until.map(|until| Kept {
+                    key,
+                    remaining: remaining(time, until, now),
+                }));
+                let holders = queue.holders.iter();
+                for holder in holders.filter(|it| !over.contains_key(&it.token)) {
+                    let saved = save_holder(time, key, holder, (tick, now), self.with_renewals);
+                    self.leases.extend(saved);
+                }
+            }
+        }
+    }
+
+    /// The number of entries and kept keys so far.
+    pub(in crate::engine) fn len(&self) -> usize {
+        self.leases.len() + self.kept.len()
+    }
+
+    pub(in crate::engine) fn finish(mut self) -> Content {
+        // A stable sort, which keeps the entries of a lease in their order.
+        self.leases.sort_by_key(Saved::place);
+        self.kept.sort_unstable_by_key(|kept| kept.key);
+        Content::of_leases(self.leases, self.kept)
     }
 }
 
 /// The entries of a lease; none if the checkpoint leaves the lease out.
-fn save_holder(time: &Timeline, key: Key, holder: &Holder, tick: u64, now: u64) -> Vec<Saved> {
+fn save_holder(
+    time: &Timeline,
+    key: Key,
+    holder: &Holder,
+    (tick, now): (u64, u64),
+    with_renewals: bool,
+) -> Vec<Saved> {
     // Read once, because another thread may change it. Read even if the session is over: the lease was
     // live when the queue was read.
     let ends = holder.session.as_ref().map(|session| session.deadline());
@@ -81,8 +122,13 @@ fn save_holder(time: &Timeline, key: Key, holder: &Holder, tick: u64, now: u64) 
             lock_delay: nanos(entry.lock_delay),
             min_hold: left(entry.min_until.max(std::mem::take(&mut kept))),
             max_hold: (entry.cap < u64::MAX).then(|| left(entry.cap)),
-            // The guard for which the manager renews the entry will be gone.
-            renewal: None,
+            renewal: entry
+                .auto_renewal
+                .filter(|_| with_renewals)
+                .map(|it| Renewal {
+                    ttl: nanos(it.ttl),
+                    due: left(it.next.min(entry.deadline)),
+                }),
         };
         Saved {
             key,

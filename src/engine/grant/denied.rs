@@ -6,6 +6,7 @@ use crate::engine::Engine;
 use crate::engine::ticks::{BadTtl, Timeline};
 use crate::error::AcquireError;
 use crate::queue::PlainRequest;
+use crate::routing::NoToken;
 use crate::table::{Contents, Layout, MAX_TOKEN, Refused};
 use crate::types::{FencingToken, OwnerId};
 
@@ -57,6 +58,9 @@ impl Denied {
                 0 => engine.authority().shut_error(wanted, now),
                 last => AcquireError::TokensNotReserved { wanted, last },
             },
+            Refused::Gate(NoToken::NotServed(refusal)) => refusal.into(),
+            Refused::Gate(NoToken::Exhausted(epoch)) => AcquireError::EpochExhausted { epoch },
+            Refused::ShardFull(limit) => AcquireError::ShardFull { limit },
             // `Marked` does not occur here: an acquisition by way of the queue passes the mark, and all others
             // have gone to the queue by now.
             Refused::Marked | Refused::NoCell => AcquireError::CapacityExceeded { capacity },

@@ -68,14 +68,28 @@ impl<L: Layout> Engine<L> {
         plain: PlainRequest,
         mode: Mode,
     ) -> Option<Result<Located<'_>, AcquireError>> {
+        self.grant_fast_on::<false>(plain, mode)
+    }
+
+    /// The same if the engine is, or is not, that of a `NODE`. Only a node pays for the gate.
+    #[inline(always)]
+    pub(crate) fn grant_fast_on<const NODE: bool>(
+        &self,
+        plain: PlainRequest,
+        mode: Mode,
+    ) -> Option<Result<Located<'_>, AcquireError>> {
         if plain.at_least > MAX_AT_LEAST {
             return None;
         }
-        let mut state = self.take_fast()?;
+        let mut state = if NODE {
+            self.take_fast()?
+        } else {
+            thread_state::take_if(|state| state.is_of(self.observers.ungated_id()))?
+        };
         if !state.last.is_of(self.time.now_at_most(), plain.ttl) {
             state = self.restamp(state, plain.ttl)?;
         }
-        Some(self.grant_stamped(state, self.table.hash(plain.key), plain, mode))
+        Some(self.grant_stamped::<NODE>(state, self.table.hash(plain.key), plain, mode))
     }
 
     /// The same with its fallback.
@@ -137,7 +151,7 @@ impl<L: Layout> Engine<L> {
 
     /// Grants or refuses a request that the thread has the stamp for.
     #[inline(always)]
-    fn grant_stamped(
+    fn grant_stamped<const NODE: bool>(
         &self,
         mut state: Box<ThreadState>,
         hash: u64,
@@ -147,7 +161,12 @@ impl<L: Layout> Engine<L> {
         let ask = plain.ask(hash, state.last.stamp.deadline, mode);
         let stamp = |local: &Local| local.last.stamp.of_mode(mode);
         let is_live = |local: &Local, deadline| self.time.is_before(local.last.now, deadline);
-        let answer = self.table.grant_fast(&mut state, &ask, stamp, is_live);
+        let answer = if NODE {
+            self.table
+                .grant_fast_in_slot(&mut state, &ask, stamp, is_live)
+        } else {
+            self.table.grant_fast(&mut state, &ask, stamp, is_live)
+        };
         match self.conclude(state, answer) {
             Ok(answer) => answer,
             Err(state) => {

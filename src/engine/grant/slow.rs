@@ -24,6 +24,11 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
     #[cold]
     #[inline(never)]
     pub(crate) fn grant(self, plain: &PlainRequest, mode: Mode) -> Result<Acquired, AcquireError> {
+        if self.engine.shards().is_node()
+            && let Some(answer) = self.engine.grant_fast_on::<true>(*plain, mode)
+        {
+            return Ok(answer?.0);
+        }
         let (now, hash) = (self.engine.time.now(), self.engine.table.hash(plain.key));
         Ok(self.grant_slow(thread_state::take(self.engine), (now, hash), plain, mode)?)
     }
@@ -100,7 +105,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         ask: &Ask,
         now: u64,
     ) -> Result<Option<Granted>, Denied> {
-        if refused == Refused::NoCell {
+        if matches!(refused, Refused::NoCell | Refused::ShardFull(_)) {
             self.engine.expiry().advance();
             match self
                 .engine
@@ -120,7 +125,8 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         thread: &mut ThreadState,
         ask: &Ask,
     ) -> Result<Granted, Refused> {
-        let granted = self.engine.table.grant(thread, ask)?;
+        let grant = |thread: &mut ThreadState| self.engine.table.grant(thread, ask);
+        let granted = self.engine.shards().within_limit(thread, ask, grant)?;
         self.engine
             .schedule(granted.handle.cell(), granted.wheel, ask.deadline);
         Ok(granted)
@@ -141,6 +147,10 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                 return granted
                     .map_err(|refused| Denied::refused(self.engine, refused, capacity.max(), now));
             }
+            self.engine
+                .shards()
+                .check(ask.key)
+                .map_err(|it| Denied::Other(it.into()))?;
             // Ends the key's own leases if they have expired, which makes room.
             let held = self.engine.with(now, |thread| {
                 let held = self.engine.table.in_the_way(thread, ask);

@@ -104,6 +104,12 @@ impl<L: Layout> LeaseHandler<'_, L> {
         let now = self.engine.time.now();
         // A caller without a lease must not use up tokens.
         self.validate(name, now).map_err(Unraised::Ended)?;
+        if self.engine.shards().is_node() {
+            // The counters of a node are never raised: that would use up the epochs of other shards.
+            let wanted = FencingToken::granted(to);
+            let too_far = Unraised::Other(RenewError::RaiseTooFar { wanted, most: 0 });
+            return (to <= name.token).then_some(()).ok_or(too_far);
+        }
         let most = if to > MAX_AT_LEAST {
             0
         } else {

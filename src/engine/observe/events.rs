@@ -46,7 +46,7 @@ impl Change {
 /// The kind of event for the end of a lease.
 pub(in crate::engine) fn kind_of(loss: Loss) -> EventKind {
     match loss {
-        Loss::Revoked => EventKind::Revoked,
+        Loss::Revoked | Loss::Moved => EventKind::Revoked,
         Loss::Expired | Loss::MaxHold | Loss::SessionOver => EventKind::Expired,
         Loss::Released | Loss::Closed | Loss::Unwatched => EventKind::Released,
     }

@@ -39,19 +39,28 @@ pub(crate) struct Observers {
     fast_id: AtomicU64,
     /// `fast_id` while the engine is not observed.
     unobserved_id: u64,
+    /// The same as `fast_id` for the grant that passes no gate. A node never takes that path.
+    ungated_id: AtomicU64,
+    is_node: bool,
     /// There if introspection is on.
     tracked: Option<Tracked>,
 }
 
 impl Observers {
     /// `fast_id` is the engine's id, unless its settings rule out the fast paths for good.
-    pub(super) fn new(introspection: bool, fast_id: Option<u64>) -> Self {
+    pub(super) fn new(introspection: bool, fast_id: Option<u64>, is_node: bool) -> Self {
         let unobserved_id = fast_id.filter(|_| !introspection).unwrap_or(NO_FAST_PATHS);
         Self {
             streams: Mutex::new(vec![]),
             on: AtomicBool::new(introspection),
             fast_id: AtomicU64::new(unobserved_id),
             unobserved_id,
+            ungated_id: AtomicU64::new(if is_node {
+                NO_FAST_PATHS
+            } else {
+                unobserved_id
+            }),
+            is_node,
             tracked: introspection.then(Tracked::default),
         }
     }
@@ -68,6 +77,18 @@ impl Observers {
         self.fast_id.load(Ordering::Relaxed)
     }
 
+    #[inline(always)]
+    pub(super) fn ungated_id(&self) -> u64 {
+        self.ungated_id.load(Ordering::Relaxed)
+    }
+
+    fn set_fast_id(&self, id: u64) {
+        self.fast_id.store(id, Ordering::SeqCst);
+        if !self.is_node {
+            self.ungated_id.store(id, Ordering::SeqCst);
+        }
+    }
+
     /// A new stream with room for `room` events. Either [`close`](Self::close) finds it, or it is closed here.
     fn subscribe(&self, room: usize, is_closed: impl Fn() -> bool) -> Arc<Stream> {
         let stream = Stream::new(room);
@@ -79,7 +100,7 @@ impl Observers {
             !stream.is_left()
         });
         self.on.store(true, Ordering::SeqCst);
-        self.fast_id.store(NO_FAST_PATHS, Ordering::SeqCst);
+        self.set_fast_id(NO_FAST_PATHS);
         stream
     }
 
@@ -99,7 +120,7 @@ impl Observers {
             streams.retain(|stream| !stream.is_left());
             if streams.is_empty() && self.tracked.is_none() {
                 self.on.store(false, Ordering::SeqCst);
-                self.fast_id.store(self.unobserved_id, Ordering::SeqCst);
+                self.set_fast_id(self.unobserved_id);
             }
         }
     }

@@ -7,6 +7,7 @@ use super::{LockedQueue, terms};
 use crate::engine::capacity::Wanted;
 use crate::engine::grant::Denied;
 use crate::engine::observe::Change;
+use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
 use crate::events::EventKind;
 use crate::queue::{Acquired, Holder, Request, Shortage, Terms};
@@ -115,10 +116,9 @@ impl<L: Layout> LockedQueue<'_, L> {
             // Now, because a lease that is granted must not fail later because there is no timer.
             self.need_timer().map_err(refused)?;
         }
-        let token = match engine
-            .table
-            .issue(self.thread, &ask, arrival == Arrival::Anew)
-        {
+        let issue =
+            |thread: &mut ThreadState| engine.table.issue(thread, &ask, arrival == Arrival::Anew);
+        let token = match engine.shards().within_limit(self.thread, &ask, issue) {
             Ok(token) => token,
             Err(cause) => {
                 self.drop_timer();
@@ -136,6 +136,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             // is granted later.
             self.refresh_now();
             if !session.add_lease(self.thread.now, (self.key, token), self.hash, deadline) {
+                engine.table.uncount(|| self.key);
                 // The caller tidies up, which drops the empty queue with its mark.
                 return Err(Denied::Other(AcquireError::SessionOver).into());
             }

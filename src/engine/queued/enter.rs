@@ -69,7 +69,9 @@ impl<L: Layout> QueueHandler<'_, L> {
             true => (WaitsFor::Key, WaitsFor::All),
         };
         let entered = match enter(first) {
-            Err(Denied::Other(AcquireError::CapacityExceeded { .. })) => {
+            Err(Denied::Other(
+                AcquireError::CapacityExceeded { .. } | AcquireError::ShardFull { .. },
+            )) => {
                 engine.expiry().advance();
                 enter(second)
             }
@@ -100,7 +102,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         let hash = self.engine.table.hash(key);
         let joined = self.engine.with(now, |thread| {
             let mut locked = self.lock(thread, key, hash);
-            if locked.stripe.is_closed() || locked.has_queue() {
+            if locked.stripe.is_closed() || locked.has_queue() || locked.check_served().is_err() {
                 return None;
             }
             locked.join(request, now, false).transpose()
@@ -125,6 +127,7 @@ impl<L: Layout> LockedKey<'_, L> {
             if self.stripe.is_closed() {
                 return Err(Denied::Other(AcquireError::Closed));
             }
+            self.check_served().map_err(Denied::Other)?;
             self.serve();
             let now = self.refresh_now();
             if let Some(session) = &request.session

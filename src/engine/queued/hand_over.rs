@@ -108,6 +108,10 @@ impl<L: Layout> LockedQueue<'_, L> {
             let now = self.refresh_now();
             self.sweep(now);
             self.drop_abandoned();
+            if let Err(refusal) = engine.shards().check(self.key) {
+                self.refuse_waiters(refusal, now);
+                return None;
+            }
             if !self.queue.upgraders.is_empty() {
                 let (waiter, answer) = match self.serve_upgraders(now) {
                     Served::Answered(waiter, answer) => (waiter, answer),
@@ -173,7 +177,12 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Gives a waiter its answer, and takes it out of the queue.
-    fn answer(&mut self, waiter: &Arc<Waiter>, answer: Result<Acquired, AcquireError>, now: u64) {
+    pub(super) fn answer(
+        &mut self,
+        waiter: &Arc<Waiter>,
+        answer: Result<Acquired, AcquireError>,
+        now: u64,
+    ) {
         if let Ok(acquired) = &answer
             && waiter.request.terms != Terms::default()
             && waiter.request.upgrade.is_none()

@@ -52,11 +52,14 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// have lapsed.
     fn tend_holder(&mut self, token: u64, now: u64) {
         let (time, key, tick) = (&self.engine.time, self.key, self.thread.now);
+        let is_served = self.is_served();
         let renew = |entry: &mut Entry| {
             let Some(AutoRenewal { ttl, .. }) = entry.auto_renewal else {
                 return;
             };
             let deadline = match time.deadline(now, ttl) {
+                // An export would not have the renewal. The shard may be thawed in time.
+                _ if !is_served => entry.deadline,
                 Ok(deadline) => deadline.max(tick + KEPT_TICKS),
                 // The authority may come back in time, so the entry is not given up. (`limit_tick` below must
                 // not decide this: it may have risen since.)
@@ -119,10 +122,14 @@ impl<L: Layout> LockedQueue<'_, L> {
         };
         let (engine, key, thread) = (self.engine, self.key, &mut *self.thread);
         thread.counters.add_end();
+        engine.table.uncount(|| key);
         thread.vacated += 1;
         let clean = terms::is_clean(&holder, loss);
         // One without a deadline of its own belongs to a caller that never got it: it waits for other keys.
-        if !clean && loss != Loss::Revoked && holder.deadline() < engine.time.last_tick() {
+        if !clean
+            && !matches!(loss, Loss::Revoked | Loss::Moved)
+            && holder.deadline() < engine.time.last_tick()
+        {
             let seen = Seen::queued(key, &holder, holder.deadline());
             engine.table.keep_expired(&seen.contents);
         }
@@ -130,7 +137,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         match loss {
             Loss::Expired | Loss::MaxHold => thread.counters.add_expired(lag),
             Loss::SessionOver if !clean => thread.counters.add_expired(lag),
-            Loss::Revoked => thread.counters.add_revoked(),
+            Loss::Revoked | Loss::Moved => thread.counters.add_revoked(),
             _ => {}
         }
         if let Some(until) = terms::kept_until(&engine.time, &holder, loss, thread.now) {

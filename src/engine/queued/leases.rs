@@ -55,7 +55,17 @@ impl<L: Layout> QueueHandler<'_, L> {
         name: &Name,
         dropped: bool,
     ) -> Result<(), Ended> {
-        match self.with_holder(thread, name, |queued| queued.leave_entry(name, dropped)) {
+        let leave = |queued: &mut LockedQueue<'_, L>| {
+            if queued.is_served() {
+                return queued.leave_entry(name, dropped);
+            }
+            // A guard can't try again after a thaw, so its entry ends. But an export may have that entry.
+            if name.entry != BY_TOKEN {
+                queued.leave_entry(name, dropped);
+            }
+            LeaveOutcome::Lapsed
+        };
+        match self.with_holder(thread, name, leave) {
             Some(LeaveOutcome::StillHeld | LeaveOutcome::Last) => Ok(()),
             Some(LeaveOutcome::Lapsed) => Err(Ended::Expired),
             None => Err(self.engine.table.over(thread, name)),
@@ -73,6 +83,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             let holder = queued.queue.holders.get(name.token);
             holder.is_some_and(|it| !it.was_transferred)
                 && queued.leave_entry(name, dropped) != LeaveOutcome::Lapsed
+                && queued.is_served()
         });
         left == Some(true)
     }
@@ -84,6 +95,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         deadline: u64,
     ) -> Result<(u64, Handle), Unrenewed> {
         let renewed = self.with_holder(thread, name, |queued| {
+            queued.may_change()?;
             let tick = queued.thread.now;
             let holder = queued.queue.holders.get(name.token);
             if holder.is_some_and(|holder| holder.session.is_some()) {
@@ -163,6 +175,9 @@ impl<L: Layout> LockedKey<'_, L> {
     /// All end at one moment: meanwhile the key has a mark, so that none of them is upgraded, and no other one
     /// comes. (Without memory for a mark, a lease may come or be upgraded in between, and stay.)
     pub(in crate::engine) fn revoke(&mut self) -> Vec<Seen> {
+        if self.check_served().is_err() {
+            return vec![];
+        }
         self.serve();
         let seen = self.end_all();
         self.serve();

@@ -23,11 +23,13 @@
 //! | `leases.rs`, `reassign.rs`, `upgrade.rs`, `watch.rs` | operations on a lease by its token |
 //! | `take_over.rs` | a lease moves into a queue |
 //! | `waits.rs`, `shortages.rs` | waiters in a deadlock; waiters for a place, for tokens or for the authority |
+//! | `frozen.rs` | the keys of a shard that is frozen or closed |
 //! | `observed.rs` | the order of a key's events, and its leases for a survey |
 
 mod admit;
 mod enter;
 mod entries;
+mod frozen;
 mod hand_over;
 mod holders;
 mod leases;
@@ -44,6 +46,7 @@ mod watch;
 use std::task::Waker;
 
 pub(crate) use self::enter::Entered;
+pub(super) use self::frozen::InSession;
 use super::Engine;
 use super::observe::Change;
 use super::thread_state::ThreadState;
@@ -122,7 +125,12 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
 
     /// Runs `f` as an operation of its own, under the lock of the key's queue.
     #[inline]
-    fn with_key<R>(self, key: Key, hash: u64, f: impl FnOnce(&mut LockedKey<'_, L>) -> R) -> R {
+    pub(super) fn with_key<R>(
+        self,
+        key: Key,
+        hash: u64,
+        f: impl FnOnce(&mut LockedKey<'_, L>) -> R,
+    ) -> R {
         let now = self.engine.time.now();
         self.engine
             .with(now, |thread| f(&mut self.lock(thread, key, hash)))

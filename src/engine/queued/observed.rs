@@ -43,7 +43,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         deadline: u64,
     ) -> Option<Acquired> {
         let engine = self.engine;
-        if engine.observers.keeps_names() || engine.capacity.is_limited() || engine.table.exact {
+        if engine.observers.keeps_names() || engine.counts_leases() || engine.table.exact {
             return None;
         }
         let locked = self.lock(thread, plain.key, hash);
@@ -72,7 +72,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         (key, token): (Key, u64),
     ) -> bool {
         let engine = self.engine;
-        if engine.observers.keeps_names() || engine.capacity.is_limited() {
+        if engine.observers.keeps_names() || engine.counts_leases() {
             return false;
         }
         let locked = self.lock(thread, key, engine.table.hash(key));

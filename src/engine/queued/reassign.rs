@@ -24,6 +24,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         deadline: u64,
     ) -> Result<u64, Unrenewed> {
         self.change_in_queue(thread, name, |queued| {
+            queued.may_change()?;
             let (holder, tick) = (queued.queue.holders.get(name.token), queued.thread.now);
             if holder.is_some_and(|holder| holder.session.is_some()) {
                 return Err(Unrenewed::InSession);
@@ -41,6 +42,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         let _intervention = self.engine.leases().intervene(name);
         self.engine.with(self.engine.time.now(), |thread| {
             self.change_in_queue(thread, name, |queued| {
+                queued.may_change()?;
                 queued.change_owner(name, owner)?;
                 // Subscribers get the event of a renewal.
                 queued.change_holder(name.token, true, |_| ());
@@ -103,6 +105,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(crate) fn lift_delay(self, key: Key) -> Option<Duration> {
         let time = &self.engine.time;
         self.with_key(key, self.engine.table.hash(key), |locked| {
+            locked.check_served().ok()?;
             // The delay of a lease that is over but not swept yet starts here, so that it can be lifted too.
             locked.serve();
             // Before the waiters are served: the first of them may need that place.
@@ -121,6 +124,7 @@ impl<L: Layout> LockedKey<'_, L> {
             if self.stripe.is_closed() {
                 return Err(AcquireError::Closed);
             }
+            self.check_served()?;
             self.serve();
             let granted = self.changing(|locked| {
                 let ended = locked.end_all();

@@ -3,6 +3,8 @@
 use scopeguard::{ScopeGuard, guard};
 
 use super::{LockedKey, LockedQueue};
+use crate::engine::observe::Change;
+use crate::events::EventKind;
 use crate::queue::{Entry, Holder, KeyQueue};
 use crate::sync::failpoint::failpoint;
 use crate::table::{Contents, Layout, Marked, Refused};
@@ -75,6 +77,7 @@ impl<L: Layout> LockedKey<'_, L> {
         &mut self,
         holders: Vec<Holder>,
         kept: Option<u64>,
+        emits: bool,
     ) -> Result<(), Refused> {
         let (engine, key, hash) = (self.engine, self.key, self.hash);
         let mut queue = KeyQueue::default();
@@ -83,6 +86,9 @@ impl<L: Layout> LockedKey<'_, L> {
         engine.table.put_first_mark(queued.thread, key, hash)?;
         for holder in holders {
             queued.thread.counters.add_grant();
+            if emits {
+                queued.emit(&Change::of_holder(EventKind::Granted, key, &holder));
+            }
             queued.queue.holders.insert(holder);
         }
         if let Some(until) = kept {

@@ -41,6 +41,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     ) -> Result<Handle, Unrenewed> {
         let weaker = |old: Mode| if old.covers(mode) { mode } else { old };
         let weakened = self.with_holder(thread, name, |queued| {
+            queued.may_change().ok()?;
             let tick = queued.thread.now;
             queued.change_holder(name.token, false, |holder| {
                 let good = holder.set_mode(name.entry, tick, weaker);
@@ -106,6 +107,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedKey<'_, L> {
     /// Serves the queue, and has it take over the lease with that token.
     fn take_over_token(&mut self, token: u64) -> Result<(), AcquireError> {
+        self.check_served()?;
         self.serve();
         if !self.take_over(|it| it.token == token) {
             return Err(Shortage::Memory.error(&self.engine.capacity));

@@ -74,6 +74,8 @@ impl<L: Layout> LockedKey<'_, L> {
             let expired = deadline <= self.thread.now;
             signal.set(if expired {
                 Loss::Expired
+            } else if self.check_served().is_err() {
+                Loss::Moved
             } else {
                 Loss::Revoked
             });

@@ -301,26 +301,18 @@ impl<'m> Lease<'m> {
         let engine = self.engine.get();
         let name = self.name();
         let renewed = match engine.renew_fast(self.handle(), &name, wanted) {
-            Some(renewed) => Ok(renewed),
-            None => engine.leases().renew_by_key(&name, wanted.ticks().1, now),
+            Some(renewed) => renewed,
+            None => renew_by_key(engine, &name, wanted.ticks().1, now)?,
         };
-        match renewed {
-            Ok(renewed) => Ok(engine.time.start_of(self.note(renewed))),
-            Err(unrenewed) => Err(renew_error(unrenewed, self.token())),
-        }
+        Ok(engine.time.start_of(self.note(renewed)))
     }
 
     /// Renews the lease by its key, so that subscribers receive an event.
     #[cold]
     fn renew_by_key(&self, wanted: &Renewal<'_>, now: u64) -> Result<Timestamp, RenewError> {
         let engine = self.engine.get();
-        let renewed = engine
-            .leases()
-            .renew_by_key(&self.name(), wanted.ticks().1, now);
-        match renewed {
-            Ok(renewed) => Ok(engine.time.start_of(self.note(renewed))),
-            Err(unrenewed) => Err(renew_error(unrenewed, self.token())),
-        }
+        let renewed = renew_by_key(engine, &self.name(), wanted.ticks().1, now)?;
+        Ok(engine.time.start_of(self.note(renewed)))
     }
 
     /// Releases the lease, so that the next holder need not wait for its deadline.
@@ -344,7 +336,7 @@ impl<'m> Lease<'m> {
             Err(ReleaseError::Closed)
         } else {
             this.end()
-                .map_err(|ended| release_error(ended, FencingToken::granted(token)))
+                .map_err(|ended| unreleased(this.engine.get(), this.key, ended, token))
         };
         Self::discard(this);
         released
@@ -533,15 +525,14 @@ impl<'m> Lease<'m> {
         if self.engine.is_closed() {
             return Err(RenewError::Closed);
         }
-        let weaker = self.engine.get().leases().weaken(&self.name(), mode);
-        match weaker {
-            Ok(handle) => {
-                let deadline = *self.deadline.get_mut();
-                self.note((deadline, handle));
-                Ok(())
-            }
-            Err(unchanged) => Err(renew_error(unchanged, self.token())),
-        }
+        let engine = self.engine.get();
+        let handle = engine.shards().in_shard(self.key, || {
+            let weaker = engine.leases().weaken(&self.name(), mode);
+            weaker.map_err(|unchanged| renew_error(unchanged, self.token()))
+        })?;
+        let deadline = *self.deadline.get_mut();
+        self.note((deadline, handle));
+        Ok(())
     }
 
     /// Returns the reference to the engine.
@@ -613,6 +604,29 @@ impl fmt::Debug for Lease<'_> {
             .field("token", &self.token())
             .field("deadline", &self.deadline())
             .finish_non_exhaustive()
+    }
+}
+
+/// Renews a lease that no fast path has found.
+pub(super) fn renew_by_key(
+    engine: &Engine,
+    name: &Name,
+    deadline: u64,
+    now: u64,
+) -> Result<(u64, Handle), RenewError> {
+    engine.shards().in_shard(name.key, || {
+        let renewed = engine.leases().renew_by_key(name, deadline, now);
+        renewed.map_err(|unrenewed| renew_error(unrenewed, FencingToken::granted(name.token)))
+    })
+}
+
+/// Why the release by a guard has failed.
+#[cold]
+#[inline(never)]
+fn unreleased(engine: &Engine, key: Key, ended: Ended, token: u64) -> ReleaseError {
+    match engine.shards().refusal(key) {
+        Some(refusal) => refusal.into(),
+        None => release_error(ended, FencingToken::granted(token)),
     }
 }
 

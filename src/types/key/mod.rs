@@ -12,6 +12,8 @@
 //! | `0x03` | 0 to 63: a number; 64 to 119: the space | a range that is locked |
 //! | `0x04` | 64 to 119: the space | the space itself |
 //! | `0x05` | a hash | a key of several parts |
+//! | `0x06` | 96 to 119: a slot; 88 to 95: the top byte of a key; 0 to 87: its rest, or a hash | that key in that slot of a node |
+//! | `0x07` | zero | on a node: a key outside of the shard that was asked |
 //! | `0x40 + n` | the bytes, first byte lowest, rest zero | a byte string of n ≤ 15 bytes |
 //! | `0x80` to `0xff` | with the lower 7 bits of the top byte: a hash | a longer byte string |
 //!
@@ -24,12 +26,14 @@
 mod seed;
 #[cfg(feature = "serde")]
 mod serial;
+mod slots;
 mod to_key;
 
 use std::{fmt, str};
 
 pub(crate) use seed::BucketHasher;
 pub use seed::HashSeed;
+pub(crate) use slots::MAX_SLOTS;
 pub use to_key::ToKey;
 
 const TAG_SHIFT: u32 = 120;
@@ -173,13 +177,24 @@ impl Key {
                 return Decoded::Text(text);
             }
         }
-        Decoded::Opaque(self.0)
+        match self.outside_of_slot() {
+            Some(key)
+                if !matches!(
+                    key.decode(&mut [0; 16]),
+                    Decoded::Opaque(_) | Decoded::InSlot(..)
+                ) =>
+            {
+                Decoded::InSlot(key, self.slot())
+            }
+            _ => Decoded::Opaque(self.0),
+        }
     }
 }
 
 enum Decoded<'b> {
     Integer(i128),
     Text(&'b str),
+    InSlot(Key, u32),
     Opaque(u128),
 }
 
@@ -189,6 +204,7 @@ impl fmt::Debug for Key {
         match self.decode(&mut [0; 16]) {
             Decoded::Integer(value) => write!(f, "Key({value})"),
             Decoded::Text(text) => write!(f, "Key({text:?})"),
+            Decoded::InSlot(key, slot) => write!(f, "{key:?} in slot {slot}"),
             Decoded::Opaque(raw) => write!(f, "Key({raw:#034x})"),
         }
     }
@@ -200,6 +216,7 @@ impl fmt::Display for Key {
         match self.decode(&mut [0; 16]) {
             Decoded::Integer(value) => f.pad(&value.to_string()),
             Decoded::Text(text) => f.pad(text),
+            Decoded::InSlot(key, slot) => f.pad(&format!("{key} in slot {slot}")),
             Decoded::Opaque(raw) => f.pad(&format!("{raw:#034x}")),
         }
     }

@@ -61,6 +61,11 @@ impl HashSeed {
         self.0
     }
 
+    /// A seed that follows from this one and these bytes, in every version.
+    pub(crate) fn derive(self, bytes: &[u8]) -> Self {
+        Self(self.hash(bytes).into())
+    }
+
     /// `SipHash-1-3` with this seed as its key.
     pub(super) fn hash(self, bytes: &[u8]) -> Hash128 {
         SipHasher13::new_with_keys(self.0 as u64, (self.0 >> 64) as u64).hash(bytes)

@@ -59,12 +59,31 @@ pub trait ToKey {
     fn name(&self) -> Option<std::sync::Arc<str>> {
         None
     }
+
+    /// The bytes by which a node that [routes by ranges](crate::node::Routing::Ranges) orders the name. Byte strings
+    /// have themselves. A type of your own needs this if its key is made from more than 15 bytes.
+    #[inline]
+    fn key_bytes(&self) -> Option<&[u8]> {
+        None
+    }
+
+    /// Whether this is a [`Key`], which may be in a slot already, and not a name.
+    #[doc(hidden)]
+    #[inline]
+    fn is_key_identity(&self) -> bool {
+        false
+    }
 }
 
 impl ToKey for Key {
     #[inline]
     fn to_key(&self, _: &HashSeed) -> Key {
         *self
+    }
+
+    #[inline]
+    fn is_key_identity(&self) -> bool {
+        true
     }
 }
 
@@ -76,6 +95,16 @@ impl<T: ToKey + ?Sized> ToKey for &T {
 
     fn name(&self) -> Option<std::sync::Arc<str>> {
         (**self).name()
+    }
+
+    #[inline]
+    fn key_bytes(&self) -> Option<&[u8]> {
+        (**self).key_bytes()
+    }
+
+    #[inline]
+    fn is_key_identity(&self) -> bool {
+        (**self).is_key_identity()
     }
 }
 
@@ -120,12 +149,22 @@ impl ToKey for [u8; 16] {
     fn to_key(&self, _: &HashSeed) -> Key {
         Key(u128::from_be_bytes(*self))
     }
+
+    #[inline]
+    fn key_bytes(&self) -> Option<&[u8]> {
+        Some(self)
+    }
 }
 
 impl ToKey for [u8] {
     #[inline]
     fn to_key(&self, seed: &HashSeed) -> Key {
         Key::bytes(self, seed)
+    }
+
+    #[inline]
+    fn key_bytes(&self) -> Option<&[u8]> {
+        Some(self)
     }
 }
 
@@ -136,6 +175,11 @@ macro_rules! bytes_to_key {
             fn to_key(&self, seed: &HashSeed) -> Key {
                 let bytes: &[u8] = self.as_ref();
                 Key::bytes(bytes, seed)
+            }
+
+            #[inline]
+            fn key_bytes(&self) -> Option<&[u8]> {
+                Some(self)
             }
         }
     )* };
@@ -152,6 +196,11 @@ macro_rules! text_to_key {
 
             fn name(&self) -> Option<std::sync::Arc<str>> {
                 Some(self[..].into())
+            }
+
+            #[inline]
+            fn key_bytes(&self) -> Option<&[u8]> {
+                Some(self.as_bytes())
             }
         }
     )* };

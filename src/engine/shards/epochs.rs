@@ -1,0 +1,76 @@
+//! Changes of shards that only rewrite gates. They touch no lease, so guards, waiters and transactions go on.
+
+use super::NodeHandler;
+use crate::routing::{Gate, Record, ShardError, ShardMap, ShardState, Span};
+use crate::table::Layout;
+
+impl<L: Layout> NodeHandler<'_, L> {
+    pub(crate) fn open(self, span: &Span, epoch: u64) -> Result<(), ShardError> {
+        self.routes.routing.check(span)?;
+        self.change(|_| {
+            let map = self.routes.map();
+            self.check_epoch(epoch, map.epoch_of(span))?;
+            map.check_closed(span)?;
+            drop(map);
+            self.put(span, [span], self.open_gate(epoch));
+            Ok(())
+        })
+    }
+
+    /// Replaces open shards by others with the same keys: one by itself, one by two, or two by one.
+    pub(crate) fn reshape<const OLD: usize, const NEW: usize>(
+        self,
+        old: [&Span; OLD],
+        new: [&Span; NEW],
+        whole: &Span,
+        epoch: u64,
+    ) -> Result<(), ShardError> {
+        self.routes.routing.check(whole)?;
+        self.change(|_| {
+            let map = self.routes.map();
+            for span in old {
+                map.get(span, &[ShardState::Open])?;
+            }
+            self.check_epoch(epoch, map.epoch_of(whole))?;
+            drop(map);
+            self.put(whole, new, self.open_gate(epoch));
+            Ok(())
+        })
+    }
+
+    /// Gives the keys of `whole` to shards with these spans.
+    pub(super) fn put<const N: usize>(self, whole: &Span, spans: [&Span; N], gate: Gate) {
+        self.routes.change(whole, |map: &mut ShardMap| {
+            let old = map.take(whole);
+            for span in spans {
+                map.insert(Record::new(span.clone(), gate));
+            }
+            self.routes.recount(map, old);
+        });
+    }
+
+    pub(super) fn open_gate(self, epoch: u64) -> Gate {
+        let lowest = self.engine.table.lowest_counter();
+        Gate::open(epoch, lowest, self.routes.counter_bits)
+    }
+
+    /// Fails unless a shard can have that epoch after the `known` one.
+    pub(super) fn check_epoch(self, epoch: u64, known: u64) -> Result<(), ShardError> {
+        let max = self.routes.max_epoch();
+        if !(1..=max).contains(&epoch) {
+            return Err(ShardError::BadEpoch { epoch, max });
+        }
+        if epoch <= known {
+            return Err(ShardError::StaleEpoch { epoch, known });
+        }
+        Ok(())
+    }
+
+    /// The grants that each key of a shard with that gate can still have, at least.
+    pub(crate) fn tokens_left(self, gate: Gate) -> u64 {
+        gate.tokens_left(
+            self.engine.table.highest_counter(),
+            self.routes.counter_bits,
+        )
+    }
+}

@@ -1,0 +1,110 @@
+//! Finds the keys of some shards. The table has no index by shard, so this reads all of it.
+
+use std::collections::HashSet;
+
+use foldhash::fast::RandomState;
+
+use super::NodeHandler;
+use crate::engine::observe::Surveyed;
+use crate::engine::queued::LockedKey;
+use crate::routing::{Routing, ShardError, Span};
+use crate::table::Layout;
+use crate::types::Key;
+
+/// Buckets for one operation. What follows from the moves of a resize is done between two.
+const STEP: usize = 4096;
+
+/// What a shard holds.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct ShardCounts {
+    pub(crate) leases: usize,
+    pub(crate) waiters: usize,
+}
+
+/// Which of these sorted spans has that position.
+fn index_of(spans: &[Span], position: &[u8]) -> Option<usize> {
+    let at = spans
+        .partition_point(|it| it.start() <= position)
+        .checked_sub(1)?;
+    spans[at].has(position).then_some(at)
+}
+
+impl<L: Layout> NodeHandler<'_, L> {
+    /// For each of these sorted spans, its keys that have a lease or a queue. If the scan `stops` grants, the caller has
+    /// closed the gates (`table/sweep.rs`).
+    pub(super) fn scan(self, spans: &[Span], stops: bool) -> Result<Vec<Vec<Key>>, ShardError> {
+        let routes = self.routes;
+        let mut keys = if routes.routing == Routing::Ranges {
+            // A name that comes later is that of a grant that comes later.
+            let mut named = HashSet::with_hasher(RandomState::default());
+            routes.names.for_each(|key, bytes| {
+                named.extend(index_of(spans, bytes).map(|_| key));
+            });
+            self.scan_for(stops, |key| match key.exact_bytes(&mut [0; 16]) {
+                Some(bytes) => index_of(spans, bytes).is_some(),
+                None => named.contains(&key),
+            })
+        } else {
+            let bound = |span: Option<&Span>| span.and_then(Span::as_slots).unwrap_or_default();
+            let slots = bound(spans.first()).start..bound(spans.last()).end;
+            self.scan_for(stops, |key| {
+                let slot = routes.routing.slot(key);
+                slots.contains(&slot) && index_of(spans, &slot.to_be_bytes()).is_some()
+            })
+        }?;
+        keys.sort_unstable();
+        keys.dedup();
+        let mut by_span = vec![vec![]; spans.len()];
+        for key in keys {
+            // A key that has lost its name since has no lease any more.
+            if let Some(Some(at)) = routes.at(key, None, |position| index_of(spans, position)) {
+                by_span[at].push(key);
+            }
+        }
+        Ok(by_span)
+    }
+
+    fn scan_for(self, stops: bool, is_meant: impl Fn(Key) -> bool) -> Result<Vec<Key>, ShardError> {
+        let engine = self.engine;
+        let (bits, mut keys) = (engine.survey().class_bits(), vec![]);
+        for first in (0..1 << bits).step_by(STEP) {
+            let swept = engine.with(engine.time.now(), |thread| {
+                (first..(first + STEP).min(1 << bits)).try_for_each(|class| {
+                    engine
+                        .table
+                        .sweep(thread, (class, bits), stops, &is_meant, &mut keys)
+                })
+            });
+            swept.map_err(|_| ShardError::OutOfMemory)?;
+        }
+        Ok(keys)
+    }
+
+    /// Runs `f` as an operation of its own, under the lock of the key.
+    pub(super) fn with_key<R>(self, key: Key, f: impl FnOnce(&mut LockedKey<'_, L>) -> R) -> R {
+        let engine = self.engine;
+        engine.queues().with_key(key, engine.table.hash(key), f)
+    }
+
+    /// Counts the live leases and the waiters in each of these sorted spans.
+    pub(crate) fn counts(self, spans: &[Span]) -> Vec<ShardCounts> {
+        let count = |keys: Vec<Key>| {
+            let mut counts = ShardCounts::default();
+            let mut look = |part: Surveyed<'_>, now| match part {
+                Surveyed::Lease(_) => counts.leases += 1,
+                Surveyed::Queue(_, queue) => {
+                    let tick = self.engine.time.tick_of(now);
+                    counts.leases += queue.holders.len() - queue.holders.over(tick).len();
+                    counts.waiters += queue.waiters().count();
+                }
+            };
+            for key in keys {
+                self.with_key(key, |locked| locked.survey(&mut look));
+            }
+            counts
+        };
+        // Only a scan that stops grants can fail.
+        let keys = self.scan(spans, false).unwrap_or_default();
+        keys.into_iter().map(count).collect()
+    }
+}

@@ -1,0 +1,128 @@
+//! The options of a node.
+
+use super::{Node, Routing};
+use crate::error::BuildError;
+use crate::manager::Builder;
+use crate::routing::{EPOCH_BITS, Routes};
+use crate::types::HashSeed;
+
+/// The options of a [`Node`], made by [`Node::builder`].
+///
+/// ```
+/// use tenure::LockManager;
+/// use tenure::node::{Node, Routing};
+///
+/// let node = Node::builder("bank", Routing::Hashed { slots: 16_384 })
+///     .locks(LockManager::builder().deadlock_detection(64))
+///     .max_leases_per_shard(100_000)
+///     .build()?;
+/// assert!(node.shards().is_empty());
+/// # Ok::<(), tenure::BuildError>(())
+/// ```
+#[must_use = "a builder does nothing until `build`"]
+#[derive(Debug)]
+pub struct NodeBuilder {
+    cluster: String,
+    routing: Routing,
+    locks: Builder,
+    epoch_bits: u32,
+    limit: Option<usize>,
+    has_term: bool,
+}
+
+impl NodeBuilder {
+    pub(super) fn new(cluster: &str, routing: Routing) -> Self {
+        Self {
+            cluster: cluster.to_owned(),
+            routing,
+            locks: Builder::default(),
+            epoch_bits: 20,
+            limit: None,
+            has_term: false,
+        }
+    }
+
+    /// Sets the options of the node's manager: its clock, its limits, deadlock detection and so on. It can't have a
+    /// [`reservation`](Builder::reservation), since tokens come from epochs.
+    ///
+    /// All nodes need one [`hash_seed`](Builder::hash_seed). By default it follows from the cluster's name. Set a
+    /// secret one if clients must not be able to search for two names that share a lock.
+    pub fn locks(mut self, locks: Builder) -> Self {
+        self.locks = locks;
+        self
+    }
+
+    /// Sets how many of a token's 63 bits are the epoch of its shard, from 8 to 24. Default: 20. All nodes need the
+    /// same, for as long as any resource remembers a token.
+    ///
+    /// The default gives a shard a million epochs, with at least 2^42 - 2^33 tokens each. The node's busiest key uses
+    /// them up for all of its shards: in 50 days at a million grants a second. Each further bit halves that, and doubles
+    /// the epochs.
+    pub fn epoch_bits(mut self, bits: u32) -> Self {
+        self.epoch_bits = bits;
+        self
+    }
+
+    /// Sets the number of leases that one shard may have. Default: no limit.
+    ///
+    /// At the limit, an acquisition first reclaims expired leases. Then it fails with
+    /// [`ShardFull`](crate::AcquireError::ShardFull), and so does a waiter whose turn comes. An import or a merge may
+    /// take a shard above the limit: no lease is dropped.
+    ///
+    /// With this option set, each grant and each end takes a lock of its shard, and none takes the fast path.
+    pub fn max_leases_per_shard(mut self, leases: usize) -> Self {
+        self.limit = Some(leases);
+        self
+    }
+
+    /// Lets the node grant only during a term, which [`Node::extend_term`] prolongs. It starts without one.
+    ///
+    /// With the feature `boot-time`, the node's clock then counts the time for which the machine is suspended.
+    pub fn with_term(mut self) -> Self {
+        self.has_term = true;
+        self
+    }
+
+    /// Builds the node, and starts its driver thread.
+    ///
+    /// # Errors
+    ///
+    /// [`BuildError::Node`] if an option of the node is out of range, and the errors of [`Builder::build`].
+    pub fn build(self) -> Result<Node, BuildError> {
+        let bad = |reason| Err(BuildError::Node { reason });
+        if !self.routing.is_valid() {
+            return bad("choose from 1 to 16,777,216 slots");
+        }
+        if !EPOCH_BITS.contains(&self.epoch_bits) {
+            return bad("choose from 8 to 24 `epoch_bits`");
+        }
+        if self.limit == Some(0) {
+            return bad("`max_leases_per_shard` has to be 1 or more");
+        }
+        if self.locks.has_reservation() {
+            return bad("its tokens come from epochs, so leave out the `reservation`");
+        }
+        // Exports store the fingerprint, and keys that were made under the seed. Neither may change between versions.
+        let of_name = HashSeed::new(0).derive(self.cluster.as_bytes());
+        let seed = self.locks.given_seed().unwrap_or(of_name);
+        let kind: u32 = match self.routing {
+            Routing::Hashed { .. } => 1,
+            Routing::Caller { .. } => 2,
+            Routing::Ranges => 3,
+        };
+        let settings = [kind, self.routing.slots(), self.epoch_bits].map(u32::to_le_bytes);
+        let identity = [
+            b"tenure: node",
+            settings.as_flattened(),
+            self.cluster.as_bytes(),
+        ];
+        let routes = Routes::new(self.routing, self.epoch_bits, self.limit);
+        let routes = routes.ok_or(BuildError::OutOfMemory)?;
+        Ok(Node {
+            fingerprint: seed.derive(&identity.concat()).get(),
+            locks: self.locks.build_for_node(seed, routes, self.has_term)?,
+            routing: self.routing,
+            name: self.cluster.into(),
+        })
+    }
+}

@@ -1,0 +1,323 @@
+//! The export of a shard, and its bytes.
+//!
+//! Format 1. Numbers are little-endian; times are nanoseconds from the export. A *string* is its length as a `u64`, and
+//! its bytes. A *list* is its length as a `u64`, and its items. An *option* is a byte, 0 or 1, and then its value.
+//!
+//! | field | form |
+//! |---|---|
+//! | magic | `tenureSX` |
+//! | format | `u32` |
+//! | fingerprint of the cluster | `u128` |
+//! | span | 0 and two `u32`, or 1 and two strings |
+//! | the shard's epoch, and the next | two `u64` |
+//! | entries of leases, by key and token | list of: key `u128`, owner `u64`, token `u64`, mode `u8`, permits `u32`, times entered `u32`, remaining `u64`, option of terms |
+//! | (terms) | lock-delay `u64`, minimum hold `u64`, option of maximum hold `u64`, option of a renewal's TTL and next time, two `u64` |
+//! | keys that are kept free | list of: key `u128`, remaining `u64` |
+//! | names, by key | list of: key `u128`, string |
+//! | checksum | SipHash-2-4 of all before, under a key of zeros, `u64` |
+//!
+//! The checksum detects torn writes and corruption. It is no signature, so the content is checked as well.
+
+use std::fmt;
+
+use siphasher::sip::SipHasher24;
+
+use super::{ShardError, Span};
+use crate::checkpoint::{Content, Kept, Renewal, Saved, Terms};
+use crate::engine::Exported;
+use crate::types::{Key, Mode};
+
+const MAGIC: &[u8; 8] = b"tenureSX";
+const FORMAT: u32 = 1;
+/// A mode is stored as its index here.
+const MODES: [Mode; 6] = [
+    Mode::Exclusive,
+    Mode::Shared,
+    Mode::Permit { of: 0 },
+    Mode::IntentionShared,
+    Mode::IntentionExclusive,
+    Mode::SharedIntentionExclusive,
+];
+
+/// The leases of a frozen shard, made by [`Node::export`](crate::Node::export) for [`Node::import`](crate::Node::import).
+///
+/// Send its [bytes](Self::to_bytes) over your network, or put them in your log. They have a version and a checksum, and
+/// all later versions read them. A plain lease takes 50 bytes. They do not contain the hash seed.
+#[derive(Clone, PartialEq, Eq)]
+pub struct Export {
+    pub(super) fingerprint: u128,
+    pub(super) shard: Exported,
+}
+
+impl Export {
+    pub(super) fn new(fingerprint: u128, shard: Exported) -> Self {
+        Self { fingerprint, shard }
+    }
+
+    /// Returns the span of the shard.
+    #[must_use]
+    pub fn span(&self) -> &Span {
+        &self.shard.span
+    }
+
+    /// Returns the epoch that it was made for.
+    #[must_use]
+    pub fn epoch(&self) -> u64 {
+        self.shard.epochs.1
+    }
+
+    /// Returns the epoch that the shard had when it was frozen.
+    #[must_use]
+    pub fn source_epoch(&self) -> u64 {
+        self.shard.epochs.0
+    }
+
+    /// Returns the number of leases.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.shard.content.len()
+    }
+
+    /// Returns `true` if it has no lease.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.shard.content.leases.is_empty()
+    }
+
+    /// Returns the export as bytes.
+    #[must_use]
+    pub fn to_bytes(&self) -> Vec<u8> {
+        let Exported {
+            span,
+            epochs,
+            content,
+            names,
+        } = &self.shard;
+        let mut out = Writer(MAGIC.to_vec());
+        out.put(FORMAT.to_le_bytes());
+        out.put(self.fingerprint.to_le_bytes());
+        if let Some(slots) = span.as_slots() {
+            out.put([0]);
+            out.put(slots.start.to_le_bytes());
+            out.put(slots.end.to_le_bytes());
+        } else {
+            out.put([1]);
+            out.string(span.start());
+            out.string(span.end());
+        }
+        out.number(epochs.0);
+        out.number(epochs.1);
+        out.list(&content.leases, Writer::entry);
+        out.list(&content.kept, |out, kept| {
+            out.key(kept.key);
+            out.number(kept.remaining);
+        });
+        out.list(names, |out, (key, name)| {
+            out.key(*key);
+            out.string(name);
+        });
+        out.put(checksum(&out.0));
+        out.0
+    }
+
+    /// Reads what [`to_bytes`](Self::to_bytes) has written. Time and memory are linear in the number of bytes.
+    ///
+    /// # Errors
+    ///
+    /// [`NotAnExport`](ShardError::NotAnExport), [`Format`](ShardError::Format), [`Damaged`](ShardError::Damaged) or
+    /// [`Malformed`](ShardError::Malformed) if `to_bytes` did not write these bytes, or they have changed since.
+    pub fn from_bytes(bytes: &[u8]) -> Result<Self, ShardError> {
+        let rest = bytes.strip_prefix(MAGIC).ok_or(ShardError::NotAnExport)?;
+        let (format, rest) = rest.split_first_chunk().ok_or(ShardError::Damaged)?;
+        // This comes first, since a later format may have another checksum.
+        let (found, known) = (u32::from_le_bytes(*format), FORMAT);
+        if found != known {
+            return Err(ShardError::Format { found, known });
+        }
+        let (rest, sum) = rest.split_last_chunk().ok_or(ShardError::Damaged)?;
+        if checksum(&bytes[..bytes.len() - size_of_val(sum)]) != *sum {
+            return Err(ShardError::Damaged);
+        }
+        let mut reader = Reader(rest);
+        let export = reader.export().filter(|_| reader.0.is_empty());
+        let export =
+            export.ok_or_else(|| ShardError::malformed("its fields do not fill its bytes"))?;
+        let Exported { content, names, .. } = &export.shard;
+        content.check().map_err(ShardError::malformed)?;
+        if !names.is_sorted_by(|one, next| one.0 < next.0) {
+            return Err(ShardError::malformed("its names are not in order"));
+        }
+        Ok(export)
+    }
+}
+
+/// Omits the leases, of which there may be millions.
+impl fmt::Debug for Export {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Export")
+            .field("span", self.span())
+            .field("source_epoch", &self.source_epoch())
+            .field("epoch", &self.epoch())
+            .field("leases", &self.len())
+            .finish_non_exhaustive()
+    }
+}
+
+fn checksum(bytes: &[u8]) -> [u8; 8] {
+    SipHasher24::new().hash(bytes).to_le_bytes()
+}
+
+struct Writer(Vec<u8>);
+
+impl Writer {
+    fn put<const N: usize>(&mut self, bytes: [u8; N]) {
+        self.0.extend_from_slice(&bytes);
+    }
+
+    fn number(&mut self, number: u64) {
+        self.put(number.to_le_bytes());
+    }
+
+    fn key(&mut self, key: Key) {
+        self.put(key.as_raw().to_le_bytes());
+    }
+
+    fn string(&mut self, bytes: &[u8]) {
+        self.number(bytes.len() as u64);
+        self.0.extend_from_slice(bytes);
+    }
+
+    fn list<T>(&mut self, items: &[T], write: impl Fn(&mut Self, &T)) {
+        self.number(items.len() as u64);
+        for item in items {
+            write(self, item);
+        }
+    }
+
+    fn option<T>(&mut self, value: Option<T>, write: impl FnOnce(&mut Self, T)) {
+        self.put([u8::from(value.is_some())]);
+        if let Some(value) = value {
+            write(self, value);
+        }
+    }
+
+    fn entry(&mut self, entry: &Saved) {
+        self.key(entry.key);
+        self.number(entry.owner);
+        self.number(entry.token);
+        let index = MODES.iter().take_while(|it| it.kind() != entry.mode.kind());
+        self.put([index.count() as u8]);
+        self.put(match entry.mode {
+            Mode::Permit { of } => of.to_le_bytes(),
+            _ => [0; 4],
+        });
+        self.put(entry.entries.to_le_bytes());
+        self.number(entry.remaining);
+        self.option(entry.terms, |out, terms| {
+            out.number(terms.lock_delay);
+            out.number(terms.min_hold);
+            out.option(terms.max_hold, Self::number);
+            out.option(terms.renewal, |out, renewal| {
+                out.number(renewal.ttl);
+                out.number(renewal.due);
+            });
+        });
+    }
+}
+
+/// Each method returns `None` if the bytes end, or are not of that form.
+struct Reader<'b>(&'b [u8]);
+
+impl<'b> Reader<'b> {
+    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
+        let (bytes, rest) = self.0.split_first_chunk()?;
+        self.0 = rest;
+        Some(*bytes)
+    }
+
+    fn number(&mut self) -> Option<u64> {
+        self.take().map(u64::from_le_bytes)
+    }
+
+    fn small(&mut self) -> Option<u32> {
+        self.take().map(u32::from_le_bytes)
+    }
+
+    fn key(&mut self) -> Option<Key> {
+        self.take().map(u128::from_le_bytes).map(Key::from_raw)
+    }
+
+    fn string(&mut self) -> Option<&'b [u8]> {
+        let length = usize::try_from(self.number()?).ok()?;
+        self.0.split_off(..length)
+    }
+
+    /// Reserves no room by the length: each item has to be there.
+    fn list<T>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
+        (0..self.number()?).map(|_| read(self)).collect()
+    }
+
+    #[expect(clippy::option_option, reason = "the outer one is the error")]
+    fn option<T>(&mut self, read: impl FnOnce(&mut Self) -> Option<T>) -> Option<Option<T>> {
+        match self.take()? {
+            [0] => Some(None),
+            [1] => read(self).map(Some),
+            _ => None,
+        }
+    }
+
+    fn export(&mut self) -> Option<Export> {
+        let fingerprint = u128::from_le_bytes(self.take()?);
+        let span = match self.take()? {
+            [0] => Span::slots(self.small()?..self.small()?),
+            [1] => Span::keys(self.string()?, self.string()?),
+            _ => return None,
+        };
+        let epochs = (self.number()?, self.number()?);
+        let leases = self.list(Self::entry)?;
+        let kept = self.list(|it| {
+            let (key, remaining) = (it.key()?, it.number()?);
+            Some(Kept { key, remaining })
+        })?;
+        let names = self.list(|it| Some((it.key()?, it.string()?.into())))?;
+        let content = Content::of_leases(leases, kept);
+        let shard = Exported {
+            span,
+            epochs,
+            content,
+            names,
+        };
+        Some(Export { fingerprint, shard })
+    }
+
+    fn entry(&mut self) -> Option<Saved> {
+        let (key, owner, token) = (self.key()?, self.number()?, self.number()?);
+        let [index] = self.take()?;
+        let mode = match (MODES.get(usize::from(index))?, self.small()?) {
+            (Mode::Permit { .. }, of) => Mode::Permit { of },
+            (&mode, 0) => mode,
+            _ => return None,
+        };
+        Some(Saved {
+            key,
+            owner,
+            token,
+            mode,
+            entries: self.small()?,
+            remaining: self.number()?,
+            terms: self.option(Self::terms)?,
+        })
+    }
+
+    fn terms(&mut self) -> Option<Terms> {
+        Some(Terms {
+            lock_delay: self.number()?,
+            min_hold: self.number()?,
+            max_hold: self.option(Self::number)?,
+            renewal: self.option(|it| {
+                let (ttl, due) = (it.number()?, it.number()?);
+                Some(Renewal { ttl, due })
+            })?,
+        })
+    }
+}

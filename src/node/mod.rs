@@ -1,0 +1,310 @@
+//! A node with shards: one lock manager for thousands of them, which move, split and merge with their locks.
+//!
+//! The manual has [a page on shards](crate::manual::shards).
+
+mod builder;
+mod export;
+mod moves;
+mod shard;
+
+use std::fmt;
+use std::ops::Deref;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use self::builder::NodeBuilder;
+pub use self::export::Export;
+pub use self::shard::Shard;
+use crate::engine::{NodeHandler, ShardCounts};
+use crate::error::{AcquireError, BuildError};
+use crate::manager::{Lease, LockManager};
+use crate::routing::Record;
+pub use crate::routing::{NotServed, Routing, ShardError, ShardState, Span};
+use crate::snapshot::Holder;
+use crate::table::Wide;
+use crate::types::{OwnerId, Timestamp, ToKey};
+
+/// A lock manager whose keys belong to shards. It grants only the keys of the shards that are open on it.
+///
+/// A node dereferences to a [`LockManager`], whose calls it routes by key. So a transaction, a session or an
+/// `acquire_all` spans its shards, and one detector finds their deadlocks. [`shard`](Self::shard) gives the same calls
+/// for one shard. A call for a shard that is not open fails with `NotServed`.
+///
+/// Cheap to clone; all clones are the same node.
+///
+/// # Cost
+///
+/// All shards share one table, one timing wheel and one driver thread. A grant reads one more word than on a plain
+/// manager. An idle shard takes some 250 bytes. To [freeze](Self::freeze) or [close](Self::close) a shard reads the
+/// whole table, without holding up other shards.
+///
+/// # Differences from a plain manager
+///
+/// - The upper bits of a token are the epoch of its shard. Tokens are raised by [epochs](Self::raise_epoch) only: a
+///   call with `at_least` fails if the next token is lower.
+/// - A token that is not live is `Expired`, never `NeverGranted`: another node may have granted it.
+/// - There are no [spaces](crate::Space), since their ranges can't move.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+/// use tenure::node::{Node, Routing};
+///
+/// let ttl = Duration::from_secs(30);
+/// let routing = Routing::Caller { slots: 10_000 };
+/// let (a, b) = (Node::new("bank", routing)?, Node::new("bank", routing)?);
+/// a.open(7, 1)?;
+/// let token = a.shard(7).try_acquire("alice", 1, ttl)?.detach();
+///
+/// a.freeze(7)?;
+/// b.import(&a.export(7, 2)?, 2)?;
+/// a.close(7)?;
+///
+/// b.shard(7).release("alice", token)?;
+/// assert!(b.shard(7).try_acquire("alice", 2, ttl)?.token() > token);
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone)]
+pub struct Node {
+    locks: LockManager,
+    routing: Routing,
+    name: Arc<str>,
+    fingerprint: u128,
+}
+
+/// A shard as one node knows it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShardInfo {
+    /// Its slots or keys.
+    pub span: Span,
+    /// Whether it is served here.
+    pub state: ShardState,
+    /// Its last epoch here.
+    pub epoch: u64,
+    /// The number of tokens that its epoch still has for each key, at least; see [`Node::raise_epoch`].
+    pub tokens_left: u64,
+}
+
+/// What a shard holds; see [`Shard::stats`].
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct ShardStats {
+    /// The number of live leases.
+    pub leases: usize,
+    /// The number of acquisitions and upgrades that wait.
+    pub waiters: usize,
+}
+
+impl From<ShardCounts> for ShardStats {
+    fn from(ShardCounts { leases, waiters }: ShardCounts) -> Self {
+        Self { leases, waiters }
+    }
+}
+
+impl Node {
+    /// Creates a node of the cluster with that name, with the default options. No shard is open yet.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`NodeBuilder::build`].
+    pub fn new(cluster: &str, routing: Routing) -> Result<Self, BuildError> {
+        Self::builder(cluster, routing).build()
+    }
+
+    /// Returns a builder for a node with other options.
+    pub fn builder(cluster: &str, routing: Routing) -> NodeBuilder {
+        NodeBuilder::new(cluster, routing)
+    }
+
+    fn handler(&self) -> NodeHandler<'_, Wide> {
+        let node = self.locks.engine().shards().node();
+        node.expect("the builder gives the engine its routes")
+    }
+
+    /// Returns the name of the cluster.
+    #[must_use]
+    pub fn name(&self) -> &str {
+        &self.name
+    }
+
+    /// Returns how keys are routed.
+    #[must_use]
+    pub fn routing(&self) -> Routing {
+        self.routing
+    }
+
+    /// Returns a hash of the cluster's name, the routing, the epoch bits and the hash seed. Nodes can share shards only
+    /// if it is equal.
+    #[must_use]
+    pub fn fingerprint(&self) -> u128 {
+        self.fingerprint
+    }
+
+    /// Returns the highest epoch that a shard can have: 1,040,383 by default.
+    #[must_use]
+    pub fn max_epoch(&self) -> u64 {
+        self.handler().routes.max_epoch()
+    }
+
+    /// Returns a handle for the keys of that span. Under [`Routing::Caller`], pass the slot.
+    ///
+    /// Costs nothing, and looks nothing up: each call on the handle finds out whether its key is served. So a handle
+    /// stays good while shards open, split and merge.
+    #[inline(always)]
+    pub fn shard(&self, span: impl Into<Span>) -> Shard<'_> {
+        Shard::new(self, span.into())
+    }
+
+    /// Returns the slot of `key`, or `None` if it has none.
+    #[must_use]
+    pub fn slot_of(&self, key: impl ToKey) -> Option<u32> {
+        let slot = self.routing.slot(self.key(key));
+        (slot < self.routing.slots()).then_some(slot)
+    }
+
+    /// Returns the shard of `key`, if it is or was on this node.
+    #[must_use]
+    pub fn route(&self, key: impl ToKey) -> Option<ShardInfo> {
+        let routes = self.handler().routes;
+        routes.at(self.key(&key), key.key_bytes(), |it| self.info_at(it))?
+    }
+
+    fn info_at(&self, position: &[u8]) -> Option<ShardInfo> {
+        let map = self.handler().routes.map();
+        map.find(position).map(|record| self.info(record))
+    }
+
+    fn info(&self, record: &Record) -> ShardInfo {
+        ShardInfo {
+            span: record.span.clone(),
+            state: record.gate.state(),
+            epoch: record.gate.epoch(),
+            tokens_left: self.handler().tokens_left(record.gate),
+        }
+    }
+
+    /// Returns the shards that are open or frozen, in the order of their spans.
+    #[must_use]
+    pub fn shards(&self) -> Vec<ShardInfo> {
+        let map = self.handler().routes.map();
+        let here = map
+            .iter()
+            .filter(|it| it.gate.state() != ShardState::Closed);
+        here.map(|record| self.info(record)).collect()
+    }
+
+    /// Returns the same with what each shard holds. Reads the table once, and takes a lock for each key in it.
+    #[must_use]
+    pub fn shard_stats(&self) -> Vec<(ShardInfo, ShardStats)> {
+        let shards = self.shards();
+        let spans: Vec<Span> = shards.iter().map(|it| it.span.clone()).collect();
+        let counts = self.handler().counts(&spans).into_iter();
+        shards.into_iter().zip(counts.map(Into::into)).collect()
+    }
+
+    /// Acquires a lease like [`LockManager::try_acquire`], in the shard of `key`.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, [`NotServed`](AcquireError::NotServed), [`ShardFull`](AcquireError::ShardFull) and
+    /// [`EpochExhausted`](AcquireError::EpochExhausted).
+    #[inline(always)]
+    pub fn try_acquire(
+        &self,
+        key: impl ToKey,
+        owner: impl Into<OwnerId>,
+        ttl: Duration,
+    ) -> Result<Lease<'_>, AcquireError> {
+        self.locks.acquire_now::<true>(key, owner.into(), ttl, 0)
+    }
+
+    /// Returns the live lease of `key`, like [`LockManager::holder`].
+    ///
+    /// # Errors
+    ///
+    /// [`NotServed`] if the key's shard is not open.
+    pub fn holder(&self, key: impl ToKey) -> Result<Option<Holder>, NotServed> {
+        self.read(&key, || self.locks.holder(&key))
+    }
+
+    /// Returns all live leases of `key`, like [`LockManager::holders`].
+    ///
+    /// # Errors
+    ///
+    /// [`NotServed`] if the key's shard is not open.
+    pub fn holders(&self, key: impl ToKey) -> Result<Vec<Holder>, NotServed> {
+        self.read(&key, || self.locks.holders(&key))
+    }
+
+    /// Returns what `read` has found while the key's shard was open throughout.
+    fn read<T>(&self, named: &impl ToKey, read: impl Fn() -> T) -> Result<T, NotServed> {
+        let (shards, key) = (self.locks.engine().shards(), self.key(named));
+        let _pin = shards.pin(key, named);
+        loop {
+            let before = self.handler().routes.openings();
+            shards.check(key)?;
+            let found = read();
+            shards.check(key)?;
+            if self.handler().routes.openings() == before {
+                return Ok(found);
+            }
+        }
+    }
+
+    /// Returns `true` if the node was built [with a term](NodeBuilder::with_term).
+    #[must_use]
+    pub fn has_term(&self) -> bool {
+        self.locks.engine().time.has_limit()
+    }
+
+    /// Lets the node grant until that time on its clock. No lease lasts beyond it.
+    ///
+    /// Call it each time that your own lease on the shards is renewed. Count from a [reading](Self::precise_now) from
+    /// before you asked for the renewal, and take off a margin for clocks of different speed. A successor that waits
+    /// for the end of your lease then meets no live lock, even if this process is paused.
+    ///
+    /// Sessions, transactions and imported leases that the term has cut are extended. An earlier time than the present
+    /// one changes nothing, and neither does any call on a node without a term.
+    pub fn extend_term(&self, until: Timestamp) {
+        if self.has_term() {
+            self.locks
+                .engine()
+                .authority()
+                .extend_term(until.as_nanos());
+        }
+    }
+
+    /// Returns the rest of the term, or `None` if the node was built without one.
+    #[must_use]
+    pub fn term_left(&self) -> Option<Duration> {
+        let time = &self.locks.engine().time;
+        time.authority(time.now())
+    }
+
+    /// Returns the time on the node's clock, without the lag of [`now`](LockManager::now).
+    #[must_use]
+    pub fn precise_now(&self) -> Timestamp {
+        Timestamp::from_nanos(self.locks.engine().time.precise_now())
+    }
+}
+
+impl Deref for Node {
+    type Target = LockManager;
+
+    #[inline(always)]
+    fn deref(&self) -> &LockManager {
+        &self.locks
+    }
+}
+
+impl fmt::Debug for Node {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Node")
+            .field("cluster", &self.name)
+            .field("routing", &self.routing)
+            .field("locks", &self.locks)
+            .finish_non_exhaustive()
+    }
+}

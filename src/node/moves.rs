@@ -1,0 +1,198 @@
+//! The methods of a node that change its shards.
+
+use super::{Export, Node, ShardError, Span};
+
+/// # Changing shards
+///
+/// Your consensus, or a [cluster](super::cluster), decides which node has a shard, and gives each decision an *epoch*.
+/// For each key, later decisions need higher epochs, and no two nodes may be given the same one. A shard's tokens are
+/// then above those of all its earlier epochs, on whichever node.
+///
+/// A node remembers the epochs of its closed shards, until the process ends. One call at a time changes shards; the
+/// others wait for it. Operations on leases never do.
+///
+/// All these methods fail with [`BadSpan`](ShardError::BadSpan) if the span does not fit the routing, and with
+/// [`BadEpoch`](ShardError::BadEpoch) if the epoch is out of range. Those that name a shard need its exact span, and
+/// fail with [`Overlaps`](ShardError::Overlaps) or [`NotInState`](ShardError::NotInState) otherwise.
+impl Node {
+    /// Opens a shard without leases, at `epoch`. Takes time in its slots, and in the logarithm of the shards.
+    ///
+    /// The leases of a node that has crashed are lost. Their holders are fenced by the higher tokens. To keep a key
+    /// from two holders as well, wait for the end of that node's [term](Self::extend_term), or for its longest TTL.
+    ///
+    /// # Errors
+    ///
+    /// [`StaleEpoch`](ShardError::StaleEpoch) if a part of the span has had that epoch here, or a higher one.
+    /// [`Overlaps`](ShardError::Overlaps) if a part of it is open or frozen.
+    pub fn open(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
+        self.handler().open(&span.into(), epoch)
+    }
+
+    /// Closes a shard that is open or frozen. Its waiters fail with `NotServed`, and its leases end here.
+    ///
+    /// Reads the whole table, unless the shard is frozen.
+    ///
+    /// # Errors
+    ///
+    /// [`NotInState`](ShardError::NotInState) if it is closed.
+    pub fn close(&self, span: impl Into<Span>) -> Result<(), ShardError> {
+        self.close_all(&[span.into()])
+    }
+
+    /// Closes several shards, and reads the table only once.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`close`](Self::close) for any of them. Then none is closed.
+    pub fn close_all(&self, spans: &[Span]) -> Result<(), ShardError> {
+        self.handler().close(spans)
+    }
+
+    /// Gives an open shard a higher epoch, and so fresh tokens. Its leases, guards and waiters go on.
+    ///
+    /// Call it before [`tokens_left`](super::ShardInfo::tokens_left) reaches zero.
+    ///
+    /// # Errors
+    ///
+    /// [`StaleEpoch`](ShardError::StaleEpoch) if the epoch is not above the shard's.
+    pub fn raise_epoch(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
+        let span = &span.into();
+        self.handler().reshape([span], [span], span, epoch)
+    }
+
+    /// Splits an open shard into these two parts, at a higher epoch. Its leases, guards and waiters go on, and no call
+    /// is refused meanwhile.
+    ///
+    /// Touches no lease, unless there is a [limit](super::NodeBuilder::max_leases_per_shard) on them.
+    ///
+    /// # Errors
+    ///
+    /// [`StaleEpoch`](ShardError::StaleEpoch) if the epoch is not above the shard's.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::node::{Node, Routing, Span};
+    ///
+    /// let node = Node::new("bank", Routing::Ranges)?;
+    /// node.open(Span::keys("", ""), 1)?;
+    /// let lease = node.try_acquire("zoe", 1, Duration::from_secs(30))?;
+    /// node.split(Span::keys("", "m"), Span::keys("m", ""), 2)?;
+    /// assert!(lease.is_live());
+    /// assert_eq!(node.route("zoe").map(|shard| shard.span), Some(Span::keys("m", "")));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn split(
+        &self,
+        left: impl Into<Span>,
+        right: impl Into<Span>,
+        epoch: u64,
+    ) -> Result<(), ShardError> {
+        let (left, right) = (&left.into(), &right.into());
+        let whole = &join(left, right)?;
+        self.handler().reshape([whole], [left, right], whole, epoch)
+    }
+
+    /// Merges two adjacent open shards, at a higher epoch. Otherwise like [`split`](Self::split).
+    ///
+    /// To merge shards of two nodes, move one of them first.
+    ///
+    /// # Errors
+    ///
+    /// [`StaleEpoch`](ShardError::StaleEpoch) if the epoch is not above both of theirs.
+    pub fn merge(
+        &self,
+        left: impl Into<Span>,
+        right: impl Into<Span>,
+        epoch: u64,
+    ) -> Result<(), ShardError> {
+        let (left, right) = (&left.into(), &right.into());
+        let whole = &join(left, right)?;
+        self.handler().reshape([left, right], [whole], whole, epoch)
+    }
+
+    /// Freezes an open shard: the first step of a move.
+    ///
+    /// Its waiters fail with `NotServed`. So does every later grant, renewal, and call by token, and changes nothing.
+    /// Each call that has succeeded is in the [export](Self::export). The leases still expire.
+    ///
+    /// Reads the whole table, and takes some 900 bytes for each lease of the shard. In async code, use a thread that
+    /// may block if the node has very many leases.
+    ///
+    /// # Errors
+    ///
+    /// [`NotInState`](ShardError::NotInState) if it is not open, and [`OutOfMemory`](ShardError::OutOfMemory).
+    pub fn freeze(&self, span: impl Into<Span>) -> Result<(), ShardError> {
+        self.freeze_all(&[span.into()])
+    }
+
+    /// Freezes several shards, and reads the table only once.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`freeze`](Self::freeze) for any of them.
+    pub fn freeze_all(&self, spans: &[Span]) -> Result<(), ShardError> {
+        self.handler().freeze(spans)
+    }
+
+    /// Returns the leases of a frozen shard, for an [import](Self::import) at `next_epoch`. It may be called again.
+    ///
+    /// The shard stays frozen. [Close](Self::close) it once the move is decided, or [thaw](Self::thaw) it.
+    ///
+    /// # Errors
+    ///
+    /// [`NotInState`](ShardError::NotInState) if it is not frozen. [`StaleEpoch`](ShardError::StaleEpoch) if
+    /// `next_epoch` is not above the shard's.
+    pub fn export(&self, span: impl Into<Span>, next_epoch: u64) -> Result<Export, ShardError> {
+        let shard = self.handler().export(&span.into(), next_epoch)?;
+        Ok(Export::new(self.fingerprint, shard))
+    }
+
+    /// Calls a move off: opens a frozen shard again, at `epoch`, with its leases and their guards.
+    ///
+    /// If the shard was not exported, it may keep its epoch. Otherwise the epoch has to be above that of each export,
+    /// which makes these stale. Thaw only once it is decided that no node imports them.
+    ///
+    /// # Errors
+    ///
+    /// [`NotInState`](ShardError::NotInState) if it is not frozen, and [`StaleEpoch`](ShardError::StaleEpoch).
+    pub fn thaw(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
+        self.handler().thaw(&span.into(), epoch)
+    }
+
+    /// Opens the shard of an export at `epoch`, with its leases. Takes time in their number.
+    ///
+    /// Pass the epoch that was decided for this move, so that the export of a move that was called off is refused.
+    ///
+    /// Each lease keeps its token, owner, mode, entries, lock-delay, minimum hold and automatic renewal. Its remaining
+    /// time counts from now. It has no guard: its holder goes on by token. A lease of a session becomes a lease of its
+    /// own. Under a term, a lease is cut to the term and extended with it. So renew the term after the export was made.
+    ///
+    /// # Errors
+    ///
+    /// - [`ForeignExport`](ShardError::ForeignExport) if it is of another cluster.
+    /// - [`WrongEpoch`](ShardError::WrongEpoch) if it was made for another epoch.
+    /// - [`RepeatedExport`](ShardError::RepeatedExport) and [`StaleExport`](ShardError::StaleExport) if this node has
+    ///   had it, or knows of a later epoch.
+    /// - [`Overlaps`](ShardError::Overlaps) if a part of its span is open or frozen here.
+    /// - [`Malformed`](ShardError::Malformed), [`NoAuthority`](ShardError::NoAuthority) and
+    ///   [`OutOfMemory`](ShardError::OutOfMemory).
+    pub fn import(&self, export: &Export, epoch: u64) -> Result<(), ShardError> {
+        if export.fingerprint != self.fingerprint {
+            return Err(ShardError::ForeignExport);
+        }
+        let exported_for = export.epoch();
+        if epoch != exported_for {
+            return Err(ShardError::WrongEpoch {
+                epoch,
+                exported_for,
+            });
+        }
+        self.handler().import(&export.shard)
+    }
+}
+
+fn join(left: &Span, right: &Span) -> Result<Span, ShardError> {
+    let reason = "it is empty, or does not start where the left span ends";
+    left.join(right)
+        .ok_or_else(|| ShardError::bad_span(right, reason))
+}

@@ -1,0 +1,312 @@
+//! The handle of a shard.
+
+use std::time::Duration;
+
+use super::{Node, NotServed, Routing, ShardInfo, ShardStats, Span};
+use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
+use crate::manager::{Acquire, AcquireAll, Lease, Lost, Session, Transaction};
+use crate::snapshot::Holder;
+use crate::sync::Arc;
+use crate::types::{FencingToken, HashSeed, Key, MAX_SLOTS, OwnerId, Timestamp, ToKey};
+
+/// The calls of a lock manager for the keys of one span, made by [`Node::shard`].
+///
+/// Each call fails with `NotServed` if the key's shard is not open on the node. For a key outside of the span, the state
+/// in that error is [`Unrouted`](super::ShardState::Unrouted). Guards borrow the node, not the handle.
+///
+/// ```
+/// use std::time::Duration;
+/// use tenure::node::{Node, Routing};
+/// use tenure::{AcquireError, ShardState};
+///
+/// let ttl = Duration::from_secs(30);
+/// let node = Node::new("queues", Routing::Caller { slots: 4096 })?;
+/// node.open(7, 1)?;
+/// let lease = node.shard(7).try_acquire("head", 1, ttl)?;
+/// assert_eq!(node.shard(7).stats().leases, 1);
+/// let elsewhere = node.shard(8).try_acquire("head", 1, ttl);
+/// assert!(matches!(elsewhere, Err(AcquireError::NotServed { state: ShardState::Closed, .. })));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Debug)]
+pub struct Shard<'n> {
+    node: &'n Node,
+    span: Span,
+}
+
+/// A name that was given to a shard's handle.
+struct InShard<'s, K> {
+    shard: &'s Shard<'s>,
+    named: K,
+}
+
+impl<K: ToKey> ToKey for InShard<'_, K> {
+    #[inline(always)]
+    fn to_key(&self, seed: &HashSeed) -> Key {
+        let (node, key) = (self.shard.node, self.named.to_key(seed));
+        let is_inside = match (node.routing, self.shard.span.as_slots()) {
+            (Routing::Caller { .. }, _) if !key.is_in_slot(&self.named) => {
+                return self
+                    .shard
+                    .slot()
+                    .map_or(Key::UNROUTED, |slot| key.in_slot(slot, seed));
+            }
+            (Routing::Ranges, None) => self.shard.has_key(key, self.named.key_bytes()),
+            (routing, slots) => slots.is_some_and(|slots| slots.contains(&routing.slot(key))),
+        };
+        if is_inside { key } else { Key::UNROUTED }
+    }
+
+    fn name(&self) -> Option<Arc<str>> {
+        self.named.name()
+    }
+
+    #[inline(always)]
+    fn key_bytes(&self) -> Option<&[u8]> {
+        self.named.key_bytes()
+    }
+
+    #[inline(always)]
+    fn is_key_identity(&self) -> bool {
+        self.named.is_key_identity()
+    }
+}
+
+impl<'n> Shard<'n> {
+    #[inline(always)]
+    pub(super) fn new(node: &'n Node, span: Span) -> Self {
+        Self { node, span }
+    }
+
+    #[inline(always)]
+    fn inside<K: ToKey>(&self, named: K) -> InShard<'_, K> {
+        InShard { shard: self, named }
+    }
+
+    /// The slot that names are put in, if the caller routes them and the span is one slot.
+    #[inline(always)]
+    fn slot(&self) -> Option<u32> {
+        let slots = self.span.as_slots()?;
+        let is_one = slots.start < MAX_SLOTS && slots.end == slots.start + 1;
+        (is_one && matches!(self.node.routing, Routing::Caller { .. })).then_some(slots.start)
+    }
+
+    #[inline(never)]
+    fn has_key(&self, key: Key, bytes: Option<&[u8]>) -> bool {
+        self.node
+            .handler()
+            .routes
+            .at(key, bytes, |it| self.span.has(it))
+            == Some(true)
+    }
+
+    /// Returns the span of the handle.
+    #[must_use]
+    pub fn span(&self) -> &Span {
+        &self.span
+    }
+
+    /// Returns the shard in which the span begins, if it is or was on this node.
+    #[must_use]
+    pub fn info(&self) -> Option<ShardInfo> {
+        self.node.routing.check(&self.span).ok()?;
+        self.node.info_at(self.span.start())
+    }
+
+    /// Counts the leases and the waiters in the span.
+    ///
+    /// Reads the node's whole table. [`Node::shard_stats`] does that once for all shards.
+    #[must_use]
+    pub fn stats(&self) -> ShardStats {
+        if self.node.routing.check(&self.span).is_err() {
+            return ShardStats::default();
+        }
+        let counts = self.node.handler().counts(std::slice::from_ref(&self.span));
+        counts
+            .first()
+            .map_or_else(ShardStats::default, |&it| it.into())
+    }
+
+    /// Returns the key as the node stores it.
+    ///
+    /// Under [`Routing::Caller`] it includes the slot. Pass it to the node, or to a transaction, a session or an
+    /// `acquire_all` that spans several shards.
+    #[must_use]
+    pub fn key(&self, key: impl ToKey) -> Key {
+        self.node.key(self.inside(key))
+    }
+
+    /// Waits for several keys of the span, like [`LockManager::acquire_all`](crate::LockManager::acquire_all).
+    pub fn acquire_all<K: ToKey>(
+        &self,
+        keys: impl IntoIterator<Item = K>,
+        owner: impl Into<OwnerId>,
+        ttl: Duration,
+    ) -> AcquireAll<'n> {
+        let keys = keys.into_iter().map(|key| self.inside(key));
+        self.node.acquire_all(keys, owner, ttl)
+    }
+
+    /// Begins a transaction, like [`LockManager::transaction`](crate::LockManager::transaction). It may lock keys of
+    /// all shards of the node. Under [`Routing::Caller`], its names are those of this slot.
+    pub fn transaction(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Transaction<'n> {
+        self.node.transaction(owner, ttl).in_slot(self.slot())
+    }
+
+    /// Opens a session, like [`LockManager::session`](crate::LockManager::session). It may hold keys of all shards of
+    /// the node. Under [`Routing::Caller`], its names are those of this slot.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn session(
+        &self,
+        owner: impl Into<OwnerId>,
+        ttl: Duration,
+    ) -> Result<Session<'n>, AcquireError> {
+        Ok(self.node.session(owner, ttl)?.in_slot(self.slot()))
+    }
+
+    /// Acquires a lease if the key is free, like [`Node::try_acquire`].
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    #[inline(always)]
+    pub fn try_acquire(
+        &self,
+        key: impl ToKey,
+        owner: impl Into<OwnerId>,
+        ttl: Duration,
+    ) -> Result<Lease<'n>, AcquireError> {
+        self.node.try_acquire(self.inside(key), owner, ttl)
+    }
+
+    /// Waits for a lease, in any mode and with any option, like [`LockManager::acquire`](crate::LockManager::acquire).
+    #[inline(always)]
+    pub fn acquire(
+        &self,
+        key: impl ToKey,
+        owner: impl Into<OwnerId>,
+        ttl: Duration,
+    ) -> Acquire<'n> {
+        self.node.acquire(self.inside(key), owner, ttl)
+    }
+
+    /// Renews a lease by its token, like [`LockManager::renew`](crate::LockManager::renew).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, and `NotServed`.
+    #[inline]
+    pub fn renew(
+        &self,
+        key: impl ToKey,
+        token: FencingToken,
+        ttl: Duration,
+    ) -> Result<Timestamp, RenewError> {
+        self.node.renew(self.inside(key), token, ttl)
+    }
+
+    /// Releases a lease by its token, like [`LockManager::release`](crate::LockManager::release).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, and `NotServed`.
+    #[inline]
+    pub fn release(&self, key: impl ToKey, token: FencingToken) -> Result<(), ReleaseError> {
+        self.node.release(self.inside(key), token)
+    }
+
+    /// Returns the live lease with that token, like [`LockManager::validate`](crate::LockManager::validate).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, and `NotServed`.
+    pub fn validate(&self, key: impl ToKey, token: FencingToken) -> Result<Holder, ValidateError> {
+        self.node.validate(self.inside(key), token)
+    }
+
+    /// Gives a lease another deadline, like [`LockManager::set_ttl`](crate::LockManager::set_ttl).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, and `NotServed`.
+    pub fn set_ttl(
+        &self,
+        key: impl ToKey,
+        token: FencingToken,
+        ttl: Duration,
+    ) -> Result<Timestamp, RenewError> {
+        self.node.set_ttl(self.inside(key), token, ttl)
+    }
+
+    /// Gives a lease to another owner, like [`LockManager::transfer`](crate::LockManager::transfer).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, and `NotServed`.
+    pub fn transfer(
+        &self,
+        key: impl ToKey,
+        token: FencingToken,
+        owner: impl Into<OwnerId>,
+    ) -> Result<(), RenewError> {
+        self.node.transfer(self.inside(key), token, owner)
+    }
+
+    /// Acquires a lease in place of those of the key, like [`LockManager::replace`](crate::LockManager::replace).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, and `NotServed`.
+    pub fn replace(
+        &self,
+        key: impl ToKey,
+        owner: impl Into<OwnerId>,
+        ttl: Duration,
+    ) -> Result<Lease<'n>, AcquireError> {
+        self.node.replace(self.inside(key), owner, ttl)
+    }
+
+    /// Revokes the leases of the key, like [`LockManager::revoke`](crate::LockManager::revoke).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, and `NotServed`.
+    pub fn revoke(&self, key: impl ToKey) -> Result<Holder, RevokeError> {
+        self.node.revoke(self.inside(key))
+    }
+
+    /// Ends the time for which the key is kept free, like [`LockManager::lift_delay`](crate::LockManager::lift_delay).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, and `NotServed`.
+    pub fn lift_delay(&self, key: impl ToKey) -> Result<Duration, LiftError> {
+        self.node.lift_delay(self.inside(key))
+    }
+
+    /// Returns a future that resolves when that lease is over here, like [`LockManager::lost`](crate::LockManager::lost).
+    pub fn lost(&self, key: impl ToKey, token: FencingToken) -> Lost {
+        self.node.lost(self.inside(key), token)
+    }
+
+    /// Returns the live lease of the key, like [`Node::holder`].
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn holder(&self, key: impl ToKey) -> Result<Option<Holder>, NotServed> {
+        self.node.holder(self.inside(key))
+    }
+
+    /// Returns all live leases of the key, like [`Node::holders`].
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn holders(&self, key: impl ToKey) -> Result<Vec<Holder>, NotServed> {
+        self.node.holders(self.inside(key))
+    }
+}

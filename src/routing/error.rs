@@ -1,0 +1,234 @@
+//! The states of a shard, and the errors about shards.
+
+use std::fmt;
+
+use super::Span;
+
+/// The state of a shard on one node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum ShardState {
+    /// It is served here.
+    Open,
+    /// It is about to move. It keeps its leases, but does not change them.
+    Frozen,
+    /// It is not served here: it was closed, or never opened.
+    Closed,
+    /// The key belongs to no shard under the node's [`Routing`](crate::node::Routing), or not to the shard whose handle
+    /// was asked.
+    Unrouted,
+}
+
+/// The key's shard is not served here. Nothing was changed.
+///
+/// The errors of operations on leases have a variant with the same fields.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NotServed {
+    /// The state of the shard.
+    pub state: ShardState,
+    /// The last epoch that the shard has had here, or 0.
+    pub epoch: u64,
+}
+
+/// The reason why a shard could not be opened, closed, moved, split or merged.
+///
+/// Nothing was changed, but for [`OutOfMemory`](Self::OutOfMemory).
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum ShardError {
+    /// No shard of this node can have that span, or two spans do not meet.
+    BadSpan {
+        /// The span.
+        span: Span,
+        /// What is wrong with it.
+        reason: &'static str,
+    },
+    /// The epoch is 0, or too high for the node's [`epoch_bits`](crate::node::NodeBuilder::epoch_bits).
+    BadEpoch {
+        /// The epoch that was passed.
+        epoch: u64,
+        /// The highest epoch.
+        max: u64,
+    },
+    /// The epoch is not above one that a part of the span has had, or was exported for.
+    StaleEpoch {
+        /// The epoch that was passed.
+        epoch: u64,
+        /// The epoch that it has to be above.
+        known: u64,
+    },
+    /// Another shard of this node has a part of the span, and is open or frozen.
+    Overlaps {
+        /// The span that was passed.
+        span: Span,
+        /// That of the other shard.
+        other: Span,
+        /// The epoch of the other shard.
+        epoch: u64,
+    },
+    /// The shard is not in a state that allows the operation.
+    NotInState {
+        /// Its span.
+        span: Span,
+        /// Its state.
+        state: ShardState,
+        /// Its last epoch here, or 0.
+        epoch: u64,
+    },
+    /// This node knows of something later than the export: a higher epoch, or a later export.
+    StaleExport {
+        /// The epoch that the shard had when it was exported.
+        source_epoch: u64,
+        /// The later epoch.
+        known: u64,
+    },
+    /// This node has imported the export before.
+    RepeatedExport,
+    /// The export is from a node with another cluster name, routing, hash seed or number of epoch bits.
+    ForeignExport,
+    /// The export was made for another epoch.
+    WrongEpoch {
+        /// The epoch that was passed.
+        epoch: u64,
+        /// The epoch of the export.
+        exported_for: u64,
+    },
+    /// The bytes do not begin as an export does.
+    NotAnExport,
+    /// The export has a format that this version does not know.
+    Format {
+        /// Its format.
+        found: u32,
+        /// The latest one that this version reads.
+        known: u32,
+    },
+    /// The checksum does not match: the bytes were cut off or changed.
+    Damaged,
+    /// The checksum matches, but no shard can have this content.
+    Malformed {
+        /// What is wrong.
+        reason: String,
+    },
+    /// The node's [term](crate::Node::extend_term) is over, so it can't take leases.
+    NoAuthority,
+    /// There is no memory for the leases. After a failed freeze the shard is frozen, but can only be thawed or closed.
+    OutOfMemory,
+}
+
+impl ShardError {
+    pub(crate) fn bad_span(span: &Span, reason: &'static str) -> Self {
+        let span = span.clone();
+        Self::BadSpan { span, reason }
+    }
+
+    pub(crate) fn malformed(reason: impl fmt::Display) -> Self {
+        let reason = reason.to_string();
+        Self::Malformed { reason }
+    }
+}
+
+impl fmt::Display for ShardState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(match self {
+            Self::Open => "open",
+            Self::Frozen => "frozen",
+            Self::Closed => "closed",
+            Self::Unrouted => "unrouted",
+        })
+    }
+}
+
+impl fmt::Display for NotServed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (self.state, self.epoch) {
+            (ShardState::Unrouted, _) => f.write_str(
+                "the key is not in this shard, or the node's routing has no shard for it: ask the key's own \
+                 shard, with a kind of key that the routing takes",
+            ),
+            (_, 0) => f.write_str(
+                "the key's shard has never been open on this node: open it, or ask the node that serves it",
+            ),
+            (ShardState::Frozen, epoch) => write!(
+                f,
+                "the key's shard is frozen at epoch {epoch}, because it is moving: try again soon, on the node \
+                 that serves it then"
+            ),
+            (state, epoch) => write!(
+                f,
+                "the key's shard is {state} on this node, where its last epoch was {epoch}: ask the node that \
+                 serves it"
+            ),
+        }
+    }
+}
+
+impl fmt::Display for ShardError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::BadSpan { span, reason } => {
+                write!(f, "{span} can't be used, since {reason}: pass another span")
+            }
+            Self::BadEpoch { epoch, max } => write!(
+                f,
+                "epoch {epoch} is out of range: choose from 1 to {max}, or give all nodes more `epoch_bits`"
+            ),
+            Self::StaleEpoch { epoch, known } => write!(
+                f,
+                "epoch {epoch} is not above {known}, which this node knows for the shard: drop the request if \
+                 it is an old one, or use a higher epoch"
+            ),
+            Self::Overlaps { span, other, epoch } => write!(
+                f,
+                "this node has the shard of {other} at epoch {epoch}, which overlaps {span}: name that shard, \
+                 or close it first"
+            ),
+            Self::NotInState { span, state, epoch } => write!(
+                f,
+                "the shard of {span} is {state} on this node, at epoch {epoch}: {}",
+                match state {
+                    ShardState::Open => "freeze it first",
+                    ShardState::Frozen => "thaw it first",
+                    _ => "open it first, or ask the node that serves it",
+                }
+            ),
+            Self::StaleExport {
+                source_epoch,
+                known,
+            } => write!(
+                f,
+                "the export is of epoch {source_epoch}, but this node knows epoch {known}: drop it"
+            ),
+            Self::RepeatedExport => f.write_str("the export has been imported here already: drop it"),
+            Self::ForeignExport => f.write_str(
+                "the export is from another cluster: give all nodes the same name, routing, `hash_seed` and \
+                 `epoch_bits`",
+            ),
+            Self::WrongEpoch {
+                epoch,
+                exported_for,
+            } => write!(
+                f,
+                "the export was made for epoch {exported_for}, not {epoch}: get the export of this move, or \
+                 open the shard without its leases"
+            ),
+            Self::NotAnExport => f.write_str("the bytes are no export: pass those of `Export::to_bytes`"),
+            Self::Format { found, known } => write!(
+                f,
+                "the export has format {found}, and this version reads formats 1 to {known}: upgrade this node"
+            ),
+            Self::Damaged => f.write_str("the export is damaged or incomplete: have it sent again"),
+            Self::Malformed { reason } => write!(
+                f,
+                "no shard can have the content of this export ({reason}): export the shard again"
+            ),
+            Self::NoAuthority => f.write_str("the node's term is over: call `extend_term` first"),
+            Self::OutOfMemory => f.write_str(
+                "out of memory for the shard's leases: free some memory, and thaw the shard if it is frozen",
+            ),
+        }
+    }
+}
+
+impl std::error::Error for NotServed {}
+impl std::error::Error for ShardError {}

@@ -1,0 +1,133 @@
+//! The shards that a node knows, by span.
+//!
+//! Spans never overlap. A closed shard keeps its record, so that an older epoch is refused for every part of it. A
+//! shard that opens later takes the place of the parts that it covers.
+
+use std::collections::BTreeMap;
+use std::ops::Bound;
+
+use super::quota::Quota;
+use super::{Gate, ShardError, ShardState, Span};
+
+/// One shard.
+#[derive(Debug)]
+pub(crate) struct Record {
+    pub(crate) span: Span,
+    pub(crate) gate: Gate,
+    /// The highest epoch for which it was exported; 0 if it was not.
+    pub(crate) exported_for: u64,
+    /// It got its epoch by an import.
+    pub(crate) is_imported: bool,
+    pub(crate) quota: Quota,
+}
+
+impl Record {
+    pub(crate) fn new(span: Span, gate: Gate) -> Self {
+        Self {
+            span,
+            gate,
+            exported_for: 0,
+            is_imported: false,
+            quota: Quota::default(),
+        }
+    }
+
+    /// The same closed shard, as far as it lies between these bounds.
+    fn part(&self, start: &[u8], end: &[u8]) -> Self {
+        Self {
+            span: self.span.like(start, end),
+            quota: Quota::default(),
+            ..*self
+        }
+    }
+}
+
+/// The records by the start of their spans.
+#[derive(Debug, Default)]
+pub(crate) struct ShardMap(BTreeMap<Box<[u8]>, Record>);
+
+impl ShardMap {
+    /// The record with that position in its span.
+    pub(crate) fn find(&self, position: &[u8]) -> Option<&Record> {
+        let below = (Bound::Unbounded, Bound::Included(position));
+        let (_, record) = self.0.range::<[u8], _>(below).next_back()?;
+        record.span.has(position).then_some(record)
+    }
+
+    /// In the order of their spans.
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Record> {
+        self.0.values()
+    }
+
+    /// In the order of their spans.
+    pub(crate) fn overlapping<'m>(&'m self, span: &'m Span) -> impl Iterator<Item = &'m Record> {
+        let above = (Bound::Excluded(span.start()), Bound::Unbounded);
+        let later = self.0.range::<[u8], _>(above).map(|(_, record)| record);
+        let first = self.find(span.start()).into_iter();
+        first.chain(later.take_while(|record| span.has(record.span.start())))
+    }
+
+    /// The shard with exactly that span, if it is in one of these states.
+    pub(crate) fn get(&self, span: &Span, states: &[ShardState]) -> Result<&Record, ShardError> {
+        let gate = match self.0.get(span.start()).filter(|it| it.span == *span) {
+            Some(record) if states.contains(&record.gate.state()) => return Ok(record),
+            Some(record) => record.gate,
+            None => {
+                self.check_closed(span)?;
+                self.find(span.start()).map_or(Gate::UNKNOWN, |it| it.gate)
+            }
+        };
+        Err(ShardError::NotInState {
+            span: span.clone(),
+            state: gate.state(),
+            epoch: gate.epoch(),
+        })
+    }
+
+    /// Changes the record that [`get`](Self::get) has found.
+    pub(crate) fn update(&mut self, span: &Span, change: impl FnOnce(&mut Record)) {
+        if let Some(record) = self.0.get_mut(span.start()) {
+            change(record);
+        }
+    }
+
+    /// Fails if a part of the span is open or frozen.
+    pub(crate) fn check_closed(&self, span: &Span) -> Result<(), ShardError> {
+        let mut records = self.overlapping(span);
+        match records.find(|it| it.gate.state() != ShardState::Closed) {
+            Some(other) => Err(ShardError::Overlaps {
+                span: span.clone(),
+                other: other.span.clone(),
+                epoch: other.gate.epoch(),
+            }),
+            None => Ok(()),
+        }
+    }
+
+    /// The highest epoch that a part of the span has had here; 0 if there was none.
+    pub(crate) fn epoch_of(&self, span: &Span) -> u64 {
+        let epochs = self.overlapping(span).map(|it| it.gate.epoch());
+        epochs.max().unwrap_or(0)
+    }
+
+    /// Removes what lies within the span, and returns the records that it has touched. Their other parts stay.
+    pub(crate) fn take(&mut self, span: &Span) -> Vec<Record> {
+        let spans: Vec<Span> = self.overlapping(span).map(|it| it.span.clone()).collect();
+        let old = spans.iter().filter_map(|it| self.0.remove(it.start()));
+        let old: Vec<Record> = old.collect();
+        for record in &old {
+            if record.span.start() < span.start() {
+                self.insert(record.part(record.span.start(), span.start()));
+            }
+            if !span.end().is_empty() && record.span.has(span.end()) {
+                self.insert(record.part(span.end(), record.span.end()));
+            }
+        }
+        old
+    }
+
+    /// Adds a record that overlaps no other.
+    pub(crate) fn insert(&mut self, record: Record) {
+        self.0.insert(record.span.start().into(), record);
+    }
+}

@@ -1,0 +1,226 @@
+//! Which shard a key belongs to, whether that shard is served here, and which tokens it grants.
+//!
+//! This layer knows nothing of leases. The table asks it for the token of each grant, and the engine changes it when a
+//! shard opens, closes, splits or merges (`engine/shards`).
+//!
+//! | file | job |
+//! |---|---|
+//! | `span.rs` | [`Span`], the name of a shard |
+//! | `gate.rs` | the word that says whether a shard is open, and turns the table's counters into its tokens |
+//! | `map.rs` | the shards that a node knows, by span, and the rules for their epochs |
+//! | `names.rs` | the bytes of long keys, under [`Routing::Ranges`] |
+//! | `quota.rs` | the number of leases of a shard, if that is limited |
+//!
+//! # Locks
+//!
+//! With slots, a gate is one atomic word. With ranges it is read under the read lock of the map. The map's lock comes
+//! before those of names and quotas. All three may be taken under the lock of a queue, and none is held across a call
+//! of the table.
+
+mod error;
+mod gate;
+mod map;
+mod names;
+mod quota;
+mod span;
+
+use std::sync::{Arc, PoisonError};
+
+use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard};
+
+pub use self::error::{NotServed, ShardError, ShardState};
+pub(crate) use self::gate::{EPOCH_BITS, Gate, NoToken};
+pub(crate) use self::map::{Record, ShardMap};
+pub(crate) use self::names::Names;
+pub(crate) use self::quota::Quota;
+pub use self::span::Span;
+use crate::sync::{AtomicU64, Ordering, zeroed_words};
+use crate::types::{Key, MAX_SLOTS};
+
+/// How a [`Node`](crate::Node) finds the shard of a key. All nodes of a cluster need the same.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Routing {
+    /// A hash of the key selects a slot, and a shard is a range of slots.
+    ///
+    /// The hash is the same on every platform and in every version. A slot takes 8 bytes.
+    Hashed {
+        /// The number of slots, from 1 to 2^24.
+        slots: u32,
+    },
+    /// The caller names the slot, by [`Node::shard`](crate::Node::shard), and a shard is a range of slots. Equal names
+    /// in different slots are different keys.
+    ///
+    /// Integers and names of up to 11 bytes are stored exactly, and all others as a hash of 95 bits.
+    Caller {
+        /// The number of slots, from 1 to 2^24.
+        slots: u32,
+    },
+    /// A shard is a range of keys, in the order of their bytes. An unsigned integer counts as 8 bytes, big-endian.
+    /// Tuples, negative integers and `u128`s belong to no shard.
+    ///
+    /// A grant takes a read lock. The node keeps the bytes of names that are longer than 15 bytes while they are in
+    /// use. So pass such a name itself, and not its [`Key`].
+    Ranges,
+}
+
+impl Routing {
+    /// The number of slots; none for ranges.
+    pub(crate) fn slots(self) -> u32 {
+        match self {
+            Self::Hashed { slots } | Self::Caller { slots } => slots,
+            Self::Ranges => 0,
+        }
+    }
+
+    pub(crate) fn is_valid(self) -> bool {
+        self == Self::Ranges || (1..=MAX_SLOTS).contains(&self.slots())
+    }
+
+    /// The slot of the key. It is out of range if the key has none.
+    #[inline(always)]
+    pub(crate) fn slot(self, key: Key) -> u32 {
+        match self {
+            Self::Caller { .. } => key.slot(),
+            Self::Hashed { slots } if key != Key::UNROUTED => key.hashed_slot(slots),
+            _ => u32::MAX,
+        }
+    }
+
+    /// Checks that a shard can have that span.
+    pub(crate) fn check(self, span: &Span) -> Result<(), ShardError> {
+        let reason = match (span.as_slots(), self) {
+            _ if span.is_empty() => "it is empty",
+            (Some(_), Self::Ranges) => "this node routes by ranges of keys, not by slots",
+            (None, Self::Ranges) => return Ok(()),
+            (None, _) => "this node routes by slots, not by ranges of keys",
+            (Some(range), _) if range.end > self.slots() => "it ends beyond the last slot",
+            (Some(_), _) => return Ok(()),
+        };
+        Err(ShardError::bad_span(span, reason))
+    }
+}
+
+/// The shards of a node, as grants see them.
+#[derive(Debug)]
+pub(crate) struct Routes {
+    pub(crate) routing: Routing,
+    /// The low bits of a token, which count within an epoch.
+    pub(crate) counter_bits: u32,
+    /// A copy of each record's gate, for each of its slots.
+    gates: Box<[AtomicU64]>,
+    map: ShardedLock<ShardMap>,
+    pub(crate) names: Names,
+    /// The number of leases that a shard may have.
+    pub(crate) limit: Option<usize>,
+    /// Rises before any gate opens.
+    openings: AtomicU64,
+}
+
+impl Routes {
+    /// `None` if there is no memory for the slots.
+    pub(crate) fn new(routing: Routing, epoch_bits: u32, limit: Option<usize>) -> Option<Self> {
+        Some(Self {
+            routing,
+            counter_bits: i64::BITS - 1 - epoch_bits,
+            gates: zeroed_words(routing.slots() as usize)?,
+            map: ShardedLock::default(),
+            names: Names::new(routing == Routing::Ranges),
+            limit,
+            openings: AtomicU64::new(0),
+        })
+    }
+
+    /// The gate of the key's slot. `None` if the key has no slot.
+    ///
+    /// Partner: the store in [`change`](Self::change).
+    #[inline(always)]
+    pub(crate) fn slot_gate(&self, key: Key) -> Option<Gate> {
+        let gate = self.gates.get(self.routing.slot(key) as usize)?;
+        Some(Gate(gate.load(Ordering::SeqCst)))
+    }
+
+    /// The gate of the key's shard.
+    #[inline]
+    pub(crate) fn gate(&self, key: Key) -> Gate {
+        self.slot_gate(key).unwrap_or_else(|| self.range_gate(key))
+    }
+
+    #[inline(never)]
+    fn range_gate(&self, key: Key) -> Gate {
+        let gate = |position: &[u8]| {
+            self.map()
+                .find(position)
+                .map_or(Gate::UNKNOWN, |it| it.gate)
+        };
+        self.at(key, None, gate).unwrap_or(Gate::UNROUTED)
+    }
+
+    /// Runs `f` on the key's position among the spans, if it has one. `bytes` are those of its name, if known.
+    pub(crate) fn at<R>(
+        &self,
+        key: Key,
+        bytes: Option<&[u8]>,
+        f: impl FnOnce(&[u8]) -> R,
+    ) -> Option<R> {
+        if self.routing != Routing::Ranges {
+            let slot = self.routing.slot(key);
+            return (slot < self.routing.slots()).then(|| f(&slot.to_be_bytes()));
+        }
+        match (key.exact_bytes(&mut [0; 16]), bytes) {
+            _ if key == Key::UNROUTED => None,
+            (Some(bytes), _) | (None, Some(bytes)) => Some(f(bytes)),
+            (None, None) => Some(f(&self.names.bytes(key)?)),
+        }
+    }
+
+    /// Whether the key can be routed only by its name.
+    pub(crate) fn needs_name(&self, key: Key) -> bool {
+        self.routing == Routing::Ranges
+            && key != Key::UNROUTED
+            && key.exact_bytes(&mut [0; 16]).is_none()
+    }
+
+    /// The bytes of a key that [needs its name](Self::needs_name).
+    pub(crate) fn name_of(&self, key: Key) -> Option<Arc<[u8]>> {
+        self.needs_name(key).then(|| self.names.bytes(key))?
+    }
+
+    /// A number that is the same only as long as no gate has opened.
+    pub(crate) fn openings(&self) -> u64 {
+        self.openings.load(Ordering::SeqCst)
+    }
+
+    pub(crate) fn map(&self) -> ShardedLockReadGuard<'_, ShardMap> {
+        self.map.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes the records of a span, and then the gates of its slots.
+    pub(crate) fn change<R>(&self, span: &Span, change: impl FnOnce(&mut ShardMap) -> R) -> R {
+        let mut map = self.map.write().unwrap_or_else(PoisonError::into_inner);
+        self.openings.fetch_add(1, Ordering::SeqCst);
+        let result = change(&mut map);
+        for record in map.overlapping(span) {
+            for slot in record.span.as_slots().into_iter().flatten() {
+                // Publishes the state and the epoch. `table/sweep.rs` says how a closed gate stops grants under way.
+                self.gates[slot as usize].store(record.gate.0, Ordering::SeqCst);
+            }
+        }
+        result
+    }
+
+    /// The highest epoch: its last token can still be the floor of a checkpoint.
+    pub(crate) fn max_epoch(&self) -> u64 {
+        (((1 << 63) - (1 << 56)) >> self.counter_bits) - 1
+    }
+
+    /// The highest token of that epoch.
+    pub(crate) fn last_token(&self, epoch: u64) -> u64 {
+        ((epoch + 1) << self.counter_bits) - 1
+    }
+
+    /// The bits in which a token equals the table's counter that it was made from.
+    pub(crate) fn counter_mask(&self) -> u64 {
+        (1 << (self.counter_bits - 1)) - 1
+    }
+}

@@ -1,0 +1,179 @@
+//! The name of a shard: the range of slots or keys that it has.
+
+use std::fmt;
+use std::ops::Range;
+use std::sync::Arc;
+
+/// A range of slots or of keys, with its start and without its end. It names a shard.
+///
+/// Cheap to clone. A number converts to the span of that one slot, and a `Range<u32>` to that of its slots.
+///
+/// ```
+/// use tenure::node::Span;
+///
+/// let (left, right) = Span::keys("a", "").split_at_key("m").expect("it is inside");
+/// assert_eq!(left.to_string(), r#"keys "a".."m""#);
+/// assert_eq!(left.join(&right), Some(Span::keys("a", "")));
+/// assert_eq!(Span::from(7), Span::slots(7..8));
+/// ```
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Span(Bounds);
+
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+enum Bounds {
+    /// Big-endian, so that slots compare as the bytes of keys do.
+    Slots([u8; 4], [u8; 4]),
+    /// An empty end is no end.
+    Keys(Arc<[Box<[u8]>; 2]>),
+}
+
+impl Span {
+    /// Returns the span of these slots.
+    #[inline]
+    #[must_use]
+    pub fn slots(slots: Range<u32>) -> Self {
+        Self(Bounds::Slots(
+            slots.start.to_be_bytes(),
+            slots.end.to_be_bytes(),
+        ))
+    }
+
+    /// Returns the span of the keys from `start` up to `end`. An empty `end` means that there is no end, so
+    /// `Span::keys("", "")` has all keys.
+    #[must_use]
+    pub fn keys(start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Self {
+        let bounds = [start.as_ref().into(), end.as_ref().into()];
+        Self(Bounds::Keys(Arc::new(bounds)))
+    }
+
+    /// Returns the slots, if this is a span of slots.
+    #[inline]
+    #[must_use]
+    pub fn as_slots(&self) -> Option<Range<u32>> {
+        match self.0 {
+            Bounds::Slots(start, end) => Some(u32::from_be_bytes(start)..u32::from_be_bytes(end)),
+            Bounds::Keys(_) => None,
+        }
+    }
+
+    /// Returns the start and the end, if this is a span of keys.
+    #[must_use]
+    pub fn as_keys(&self) -> Option<(&[u8], &[u8])> {
+        matches!(self.0, Bounds::Keys(_)).then(|| (self.start(), self.end()))
+    }
+
+    /// Returns the part below `slot` and the rest, unless one of them would be empty.
+    #[must_use]
+    pub fn split_at_slot(&self, slot: u32) -> Option<(Self, Self)> {
+        self.as_slots().and(self.split_at(&slot.to_be_bytes()))
+    }
+
+    /// Returns the part below `key` and the rest, unless one of them would be empty.
+    #[must_use]
+    pub fn split_at_key(&self, key: impl AsRef<[u8]>) -> Option<(Self, Self)> {
+        self.as_keys().and_then(|_| self.split_at(key.as_ref()))
+    }
+
+    fn split_at(&self, at: &[u8]) -> Option<(Self, Self)> {
+        (at > self.start() && self.has(at))
+            .then(|| (self.like(self.start(), at), self.like(at, self.end())))
+    }
+
+    /// Returns both spans as one, if `right` starts where this one ends.
+    #[must_use]
+    pub fn join(&self, right: &Self) -> Option<Self> {
+        let meet = !self.end().is_empty() && self.end() == right.start();
+        (self.is_comparable(right) && meet).then(|| self.like(self.start(), right.end()))
+    }
+
+    /// Returns `true` if a slot or key is in both spans.
+    #[must_use]
+    pub fn overlaps(&self, other: &Self) -> bool {
+        self.is_comparable(other) && (self.has(other.start()) || other.has(self.start()))
+    }
+
+    /// Returns `true` if `other` is not empty, and all of it is in this span.
+    #[must_use]
+    pub fn contains(&self, other: &Self) -> bool {
+        let beyond = !self.end().is_empty() && other.has(self.end());
+        self.is_comparable(other) && self.has(other.start()) && !beyond
+    }
+
+    /// Whether both are of one kind, and neither is empty.
+    fn is_comparable(&self, other: &Self) -> bool {
+        let same_kind = self.as_slots().is_some() == other.as_slots().is_some();
+        same_kind && !self.is_empty() && !other.is_empty()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.has(self.start())
+    }
+
+    /// Whether that position is in the span: the bytes of a key, or those of a slot.
+    pub(crate) fn has(&self, position: &[u8]) -> bool {
+        self.start() <= position && (self.end().is_empty() || position < self.end())
+    }
+
+    pub(crate) fn start(&self) -> &[u8] {
+        match &self.0 {
+            Bounds::Slots(start, _) => start,
+            Bounds::Keys(bounds) => &bounds[0],
+        }
+    }
+
+    pub(crate) fn end(&self) -> &[u8] {
+        match &self.0 {
+            Bounds::Slots(_, end) => end,
+            Bounds::Keys(bounds) => &bounds[1],
+        }
+    }
+
+    /// A span of the same kind, between bounds of such spans.
+    pub(super) fn like(&self, start: &[u8], end: &[u8]) -> Self {
+        match (&self.0, start.try_into(), end.try_into()) {
+            (Bounds::Slots(..), Ok(start), Ok(end)) => Self(Bounds::Slots(start, end)),
+            _ => Self::keys(start, end),
+        }
+    }
+}
+
+impl From<u32> for Span {
+    #[inline]
+    fn from(slot: u32) -> Self {
+        Self::slots(slot..slot.saturating_add(1))
+    }
+}
+
+impl From<Range<u32>> for Span {
+    #[inline]
+    fn from(slots: Range<u32>) -> Self {
+        Self::slots(slots)
+    }
+}
+
+impl From<&Self> for Span {
+    #[inline]
+    fn from(span: &Self) -> Self {
+        span.clone()
+    }
+}
+
+/// `slots 0..16`, `keys "a".."m"` or `keys "m"..`. Bytes that are not printable ASCII are escaped.
+impl fmt::Display for Span {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if let Some(slots) = self.as_slots() {
+            return write!(f, "slots {slots:?}");
+        }
+        write!(f, "keys \"{}\"..", self.start().escape_ascii())?;
+        match self.end() {
+            [] => Ok(()),
+            end => write!(f, "\"{}\"", end.escape_ascii()),
+        }
+    }
+}
+
+impl fmt::Debug for Span {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Span({self})")
+    }
+}
