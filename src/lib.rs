@@ -12,7 +12,7 @@ mod manager;
 pub mod node;
 mod queue;
 pub mod recipes;
-#[cfg(any(feature = "cli", feature = "server"))]
+#[cfg(any(feature = "etcd", feature = "postgres", feature = "server"))]
 #[doc(hidden)]
 pub mod redact;
 pub mod replica;

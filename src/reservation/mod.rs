@@ -39,7 +39,7 @@ mod memory;
 #[cfg(feature = "postgres")]
 mod postgres;
 #[cfg(any(feature = "etcd", feature = "postgres"))]
-mod remote;
+pub(crate) mod remote;
 
 use std::fmt;
 use std::num::NonZeroU64;
@@ -53,6 +53,8 @@ pub use self::memory::Memory;
 pub use self::postgres::{Postgres, PostgresOptions};
 #[cfg(any(feature = "etcd", feature = "postgres"))]
 pub use self::remote::ConnectError;
+#[cfg(any(feature = "etcd-tls", feature = "postgres-tls"))]
+pub use self::remote::{Tls, TlsError};
 use crate::types::FencingToken;
 
 /// A source of token blocks for one shard, and of the authority over it.

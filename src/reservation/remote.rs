@@ -1,9 +1,12 @@
-//! The common part of all backends behind a network: options, time limits, further attempts, and one runtime.
+//! The common part of all backends behind a network: options, and the connections that the stores of a cluster use too.
+//!
+//! [`etcd`] and [`postgres`] connect, log in, choose among servers, and classify errors. [`retry`] has the timeouts and
+//! retries, and [`runtime`] lets a thread wait for them.
 //!
 //! # How to write another backend
 //!
 //! 1. **A session** is one candidate's connection and the answers that it has had. It implements [`Remote`]: each method
-//!    makes one attempt, and [`Remote::persist`] makes the further ones.
+//!    makes one attempt, and [`Retry::retry`] makes the further ones.
 //! 2. **The options** have a field `candidate`, a [`Candidate`], beside those that only this backend has. Their `connect`
 //!    calls [`Candidate::check`], makes the session, and has [`open`] connect it.
 //! 3. **The public type** has a field `session`. [`backend!`] makes a [`Reservation`] of it. `mod.rs` exports it with a
@@ -14,21 +17,28 @@
 //!
 //! [`Reservation`]: super::Reservation
 
-mod runtime;
+#[cfg(feature = "etcd")]
+pub(crate) mod etcd;
+#[cfg(feature = "postgres")]
+pub(crate) mod postgres;
+pub(crate) mod retry;
+pub(crate) mod runtime;
+#[cfg(any(feature = "etcd-tls", feature = "postgres-tls"))]
+mod tls;
 
 use std::fmt;
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::Instant;
 
+use self::retry::{Fault, Retry};
 pub(super) use self::runtime::block_on;
 #[cfg(all(feature = "etcd", feature = "tracing"))]
 pub(super) use self::runtime::spawn;
+#[cfg(any(feature = "etcd-tls", feature = "postgres-tls"))]
+pub use self::tls::{Tls, TlsError};
 use super::{Block, ReservationError};
-
-/// Between two attempts. A server that restarts is back within a second or so.
-pub(super) const PAUSE: Duration = Duration::from_millis(50);
 
 /// The longest name of a shard or a candidate, in bytes: an etcd key and a `PostgreSQL` notification hold it.
 const LONGEST_NAME: usize = 512;
@@ -179,7 +189,7 @@ impl Candidate {
 }
 
 /// Names are not empty, have no control characters, and are not longer than a key may be.
-pub(super) fn check_name(what: &'static str, name: &str) -> Result<(), ConnectError> {
+pub(crate) fn check_name(what: &'static str, name: &str) -> Result<(), ConnectError> {
     let reason = if name.is_empty() {
         "it is empty"
     } else if name.len() > LONGEST_NAME {
@@ -196,46 +206,14 @@ pub(super) fn check_name(what: &'static str, name: &str) -> Result<(), ConnectEr
     })
 }
 
-pub(super) fn unavailable(reason: impl Into<String>) -> ReservationError {
-    ReservationError::Unavailable {
-        reason: reason.into(),
-    }
-}
-
-/// Why one attempt failed.
-#[derive(Debug)]
-pub(super) enum Fault {
-    /// Trouble on the way; another attempt, over another connection, may succeed.
-    Passing(String),
-    /// The answer.
-    Final(ReservationError),
-}
-
-impl From<ReservationError> for Fault {
-    fn from(error: ReservationError) -> Self {
-        Self::Final(error)
-    }
-}
-
 /// One candidate's connection and the answers that it has had.
 ///
-/// Methods that return a [`Fault`] make one attempt. It may be cancelled at any `await`, and it may repeat one that the
-/// server carried out without its answer arriving: neither may do harm.
-pub(super) trait Remote: Sized {
-    fn candidate(&self) -> &Candidate;
-
-    /// Has the next attempt connect anew.
-    fn disconnect(&mut self);
-
-    /// How long one attempt may take, of a call with that limit.
-    fn attempt_limit(&self, limit: Duration) -> Duration {
-        limit
-    }
-
+/// Methods that return a [`Fault`] make one attempt.
+pub(super) trait Remote: Retry {
     /// Reads the shard, so that an error shows when it is opened.
     async fn check(&mut self) -> Result<(), Fault>;
 
-    /// Waits up to `timeout` for the authority. Each step is a call of [`retry`](Self::retry).
+    /// Waits up to `timeout` for the authority. Each step is a call of [`retry`](Retry::retry).
     async fn campaign(&mut self, timeout: Duration) -> Result<(), ReservationError>;
 
     /// Says for how long the authority lasts, counted from when the call began.
@@ -244,38 +222,6 @@ pub(super) trait Remote: Sized {
     async fn reserve(&mut self, tokens: NonZeroU64) -> Result<Block, Fault>;
 
     async fn resign(&mut self) -> Result<(), Fault>;
-
-    /// Makes attempts until one succeeds or fails for good, within the timeout of a call.
-    async fn retry<T>(
-        &mut self,
-        mut attempt: impl AsyncFnMut(&mut Self) -> Result<T, Fault>,
-    ) -> Result<T, ReservationError> {
-        let limit = self.candidate().timeout();
-        let until = Instant::now() + limit;
-        let mut before = String::new();
-        loop {
-            let left = until.saturating_duration_since(Instant::now());
-            let each = self.attempt_limit(limit).min(left);
-            let reason = match timeout(each, attempt(self)).await {
-                Ok(Ok(value)) => return Ok(value),
-                Ok(Err(Fault::Final(error))) => {
-                    if matches!(error, ReservationError::Unavailable { .. }) {
-                        self.disconnect();
-                    }
-                    return Err(error);
-                }
-                Ok(Err(Fault::Passing(reason))) => reason,
-                Err(_) => format!("no answer within {each:?}{before}"),
-            };
-            // A connection that brings no answers may be dead, without an error that says so.
-            self.disconnect();
-            if until.saturating_duration_since(Instant::now()) <= PAUSE {
-                return Err(unavailable(reason));
-            }
-            before = format!(", and before that: {reason}");
-            sleep(PAUSE).await;
-        }
-    }
 }
 
 /// Connects a session, and checks the shard.
@@ -297,6 +243,7 @@ macro_rules! backend {
             use std::num::NonZeroU64;
 
             use $crate::reservation::Block;
+            use $crate::reservation::remote::retry::Retry;
             use $crate::reservation::remote::{Remote, block_on};
 
             impl $options {
@@ -352,7 +299,7 @@ macro_rules! backend {
 pub(super) use backend;
 
 /// The moment at which a wait of that length is over.
-pub(super) fn deadline_after(after: Duration) -> Instant {
+pub(crate) fn deadline_after(after: Duration) -> Instant {
     const FAR: Duration = Duration::from_secs(365 * 24 * 3600);
     Instant::now() + after.min(FAR)
 }
@@ -360,6 +307,7 @@ pub(super) fn deadline_after(after: Duration) -> Instant {
 #[cfg(test)]
 #[expect(unreachable_pub, reason = "the options of other backends are public")]
 mod tests {
+    use super::retry::{Reconnect, unavailable};
     use super::*;
     use crate::reservation::Reservation;
 
@@ -395,15 +343,23 @@ mod tests {
         connections: u32,
     }
 
-    impl Remote for Session {
-        fn candidate(&self) -> &Candidate {
-            &self.candidate
+    impl Reconnect for Session {
+        fn timeout(&self) -> Duration {
+            self.candidate.timeout()
         }
 
         fn disconnect(&mut self) {
             self.connections += 1;
         }
+    }
 
+    impl Retry for Session {
+        fn connection(&mut self) -> &mut impl Reconnect {
+            self
+        }
+    }
+
+    impl Remote for Session {
         async fn check(&mut self) -> Result<(), Fault> {
             self.attempts += 1;
             match self.attempts % 3 {

@@ -74,6 +74,27 @@ impl Etcd {
         Self(Server::Own(Own::start(Kind::Etcd, setup)))
     }
 
+    /// The same, and at [`tls_endpoint`](Self::tls_endpoint) it speaks TLS and demands a client certificate.
+    pub(crate) fn start_with_tls(certificates: &Path, arguments: &[&str]) -> Self {
+        let setup = Setup {
+            arguments: arguments.iter().map(ToString::to_string).collect(),
+            certificates: Some(certificates.to_owned()),
+            ..Setup::default()
+        };
+        Self(Server::Own(Own::start(Kind::Etcd, setup)))
+    }
+
+    pub(crate) fn tls_endpoint(&self) -> String {
+        format!("https://127.0.0.1:{}", self.0.own().ports[2])
+    }
+
+    /// Kills it, and starts it on the same port without its data.
+    pub(crate) fn restart_empty(&self) {
+        self.0.kill();
+        fs::remove_dir_all(self.0.own().directory.path().join("data")).expect("its data");
+        self.0.restart();
+    }
+
     /// The server that all tests share. It is never killed.
     pub(crate) fn shared() -> Arc<Self> {
         static SHARED: Mutex<Weak<Etcd>> = Mutex::new(Weak::new());
@@ -94,6 +115,15 @@ impl Postgres {
     /// Starts one of one's own.
     pub(crate) fn start() -> Self {
         Self(Server::start(Kind::Postgres))
+    }
+
+    /// The same, and all roles but `postgres` need TLS, a client certificate and a password.
+    pub(crate) fn start_with_tls(certificates: &Path) -> Self {
+        let setup = Setup {
+            certificates: Some(certificates.to_owned()),
+            ..Setup::default()
+        };
+        Self(Server::Own(Own::start(Kind::Postgres, setup)))
     }
 
     /// Starts a hot standby of this one: it follows the primary, and can be read from.
@@ -209,6 +239,8 @@ struct Setup {
     arguments: Vec<String>,
     /// The port of the server that it is a standby of.
     primary: Option<u16>,
+    /// A directory with `ca.pem`, `server.pem` and `server.key`.
+    certificates: Option<PathBuf>,
 }
 
 fn run_to_its_end(command: &mut Command) {
@@ -314,20 +346,35 @@ impl Kind {
             ])
             .args(["--no-locale", "--no-instructions"]);
         run_to_its_end(&mut initdb);
+        if let Some(certificates) = &setup.certificates {
+            demand_tls_of_postgres(&directory.join("data"), certificates).expect("its files");
+        }
     }
 
-    /// The server itself, in the foreground. `ports` are one that clients use, and one for whatever else.
-    fn server(self, directory: &Path, ports: [u16; 2]) -> Command {
+    /// The server itself, in the foreground. `ports` are one that clients use, and etcd's for peers and for TLS.
+    fn server(self, directory: &Path, ports: [u16; 3], certificates: Option<&Path>) -> Command {
         let data = directory.join("data");
         match self {
             Self::Etcd => {
-                let [client, peer] = ports.map(|port| format!("http://127.0.0.1:{port}"));
+                let [client, peer, _] = ports.map(|port| format!("http://127.0.0.1:{port}"));
                 let mut command = self.command("etcd", directory);
+                let mut listeners = client.clone();
+                if let Some(certificates) = certificates {
+                    listeners = format!("{client},https://127.0.0.1:{}", ports[2]);
+                    command.arg("--client-cert-auth");
+                    for (option, name) in [
+                        ("--trusted-ca-file", "ca.pem"),
+                        ("--cert-file", "server.pem"),
+                        ("--key-file", "server.key"),
+                    ] {
+                        command.arg(option).arg(certificates.join(name));
+                    }
+                }
                 command
                     .arg("--data-dir")
                     .arg(data)
                     .args(["--name", "test", "--initial-cluster-token", &client])
-                    .args(["--listen-client-urls", &client])
+                    .args(["--listen-client-urls", &listeners])
                     .args(["--advertise-client-urls", &client])
                     .args(["--listen-peer-urls", &peer])
                     .args(["--initial-advertise-peer-urls", &peer])
@@ -425,6 +472,22 @@ impl Kind {
     }
 }
 
+/// The files are in the data directory, so that a standby gets them too.
+fn demand_tls_of_postgres(data: &Path, certificates: &Path) -> std::io::Result<()> {
+    for name in ["ca.pem", "server.pem", "server.key"] {
+        fs::copy(certificates.join(name), data.join(name))?;
+        if let Some((user, group)) = user_of_postgres() {
+            std::os::unix::fs::chown(data.join(name), Some(user), Some(group))?;
+        }
+    }
+    let settings =
+        "ssl=on\nssl_ca_file='ca.pem'\nssl_cert_file='server.pem'\nssl_key_file='server.key'\n";
+    fs::write(data.join("postgresql.auto.conf"), settings)?;
+    let access = "host all,replication postgres 127.0.0.1/32 trust\n\
+                  hostssl all all 127.0.0.1/32 scram-sha-256 clientcert=verify-ca\n";
+    fs::write(data.join("pg_hba.conf"), access)
+}
+
 /// The user and group that PostgreSQL runs as if the tests run as root. PostgreSQL refuses to run as root.
 fn user_of_postgres() -> Option<(u32, u32)> {
     if !geteuid().is_root() {
@@ -504,8 +567,8 @@ impl Server {
 #[derive(Debug)]
 struct Own {
     kind: Kind,
-    arguments: Vec<String>,
-    ports: [u16; 2],
+    setup: Setup,
+    ports: [u16; 3],
     /// `None` after a kill. Declared before the directory, which is removed after the server's end.
     running: Mutex<Option<Running>>,
     directory: TempDir,
@@ -520,13 +583,13 @@ impl Own {
         kind.prepare(directory.path(), &setup);
         let mut own = Self {
             kind,
-            arguments: setup.arguments,
-            ports: [0; 2],
+            setup,
+            ports: [0; 3],
             running: Mutex::new(None),
             directory,
         };
         for _ in 0..ATTEMPTS {
-            own.ports = [free_port(), free_port()];
+            own.ports = [free_port(), free_port(), free_port()];
             if let Some(running) = own.run() {
                 own.running = Mutex::new(Some(running));
                 return own;
@@ -559,9 +622,12 @@ impl Own {
             .append(true)
             .open(self.directory.path().join("log"))
             .expect("a log file");
-        let mut command = self.kind.server(self.directory.path(), self.ports);
+        let certificates = self.setup.certificates.as_deref();
+        let mut command = self
+            .kind
+            .server(self.directory.path(), self.ports, certificates);
         command
-            .args(&self.arguments)
+            .args(&self.setup.arguments)
             .stdout(log.try_clone().expect("a second handle of the log"))
             .stderr(log);
         let child = command

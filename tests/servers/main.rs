@@ -6,5 +6,7 @@ mod control;
 mod etcd;
 mod once;
 mod postgres;
+#[cfg(all(feature = "etcd-tls", feature = "postgres-tls"))]
+mod secured;
 #[path = "../common/servers.rs"]
 mod servers;

@@ -9,6 +9,7 @@ use std::time::Duration;
 use etcd_client::ConnectOptions;
 
 use self::session::{Session, State};
+use super::remote::etcd::{Connection, Servers};
 use super::remote::{Candidate, backend, block_on, check_name, open};
 use super::{ConnectError, Reservation, ReservationError};
 
@@ -82,10 +83,9 @@ impl Etcd {
         shard: impl Into<String>,
     ) -> EtcdOptions {
         EtcdOptions {
-            endpoints: endpoints.into_iter().map(Into::into).collect(),
+            servers: Servers::new(endpoints),
             candidate: Candidate::new(shard),
             prefix: "tenure".to_owned(),
-            connect: None,
             refuse_old_servers: false,
         }
     }
@@ -136,8 +136,7 @@ impl Etcd {
     fn ask_versions(&self) -> impl Future<Output = Vec<Result<(), ConnectError>>> + Send + use<> {
         let session = &self.session;
         version::ask(
-            session.endpoints.clone(),
-            session.connect.clone(),
+            session.connection.servers.clone(),
             session.candidate.timeout(),
         )
     }
@@ -155,12 +154,15 @@ impl Etcd {
 #[derive(Clone)]
 #[must_use = "options do nothing until they connect"]
 pub struct EtcdOptions {
-    endpoints: Vec<String>,
+    servers: Servers,
     candidate: Candidate,
     prefix: String,
-    connect: Option<ConnectOptions>,
     refuse_old_servers: bool,
 }
+
+// The TLS configuration hides that the options never change through a shared reference.
+impl std::panic::UnwindSafe for EtcdOptions {}
+impl std::panic::RefUnwindSafe for EtcdOptions {}
 
 impl EtcdOptions {
     /// The beginning of the keys; `tenure` unless set. All candidates of a shard must use the same.
@@ -169,12 +171,24 @@ impl EtcdOptions {
         self
     }
 
-    /// Users and passwords, TLS, keep-alives and the like, as the `etcd-client` crate has them.
+    /// Logs in as that user, and again when the server's token has expired. Errors and `Debug` never show the password.
+    pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
+        self.servers.user = Some((name.into(), password.into()));
+        self
+    }
+
+    /// Connects over TLS. Endpoints are then `https://HOST:PORT` or `HOST:PORT`.
+    #[cfg(feature = "etcd-tls")]
+    pub fn tls(mut self, tls: &super::Tls) -> Self {
+        self.servers.tls = Some(tls.clone());
+        self
+    }
+
+    /// TCP keep-alives and other options, as the `etcd-client` crate has them.
     ///
-    /// They replace the default, which only limits the time for connecting. For TLS, turn on that crate's
-    /// feature `tls` in your own manifest.
+    /// They replace the default, which only asks for servers that have a leader. [`user`](Self::user) and `tls` are added.
     pub fn connect_options(mut self, options: ConnectOptions) -> Self {
-        self.connect = Some(options);
+        self.servers.options = Some(options);
         self
     }
 
@@ -219,7 +233,7 @@ impl EtcdOptions {
         let candidate = self.candidate;
         candidate.check(SHORTEST_TERM, SECOND)?;
         check_name("prefix", &self.prefix)?;
-        if self.endpoints.is_empty() {
+        if self.servers.endpoints.is_empty() {
             return Err(ConnectError::Name {
                 what: "server",
                 name: String::new(),
@@ -227,10 +241,7 @@ impl EtcdOptions {
             });
         }
         Ok(Session {
-            endpoints: self.endpoints,
-            connect: self
-                .connect
-                .unwrap_or_else(|| ConnectOptions::new().with_connect_timeout(candidate.timeout())),
+            connection: Connection::new(self.servers, candidate.timeout()),
             leader: format!("{}/{}/leader", self.prefix, candidate.shard),
             mark: format!("{}/{}/mark", self.prefix, candidate.shard),
             candidate,
@@ -252,7 +263,7 @@ backend!(
 impl fmt::Debug for Etcd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Etcd")
-            .field("endpoints", &self.session.endpoints)
+            .field("endpoints", &self.session.connection.servers)
             .field("leader", &self.session.leader)
             .field("name", &self.session.candidate.name)
             .finish_non_exhaustive()
@@ -263,7 +274,7 @@ impl fmt::Debug for Etcd {
 impl fmt::Debug for EtcdOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("EtcdOptions")
-            .field("endpoints", &self.endpoints)
+            .field("endpoints", &self.servers)
             .field("prefix", &self.prefix)
             .field("candidate", &self.candidate)
             .finish_non_exhaustive()
@@ -277,7 +288,8 @@ mod tests {
     #[test]
     fn what_is_printed_names_the_shard_and_no_password() {
         let connect = ConnectOptions::new().with_user("me", "hunter2");
-        let options = Etcd::options(["127.0.0.1:2379"], "orders/7");
+        let options =
+            Etcd::options(["me:hunter2@127.0.0.1:2379"], "orders/7").user("me", "hunter2");
         let options = options.name("node 3").connect_options(connect);
         let etcd = Etcd {
             session: Box::new(options.clone().session().unwrap()),

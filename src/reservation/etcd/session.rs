@@ -16,45 +16,32 @@ use std::num::NonZeroU64;
 use std::time::Duration;
 
 use etcd_client::{
-    Client, Compare, CompareOp, ConnectOptions, Error, EventType, GetResponse,
-    LeaseKeepAliveStream, LeaseKeeper, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse,
+    Compare, CompareOp, EventType, GetResponse, PutOptions, Txn, TxnOp, TxnOpResponse, TxnResponse,
     WatchFilterType, WatchOptions,
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
-use crate::reservation::remote::{Candidate, Fault, PAUSE, Remote, deadline_after, unavailable};
+use crate::reservation::remote::etcd::{Connection, is_not_found, missing_header};
+use crate::reservation::remote::retry::{Fault, PAUSE, Reconnect, Retry, unavailable};
+use crate::reservation::remote::{Candidate, Remote, deadline_after};
 use crate::reservation::{Block, ReservationError};
 
 /// How often the mark is read anew for one block. Only a program that writes the key by itself makes all rounds fail.
 const ROUNDS: u32 = 8;
 
-// gRPC's status codes, of which the client names none.
-const INVALID_ARGUMENT: i32 = 3;
-const NOT_FOUND: i32 = 5;
-const PERMISSION_DENIED: i32 = 7;
-const RESOURCE_EXHAUSTED: i32 = 8;
-const UNIMPLEMENTED: i32 = 12;
-
 pub(super) struct Session {
-    pub(super) endpoints: Vec<String>,
-    pub(super) connect: ConnectOptions,
+    pub(super) connection: Connection,
     pub(super) leader: String,
     pub(super) mark: String,
     pub(super) candidate: Candidate,
     pub(super) state: State,
 }
 
-/// The state of the connection, and the last answers of etcd.
+/// The last answers of etcd.
 #[derive(Default)]
 pub(super) struct State {
-    /// The index of the server that is asked. The client would spread its requests over all of them at random, those
-    /// that never answer included.
-    server: usize,
-    client: Option<Client>,
     /// Granted, and not known to be revoked.
     lease: Option<i64>,
-    /// The open stream of keep-alives: every answer that was asked for has been read from it.
-    stream: Option<(LeaseKeeper, LeaseKeepAliveStream)>,
     /// The create revision of our leader key, until an answer shows that the key is gone.
     leadership: Option<i64>,
     mark: Option<Mark>,
@@ -75,23 +62,13 @@ struct Leader {
     lease: i64,
 }
 
+impl Retry for Session {
+    fn connection(&mut self) -> &mut impl Reconnect {
+        &mut self.connection
+    }
+}
+
 impl Remote for Session {
-    fn candidate(&self) -> &Candidate {
-        &self.candidate
-    }
-
-    fn disconnect(&mut self) {
-        self.state.client = None;
-        self.state.stream = None;
-        self.state.server = (self.state.server + 1) % self.endpoints.len();
-    }
-
-    /// So that a server that answers is reached in time, as long as the silent ones are a minority.
-    fn attempt_limit(&self, limit: Duration) -> Duration {
-        let majority = self.endpoints.len() / 2 + 1;
-        limit / u32::try_from(majority).unwrap_or(u32::MAX)
-    }
-
     async fn check(&mut self) -> Result<(), Fault> {
         self.read().await.map(drop)
     }
@@ -127,12 +104,12 @@ impl Remote for Session {
         let (Some(leadership), Some(lease)) = (self.state.leadership, self.state.lease) else {
             return Err(ReservationError::Lost.into());
         };
-        let extended = self.extend_lease(lease).await;
+        let extended = self.connection.extend_lease(lease).await;
         // A live lease is not enough: another program may have deleted the key. And a lease that has ended took the key
         // with it.
         let (leader, _) = self.look().await?;
         self.check_leader(leader.as_ref(), leadership)?;
-        extended
+        extended?.ok_or_else(|| Fault::Passing("the lease has ended".to_owned()))
     }
 
     async fn reserve(&mut self, tokens: NonZeroU64) -> Result<Block, Fault> {
@@ -156,7 +133,7 @@ impl Remote for Session {
                 ])
                 .and_then([TxnOp::put(self.mark.as_str(), last.to_string(), None)])
                 .or_else(self.both());
-            let answer = self.client().await?.txn(raise).await?;
+            let answer = self.connection.client().await?.txn(raise).await?;
             if answer.succeeded() {
                 self.state.highest = last;
                 self.state.mark = answer.header().map(|header| Mark {
@@ -175,32 +152,17 @@ impl Remote for Session {
     /// Revokes the lease, and etcd deletes the leader key with it.
     async fn resign(&mut self) -> Result<(), Fault> {
         self.state.leadership = None;
-        self.state.stream = None;
-        let Some(lease) = self.state.lease else {
-            return Ok(());
-        };
-        match self.client().await?.lease_revoke(lease).await {
-            Err(error) if code(&error) != Some(NOT_FOUND) => Err(error.into()),
-            _ => {
-                self.state.lease = None;
-                Ok(())
-            }
+        if let Some(lease) = self.state.lease {
+            self.connection.revoke_lease(lease).await?;
+            self.state.lease = None;
         }
+        Ok(())
     }
 }
 
 impl Session {
-    async fn client(&mut self) -> Result<Client, Fault> {
-        if let Some(client) = &self.state.client {
-            return Ok(client.clone());
-        }
-        let server = [&self.endpoints[self.state.server]];
-        let client = Client::connect(server, Some(self.connect.clone())).await?;
-        Ok(self.state.client.insert(client).clone())
-    }
-
     async fn look(&mut self) -> Result<(Option<Leader>, i64), Fault> {
-        let mut client = self.client().await?;
+        let mut client = self.connection.client().await?;
         let got = client.get(self.leader.as_str(), None).await?;
         let revision = got.header().ok_or_else(missing_header)?.revision();
         Ok((leader_in(&got), revision))
@@ -208,7 +170,7 @@ impl Session {
 
     async fn read(&mut self) -> Result<(Option<Leader>, Mark), Fault> {
         let both = Txn::new().and_then(self.both());
-        let answer = self.client().await?.txn(both).await?;
+        let answer = self.connection.client().await?.txn(both).await?;
         self.both_in(&answer)
     }
 
@@ -265,7 +227,7 @@ impl Session {
 
     /// Creates the leader key, unless there is one. Whether it is ours now.
     async fn take(&mut self) -> Result<bool, Fault> {
-        let mut client = self.client().await?;
+        let mut client = self.connection.client().await?;
         let lease = if let Some(lease) = self.state.lease {
             lease
         } else {
@@ -280,7 +242,7 @@ impl Session {
             .and_then([TxnOp::put(key, self.candidate.name.as_str(), Some(under))])
             .or_else([TxnOp::get(key, None)]);
         let answer = match client.txn(create).await {
-            Err(error) if code(&error) == Some(NOT_FOUND) => {
+            Err(error) if is_not_found(&error) => {
                 self.state.lease = None;
                 return Err(Fault::Passing("the lease ended before its use".to_owned()));
             }
@@ -304,7 +266,7 @@ impl Session {
         let deletions = WatchOptions::new()
             .with_start_revision(since + 1)
             .with_filters([WatchFilterType::NoPut]);
-        let mut client = self.client().await?;
+        let mut client = self.connection.client().await?;
         let mut watch = client.watch(self.leader.as_str(), Some(deletions)).await?;
         while let Some(news) = watch.message().await? {
             let gone = |event: &etcd_client::Event| event.event_type() == EventType::Delete;
@@ -325,25 +287,6 @@ impl Session {
         self.state.leadership = None;
         Err(ReservationError::Lost.into())
     }
-
-    /// One keep-alive. The lease lives for as long as it says, from when the server got it.
-    async fn extend_lease(&mut self, lease: i64) -> Result<Duration, Fault> {
-        // Taken out while an answer is due: if this call is cancelled before it reads the answer, a later keep-alive must
-        // not take it for its own.
-        let (mut keeper, mut stream) = if let Some(open) = self.state.stream.take() {
-            open
-        } else {
-            self.client().await?.lease_keep_alive(lease).await?
-        };
-        keeper.keep_alive().await?;
-        match stream.message().await? {
-            Some(answer) if answer.ttl() > 0 => {
-                self.state.stream = Some((keeper, stream));
-                Ok(Duration::from_secs(answer.ttl().unsigned_abs()))
-            }
-            _ => Err(Fault::Passing("etcd ended the keep-alives".to_owned())),
-        }
-    }
 }
 
 fn leader_in(got: &GetResponse) -> Option<Leader> {
@@ -363,51 +306,26 @@ fn parse(stored: &[u8]) -> Result<u64, String> {
     }
 }
 
-fn missing_header() -> Fault {
-    Fault::Passing("etcd's answer has no header".to_owned())
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-fn code(error: &Error) -> Option<i32> {
-    match error {
-        Error::GRpcStatus(status) => Some(i32::from(status.code())),
-        _ => None,
-    }
-}
-
-impl From<Error> for Fault {
-    fn from(error: Error) -> Self {
-        match error {
-            Error::GRpcStatus(status) => classify(i32::from(status.code()), status.message()),
-            Error::InvalidArgs(_) | Error::InvalidUri(_) => {
-                Self::Final(unavailable(format!("etcd: {error}")))
-            }
-            other => Self::Passing(format!("etcd: {other}")),
+    #[test]
+    fn a_mark_is_what_this_crate_writes_and_nothing_else() {
+        assert_eq!(parse(b"0"), Ok(0));
+        assert_eq!(parse(b"9223372036854775807"), Ok(i64::MAX as u64));
+        let foreign: [&[u8]; 8] = [
+            b"",
+            b"+1",
+            b"-1",
+            b"01",
+            b"1 ",
+            b"9223372036854775808",
+            b"one",
+            b"\xff\xff",
+        ];
+        for stored in foreign {
+            assert!(parse(stored).is_err(), "{stored:?}");
         }
     }
 }
-
-/// etcd's database has reached its quota. The same code stands for too many concurrent requests, of this client or of all,
-/// and for the limits of a proxy: those pass.
-const FULL: &str = "database space exceeded";
-
-/// A user, role or password was changed since the client logged in; the next connection logs in again. The code is that
-/// of a wrong password.
-const OLD_TOKEN: &str = "revision of auth store is old";
-
-/// Tells an error of the server that may pass from one that will not.
-fn classify(code: i32, message: &str) -> Fault {
-    let reason = format!("etcd: {message}");
-    match code {
-        RESOURCE_EXHAUSTED if message.contains(FULL) => Fault::Final(ReservationError::Storage {
-            reason: format!(
-                "{reason} (compact its history and disarm its alarm, or raise its quota)"
-            ),
-        }),
-        INVALID_ARGUMENT if message.contains(OLD_TOKEN) => Fault::Passing(reason),
-        INVALID_ARGUMENT | PERMISSION_DENIED | UNIMPLEMENTED => Fault::Final(unavailable(reason)),
-        _ => Fault::Passing(reason),
-    }
-}
-
-#[cfg(test)]
-mod tests;

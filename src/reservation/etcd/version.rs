@@ -6,28 +6,26 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcd_client::{Client, ConnectOptions, Error};
+use etcd_client::Error;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use crate::redact::redact;
 use crate::reservation::ConnectError;
-use crate::reservation::remote::unavailable;
+use crate::reservation::remote::etcd::Servers;
+use crate::reservation::remote::retry::unavailable;
 
 /// The first releases of the minor versions that were fixed; later minor versions always were.
 const FIRST_FIXED: [(u32, u32, u32); 2] = [(3, 4, 31), (3, 5, 13)];
 
 /// Asks all servers concurrently. An error is a server that may end a renewed lease early, or one that does not answer in time.
-pub(super) async fn ask(
-    servers: Vec<String>,
-    connect: ConnectOptions,
-    limit: Duration,
-) -> Vec<Result<(), ConnectError>> {
-    let connect = Arc::new(connect);
+pub(super) async fn ask(servers: Servers, limit: Duration) -> Vec<Result<(), ConnectError>> {
+    let servers = Arc::new(servers);
     let mut asked = JoinSet::new();
-    for server in servers {
-        let connect = Arc::clone(&connect);
+    for endpoint in servers.endpoints.clone() {
+        let (servers, server) = (Arc::clone(&servers), redact(&endpoint));
         asked.spawn(async move {
-            let reason = match timeout(limit, status(&server, &connect)).await {
+            let reason = match timeout(limit, status(&servers, &endpoint)).await {
                 Ok(Ok(version)) if keeps_renewed_leases(&version) => return Ok(()),
                 Ok(Ok(version)) => return Err(ConnectError::OldServer { server, version }),
                 Ok(Err(error)) => format!("{server}: {error}"),
@@ -43,8 +41,8 @@ pub(super) async fn ask(
     answers
 }
 
-async fn status(endpoint: &str, connect: &ConnectOptions) -> Result<String, Error> {
-    let mut client = Client::connect([endpoint], Some(connect.clone())).await?;
+async fn status(servers: &Servers, endpoint: &str) -> Result<String, Error> {
+    let mut client = servers.connect(endpoint).await?;
     Ok(client.status().await?.version().to_owned())
 }
 

@@ -1,6 +1,5 @@
 //! Authority over a shard and its tokens from `PostgreSQL`.
 
-mod connection;
 mod session;
 mod statements;
 
@@ -8,12 +7,12 @@ use std::fmt;
 use std::time::Duration;
 
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
-use tokio_postgres::{Config, NoTls, Socket};
+use tokio_postgres::{Config, Socket};
 
-use self::connection::{Dial, Dialer};
 use self::session::{Session, State};
 use self::statements::Statements;
-use super::remote::{Candidate, backend, check_name, open};
+use super::remote::postgres::{Connection, Purpose, Servers, quoted};
+use super::remote::{Candidate, backend, open};
 use super::{ConnectError, Reservation, ReservationError};
 
 const SHORTEST_TERM: Duration = Duration::from_millis(100);
@@ -21,9 +20,6 @@ const MILLISECOND: Duration = Duration::from_millis(1);
 
 /// The table, unless another is named.
 const TABLE: &str = "tenure_reservations";
-
-/// `PostgreSQL` cuts longer names off, so that two of them could be one.
-const LONGEST_IDENTIFIER: usize = 63;
 
 /// Authority over one shard, and its tokens, from one row in `PostgreSQL`.
 ///
@@ -102,7 +98,7 @@ impl Postgres {
     /// A shard is a name of 1 to 512 bytes without control characters.
     pub fn options(config: Config, shard: impl Into<String>) -> PostgresOptions {
         PostgresOptions {
-            config,
+            servers: Servers::new(config),
             candidate: Candidate::new(shard),
             table: TABLE.to_owned(),
         }
@@ -124,10 +120,14 @@ impl Postgres {
 #[derive(Clone)]
 #[must_use = "options do nothing until they connect"]
 pub struct PostgresOptions {
-    config: Config,
+    servers: Servers,
     candidate: Candidate,
     table: String,
 }
+
+// A TLS connector hides that the options never change through a shared reference.
+impl std::panic::UnwindSafe for PostgresOptions {}
+impl std::panic::RefUnwindSafe for PostgresOptions {}
 
 impl PostgresOptions {
     /// The table, or `schema.table`; `tenure_reservations` unless set. All candidates must use the same.
@@ -138,7 +138,14 @@ impl PostgresOptions {
         self
     }
 
-    /// Connects without TLS, creates the table unless there is one, and reads the shard's row.
+    /// Connects over TLS only, whatever the configuration's `sslmode` is.
+    #[cfg(feature = "postgres-tls")]
+    pub fn tls(mut self, tls: &super::Tls) -> Self {
+        self.servers.require_tls(tls);
+        self
+    }
+
+    /// Connects, creates the table unless there is one, and reads the shard's row.
     ///
     /// Campaigns for nothing yet. Blocks for up to the timeout of a call.
     ///
@@ -148,7 +155,8 @@ impl PostgresOptions {
     /// an option is unusable; [`Reservation`](ConnectError::Reservation) if the server can't be asked, or if its stored
     /// content is no reservation.
     pub fn connect(self) -> Result<Postgres, ConnectError> {
-        self.connect_with(NoTls)
+        let session = open(self.session()?)?;
+        Ok(Postgres { session })
     }
 
     /// Connects as [`connect`](Self::connect) does, with TLS from a crate like `postgres-native-tls` or
@@ -168,28 +176,30 @@ impl PostgresOptions {
     /// let shard = Postgres::options(config, "orders").connect_with(NoTls)?;
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
-    pub fn connect_with<T>(self, tls: T) -> Result<Postgres, ConnectError>
+    pub fn connect_with<T>(mut self, tls: T) -> Result<Postgres, ConnectError>
     where
         T: MakeTlsConnect<Socket> + Clone + Send + Sync + 'static,
         T::Stream: Send + 'static,
         T::TlsConnect: Send,
         <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
     {
-        let mut config = self.config.clone();
-        if config.get_application_name().is_none() {
-            config.application_name("tenure");
-        }
-        let session = open(self.session(Box::new(Dialer { config, tls }))?)?;
-        Ok(Postgres { session })
+        self.servers.use_connector(tls);
+        self.connect()
     }
 
-    fn session(self, dial: Box<dyn Dial>) -> Result<Session, ConnectError> {
+    fn session(self) -> Result<Session, ConnectError> {
         self.candidate.check(SHORTEST_TERM, MILLISECOND)?;
         let table = quoted(&self.table)?;
-        Ok(Session {
-            dial,
-            statements: Statements::of(&table),
+        let statements = Statements::of(&table);
+        let purpose = Purpose {
             table,
+            privileges: "SELECT, INSERT and UPDATE",
+            topic: self.candidate.shard.clone(),
+            standby_will_do: true,
+        };
+        Ok(Session {
+            connection: Connection::new(self.servers, purpose, self.candidate.timeout()),
+            statements,
             candidate: self.candidate,
             state: State::default(),
         })
@@ -206,35 +216,11 @@ backend!(
     }
 );
 
-/// The table's name, and its schema's, as identifiers that mean nothing else.
-fn quoted(table: &str) -> Result<String, ConnectError> {
-    let mut parts = Vec::new();
-    for part in table.split('.') {
-        check_name("table", part)?;
-        if part.len() > LONGEST_IDENTIFIER {
-            return Err(ConnectError::Name {
-                what: "table",
-                name: table.to_owned(),
-                reason: "it is longer than 63 bytes".to_owned(),
-            });
-        }
-        parts.push(format!("\"{}\"", part.replace('"', "\"\"")));
-    }
-    if parts.len() > 2 {
-        return Err(ConnectError::Name {
-            what: "table",
-            name: table.to_owned(),
-            reason: "give `table` or `schema.table`".to_owned(),
-        });
-    }
-    Ok(parts.join("."))
-}
-
 /// Without the configuration, which may hold a password.
 impl fmt::Debug for Postgres {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Postgres")
-            .field("table", &self.session.table)
+            .field("table", &self.session.connection.purpose.table)
             .field("candidate", &self.session.candidate)
             .finish_non_exhaustive()
     }
@@ -255,24 +241,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_table_is_an_identifier_and_nothing_else() {
-        assert_eq!(quoted("app.Tokens").unwrap(), r#""app"."Tokens""#);
-        assert_eq!(quoted(r#"a"; DROP"#).unwrap(), r#""a""; DROP""#);
-        let longest = "x".repeat(63);
-        assert_eq!(quoted(&longest).unwrap(), format!("\"{longest}\""));
-        for name in ["", "a.", ".a", "a.b.c", "a\0", &"x".repeat(64)] {
-            assert!(quoted(name).is_err(), "{name:?}");
-        }
-    }
-
-    #[test]
     fn what_is_printed_names_the_shard_and_no_password() {
         let config: tokio_postgres::Config = "user=me password=hunter2".parse().unwrap();
-        let options = Postgres::options(config.clone(), "orders/7");
+        let options = Postgres::options(config, "orders/7");
         let options = options.table("app.tokens").name("node 3");
-        let dial = Box::new(Dialer { config, tls: NoTls });
         let postgres = Postgres {
-            session: options.clone().session(dial).unwrap(),
+            session: options.clone().session().unwrap(),
         };
         for printed in [format!("{options:?}"), format!("{postgres:?}")] {
             for part in ["Postgres", "tokens", "orders/7", "node 3"] {

@@ -8,17 +8,16 @@
 //! wins. A second block is above the first, and the first block's tokens are skipped.
 
 use std::num::NonZeroU64;
-use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
-use tokio_postgres::error::SqlState;
-use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, Error, Row};
+use tokio::time::Instant;
+use tokio_postgres::Row;
+use tokio_postgres::types::Type;
 
-use super::connection::{Dial, Link};
-use super::statements::{CHANNEL, Statements, session};
-use crate::reservation::remote::{Candidate, Fault, Remote, deadline_after, unavailable};
+use super::statements::Statements;
+use crate::reservation::remote::postgres::{CHANNEL, Connection, text};
+use crate::reservation::remote::retry::{Fault, Reconnect, Retry, unavailable};
+use crate::reservation::remote::{Candidate, Remote, deadline_after};
 use crate::reservation::{Block, ReservationError};
 use crate::types::HashSeed;
 
@@ -32,19 +31,15 @@ const EXPIRY_SLACK: Duration = Duration::from_millis(2);
 const ROUNDS: u32 = 16;
 
 pub(super) struct Session {
-    pub(super) dial: Box<dyn Dial>,
+    pub(super) connection: Connection,
     pub(super) statements: Statements,
-    pub(super) table: String,
     pub(super) candidate: Candidate,
     pub(super) state: State,
 }
 
-/// The state of the connection, and the last answers of the server.
+/// The last answers of the server.
 #[derive(Default)]
 pub(super) struct State {
-    link: Option<Link>,
-    /// Whether the server notifies this connection when a holder resigns.
-    listens: bool,
     /// That of the last campaign. It may be in the row even if no answer said that the campaign was won.
     incarnation: String,
     /// That of the last campaign that was won or resigned.
@@ -64,19 +59,18 @@ struct Seen {
     left: Duration,
 }
 
+impl Retry for Session {
+    fn connection(&mut self) -> &mut impl Reconnect {
+        &mut self.connection
+    }
+}
+
 impl Remote for Session {
-    fn candidate(&self) -> &Candidate {
-        &self.candidate
-    }
-
-    fn disconnect(&mut self) {
-        self.state.link = None;
-        self.state.listens = false;
-    }
-
     /// Creates the table unless there is one, and reads the row if there is one.
     async fn check(&mut self) -> Result<(), Fault> {
-        self.create_table().await?;
+        self.connection
+            .create_table(&self.statements.create_table)
+            .await?;
         self.look().await.map(drop)
     }
 
@@ -107,21 +101,19 @@ impl Remote for Session {
                     holder: seen.holder,
                 });
             }
-            if !self.state.listens {
+            if !self.connection.listens() {
                 // Then the row is tried once more: a holder that resigned just before was not heard.
                 self.retry(Self::listen).await?;
                 continue;
             }
-            if let Some(link) = &self.state.link {
-                let turn = deadline_after(seen.left.min(POLL_INTERVAL) + EXPIRY_SLACK).min(until);
-                let _ = timeout_at(turn, link.news.notified()).await;
-            }
+            let turn = deadline_after(seen.left.min(POLL_INTERVAL) + EXPIRY_SLACK).min(until);
+            self.connection.wait_for_news(turn).await;
             rounds = 0;
         }
         Err(unavailable(format!(
             "the row of shard {:?} in {} looks free and can't be taken: find out what keeps it from being \
              changed, a trigger or a policy",
-            self.candidate.shard, self.table
+            self.candidate.shard, self.connection.purpose.table
         )))
     }
 
@@ -129,7 +121,7 @@ impl Remote for Session {
         if !self.state.leads {
             return Err(Fault::Final(ReservationError::Lost));
         }
-        let client = self.client().await?;
+        let client = self.connection.client().await?;
         let extended = client
             .execute_typed(
                 &self.statements.keep_alive,
@@ -140,7 +132,7 @@ impl Remote for Session {
                 ],
             )
             .await;
-        match extended.map_err(|error| self.fault(&error))? {
+        match extended.map_err(|error| self.connection.fault(&error))? {
             1 => Ok(self.candidate.term),
             _ => Err(self.lost()),
         }
@@ -152,7 +144,7 @@ impl Remote for Session {
         }
         // More than the column holds is never sent: the row is only looked at for the mark.
         if let Ok(wanted) = i64::try_from(tokens.get()) {
-            let client = self.client().await?;
+            let client = self.connection.client().await?;
             let raised = client
                 .query_typed_opt(
                     &self.statements.reserve,
@@ -164,7 +156,7 @@ impl Remote for Session {
                     ],
                 )
                 .await;
-            if let Some(row) = raised.map_err(|error| self.fault(&error))? {
+            if let Some(row) = raised.map_err(|error| self.connection.fault(&error))? {
                 let mark: i64 = self.column(&row, 0)?;
                 self.check_mark(mark)?;
                 let before = u64::try_from(mark.saturating_sub(wanted)).map_err(|_| {
@@ -192,64 +184,19 @@ impl Remote for Session {
         if self.state.incarnation.is_empty() {
             return Ok(());
         }
-        let client = self.client().await?;
+        let client = self.connection.client().await?;
         let ours = [
             text(&self.candidate.shard),
             text(&self.state.incarnation),
             text(&CHANNEL),
         ];
         let sent = client.query_typed(&self.statements.resign, &ours).await;
-        sent.map(drop).map_err(|error| self.fault(&error))
+        sent.map(drop)
+            .map_err(|error| self.connection.fault(&error))
     }
 }
 
 impl Session {
-    async fn client(&mut self) -> Result<Arc<Client>, Fault> {
-        if let Some(link) = &self.state.link
-            && !link.client.is_closed()
-        {
-            return Ok(Arc::clone(&link.client));
-        }
-        self.disconnect();
-        let link = self.dial().await?;
-        Ok(Arc::clone(&self.state.link.insert(link).client))
-    }
-
-    async fn dial(&self) -> Result<Link, Fault> {
-        let dialed = self
-            .dial
-            .dial(&self.candidate.shard, self.candidate.timeout())
-            .await;
-        let link = dialed.map_err(|error| self.fault(&error))?;
-        let settings = session(self.candidate.timeout().as_millis());
-        let set = link.client.batch_execute(&settings).await;
-        set.map_err(|error| self.fault(&error))?;
-        Ok(link)
-    }
-
-    async fn create_table(&mut self) -> Result<(), Fault> {
-        // Creating is not tried if there is one: it needs a privilege that is needed for nothing else.
-        let client = self.client().await?;
-        let there = client
-            .query_typed_one("SELECT to_regclass($1) IS NOT NULL", &[text(&self.table)])
-            .await
-            .and_then(|row| row.try_get(0));
-        if there.map_err(|error| self.fault(&error))? {
-            return Ok(());
-        }
-        let created = client.batch_execute(&self.statements.create_table).await;
-        created.map_err(|error| match error.code() {
-            // Another candidate creates it at this moment, which `IF NOT EXISTS` doesn't cover: its row type, or
-            // a line in the catalog, is there already.
-            Some(
-                &SqlState::UNIQUE_VIOLATION
-                | &SqlState::DUPLICATE_OBJECT
-                | &SqlState::DUPLICATE_TABLE,
-            ) => Fault::Passing(format!("the table is being created: {error}")),
-            _ => self.fault(&error),
-        })
-    }
-
     async fn create_row(&mut self) -> Result<(), Fault> {
         if self.state.highest > 0 {
             return Err(self.corrupt(&format!(
@@ -257,24 +204,20 @@ impl Session {
                 self.state.highest
             )));
         }
-        let client = self.client().await?;
+        let client = self.connection.client().await?;
         let created = client
             .execute_typed(&self.statements.create_row, &[text(&self.candidate.shard)])
             .await;
-        created.map_err(|error| self.fault(&error))?;
+        created.map_err(|error| self.connection.fault(&error))?;
         Ok(())
     }
 
     async fn listen(&mut self) -> Result<(), Fault> {
-        let client = self.client().await?;
-        let listening = client.batch_execute(&format!("LISTEN {CHANNEL}")).await;
-        listening.map_err(|error| self.fault(&error))?;
-        self.state.listens = true;
-        Ok(())
+        self.connection.listen().await
     }
 
     async fn take(&mut self) -> Result<bool, Fault> {
-        let client = self.client().await?;
+        let client = self.connection.client().await?;
         let taken = client
             .execute_typed(
                 &self.statements.campaign,
@@ -288,16 +231,16 @@ impl Session {
                 ],
             )
             .await;
-        Ok(taken.map_err(|error| self.fault(&error))? == 1)
+        Ok(taken.map_err(|error| self.connection.fault(&error))? == 1)
     }
 
     /// Reads the row, and checks its mark.
     async fn look(&mut self) -> Result<Option<Seen>, Fault> {
-        let client = self.client().await?;
+        let client = self.connection.client().await?;
         let found = client
             .query_typed_opt(&self.statements.look, &[text(&self.candidate.shard)])
             .await;
-        let Some(row) = found.map_err(|error| self.fault(&error))? else {
+        let Some(row) = found.map_err(|error| self.connection.fault(&error))? else {
             return Ok(None);
         };
         let mark: i64 = self.column(&row, 0)?;
@@ -337,95 +280,13 @@ impl Session {
             reason: format!(
                 "the row of shard {:?} in {} {what}; set its mark to a token that is above all that were \
                  ever handed out",
-                self.candidate.shard, self.table
+                self.candidate.shard, self.connection.purpose.table
             ),
         })
-    }
-
-    /// Tells an error that may pass from one that will not.
-    fn fault(&self, error: &Error) -> Fault {
-        let Some(told) = error.as_db_error() else {
-            let cause = std::error::Error::source(error);
-            let cause = cause.map(|cause| format!(": {cause}")).unwrap_or_default();
-            return Fault::Passing(format!("PostgreSQL: {error}{cause}"));
-        };
-        classify(&self.table, told.code(), told.message())
-    }
-}
-
-/// Tells an error of the server that may pass from one that will not.
-fn classify(table: &str, code: &SqlState, message: &str) -> Fault {
-    let reason = format!("PostgreSQL: {message} ({})", code.code());
-    if *code == SqlState::READ_ONLY_SQL_TRANSACTION {
-        // After a failover, another of the configured hosts may be the one that can be written to.
-        return Fault::Passing(format!(
-            "{reason}; this server is a standby, or set to be read only: connect to its primary"
-        ));
-    }
-    if *code == SqlState::UNDEFINED_TABLE || *code == SqlState::INSUFFICIENT_PRIVILEGE {
-        return Fault::Final(ReservationError::Storage {
-            reason: format!(
-                "{reason}; have the table created by its owner, and grant SELECT, INSERT and UPDATE"
-            ),
-        });
-    }
-    match code.code().get(..2).unwrap_or_default() {
-        // Columns that don't exist or have other types, and numbers out of their range.
-        "42" | "22" | "23" => Fault::Final(ReservationError::Corrupt {
-            reason: format!(
-                "the table {table} has an unexpected schema: {reason}; fix it, or name another"
-            ),
-        }),
-        "53" if *code != SqlState::TOO_MANY_CONNECTIONS => {
-            Fault::Final(ReservationError::Storage { reason })
-        }
-        // The user, the password or the database is wrong: another attempt fails as well.
-        "28" | "3D" => Fault::Final(unavailable(reason)),
-        _ => Fault::Passing(reason),
     }
 }
 
 /// 128 random bits, by which a candidate knows its own traces.
 fn incarnation() -> String {
     format!("{:032x}", HashSeed::random().get())
-}
-
-fn text<T: ToSql + Sync>(value: &T) -> (&(dyn ToSql + Sync), Type) {
-    (value, Type::TEXT)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_the_server_says_is_told_apart_by_what_helps() {
-        let meant = |code| match classify("tokens", &code, "said") {
-            Fault::Passing(reason) => ("another attempt", reason),
-            Fault::Final(ReservationError::Storage { reason }) => ("room or rights", reason),
-            Fault::Final(ReservationError::Corrupt { reason }) => ("another table", reason),
-            Fault::Final(ReservationError::Unavailable { reason }) => ("other options", reason),
-            Fault::Final(error) => panic!("{error}"),
-        };
-        for (code, helps) in [
-            (SqlState::READ_ONLY_SQL_TRANSACTION, "another attempt"),
-            (SqlState::ADMIN_SHUTDOWN, "another attempt"),
-            (SqlState::from_code(""), "another attempt"),
-            (SqlState::TOO_MANY_CONNECTIONS, "another attempt"),
-            (SqlState::DISK_FULL, "room or rights"),
-            (SqlState::OUT_OF_MEMORY, "room or rights"),
-            (SqlState::UNDEFINED_TABLE, "room or rights"),
-            (SqlState::INSUFFICIENT_PRIVILEGE, "room or rights"),
-            (SqlState::UNDEFINED_COLUMN, "another table"),
-            (SqlState::NUMERIC_VALUE_OUT_OF_RANGE, "another table"),
-            (SqlState::CHECK_VIOLATION, "another table"),
-            (SqlState::INVALID_PASSWORD, "other options"),
-            (SqlState::INVALID_CATALOG_NAME, "other options"),
-        ] {
-            let said = format!("said ({})", code.code());
-            let (meant, reason) = meant(code);
-            assert_eq!(meant, helps, "{said}");
-            assert!(reason.contains(&said), "{reason}");
-        }
-    }
 }

@@ -4,9 +4,6 @@
 //! All times are the server's, and read by `clock_timestamp()`: `now()` is constant in a transaction, and a
 //! statement that waited for the row's lock checks its conditions again when it has it.
 
-/// The channel on which a holder that resigns notifies the waiting candidates. The payload is the shard.
-pub(super) const CHANNEL: &str = "tenure";
-
 /// The statements for one table.
 pub(super) struct Statements {
     /// No parameters.
@@ -66,14 +63,4 @@ impl Statements {
             ),
         }
     }
-}
-
-/// Sent on every new connection. A setting is only ever made safer: `remote_apply` waits for more than `on`.
-pub(super) fn session(milliseconds: u128) -> String {
-    format!(
-        "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL READ COMMITTED; \
-         SET statement_timeout = {milliseconds}; \
-         SELECT set_config('synchronous_commit', 'on', false) \
-         WHERE current_setting('synchronous_commit') NOT IN ('on', 'remote_apply')"
-    )
 }

@@ -1,8 +1,7 @@
-//! The runtime of the process, on which all backends behind a network run.
+//! The runtimes on which threads that wait call the asynchronous clients.
 //!
-//! A [`Reservation`](super::super::Reservation) is called by threads that wait, and these backends are asynchronous. The
-//! runtime has one thread, however many shards a process has. That thread looks after connections between calls too, so
-//! that a backend notices a server that went away before it asks again.
+//! All reservations of a process share one, with one thread, however many shards there are. That thread looks after
+//! connections between calls too, so that a backend notices a server that went away before it asks again.
 
 use std::future::Future;
 use std::io;
@@ -13,14 +12,11 @@ use std::thread;
 use arc_swap::ArcSwapOption;
 use tokio::runtime::{Builder, Handle, Runtime};
 
-use super::unavailable;
+use super::retry::unavailable;
 use crate::reservation::ReservationError;
 use crate::sync::process::Process;
 
-/// Runs the future that `make` returns to its end, from any thread.
-///
-/// Costs a thread if the caller's is inside a runtime, where blocking on a future is not allowed: the caller
-/// waits for that one instead. That holds up one thread of the caller's runtime, and never this one's.
+/// Runs the future that `make` returns to its end, on the runtime of the process.
 pub(in crate::reservation) fn block_on<T, F>(
     make: impl FnOnce() -> F + Send,
 ) -> Result<T, ReservationError>
@@ -28,8 +24,25 @@ where
     T: Send,
     F: Future<Output = Result<T, ReservationError>>,
 {
-    let no_thread = |error| unavailable(format!("could not start the runtime thread: {error}"));
-    let runtime = &runtime().map_err(no_thread)?.1;
+    block_on_runtime(&runtime().map_err(|error| no_runtime(&error))?.1, make)
+}
+
+fn no_runtime(error: &io::Error) -> ReservationError {
+    unavailable(format!("could not start the runtime: {error}"))
+}
+
+/// Runs the future that `make` returns to its end, from any thread.
+///
+/// Costs a thread if the caller's is inside a runtime, where blocking on a future is not allowed: the caller
+/// waits for that one instead. That holds up one thread of the caller's runtime, and never this one's.
+fn block_on_runtime<T, F>(
+    runtime: &Runtime,
+    make: impl FnOnce() -> F + Send,
+) -> Result<T, ReservationError>
+where
+    T: Send,
+    F: Future<Output = Result<T, ReservationError>>,
+{
     if Handle::try_current().is_err() {
         return runtime.block_on(make());
     }
@@ -37,7 +50,7 @@ where
         let call = thread::Builder::new()
             .name("tenure-call".to_owned())
             .spawn_scoped(scope, || runtime.block_on(make()))
-            .map_err(no_thread)?;
+            .map_err(|error| no_runtime(&error))?;
         call.join()
             .unwrap_or_else(|_| Err(unavailable("the call panicked: report it")))
     })

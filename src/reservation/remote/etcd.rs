@@ -1,0 +1,277 @@
+//! A connection to one server of an etcd cluster at a time.
+//!
+//! The client would spread its requests over all servers at random, those that never answer included. So it is given one,
+//! and the next one after each failure. Each new connection logs in anew.
+
+use std::fmt;
+use std::time::Duration;
+
+use etcd_client::{Client, ConnectOptions, Error, LeaseKeepAliveStream, LeaseKeeper};
+
+use super::retry::{Fault, Reconnect, unavailable, with_causes};
+use crate::redact::redact;
+use crate::reservation::ReservationError;
+
+// gRPC's status codes, of which the client names none.
+const INVALID_ARGUMENT: i32 = 3;
+const NOT_FOUND: i32 = 5;
+const PERMISSION_DENIED: i32 = 7;
+const RESOURCE_EXHAUSTED: i32 = 8;
+const UNIMPLEMENTED: i32 = 12;
+
+/// The servers of a cluster, and how to log in to them.
+#[derive(Clone)]
+pub(crate) struct Servers {
+    pub(crate) endpoints: Vec<String>,
+    /// The caller's own, in place of the defaults. The fields below are added to either.
+    pub(crate) options: Option<ConnectOptions>,
+    /// A name and a password.
+    pub(crate) user: Option<(String, String)>,
+    #[cfg(feature = "etcd-tls")]
+    pub(crate) tls: Option<super::Tls>,
+}
+
+impl Servers {
+    pub(crate) fn new<E: Into<String>>(endpoints: impl IntoIterator<Item = E>) -> Self {
+        Self {
+            endpoints: endpoints.into_iter().map(Into::into).collect(),
+            options: None,
+            user: None,
+            #[cfg(feature = "etcd-tls")]
+            tls: None,
+        }
+    }
+
+    pub(crate) async fn connect(&self, endpoint: &str) -> Result<Client, Error> {
+        let mut options = self.options.clone().unwrap_or_else(|| {
+            // A server that is cut off from its cluster then says so at once, and ends its watches.
+            ConnectOptions::new().with_require_leader(true)
+        });
+        if let Some((name, password)) = &self.user {
+            options = options
+                .with_user(name, password)
+                .with_auto_token_refresh(true);
+        }
+        #[cfg(feature = "etcd-tls")]
+        if let Some(tls) = &self.tls {
+            options = options.with_tls(tls.for_etcd());
+        }
+        Client::connect([endpoint], Some(options)).await
+    }
+}
+
+/// The endpoints, without passwords.
+impl fmt::Debug for Servers {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let endpoints = self.endpoints.iter().map(|endpoint| redact(endpoint));
+        f.debug_list().entries(endpoints).finish()
+    }
+}
+
+pub(crate) struct Connection {
+    pub(crate) servers: Servers,
+    timeout: Duration,
+    /// The index of the server that is asked.
+    server: usize,
+    client: Option<Client>,
+    /// The open stream of keep-alives: every answer that was asked for has been read from it.
+    stream: Option<(LeaseKeeper, LeaseKeepAliveStream)>,
+}
+
+impl Connection {
+    /// Connects to nothing yet.
+    pub(crate) fn new(servers: Servers, timeout: Duration) -> Self {
+        Self {
+            servers,
+            timeout,
+            server: 0,
+            client: None,
+            stream: None,
+        }
+    }
+
+    pub(crate) async fn client(&mut self) -> Result<Client, Fault> {
+        if let Some(client) = &self.client {
+            return Ok(client.clone());
+        }
+        let endpoint = self.servers.endpoints.get(self.server);
+        let endpoint = endpoint.ok_or_else(|| unavailable("etcd: give at least one address"))?;
+        let client = self.servers.connect(endpoint).await?;
+        Ok(self.client.insert(client).clone())
+    }
+
+    /// One keep-alive. The lease lives for as long as it says, from when the server got it. `None` if it has ended.
+    pub(crate) async fn extend_lease(&mut self, lease: i64) -> Result<Option<Duration>, Fault> {
+        // Taken out while an answer is due: if this call is cancelled before it reads the answer, a later keep-alive must
+        // not take it for its own.
+        let open = self.stream.take().filter(|open| open.0.id() == lease);
+        let (mut keeper, mut stream) = match open {
+            Some(open) => open,
+            None => match self.client().await?.lease_keep_alive(lease).await {
+                Err(Error::LeaseKeepAliveError(text)) if text == "lease not found" => {
+                    return Ok(None);
+                }
+                opened => opened?,
+            },
+        };
+        keeper.keep_alive().await?;
+        let answer = stream.message().await?;
+        let answer = answer.ok_or_else(|| Fault::Passing("etcd ended the keep-alives".into()))?;
+        if answer.ttl() <= 0 {
+            return Ok(None);
+        }
+        self.stream = Some((keeper, stream));
+        Ok(Some(Duration::from_secs(answer.ttl().unsigned_abs())))
+    }
+
+    /// Ends the lease unless it has ended, and etcd deletes its keys with it.
+    pub(crate) async fn revoke_lease(&mut self, lease: i64) -> Result<(), Fault> {
+        self.stream = None;
+        match self.client().await?.lease_revoke(lease).await {
+            Err(error) if !is_not_found(&error) => Err(error.into()),
+            _ => Ok(()),
+        }
+    }
+}
+
+impl Reconnect for Connection {
+    fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    /// So that a server that answers is reached in time, as long as the silent ones are a minority.
+    fn attempt_timeout(&self) -> Duration {
+        let majority = self.servers.endpoints.len() / 2 + 1;
+        self.timeout / u32::try_from(majority).unwrap_or(u32::MAX)
+    }
+
+    fn server(&self) -> Option<String> {
+        self.servers.endpoints.get(self.server).map(|it| redact(it))
+    }
+
+    fn disconnect(&mut self) {
+        self.client = None;
+        self.stream = None;
+        self.server = (self.server + 1) % self.servers.endpoints.len().max(1);
+    }
+}
+
+pub(crate) fn missing_header() -> Fault {
+    Fault::Passing("etcd's answer has no header".to_owned())
+}
+
+/// Whether the lease that a request names has ended.
+pub(crate) fn is_not_found(error: &Error) -> bool {
+    matches!(error, Error::GRpcStatus(status) if i32::from(status.code()) == NOT_FOUND)
+}
+
+impl From<Error> for Fault {
+    fn from(error: Error) -> Self {
+        match error {
+            Error::GRpcStatus(status) => {
+                let message = with_causes(status.message().to_owned(), &status);
+                classify(i32::from(status.code()), &message)
+            }
+            Error::InvalidArgs(text) if text.starts_with("HTTPS URLs") => {
+                Self::Final(unavailable("etcd: https needs the feature `etcd-tls`"))
+            }
+            Error::InvalidArgs(_) | Error::InvalidUri(_) => {
+                Self::Final(unavailable(format!("etcd: {error}")))
+            }
+            Error::TransportError(error) => {
+                Self::Passing(with_causes(format!("etcd: {error}"), &error))
+            }
+            other => Self::Passing(format!("etcd: {other}")),
+        }
+    }
+}
+
+/// etcd's database has reached its quota. The same code stands for too many concurrent requests, of this client or of all,
+/// and for the limits of a proxy: those pass.
+const FULL: &str = "database space exceeded";
+
+/// A user, role or password was changed since the client logged in; the next connection logs in again. The code is that
+/// of a wrong password.
+const OLD_TOKEN: &str = "revision of auth store is old";
+
+/// A user was given, and the server has none.
+const NO_USERS: &str = "authentication is not enabled";
+
+/// Tells an error of the server that may pass from one that will not.
+fn classify(code: i32, message: &str) -> Fault {
+    let reason = format!("etcd: {message}");
+    match code {
+        RESOURCE_EXHAUSTED if message.contains(FULL) => Fault::Final(ReservationError::Storage {
+            reason: format!(
+                "{reason} (compact its history and disarm its alarm, or raise its quota)"
+            ),
+        }),
+        INVALID_ARGUMENT if message.contains(OLD_TOKEN) => Fault::Passing(reason),
+        _ if message.contains(NO_USERS) => Fault::Final(unavailable(reason)),
+        INVALID_ARGUMENT | PERMISSION_DENIED | UNIMPLEMENTED => Fault::Final(unavailable(reason)),
+        _ => Fault::Passing(reason),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_the_server_says_is_told_apart_by_what_helps() {
+        const UNAVAILABLE: i32 = 14;
+        for code in [UNAVAILABLE, NOT_FOUND] {
+            let meant = classify(code, "said");
+            assert!(matches!(&meant, Fault::Passing(_)), "{code}: {meant:?}");
+        }
+        let reason = || "etcd: said".to_owned();
+        for code in [INVALID_ARGUMENT, PERMISSION_DENIED, UNIMPLEMENTED] {
+            let meant = classify(code, "said");
+            let unavailable = unavailable(reason());
+            assert!(
+                matches!(&meant, Fault::Final(error) if *error == unavailable),
+                "{code}: {meant:?}"
+            );
+        }
+        // The codes stand for more than one thing each. (The texts are etcd's own.)
+        for (code, text) in [
+            (RESOURCE_EXHAUSTED, "etcdserver: too many requests"),
+            (RESOURCE_EXHAUSTED, "too many pings"),
+            (
+                INVALID_ARGUMENT,
+                "etcdserver: revision of auth store is old",
+            ),
+        ] {
+            let meant = classify(code, text);
+            assert!(matches!(&meant, Fault::Passing(_)), "{text}: {meant:?}");
+        }
+        let meant = classify(
+            RESOURCE_EXHAUSTED,
+            "etcdserver: mvcc: database space exceeded",
+        );
+        assert!(
+            matches!(&meant, Fault::Final(ReservationError::Storage { .. })),
+            "{meant:?}"
+        );
+        // Not from a server: no other attempt is better.
+        let meant = Fault::from(Error::InvalidArgs("said".to_owned()));
+        assert!(
+            matches!(meant, Fault::Final(ReservationError::Unavailable { .. })),
+            "{meant:?}"
+        );
+    }
+
+    #[test]
+    fn one_server_after_the_other_is_asked_and_a_majority_of_them_in_time() {
+        let limit = Duration::from_secs(3);
+        let mut connection = Connection::new(Servers::new(["a", "b", "c", "d", "e"]), limit);
+        assert_eq!(connection.attempt_timeout(), Duration::from_secs(1));
+        let mut next = || {
+            connection.disconnect();
+            connection.server
+        };
+        assert_eq!([next(), next(), next(), next(), next()], [1, 2, 3, 4, 0]);
+        connection.servers.endpoints.truncate(1);
+        assert_eq!(connection.attempt_timeout(), limit);
+    }
+}

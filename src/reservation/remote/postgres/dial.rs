@@ -1,0 +1,284 @@
+//! Finds the server to connect to, over TLS or not.
+//!
+//! The client would try the hosts in turn, and wait forever for one that accepts the connection and then says nothing. So
+//! each host is dialed by itself, in the order given. The next one is dialed when one fails or takes long, and the first
+//! that accepts wins.
+
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::{Instant, timeout_at};
+use tokio_postgres::config::{Host, TargetSessionAttrs};
+use tokio_postgres::tls::{MakeTlsConnect, TlsConnect, TlsStream};
+use tokio_postgres::{AsyncMessage, Client, Config, Connection, Error, NoTls, Socket};
+
+use crate::redact::redact;
+
+const DEFAULT_PORT: u16 = 5432;
+
+/// A connection, and the task that reads from it.
+pub(super) struct Link {
+    pub(super) client: Arc<Client>,
+    /// Notified with each notification on the topic, and when the connection ends.
+    pub(super) news: Arc<Notify>,
+    task: JoinHandle<()>,
+}
+
+impl Drop for Link {
+    fn drop(&mut self) {
+        // It would end by itself, but for a server that neither answers nor goes away.
+        self.task.abort();
+    }
+}
+
+/// The address of a server, and its error unless it was silent.
+pub(super) type Failure = (String, Option<Error>);
+
+type Linking = Pin<Box<dyn Future<Output = Result<Link, Error>> + Send>>;
+
+/// Connects with a configuration, for a topic. It hides the type of the TLS.
+type Connector = Arc<dyn Fn(Config, String) -> Linking + Send + Sync>;
+
+/// A primary and its standbys, and how to log in to them.
+#[derive(Clone)]
+pub(crate) struct Servers {
+    config: Config,
+    connector: Connector,
+}
+
+impl Servers {
+    pub(crate) fn new(mut config: Config) -> Self {
+        if config.get_application_name().is_none() {
+            config.application_name("tenure");
+        }
+        Self {
+            config,
+            connector: connector(NoTls),
+        }
+    }
+
+    /// With `sslmode=prefer`, the default, a server could decline TLS and then ask for the password.
+    #[cfg(feature = "postgres-tls")]
+    pub(crate) fn require_tls(&mut self, tls: &crate::reservation::Tls) {
+        self.config
+            .ssl_mode(tokio_postgres::config::SslMode::Require);
+        self.use_connector(tls.for_postgres());
+    }
+
+    pub(crate) fn use_connector<T>(&mut self, tls: T)
+    where
+        T: MakeTlsConnect<Socket> + Clone + Send + Sync + 'static,
+        T::Stream: Send + 'static,
+        T::TlsConnect: Send,
+        <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
+    {
+        self.connector = connector(tls);
+    }
+
+    /// Connects to a server that can be written to: a standby answers too, and may be the first to do so.
+    ///
+    /// If `standby_will_do`, any server will do while there is none, as in the middle of a failover. Writes there fail, and
+    /// connect again.
+    pub(super) async fn dial(
+        &self,
+        topic: &str,
+        standby_will_do: bool,
+        limit: Duration,
+    ) -> Result<Link, Vec<Failure>> {
+        let wanted = self.config.get_target_session_attrs();
+        if standby_will_do && wanted != TargetSessionAttrs::Any {
+            return self.first_of(wanted, topic, limit).await;
+        }
+        match self
+            .first_of(TargetSessionAttrs::ReadWrite, topic, limit)
+            .await
+        {
+            Err(failures) if standby_will_do && !failures.iter().any(is_refused_login) => {
+                self.first_of(TargetSessionAttrs::Any, topic, limit).await
+            }
+            linked => linked,
+        }
+    }
+
+    async fn first_of(
+        &self,
+        kind: TargetSessionAttrs,
+        topic: &str,
+        limit: Duration,
+    ) -> Result<Link, Vec<Failure>> {
+        let hosts = by_host(&self.config);
+        // Silent hosts leave a third of the limit for a second round, which dials all hosts within a quarter.
+        let head_start = limit / 4 / u32::try_from(hosts.len()).unwrap_or(u32::MAX);
+        let until = Instant::now()
+            + if hosts.len() > 1 {
+                limit * 2 / 3
+            } else {
+                limit
+            };
+        let mut failures: Vec<Failure> = hosts.iter().map(|host| (address(host), None)).collect();
+        let mut hosts = hosts.into_iter().enumerate();
+        let mut dialing = JoinSet::new();
+        loop {
+            let mut turn = until;
+            if let Some((index, mut config)) = hosts.next() {
+                config.target_session_attrs(kind);
+                let linking = (self.connector)(config, topic.to_owned());
+                dialing.spawn(async move { (index, linking.await) });
+                turn = until.min(Instant::now() + head_start);
+            }
+            match timeout_at(turn, dialing.join_next()).await {
+                Ok(Some(Ok((_, Ok(link))))) => return Ok(link),
+                Ok(Some(Ok((index, Err(error))))) => failures[index].1 = Some(error),
+                Ok(None) => return Err(failures),
+                Err(_) if turn == until => return Err(failures),
+                Ok(Some(Err(_))) | Err(_) => {}
+            }
+        }
+    }
+}
+
+/// A wrong password is not tried twice.
+fn is_refused_login((_, error): &Failure) -> bool {
+    let code = error.as_ref().and_then(Error::code);
+    code.is_some_and(|code| code.code().starts_with("28"))
+}
+
+/// One configuration for each host. An inconsistent one stays whole, so that the client reports its fault.
+fn by_host(all: &Config) -> Vec<Config> {
+    let (hosts, addresses, ports) = (all.get_hosts(), all.get_hostaddrs(), all.get_ports());
+    let count = hosts.len().max(addresses.len());
+    let fits = |given: usize| given == 0 || given == count;
+    if count < 2
+        || !fits(hosts.len())
+        || !fits(addresses.len())
+        || (ports.len() > 1 && !fits(ports.len()))
+    {
+        return vec![all.clone()];
+    }
+    let one = |index: usize| {
+        let mut config = without_hosts(all);
+        match hosts.get(index) {
+            Some(Host::Tcp(name)) => config.host(name),
+            #[cfg(unix)]
+            Some(Host::Unix(path)) => config.host_path(path),
+            None => &mut config,
+        };
+        if let Some(address) = addresses.get(index) {
+            config.hostaddr(*address);
+        }
+        if let Some(port) = ports.get(index).or(ports.first()) {
+            config.port(*port);
+        }
+        config
+    };
+    (0..count).map(one).collect()
+}
+
+/// A configuration can't forget its hosts, so all else is copied.
+fn without_hosts(all: &Config) -> Config {
+    let mut config = Config::new();
+    config
+        .ssl_mode(all.get_ssl_mode())
+        .ssl_negotiation(all.get_ssl_negotiation())
+        .channel_binding(all.get_channel_binding())
+        .keepalives(all.get_keepalives())
+        .keepalives_idle(all.get_keepalives_idle())
+        .load_balance_hosts(all.get_load_balance_hosts());
+    macro_rules! copy {
+        ($($set:ident($value:expr);)*) => {$(
+            if let Some(value) = $value {
+                config.$set(value);
+            }
+        )*};
+    }
+    copy! {
+        user(all.get_user());
+        password(all.get_password());
+        dbname(all.get_dbname());
+        options(all.get_options());
+        application_name(all.get_application_name());
+        connect_timeout(all.get_connect_timeout().copied());
+        tcp_user_timeout(all.get_tcp_user_timeout().copied());
+        keepalives_interval(all.get_keepalives_interval());
+        keepalives_retries(all.get_keepalives_retries());
+    }
+    config
+}
+
+/// The first host and its port, for errors. In a URL with an unescaped `@`, the host has a part of the password.
+fn address(config: &Config) -> String {
+    let host = match (config.get_hosts().first(), config.get_hostaddrs().first()) {
+        (Some(Host::Tcp(name)), _) => redact(name),
+        #[cfg(unix)]
+        (Some(Host::Unix(path)), _) => path.display().to_string(),
+        (None, Some(address)) => address.to_string(),
+        (None, None) => return "no host".to_owned(),
+    };
+    format!(
+        "{host}:{}",
+        config.get_ports().first().unwrap_or(&DEFAULT_PORT)
+    )
+}
+
+fn connector<T>(tls: T) -> Connector
+where
+    T: MakeTlsConnect<Socket> + Clone + Send + Sync + 'static,
+    T::Stream: Send + 'static,
+    T::TlsConnect: Send,
+    <T::TlsConnect as TlsConnect<Socket>>::Future: Send,
+{
+    Arc::new(move |config, topic| {
+        let tls = tls.clone();
+        Box::pin(async move {
+            let (client, connection) = config.connect(tls).await?;
+            let news = Arc::new(Notify::new());
+            let task = tokio::spawn(read(connection, Arc::clone(&news), topic));
+            Ok(Link {
+                client: Arc::new(client),
+                news,
+                task,
+            })
+        })
+    })
+}
+
+async fn read<S>(mut connection: Connection<Socket, S>, news: Arc<Notify>, topic: String)
+where
+    S: TlsStream + Unpin,
+{
+    while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
+        if let AsyncMessage::Notification(notification) = message
+            && notification.payload() == topic
+        {
+            news.notify_one();
+        }
+    }
+    news.notify_one();
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_host_keeps_its_port_and_all_other_options() {
+        let rest = "user=u password=p dbname=d options=o application_name=a sslmode=require sslnegotiation=direct \
+                    connect_timeout=1 tcp_user_timeout=2 keepalives=0 keepalives_idle=3 keepalives_interval=4 \
+                    keepalives_retries=5 channel_binding=require load_balance_hosts=random";
+        let config = |hosts: &str| format!("{hosts} {rest}").parse::<Config>().unwrap();
+        for (all, each) in [
+            ("host=a,b port=1,2", &["host=a port=1", "host=b port=2"][..]),
+            ("host=a,/b port=1", &["host=a port=1", "host=/b port=1"]),
+            ("hostaddr=::1,::2", &["hostaddr=::1", "hostaddr=::2"]),
+            ("host=a,b port=1,2,3", &["host=a,b port=1,2,3"]),
+            ("", &[""]),
+        ] {
+            let each: Vec<_> = each.iter().map(|host| config(host)).collect();
+            assert_eq!(by_host(&config(all)), each, "{all}");
+        }
+    }
+}

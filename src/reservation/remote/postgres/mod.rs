@@ -1,0 +1,281 @@
+//! A connection to the primary among several `PostgreSQL` servers, for one table.
+
+mod dial;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{Client, Error};
+
+use self::dial::Link;
+pub(crate) use self::dial::Servers;
+use super::retry::{Fault, Reconnect, unavailable, with_causes};
+use super::{ConnectError, check_name};
+use crate::reservation::ReservationError;
+
+/// The channel of all notifications. Their payload is a topic.
+pub(crate) const CHANNEL: &str = "tenure";
+
+/// `PostgreSQL` cuts longer names off, so that two of them could be one.
+const LONGEST_IDENTIFIER: usize = 63;
+
+/// What a connection is used for.
+pub(crate) struct Purpose {
+    /// Quoted.
+    pub(crate) table: String,
+    /// The privileges that a role needs on it, for errors.
+    pub(crate) privileges: &'static str,
+    /// The payload of the notifications that concern it.
+    pub(crate) topic: String,
+    /// Whether a standby will do while there is no primary. Its answers may be out of date.
+    pub(crate) standby_will_do: bool,
+}
+
+pub(crate) struct Connection {
+    servers: Servers,
+    pub(crate) purpose: Purpose,
+    timeout: Duration,
+    link: Option<Link>,
+    /// Whether the server notifies this connection.
+    listens: bool,
+}
+
+impl Reconnect for Connection {
+    fn timeout(&self) -> Duration {
+        self.timeout
+    }
+
+    fn disconnect(&mut self) {
+        self.link = None;
+        self.listens = false;
+    }
+}
+
+impl Connection {
+    /// Connects to nothing yet.
+    pub(crate) fn new(servers: Servers, purpose: Purpose, timeout: Duration) -> Self {
+        Self {
+            servers,
+            purpose,
+            timeout,
+            link: None,
+            listens: false,
+        }
+    }
+
+    pub(crate) async fn client(&mut self) -> Result<Arc<Client>, Fault> {
+        if let Some(link) = &self.link
+            && !link.client.is_closed()
+        {
+            return Ok(Arc::clone(&link.client));
+        }
+        self.disconnect();
+        let Purpose {
+            topic,
+            standby_will_do,
+            ..
+        } = &self.purpose;
+        let dialed = self
+            .servers
+            .dial(topic, *standby_will_do, self.timeout)
+            .await;
+        let link = dialed.map_err(|failures| self.no_server(failures))?;
+        let set = link
+            .client
+            .batch_execute(&settings(self.timeout.as_millis()))
+            .await;
+        set.map_err(|error| self.fault(&error))?;
+        Ok(Arc::clone(&self.link.insert(link).client))
+    }
+
+    /// If no server has accepted the login and one has refused it, another attempt fails as well.
+    fn no_server(&self, failures: Vec<dial::Failure>) -> Fault {
+        let (mut reasons, mut last) = (Vec::new(), None);
+        for (server, error) in failures {
+            match error.map(|error| self.fault(&error)) {
+                Some(Fault::Final(error)) => last = Some(error),
+                Some(Fault::Passing(reason)) => reasons.push(format!("{server}: {reason}")),
+                None => reasons.push(format!("{server}: no answer")),
+            }
+        }
+        last.map_or_else(|| Fault::Passing(reasons.join("; ")), Fault::Final)
+    }
+
+    /// Runs the statement unless the table is there.
+    pub(crate) async fn create_table(&mut self, statement: &str) -> Result<(), Fault> {
+        // Creating is not tried if there is one: it needs a privilege that is needed for nothing else.
+        let client = self.client().await?;
+        let there = client
+            .query_typed_one(
+                "SELECT to_regclass($1) IS NOT NULL",
+                &[text(&self.purpose.table)],
+            )
+            .await
+            .and_then(|row| row.try_get(0));
+        if there.map_err(|error| self.fault(&error))? {
+            return Ok(());
+        }
+        let created = client.batch_execute(statement).await;
+        created.map_err(|error| match error.code() {
+            // Another client creates it at this moment, which `IF NOT EXISTS` doesn't cover: its row type, or
+            // a line in the catalog, is there already.
+            Some(
+                &SqlState::UNIQUE_VIOLATION
+                | &SqlState::DUPLICATE_OBJECT
+                | &SqlState::DUPLICATE_TABLE,
+            ) => Fault::Passing(format!("the table is being created: {error}")),
+            _ => self.fault(&error),
+        })
+    }
+
+    pub(crate) fn listens(&self) -> bool {
+        self.listens
+    }
+
+    pub(crate) async fn listen(&mut self) -> Result<(), Fault> {
+        let client = self.client().await?;
+        let listening = client.batch_execute(&format!("LISTEN {CHANNEL}")).await;
+        listening.map_err(|error| self.fault(&error))?;
+        self.listens = true;
+        Ok(())
+    }
+
+    /// Waits for a notification, or for the end of the connection. Returns false if the time was over first.
+    pub(crate) async fn wait_for_news(&self, until: Instant) -> bool {
+        match &self.link {
+            Some(link) => timeout_at(until, link.news.notified()).await.is_ok(),
+            None => true,
+        }
+    }
+
+    /// Tells an error that may pass from one that will not.
+    pub(crate) fn fault(&self, error: &Error) -> Fault {
+        let Purpose {
+            table, privileges, ..
+        } = &self.purpose;
+        match error.as_db_error() {
+            Some(told) => classify(table, privileges, told.code(), told.message()),
+            None => Fault::Passing(with_causes(format!("PostgreSQL: {error}"), error)),
+        }
+    }
+}
+
+/// Sent on every new connection. A setting is only ever made safer: `remote_apply` waits for more than `on`.
+fn settings(milliseconds: u128) -> String {
+    format!(
+        "SET SESSION CHARACTERISTICS AS TRANSACTION ISOLATION LEVEL READ COMMITTED; \
+         SET statement_timeout = {milliseconds}; \
+         SELECT set_config('synchronous_commit', 'on', false) \
+         WHERE current_setting('synchronous_commit') NOT IN ('on', 'remote_apply')"
+    )
+}
+
+/// Tells an error of the server that may pass from one that will not.
+fn classify(table: &str, privileges: &str, code: &SqlState, message: &str) -> Fault {
+    let reason = format!("PostgreSQL: {message} ({})", code.code());
+    if *code == SqlState::READ_ONLY_SQL_TRANSACTION {
+        // After a failover, another of the configured hosts may be the one that can be written to.
+        return Fault::Passing(format!(
+            "{reason}; this server is a standby, or set to be read only: connect to its primary"
+        ));
+    }
+    if *code == SqlState::UNDEFINED_TABLE || *code == SqlState::INSUFFICIENT_PRIVILEGE {
+        return Fault::Final(ReservationError::Storage {
+            reason: format!(
+                "{reason}; have the table created by its owner, and grant {privileges}"
+            ),
+        });
+    }
+    match code.code().get(..2).unwrap_or_default() {
+        // Columns that don't exist or have other types, and numbers out of their range.
+        "42" | "22" | "23" => Fault::Final(ReservationError::Corrupt {
+            reason: format!(
+                "the table {table} has an unexpected schema: {reason}; fix it, or name another"
+            ),
+        }),
+        "53" if *code != SqlState::TOO_MANY_CONNECTIONS => {
+            Fault::Final(ReservationError::Storage { reason })
+        }
+        // The user, the password or the database is wrong: another attempt fails as well.
+        "28" | "3D" => Fault::Final(unavailable(reason)),
+        _ => Fault::Passing(reason),
+    }
+}
+
+/// The table's name, and its schema's, as identifiers that mean nothing else.
+pub(crate) fn quoted(table: &str) -> Result<String, ConnectError> {
+    let mut parts = Vec::new();
+    for part in table.split('.') {
+        check_name("table", part)?;
+        if part.len() > LONGEST_IDENTIFIER {
+            return Err(ConnectError::Name {
+                what: "table",
+                name: table.to_owned(),
+                reason: "it is longer than 63 bytes".to_owned(),
+            });
+        }
+        parts.push(format!("\"{}\"", part.replace('"', "\"\"")));
+    }
+    if parts.len() > 2 {
+        return Err(ConnectError::Name {
+            what: "table",
+            name: table.to_owned(),
+            reason: "give `table` or `schema.table`".to_owned(),
+        });
+    }
+    Ok(parts.join("."))
+}
+
+pub(crate) fn text<T: ToSql + Sync>(value: &T) -> (&(dyn ToSql + Sync), Type) {
+    (value, Type::TEXT)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn what_the_server_says_is_told_apart_by_what_helps() {
+        let meant = |code| match classify("tokens", "SELECT", &code, "said") {
+            Fault::Passing(reason) => ("another attempt", reason),
+            Fault::Final(ReservationError::Storage { reason }) => ("room or rights", reason),
+            Fault::Final(ReservationError::Corrupt { reason }) => ("another table", reason),
+            Fault::Final(ReservationError::Unavailable { reason }) => ("other options", reason),
+            Fault::Final(error) => panic!("{error}"),
+        };
+        for (code, helps) in [
+            (SqlState::READ_ONLY_SQL_TRANSACTION, "another attempt"),
+            (SqlState::ADMIN_SHUTDOWN, "another attempt"),
+            (SqlState::from_code(""), "another attempt"),
+            (SqlState::TOO_MANY_CONNECTIONS, "another attempt"),
+            (SqlState::DISK_FULL, "room or rights"),
+            (SqlState::OUT_OF_MEMORY, "room or rights"),
+            (SqlState::UNDEFINED_TABLE, "room or rights"),
+            (SqlState::INSUFFICIENT_PRIVILEGE, "room or rights"),
+            (SqlState::UNDEFINED_COLUMN, "another table"),
+            (SqlState::NUMERIC_VALUE_OUT_OF_RANGE, "another table"),
+            (SqlState::CHECK_VIOLATION, "another table"),
+            (SqlState::INVALID_PASSWORD, "other options"),
+            (SqlState::INVALID_CATALOG_NAME, "other options"),
+        ] {
+            let said = format!("said ({})", code.code());
+            let (meant, reason) = meant(code);
+            assert_eq!(meant, helps, "{said}");
+            assert!(reason.contains(&said), "{reason}");
+        }
+    }
+
+    #[test]
+    fn a_table_is_an_identifier_and_nothing_else() {
+        assert_eq!(quoted("app.Tokens").unwrap(), r#""app"."Tokens""#);
+        assert_eq!(quoted(r#"a"; DROP"#).unwrap(), r#""a""; DROP""#);
+        let longest = "x".repeat(63);
+        assert_eq!(quoted(&longest).unwrap(), format!("\"{longest}\""));
+        for name in ["", "a.", ".a", "a.b.c", "a\0", &"x".repeat(64)] {
+            assert!(quoted(name).is_err(), "{name:?}");
+        }
+    }
+}

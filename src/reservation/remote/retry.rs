@@ -1,0 +1,110 @@
+//! Timeouts and retries of the calls to a server.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::reservation::ReservationError;
+
+/// Between two attempts. A server that restarts is back within a second or so.
+pub(crate) const PAUSE: Duration = Duration::from_millis(50);
+
+/// How many different reasons an error names.
+const REASONS: usize = 5;
+
+pub(crate) fn unavailable(reason: impl Into<String>) -> ReservationError {
+    ReservationError::Unavailable {
+        reason: reason.into(),
+    }
+}
+
+/// Why one attempt failed.
+#[derive(Debug)]
+pub(crate) enum Fault {
+    /// Trouble on the way; another attempt, over another connection, may succeed.
+    Passing(String),
+    /// The answer.
+    Final(ReservationError),
+}
+
+impl From<ReservationError> for Fault {
+    fn from(error: ReservationError) -> Self {
+        Self::Final(error)
+    }
+}
+
+/// The message of an error, followed by those of its causes that it doesn't quote.
+pub(super) fn with_causes(mut message: String, error: &dyn std::error::Error) -> String {
+    for cause in std::iter::successors(error.source(), |cause| cause.source()) {
+        let cause = cause.to_string();
+        if !message.contains(&cause) {
+            message = format!("{message}: {cause}");
+        }
+    }
+    message
+}
+
+/// A connection to one of several servers, which is made when it is needed.
+pub(crate) trait Reconnect {
+    /// How long a call may take, with all of its attempts.
+    fn timeout(&self) -> Duration;
+
+    /// How long one attempt may take.
+    fn attempt_timeout(&self) -> Duration {
+        self.timeout()
+    }
+
+    /// The server of the next attempt, if it is known beforehand. It has no password.
+    fn server(&self) -> Option<String> {
+        None
+    }
+
+    /// Has the next attempt connect anew.
+    fn disconnect(&mut self);
+}
+
+/// The owner of a connection, whose methods make one attempt each.
+///
+/// An attempt may be cancelled at any `await`, and it may repeat one that the server carried out without its answer
+/// arriving: neither may do harm.
+pub(crate) trait Retry: Sized {
+    fn connection(&mut self) -> &mut impl Reconnect;
+
+    /// Makes attempts until one succeeds or fails for good, within the timeout of a call.
+    async fn retry<T>(
+        &mut self,
+        mut attempt: impl AsyncFnMut(&mut Self) -> Result<T, Fault>,
+    ) -> Result<T, ReservationError> {
+        let until = Instant::now() + self.connection().timeout();
+        // The last attempt alone would hide a refused certificate behind a server that is down.
+        let mut reasons = Vec::new();
+        loop {
+            let left = until.saturating_duration_since(Instant::now());
+            let limit = self.connection().attempt_timeout().min(left);
+            let server = self.connection().server();
+            let mut reason = match timeout(limit, attempt(self)).await {
+                Ok(Ok(value)) => return Ok(value),
+                Ok(Err(Fault::Final(error))) => {
+                    if matches!(error, ReservationError::Unavailable { .. }) {
+                        self.connection().disconnect();
+                    }
+                    return Err(error);
+                }
+                Ok(Err(Fault::Passing(reason))) => reason,
+                Err(_) => format!("no answer within {limit:.0?}"),
+            };
+            if let Some(server) = server {
+                reason = format!("{server}: {reason}");
+            }
+            reasons.retain(|earlier| *earlier != reason);
+            reasons.insert(0, reason);
+            reasons.truncate(REASONS);
+            // A connection that brings no answers may be dead, without an error that says so.
+            self.connection().disconnect();
+            if until.saturating_duration_since(Instant::now()) <= PAUSE {
+                return Err(unavailable(reasons.join(", and before that: ")));
+            }
+            sleep(PAUSE).await;
+        }
+    }
+}
