@@ -3,6 +3,7 @@
 //! The manual has [a page on shards](crate::manual::shards).
 
 mod builder;
+pub mod cluster;
 mod export;
 mod moves;
 mod shard;
@@ -169,6 +170,17 @@ impl Node {
     pub fn route(&self, key: impl ToKey) -> Option<ShardInfo> {
         let routes = self.handler().routes;
         routes.at(self.key(&key), key.key_bytes(), |it| self.info_at(it))?
+    }
+
+    /// Returns the smallest span that has `key`: its slot, or its bytes alone. `None` if the key can't be routed.
+    #[must_use]
+    pub fn span_of(&self, key: impl ToKey) -> Option<Span> {
+        if self.routing != Routing::Ranges {
+            return self.slot_of(key).map(Span::from);
+        }
+        let alone = |bytes: &[u8]| Span::keys(bytes, [bytes, &[0]].concat());
+        let routes = self.handler().routes;
+        routes.at(self.key(&key), key.key_bytes(), alone)
     }
 
     fn info_at(&self, position: &[u8]) -> Option<ShardInfo> {

@@ -21,7 +21,7 @@ const PARENT_EXIT_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The lock on a file, until it is dropped.
 #[derive(Debug)]
-pub(super) struct Lock {
+pub(crate) struct Lock {
     file: fs::File,
     path: PathBuf,
     is_used: bool,
@@ -30,7 +30,7 @@ pub(super) struct Lock {
 
 impl Lock {
     /// Locks it, or names the process that has locked it.
-    pub(super) fn acquire(path: PathBuf) -> Result<Self, ReservationError> {
+    pub(crate) fn acquire(path: PathBuf) -> Result<Self, ReservationError> {
         let file = open(&path).map_err(|error| failed("lock", &path, &error))?;
         match uninterrupted(|| file.try_lock()) {
             Ok(()) => {}
@@ -56,14 +56,14 @@ impl Lock {
     }
 
     /// Whether there ever was a mark.
-    pub(super) fn is_used(&self) -> bool {
+    pub(crate) fn is_used(&self) -> bool {
         self.is_used
     }
 
     /// Writes this process's number into the file, which also tells that there is a mark.
     ///
     /// The text is always as long as the one before, so the file is never empty again.
-    pub(super) fn sign(&mut self) -> Result<(), ReservationError> {
+    pub(crate) fn sign(&mut self) -> Result<(), ReservationError> {
         let mut write = || {
             self.file.seek(SeekFrom::Start(0))?;
             self.file
@@ -103,7 +103,7 @@ impl Lock {
     }
 
     /// Makes sure that another process that opens the file finds this lock.
-    pub(super) fn check(&self) -> Result<(), ReservationError> {
+    pub(crate) fn check(&self) -> Result<(), ReservationError> {
         match is_at(&self.file, &self.path) {
             Ok(true) => Ok(()),
             Ok(false) => Err(self.lost("was replaced")),

@@ -1,0 +1,224 @@
+//! The options of a member, and the start of its threads.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+use std::{fmt, thread};
+
+use super::map::{are_in_order, bounds};
+use super::pending::channel;
+use super::shared::Shared;
+use super::worker::{Joining, Worker};
+use super::{Cluster, ClusterError, Handle, Pending, Store, term};
+use crate::node::{NodeBuilder, Routing, Span};
+
+const DEFAULT_SHARDS: u32 = 64;
+const SHORTEST_TERM: Duration = Duration::from_millis(10);
+const LONGEST_TERM: Duration = Duration::from_secs(24 * 60 * 60);
+const LONGEST_ADDRESS: usize = 1024;
+
+/// The options of a member. See [`Cluster::builder`].
+#[must_use = "a builder does nothing until `join` is called"]
+pub struct ClusterBuilder {
+    node: NodeBuilder,
+    store: Arc<dyn Store>,
+    address: String,
+    term: Duration,
+    margin: Option<Duration>,
+    shards: Shards,
+    first_epoch: u64,
+    join_timeout: Duration,
+}
+
+#[derive(Debug)]
+enum Shards {
+    Default,
+    Count(u32),
+    Spans(Vec<Span>),
+}
+
+impl ClusterBuilder {
+    pub(super) fn new(node: NodeBuilder, store: Arc<dyn Store>, address: String) -> Self {
+        Self {
+            node,
+            store,
+            address,
+            term: Duration::from_secs(10),
+            margin: None,
+            shards: Shards::Default,
+            first_epoch: 1,
+            join_timeout: Duration::from_secs(30),
+        }
+    }
+
+    /// Sets how long a member keeps its shards without reaching the store: 10 ms to a day. Default: 10 s.
+    ///
+    /// The shards of a dead member are not served for this long. All members need the same term.
+    pub fn term(mut self, term: Duration) -> Self {
+        self.term = term;
+        self
+    }
+
+    /// Sets how long before the end of its session the node stops granting leases. Default: a tenth of the term.
+    ///
+    /// It must be less than half of the term. It has to cover the difference that the clocks of the node and of the
+    /// store can build up in one term.
+    pub fn margin(mut self, margin: Duration) -> Self {
+        self.margin = Some(margin);
+        self
+    }
+
+    /// Sets the number of equal shards of a new cluster. Only the first member's choice counts.
+    ///
+    /// Default: 64, or the number of slots if that is less. Under [`Routing::Ranges`] it is one shard, and more need
+    /// [`spans`](Self::spans).
+    pub fn shards(mut self, count: u32) -> Self {
+        self.shards = Shards::Count(count);
+        self
+    }
+
+    /// Sets the shards of a new cluster. Only the first member's choice counts. A gap between spans is never served.
+    pub fn spans(mut self, spans: impl IntoIterator<Item = impl Into<Span>>) -> Self {
+        self.shards = Shards::Spans(spans.into_iter().map(Into::into).collect());
+        self
+    }
+
+    /// Sets the epoch at which the shards of a new cluster begin. Default: 1.
+    ///
+    /// After the loss of a store, an epoch above all earlier ones keeps the tokens rising.
+    pub fn first_epoch(mut self, epoch: u64) -> Self {
+        self.first_epoch = epoch;
+        self
+    }
+
+    /// Sets how long [`join`](Self::join) keeps trying while the store is unavailable. Default: 30 s.
+    pub fn join_timeout(mut self, timeout: Duration) -> Self {
+        self.join_timeout = timeout;
+        self
+    }
+
+    /// Builds the node, and joins the cluster. The first member creates it.
+    ///
+    /// The answer comes when the store lists the member. Its shards follow: see [`Cluster::served`].
+    ///
+    /// # Errors
+    ///
+    /// - [`ClusterError::BadOption`], [`ClusterError::Build`] or [`ClusterError::Thread`] before the store is asked.
+    /// - [`ClusterError::Store`] if the store refuses the member, or is unavailable for too long.
+    /// - [`ClusterError::OtherFingerprint`] or [`ClusterError::OtherTerm`] if the member does not fit the cluster.
+    /// - [`ClusterError::Damaged`] or [`ClusterError::Format`] if it can't read the store's entries.
+    pub fn join(self) -> Pending<Cluster> {
+        self.start().unwrap_or_else(Pending::failed)
+    }
+
+    fn start(self) -> Result<Pending<Cluster>, ClusterError> {
+        let margin = self.margin.unwrap_or(self.term / 10);
+        require(
+            (SHORTEST_TERM..=LONGEST_TERM).contains(&self.term),
+            "the term must be between 10 ms and a day",
+        )?;
+        require(
+            margin < self.term / 2,
+            "the margin must be less than half of the term",
+        )?;
+        require(
+            (1..=LONGEST_ADDRESS).contains(&self.address.len()),
+            "the address must have 1 to 1,024 bytes",
+        )?;
+        let node = self.node.with_term().build();
+        let node = node.map_err(|error| ClusterError::Build(Arc::new(error)))?;
+        require(
+            (1..=node.max_epoch()).contains(&self.first_epoch),
+            "the first epoch must be at least 1, and fit the node's `epoch_bits`",
+        )?;
+        let spans = self.shards.into_spans(node.routing())?;
+        let shared = Arc::new(Shared {
+            node,
+            address: self.address,
+            term: self.term,
+            margin,
+            routes: arc_swap::ArcSwap::default(),
+            state: parking_lot::Mutex::default(),
+            changed: parking_lot::Condvar::new(),
+        });
+        let (reply, pending) = channel();
+        let joining = Joining {
+            cluster: Cluster(Arc::new(Handle(Arc::clone(&shared)))),
+            reply,
+            deadline: Instant::now().checked_add(self.join_timeout),
+            spans,
+            first_epoch: self.first_epoch,
+        };
+        let store = self.store;
+        let worker = Worker::new(Arc::clone(&shared), Arc::clone(&store), joining);
+        spawn("tenure-term", move || term::keep(&shared, &*store))?;
+        spawn("tenure-cluster", move || worker.run())?;
+        Ok(pending)
+    }
+}
+
+impl Shards {
+    fn into_spans(self, routing: Routing) -> Result<Vec<Span>, ClusterError> {
+        let slots = match routing {
+            Routing::Hashed { slots } | Routing::Caller { slots } => Some(slots),
+            Routing::Ranges => None,
+        };
+        let mut spans = match (self, slots) {
+            (Self::Spans(spans), _) => spans,
+            (Self::Default, Some(slots)) => equal_spans(slots, slots.min(DEFAULT_SHARDS)),
+            (Self::Count(count), Some(slots)) => {
+                require(count <= slots, "there can't be more shards than slots")?;
+                equal_spans(slots, count)
+            }
+            (Self::Default | Self::Count(1), None) => vec![Span::keys([], [])],
+            (Self::Count(_), None) => Vec::new(),
+        };
+        require(
+            !spans.is_empty(),
+            "a cluster needs a shard; for more than one range of keys, give `spans`",
+        )?;
+        let fits = |span: &Span| match (span.as_slots(), slots) {
+            (Some(range), Some(slots)) => range.end <= slots,
+            (range, slots) => range.is_none() && slots.is_none(),
+        };
+        require(
+            spans.iter().all(fits),
+            "all spans must fit the node's routing",
+        )?;
+        spans.sort_by(|one, other| bounds(one).cmp(&bounds(other)));
+        require(
+            are_in_order(&spans),
+            "spans must not be empty, and must not overlap",
+        )?;
+        Ok(spans)
+    }
+}
+
+fn equal_spans(slots: u32, count: u32) -> Vec<Span> {
+    let start = |shard: u32| (u64::from(shard) * u64::from(slots) / u64::from(count)) as u32;
+    (0..count)
+        .map(|it| Span::slots(start(it)..start(it + 1)))
+        .collect()
+}
+
+fn require(holds: bool, reason: &'static str) -> Result<(), ClusterError> {
+    holds
+        .then_some(())
+        .ok_or(ClusterError::BadOption { reason })
+}
+
+fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), ClusterError> {
+    match thread::Builder::new().name(name.to_owned()).spawn(body) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(ClusterError::Thread(Arc::new(error))),
+    }
+}
+
+impl fmt::Debug for ClusterBuilder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ClusterBuilder")
+            .field("address", &self.address)
+            .field("term", &self.term)
+            .field("shards", &self.shards)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,150 @@
+//! Why a member could not join, has stopped, or could not change a shard.
+
+use std::error::Error;
+use std::sync::Arc;
+use std::time::Duration;
+use std::{fmt, io};
+
+use super::StoreError;
+use crate::BuildError;
+use crate::node::{ShardError, Span};
+
+/// Why a call of a [`Cluster`](super::Cluster) failed.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum ClusterError {
+    /// An option of the builder is invalid.
+    BadOption {
+        /// Which option, and what it has to be.
+        reason: &'static str,
+    },
+    /// The node could not be built.
+    Build(Arc<BuildError>),
+    /// A thread could not be started.
+    Thread(Arc<io::Error>),
+    /// The store refused the member, or was unavailable for the whole time to join.
+    Store(Arc<StoreError>),
+    /// The store has a cluster with another name, routing, number of epoch bits, or hash seed.
+    OtherFingerprint,
+    /// The cluster has another term. All members need the same one.
+    OtherTerm {
+        /// The cluster's term.
+        term: Duration,
+    },
+    /// The store has lost entries that this member has read: it was emptied, or restored from a backup.
+    ///
+    /// The member has stopped, since epochs and tokens would fall. Stop all members. Then start them on an empty store,
+    /// with a [`first_epoch`](super::ClusterBuilder::first_epoch) above the highest epoch that any of them reports.
+    RolledBack {
+        /// The highest epoch that this member has seen.
+        highest_epoch: u64,
+    },
+    /// An entry in the store is damaged, or was written by another program.
+    Damaged {
+        /// Its index in the log.
+        index: u64,
+    },
+    /// An entry in the store has a format that this version does not know.
+    Format {
+        /// That format.
+        found: u8,
+    },
+    /// The node refused a change that the cluster had decided, and the member has stopped.
+    Node(Arc<ShardError>),
+    /// No shard has exactly this span.
+    NoSuchShard {
+        /// The span of the call.
+        span: Span,
+    },
+    /// The two spans are not neighbors, left and right, or one of them is empty.
+    NotAdjacent,
+    /// No member has this address, or that member is leaving.
+    NoSuchMember {
+        /// The address of the call.
+        address: String,
+    },
+    /// The shard has used up its epochs.
+    OutOfEpochs {
+        /// The shard.
+        span: Span,
+    },
+    /// The move was called off, or another change of the shard overtook it. The shard is served elsewhere.
+    CalledOff,
+    /// The member lost its term before it had handed over all shards. Their leases have ended.
+    TermLost,
+    /// The member has left, or was dropped.
+    Stopped,
+    /// The time to wait has passed. A change that was asked for may still happen.
+    TimedOut,
+}
+
+impl fmt::Display for ClusterError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::BadOption { reason } => f.write_str(reason),
+            Self::Build(error) => write!(f, "could not build the node: {error}"),
+            Self::Thread(error) => write!(f, "could not start a thread: {error}"),
+            Self::Store(error) => error.fmt(f),
+            Self::OtherFingerprint => f.write_str(
+                "the store has a cluster with another name, routing, `epoch_bits` or hash seed: build the node like \
+                 the others, or use another store",
+            ),
+            Self::OtherTerm { term } => {
+                write!(f, "the cluster has a term of {term:?}: join with that term")
+            }
+            Self::RolledBack { highest_epoch } => write!(
+                f,
+                "the store was emptied or rolled back, so tokens would fall: stop all members, and start them on an \
+                 empty store with a `first_epoch` above {highest_epoch} and above what the others report"
+            ),
+            Self::Damaged { index } => write!(
+                f,
+                "entry {index} in the store is damaged, or belongs to another program: check the store's name"
+            ),
+            Self::Format { found } => write!(
+                f,
+                "the store has entries of format {found}: update this program"
+            ),
+            Self::Node(error) => write!(
+                f,
+                "the node refused a change of the cluster; only the cluster may change its shards: {error}"
+            ),
+            Self::NoSuchShard { span } => {
+                write!(f, "no shard has the span {span}: take one from `routes`")
+            }
+            Self::NotAdjacent => {
+                f.write_str("the left span must end where the right one begins, and neither may be empty")
+            }
+            Self::NoSuchMember { address } => write!(
+                f,
+                "no member has the address {address:?}, or it is leaving: take one from `routes`"
+            ),
+            Self::OutOfEpochs { span } => write!(
+                f,
+                "the shard {span} has used up its epochs: start a cluster with more `epoch_bits`"
+            ),
+            Self::CalledOff => {
+                f.write_str("the move was called off or overtaken: look at `routes`, and ask again")
+            }
+            Self::TermLost => f.write_str(
+                "the member lost its term before it had handed over its shards; their leases have ended",
+            ),
+            Self::Stopped => f.write_str("the member has stopped: join again"),
+            Self::TimedOut => f.write_str("the time to wait has passed; the change may still happen"),
+        }
+    }
+}
+
+impl Error for ClusterError {}
+
+impl From<StoreError> for ClusterError {
+    fn from(error: StoreError) -> Self {
+        Self::Store(Arc::new(error))
+    }
+}
+
+impl From<ShardError> for ClusterError {
+    fn from(error: ShardError) -> Self {
+        Self::Node(Arc::new(error))
+    }
+}

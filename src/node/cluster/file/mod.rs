@@ -1,0 +1,163 @@
+//! A store in a directory.
+
+mod log;
+mod sessions;
+
+use std::fs;
+use std::io::{self, ErrorKind};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use self::sessions::Sessions;
+use super::{Changes, SessionId, Store, StoreError};
+use crate::reservation::file::disk::{about, beside};
+
+/// A [`Store`] in a directory, for members in several processes of one machine.
+///
+/// The directory is created at the first call. It has to be on a local file system, and holds:
+///
+/// - `log`: the entries. Each change replaces the file atomically and durably, under the lock of `log.lock`. This is
+///   format 1, which all later versions open. **Never remove these two**: tokens would begin anew.
+/// - `sessions`: a directory for each member, with one empty file that each keep-alive renames.
+/// - `blobs`: the exports of shards that are moving.
+///
+/// A process that is paused in the middle of a change holds the lock. The others go on serving their shards, but no
+/// shard changes its owner until that process goes on or ends.
+///
+/// ```
+/// use tenure::node::cluster::{Cluster, File};
+/// use tenure::node::{Node, Routing};
+///
+/// # let directory = tempfile::tempdir()?;
+/// let node = Node::builder("jobs", Routing::Hashed { slots: 256 });
+/// let member = Cluster::builder(node, File::new(directory.path()), "worker-1").join().wait()?;
+/// member.served().wait()?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Debug)]
+pub struct File {
+    log: PathBuf,
+    blobs: PathBuf,
+    sessions: Sessions,
+}
+
+impl File {
+    /// The store in that directory. It does not touch the disk yet.
+    pub fn new(directory: impl AsRef<Path>) -> Self {
+        let directory = directory.as_ref();
+        // A later change of the working directory must not lead to another store.
+        let directory = std::path::absolute(directory).unwrap_or_else(|_| directory.to_owned());
+        Self {
+            log: directory.join("log"),
+            blobs: directory.join("blobs"),
+            sessions: Sessions::new(directory.join("sessions")),
+        }
+    }
+
+    fn blob_path(&self, session: SessionId, number: u64) -> PathBuf {
+        self.blobs.join(format!("{session}.{number}"))
+    }
+
+    /// The files of all blobs, also of half-written ones.
+    fn blob_files(&self) -> Result<Vec<(SessionId, u64, PathBuf)>, StoreError> {
+        let parse = |name: String| {
+            let mut parts = name.split('.');
+            let session = parse_session(parts.next()?)?;
+            Some((session, parts.next()?.parse().ok()?, self.blobs.join(&name)))
+        };
+        Ok(names(&self.blobs)?.into_iter().filter_map(parse).collect())
+    }
+}
+
+impl Store for File {
+    fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
+        self.sessions.open(session, term)
+    }
+
+    fn keep_alive(&self, session: SessionId, _: Duration) -> Result<(), StoreError> {
+        self.sessions.keep_alive(session)
+    }
+
+    fn close_session(&self, session: SessionId) -> Result<(), StoreError> {
+        self.sessions.close(session)?;
+        self.remove_blobs(session, u64::MAX)
+    }
+
+    fn read(&self, after: u64) -> Result<Changes, StoreError> {
+        let mut changes = log::read(&self.log, after)?;
+        // Listed before the sessions, so that the blobs of a new session are not taken for those of an ended one.
+        let blobs = self.blob_files()?;
+        changes.sessions = self.sessions.list()?;
+        for (session, _, path) in blobs {
+            if !changes.sessions.contains(&session) {
+                if_found("remove", &path, fs::remove_file(&path))?;
+            }
+        }
+        Ok(changes)
+    }
+
+    fn append(&self, index: u64, entry: &[u8], keep_from: u64) -> Result<(), StoreError> {
+        log::append(&self.log, index, entry, keep_from)
+    }
+
+    fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError> {
+        if !self.sessions.exists(session)? {
+            return Err(StoreError::SessionEnded);
+        }
+        let path = self.blob_path(session, number);
+        let new = beside(&path, ".tmp");
+        fs::create_dir_all(&self.blobs)
+            .and_then(|()| fs::write(&new, blob))
+            .and_then(|()| fs::rename(&new, &path))
+            .map_err(|error| failed("write", &path, &error))
+    }
+
+    fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
+        let path = self.blob_path(session, number);
+        if_found("read", &path, fs::read(&path))
+    }
+
+    fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
+        for (owner, number, path) in self.blob_files()? {
+            if owner == session && number < below {
+                if_found("remove", &path, fs::remove_file(&path))?;
+            }
+        }
+        Ok(())
+    }
+}
+
+fn parse_session(name: &str) -> Option<SessionId> {
+    SessionId::new(u64::from_str_radix(name, 16).ok()?).filter(|it| it.to_string() == name)
+}
+
+/// The names in a directory. There are none if it is missing.
+fn names(directory: &Path) -> Result<Vec<String>, StoreError> {
+    let list = || -> io::Result<Vec<_>> {
+        let entries = fs::read_dir(directory)?;
+        entries
+            .map(|it| Ok(it?.file_name().to_string_lossy().into_owned()))
+            .collect()
+    };
+    Ok(if_found("list", directory, list())?.unwrap_or_default())
+}
+
+/// The result of a step, or `None` if its file is missing.
+fn if_found<T>(what: &str, path: &Path, result: io::Result<T>) -> Result<Option<T>, StoreError> {
+    match result {
+        Ok(value) => Ok(Some(value)),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
+        Err(error) => Err(failed(what, path, &error)),
+    }
+}
+
+fn failed(what: &str, path: &Path, error: &io::Error) -> StoreError {
+    let cause = about(what, path, error);
+    match error.kind() {
+        ErrorKind::PermissionDenied
+        | ErrorKind::NotADirectory
+        | ErrorKind::IsADirectory
+        | ErrorKind::ReadOnlyFilesystem => StoreError::refused(cause),
+        _ => StoreError::unavailable(cause),
+    }
+}

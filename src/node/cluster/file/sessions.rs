@@ -1,0 +1,121 @@
+//! Sessions in a directory, without a lock and without a shared clock.
+//!
+//! A session is a directory with one empty file, its heartbeat, named `<term in nanoseconds>.<count>`.
+//!
+//! - A keep-alive renames the file to the next count.
+//! - A reader that has seen one name for a whole term, by its own clock, removes the file of that name. The file system
+//!   decides the race with a keep-alive: one of the two finds no such file.
+//! - The session has ended when its directory is gone. A reader that finds no file tries to remove the directory. That
+//!   fails if the listing has only missed the file in a rename.
+//!
+//! So a process that is paused at any point holds up no other one.
+
+use std::collections::HashMap;
+use std::fs;
+use std::io::ErrorKind;
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::{failed, if_found, names, parse_session};
+use crate::node::cluster::{SessionId, StoreError};
+
+/// A reader may remove a new directory before it has its file.
+const OPEN_TRIES: u32 = 8;
+
+#[derive(Debug)]
+pub(super) struct Sessions {
+    directory: PathBuf,
+    /// Each session's heartbeat, and when this reader first saw that name.
+    seen: Mutex<HashMap<SessionId, (String, Instant)>>,
+    /// Keeps the two threads of a member from renaming at once.
+    renaming: Mutex<()>,
+}
+
+fn parse_heartbeat(name: &str) -> Option<(u64, u64)> {
+    let (term, count) = name.split_once('.')?;
+    Some((term.parse().ok()?, count.parse().ok()?))
+}
+
+impl Sessions {
+    pub(super) fn new(directory: PathBuf) -> Self {
+        Self {
+            directory,
+            seen: Mutex::default(),
+            renaming: Mutex::default(),
+        }
+    }
+
+    fn path(&self, session: SessionId) -> PathBuf {
+        self.directory.join(session.to_string())
+    }
+
+    /// The name of the heartbeat, its term, and its count.
+    fn heartbeat(&self, session: SessionId) -> Result<Option<(String, u64, u64)>, StoreError> {
+        let mut names = names(&self.path(session))?.into_iter();
+        Ok(names.find_map(|name| parse_heartbeat(&name).map(|(term, count)| (name, term, count))))
+    }
+
+    pub(super) fn open(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
+        let directory = self.path(session);
+        let term = u64::try_from(term.as_nanos()).unwrap_or(u64::MAX);
+        let path = directory.join(format!("{term}.0"));
+        for _ in 0..OPEN_TRIES {
+            let created = fs::create_dir_all(&directory).and_then(|()| fs::write(&path, []));
+            if if_found("create", &path, created)?.is_some() {
+                return Ok(());
+            }
+        }
+        Err(failed("create", &path, &ErrorKind::NotFound.into()))
+    }
+
+    pub(super) fn keep_alive(&self, session: SessionId) -> Result<(), StoreError> {
+        let _renaming = self.renaming.lock();
+        let (name, term, count) = self.heartbeat(session)?.ok_or(StoreError::SessionEnded)?;
+        let old = self.path(session).join(name);
+        let new = old.with_file_name(format!("{term}.{}", count.wrapping_add(1)));
+        if_found("rename", &old, fs::rename(&old, new))?.ok_or(StoreError::SessionEnded)
+    }
+
+    pub(super) fn exists(&self, session: SessionId) -> Result<bool, StoreError> {
+        let path = self.path(session);
+        Ok(if_found("look at", &path, fs::metadata(&path))?.is_some())
+    }
+
+    pub(super) fn close(&self, session: SessionId) -> Result<(), StoreError> {
+        let _renaming = self.renaming.lock();
+        let path = self.path(session);
+        if_found("remove", &path, fs::remove_dir_all(&path)).map(drop)
+    }
+
+    /// Ends the sessions whose term has passed, and lists the others.
+    pub(super) fn list(&self) -> Result<Vec<SessionId>, StoreError> {
+        let mut seen = self.seen.lock();
+        let mut sessions = Vec::new();
+        for session in names(&self.directory)?
+            .iter()
+            .filter_map(|it| parse_session(it))
+        {
+            let directory = self.path(session);
+            if let Some((name, term, _)) = self.heartbeat(session)? {
+                let since = seen.get(&session).filter(|it| it.0 == name).map(|it| it.1);
+                if since.is_none_or(|it| it.elapsed() <= Duration::from_nanos(term)) {
+                    seen.insert(session, (name, since.unwrap_or_else(Instant::now)));
+                    sessions.push(session);
+                    continue;
+                }
+                let path = directory.join(name);
+                if_found("remove", &path, fs::remove_file(&path))?;
+            }
+            match fs::remove_dir(&directory) {
+                Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {
+                    sessions.push(session);
+                }
+                removed => drop(if_found("remove", &directory, removed)?),
+            }
+        }
+        seen.retain(|it, _| sessions.contains(it));
+        Ok(sessions)
+    }
+}

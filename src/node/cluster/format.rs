@@ -1,0 +1,260 @@
+//! The bytes of a change of the map, format 1. `log.rs` puts them into entries.
+//!
+//! A number is unsigned LEB128. Bytes are a number, and so many bytes.
+//!
+//! | part | content |
+//! |---|---|
+//! | settings | numbers: the founder, the fingerprint's low and high half, the term in nanoseconds |
+//! | flags | one byte: 1 the spread is uneven, 2 the members follow |
+//! | members | their count; for each its session, the index at which it joined, 1 if it is leaving, and its address |
+//! | shards | records in rising order, to the end. Each replaces all shards that it overlaps |
+//!
+//! A record begins with a byte of flags, and leaves out what the record before it implies:
+//!
+//! | flag | follows if it is set | otherwise |
+//! |---|---|---|
+//! | 1 | nothing; the bounds are keys, as bytes | the bounds are slots, as numbers |
+//! | 2 | the start | the end of the record before |
+//! | (always) | the end; no bytes for keys without an end | |
+//! | 4 | the owner | as before |
+//! | 8 | the epoch | as before |
+//! | 16 | the phase: 0 served, 1 opening, 2 changing, 3 departing and the target, 4 arriving and the parcel | as before |
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::SessionId;
+use super::map::{Bound, Map, Membership, Parcel, Phase, Record, Settings, are_in_order, bounds};
+use crate::node::Span;
+
+const UNEVEN: u8 = 1;
+const MEMBERS: u8 = 2;
+
+const KEYS: u8 = 1;
+const START: u8 = 2;
+const OWNER: u8 = 4;
+const EPOCH: u8 = 8;
+const PHASE: u8 = 16;
+
+/// The change from one map to the next. From an empty map, it is a snapshot.
+pub(super) fn encode(base: &Map, next: &Map) -> Vec<u8> {
+    let mut out = Vec::new();
+    let settings = next.settings;
+    put_number(&mut out, settings.founder);
+    put_number(&mut out, settings.fingerprint as u64);
+    put_number(&mut out, (settings.fingerprint >> 64) as u64);
+    put_number(&mut out, settings.term.as_nanos() as u64);
+    let has_members = next.members != base.members;
+    out.push(flag(UNEVEN, next.is_uneven) | flag(MEMBERS, has_members));
+    if has_members {
+        put_number(&mut out, next.members.len() as u64);
+        for (session, member) in &next.members {
+            put_number(&mut out, session.get());
+            put_number(&mut out, member.joined);
+            out.push(member.is_leaving.into());
+            put_bytes(&mut out, member.address.as_bytes());
+        }
+    }
+    let mut old = base.shards.iter().peekable();
+    let mut before = None;
+    for record in &next.shards {
+        let start = bounds(&record.span).0;
+        while old.next_if(|it| bounds(&it.span).0 < start).is_some() {}
+        if old.peek() != Some(&record) {
+            put_record(&mut out, record, before);
+            before = Some(record);
+        }
+    }
+    out
+}
+
+/// The map after that change, or `None` if the bytes are no change.
+pub(super) fn decode(base: &Map, bytes: &[u8]) -> Option<Map> {
+    let mut input = Reader(bytes);
+    let settings = Settings {
+        founder: input.number()?,
+        fingerprint: u128::from(input.number()?) | u128::from(input.number()?) << 64,
+        term: Duration::from_nanos(input.number()?),
+    };
+    let flags = input.flags(UNEVEN | MEMBERS)?;
+    let members = if flags & MEMBERS == 0 {
+        base.members.clone()
+    } else {
+        input.members()?
+    };
+    let mut changed: Vec<Record> = Vec::new();
+    while !input.0.is_empty() {
+        changed.push(input.record(changed.last())?);
+    }
+    let mut shards = Vec::with_capacity(base.shards.len());
+    let mut old = base.shards.iter().peekable();
+    for record in changed {
+        let (start, end) = bounds(&record.span);
+        while let Some(it) = old.next_if(|it| bounds(&it.span).0 < end) {
+            if bounds(&it.span).1 <= start {
+                shards.push(it.clone());
+            }
+        }
+        shards.push(record);
+    }
+    shards.extend(old.cloned());
+    are_in_order(shards.iter().map(|it| &it.span)).then_some(Map {
+        settings,
+        is_uneven: flags & UNEVEN != 0,
+        members,
+        shards,
+    })
+}
+
+pub(super) fn flag(bit: u8, is_set: bool) -> u8 {
+    if is_set { bit } else { 0 }
+}
+
+fn put_number(out: &mut Vec<u8>, mut number: u64) {
+    while number >= 0x80 {
+        out.push(number as u8 | 0x80);
+        number >>= 7;
+    }
+    out.push(number as u8);
+}
+
+pub(super) fn put_bytes(out: &mut Vec<u8>, bytes: &[u8]) {
+    put_number(out, bytes.len() as u64);
+    out.extend_from_slice(bytes);
+}
+
+fn put_bound(out: &mut Vec<u8>, bound: Bound<'_>) {
+    match bound {
+        Bound::Slot(slot) => put_number(out, slot.into()),
+        Bound::Key(key) => put_bytes(out, key),
+        Bound::Unbounded => put_bytes(out, &[]),
+    }
+}
+
+fn put_record(out: &mut Vec<u8>, record: &Record, before: Option<&Record>) {
+    let (start, end) = bounds(&record.span);
+    let flags = flag(KEYS, matches!(start, Bound::Key(_)))
+        | flag(START, before.is_none_or(|it| bounds(&it.span).1 != start))
+        | flag(OWNER, before.is_none_or(|it| it.owner != record.owner))
+        | flag(EPOCH, before.is_none_or(|it| it.epoch != record.epoch))
+        | flag(PHASE, before.is_none_or(|it| it.phase != record.phase));
+    out.push(flags);
+    if flags & START != 0 {
+        put_bound(out, start);
+    }
+    put_bound(out, end);
+    if flags & OWNER != 0 {
+        put_number(out, record.owner.get());
+    }
+    if flags & EPOCH != 0 {
+        put_number(out, record.epoch);
+    }
+    if flags & PHASE != 0 {
+        let numbers: &[u64] = match record.phase {
+            Phase::Served => &[0],
+            Phase::Opening => &[1],
+            Phase::Changing => &[2],
+            Phase::Departing(target) => &[3, target.get()],
+            Phase::Arriving(parcel) => &[4, parcel.sender.get(), parcel.first, parcel.end],
+        };
+        for number in numbers {
+            put_number(out, *number);
+        }
+    }
+}
+
+/// The bytes that have yet to be read.
+pub(super) struct Reader<'a>(pub(super) &'a [u8]);
+
+impl<'a> Reader<'a> {
+    fn flags(&mut self, known: u8) -> Option<u8> {
+        let byte = *self.0.split_off_first()?;
+        (byte & !known == 0).then_some(byte)
+    }
+
+    fn number(&mut self) -> Option<u64> {
+        let mut number = 0_u128;
+        for shift in (0..64).step_by(7) {
+            let byte = *self.0.split_off_first()?;
+            number |= u128::from(byte & 0x7f) << shift;
+            if byte < 0x80 {
+                return number.try_into().ok();
+            }
+        }
+        None
+    }
+
+    pub(super) fn bytes(&mut self) -> Option<&'a [u8]> {
+        let length = usize::try_from(self.number()?).ok()?;
+        self.0.split_off(..length)
+    }
+
+    fn session(&mut self) -> Option<SessionId> {
+        SessionId::new(self.number()?)
+    }
+
+    fn members(&mut self) -> Option<BTreeMap<SessionId, Membership>> {
+        let mut members = BTreeMap::new();
+        for _ in 0..self.number()? {
+            let session = self.session()?;
+            let member = Membership {
+                joined: self.number()?,
+                is_leaving: self.flags(1)? == 1,
+                address: str::from_utf8(self.bytes()?).ok()?.to_owned(),
+            };
+            members.insert(session, member);
+        }
+        Some(members)
+    }
+
+    fn bound(&mut self, flags: u8) -> Option<Bound<'a>> {
+        Some(match flags & KEYS {
+            0 => Bound::Slot(self.number()?.try_into().ok()?),
+            _ => Bound::Key(self.bytes()?),
+        })
+    }
+
+    fn phase(&mut self) -> Option<Phase> {
+        Some(match self.number()? {
+            0 => Phase::Served,
+            1 => Phase::Opening,
+            2 => Phase::Changing,
+            3 => Phase::Departing(self.session()?),
+            4 => Phase::Arriving(Parcel {
+                sender: self.session()?,
+                first: self.number()?,
+                end: self.number()?,
+            }),
+            _ => return None,
+        })
+    }
+
+    fn record(&mut self, before: Option<&Record>) -> Option<Record> {
+        let flags = self.flags(KEYS | START | OWNER | EPOCH | PHASE)?;
+        let start = match flags & START {
+            0 => bounds(&before?.span).1,
+            _ => self.bound(flags)?,
+        };
+        let span = match (start, self.bound(flags)?) {
+            (Bound::Slot(start), Bound::Slot(end)) => Span::slots(start..end),
+            (Bound::Key(start), Bound::Key(end)) => Span::keys(start, end),
+            _ => return None,
+        };
+        Some(Record {
+            span,
+            owner: match flags & OWNER {
+                0 => before?.owner,
+                _ => self.session()?,
+            },
+            // No node has an epoch this high, so sums of epochs can't overflow.
+            epoch: match flags & EPOCH {
+                0 => before?.epoch,
+                _ => self.number().filter(|epoch| epoch >> 63 == 0)?,
+            },
+            phase: match flags & PHASE {
+                0 => before?.phase,
+                _ => self.phase()?,
+            },
+        })
+    }
+}

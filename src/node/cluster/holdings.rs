@@ -1,0 +1,339 @@
+//! The shards of one session on its node: makes the node follow the map, and writes the owner's steps into a draft.
+//!
+//! The node changes only after the member has *read* the step in the log. Freezing is the exception, and comes before
+//! the step. A frozen shard thaws only when the log has it at a later epoch with the same owner. An earlier entry that
+//! hands it over, and whose outcome was unknown, can then no longer be appended: its index is taken.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::map::{Map, Parcel, Phase, Record, bounds};
+use super::shared::Shared;
+use super::{ClusterError, SessionId, Store, parcel};
+use crate::Timestamp;
+use crate::node::{ShardError, Span};
+
+/// The most shards that are frozen at once. Each batch costs one scan of the node's table.
+const BATCH: usize = 512;
+
+/// After so many failures in a row to store exports, their moves are called off.
+const UPLOAD_TRIES: u32 = 3;
+
+/// Then no shard is frozen for a while, which doubles with each further failure. Each try uses up two epochs.
+const FIRST_REST: Duration = Duration::from_millis(250);
+const DOUBLINGS: u32 = 8;
+
+pub(super) struct Holdings {
+    shared: Arc<Shared>,
+    pub(super) session: SessionId,
+    held: HashMap<Span, Held>,
+    /// Parcels that were read. Their shards that are still not open have lost their leases.
+    received: BTreeSet<Parcel>,
+    next_blob: u64,
+    removed_below: u64,
+    failed_uploads: u32,
+    resting_until: Timestamp,
+}
+
+#[derive(Clone, Copy)]
+struct Held {
+    epoch: u64,
+    stage: Stage,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Stage {
+    Open,
+    Frozen,
+    /// Frozen, and its export is in the store.
+    Sent(Parcel),
+    /// Frozen, and its export could not be stored.
+    Stuck,
+}
+
+impl Holdings {
+    pub(super) fn new(shared: Arc<Shared>, session: SessionId) -> Self {
+        Self {
+            shared,
+            session,
+            held: HashMap::new(),
+            received: BTreeSet::new(),
+            next_blob: 0,
+            removed_below: 0,
+            failed_uploads: 0,
+            resting_until: Timestamp::ZERO,
+        }
+    }
+
+    /// Makes the node follow the map. `is_over` tells whether all leases in a parcel have surely ended.
+    pub(super) fn follow(
+        &mut self,
+        store: &dyn Store,
+        map: &Map,
+        is_over: impl Fn(Parcel) -> bool,
+    ) -> Result<(), ClusterError> {
+        let result = self.close_departed(map).and_then(|()| {
+            self.open_and_change(map)?;
+            self.import(store, map, is_over)?;
+            self.export(store, map)
+        });
+        match result {
+            // The term has just lapsed. The next round closes all shards.
+            Ok(()) | Err(ShardError::NoAuthority) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    fn owned<'m>(&self, map: &'m Map) -> impl Iterator<Item = &'m Record> + use<'m> {
+        let session = self.session;
+        map.shards.iter().filter(move |it| it.owner == session)
+    }
+
+    fn has(&self, record: &Record) -> bool {
+        self.held
+            .get(&record.span)
+            .is_some_and(|it| it.epoch == record.epoch)
+    }
+
+    fn hold(&mut self, span: &Span, epoch: u64) {
+        let stage = Stage::Open;
+        self.held.insert(span.clone(), Held { epoch, stage });
+    }
+
+    fn close_departed(&mut self, map: &Map) -> Result<(), ShardError> {
+        // A shard that has left and is on its way back has a later epoch, and is not `Changing`.
+        let stays = |span: &Span, held: &Held| {
+            let record = map.position_at(bounds(span).0).map(|it| &map.shards[it]);
+            record.is_some_and(|it| {
+                it.owner == self.session && (it.epoch == held.epoch || it.phase == Phase::Changing)
+            })
+        };
+        let departed: Vec<_> = (self.held.iter())
+            .filter(|(span, held)| held.stage != Stage::Open && !stays(span, held))
+            .map(|(span, _)| span.clone())
+            .collect();
+        if !departed.is_empty() {
+            self.shared.node.close_all(&departed)?;
+        }
+        for span in &departed {
+            self.held.remove(span);
+        }
+        Ok(())
+    }
+
+    fn open_and_change(&mut self, map: &Map) -> Result<(), ShardError> {
+        let shared = Arc::clone(&self.shared);
+        let node = &shared.node;
+        for record in self.owned(map) {
+            let (span, epoch) = (&record.span, record.epoch);
+            match record.phase {
+                Phase::Opening if !self.has(record) => node.open(span, epoch)?,
+                Phase::Changing if !self.has(record) => match self.held.get(span) {
+                    Some(held) if held.stage == Stage::Open => node.raise_epoch(span, epoch)?,
+                    Some(_) => node.thaw(span, epoch)?,
+                    None => self.reshape(map, record)?,
+                },
+                _ => continue,
+            }
+            self.hold(span, epoch);
+        }
+        Ok(())
+    }
+
+    /// Splits or merges, so that the node has that shard. Of a split, the left half comes first.
+    fn reshape(&mut self, map: &Map, record: &Record) -> Result<(), ShardError> {
+        let (span, epoch) = (&record.span, record.epoch);
+        let next = map
+            .position_at(bounds(span).1)
+            .map(|it| &map.shards[it].span);
+        if let Some(right) = next
+            && let Some(whole) = span.join(right)
+            && self.held.contains_key(&whole)
+        {
+            self.shared.node.split(span, right, epoch)?;
+            self.held.remove(&whole);
+            self.hold(right, epoch);
+            return Ok(());
+        }
+        let mut halves: Vec<_> = self
+            .held
+            .keys()
+            .filter(|it| span.contains(it))
+            .cloned()
+            .collect();
+        halves.sort_by(|one, other| bounds(one).cmp(&bounds(other)));
+        // Only a foreign entry can ask for another change. The node refuses it, and the member stops.
+        let [left, right] = &halves[..] else {
+            return self.shared.node.raise_epoch(span, epoch);
+        };
+        self.shared.node.merge(left, right, epoch)?;
+        self.held.remove(left);
+        self.held.remove(right);
+        Ok(())
+    }
+
+    fn import(
+        &mut self,
+        store: &dyn Store,
+        map: &Map,
+        is_over: impl Fn(Parcel) -> bool,
+    ) -> Result<(), ShardError> {
+        let mut parcels = BTreeMap::<_, Vec<_>>::new();
+        for record in self.owned(map) {
+            if let Some(parcel) = record.parcel().filter(|_| !self.has(record)) {
+                parcels.entry(parcel).or_default().push(record);
+            }
+        }
+        self.received.retain(|it| parcels.contains_key(it));
+        // The term is renewed after the exports were made, so it outlasts every deadline that their holders know.
+        let is_renewed =
+            parcels.len() > self.received.len() && self.shared.renew(store, self.session);
+        for (parcel, records) in parcels {
+            let mut exports = HashMap::new();
+            if is_renewed && !self.received.contains(&parcel) {
+                match parcel::receive(store, parcel) {
+                    Ok(received) => {
+                        exports = received;
+                        self.received.insert(parcel);
+                    }
+                    Err(error) => self.shared.report(error),
+                }
+            }
+            for Record { span, epoch, .. } in records {
+                let node = &self.shared.node;
+                if exports
+                    .get(span)
+                    .is_none_or(|it| node.import(it, *epoch).is_err())
+                {
+                    if !is_over(parcel) {
+                        continue;
+                    }
+                    node.open(span, *epoch)?;
+                }
+                self.hold(span, *epoch);
+            }
+        }
+        Ok(())
+    }
+
+    /// Freezes a batch of departing shards, and stores their exports: one parcel for each target.
+    fn export(&mut self, store: &dyn Store, map: &Map) -> Result<(), ShardError> {
+        let now = self.shared.node.precise_now();
+        let mut targets = BTreeMap::<_, Vec<_>>::new();
+        let mut frozen = self
+            .held
+            .values()
+            .filter(|it| it.stage != Stage::Open)
+            .count();
+        let mut freezing = Vec::new();
+        for record in self.owned(map) {
+            let Phase::Departing(target) = record.phase else {
+                continue;
+            };
+            match self.held.get(&record.span).map(|it| it.stage) {
+                _ if !map.is_active(target) => continue,
+                Some(Stage::Frozen) => {}
+                Some(Stage::Open) if frozen < BATCH && now >= self.resting_until => {
+                    frozen += 1;
+                    freezing.push(record.span.clone());
+                }
+                _ => continue,
+            }
+            targets.entry(target).or_default().push(record);
+        }
+        if !freezing.is_empty() {
+            self.shared.node.freeze_all(&freezing)?;
+            self.set_stage(&freezing, Stage::Frozen);
+        }
+        for records in targets.values() {
+            let exports = records
+                .iter()
+                .map(|it| self.shared.node.export(&it.span, it.epoch + 1));
+            let exports = exports.collect::<Result<Vec<_>, _>>()?;
+            let stage = match parcel::send(store, self.session, &mut self.next_blob, &exports) {
+                Ok(parcel) => {
+                    self.failed_uploads = 0;
+                    Stage::Sent(parcel)
+                }
+                Err(error) => {
+                    self.shared.report(error);
+                    self.failed_uploads = self.failed_uploads.saturating_add(1);
+                    let Some(rests) = self.failed_uploads.checked_sub(UPLOAD_TRIES) else {
+                        continue;
+                    };
+                    let rest = FIRST_REST * (1 << rests.min(DOUBLINGS));
+                    self.resting_until = self.shared.node.precise_now().saturating_add(rest);
+                    Stage::Stuck
+                }
+            };
+            self.set_stage(records.iter().map(|it| &it.span), stage);
+        }
+        Ok(())
+    }
+
+    fn set_stage<'s>(&mut self, spans: impl IntoIterator<Item = &'s Span>, stage: Stage) {
+        for span in spans {
+            if let Some(held) = self.held.get_mut(span) {
+                held.stage = stage;
+            }
+        }
+    }
+
+    /// Confirms the shards that the node serves now, and hands over or keeps those that are departing.
+    pub(super) fn draft(&self, map: &mut Map) {
+        for position in 0..map.shards.len() {
+            let record = &map.shards[position];
+            if record.owner != self.session || record.phase == Phase::Served || !self.has(record) {
+                continue;
+            }
+            let (owner, epochs, phase) = match (record.phase, self.held[&record.span].stage) {
+                (Phase::Departing(target), stage)
+                    if stage == Stage::Stuck || !map.is_active(target) =>
+                {
+                    (self.session, 2, Phase::Changing)
+                }
+                (Phase::Departing(target), Stage::Sent(parcel)) => {
+                    (target, 1, Phase::Arriving(parcel))
+                }
+                (Phase::Departing(_), _) => continue,
+                _ => (self.session, 0, Phase::Served),
+            };
+            let record = &mut map.shards[position];
+            (record.owner, record.epoch, record.phase) = (owner, record.epoch + epochs, phase);
+        }
+    }
+
+    /// Removes the blobs that no member will read. Returns whether none are left.
+    pub(super) fn remove_blobs(&mut self, store: &dyn Store, map: &Map) -> bool {
+        if self.removed_below < self.next_blob {
+            let sent = self.held.values().filter_map(|it| match it.stage {
+                Stage::Sent(parcel) => Some(parcel),
+                _ => None,
+            });
+            let needed = map.shards.iter().filter_map(Record::parcel).chain(sent);
+            let first = needed
+                .filter(|it| it.sender == self.session)
+                .map(|it| it.first)
+                .min();
+            let below = first.unwrap_or(self.next_blob);
+            if below > self.removed_below {
+                match store.remove_blobs(self.session, below) {
+                    Ok(()) => self.removed_below = below,
+                    Err(error) => self.shared.report(error),
+                }
+            }
+        }
+        self.removed_below == self.next_blob
+    }
+}
+
+/// Closes all shards of the node, also those that the node's user has opened against the rules.
+impl Drop for Holdings {
+    fn drop(&mut self) {
+        let node = &self.shared.node;
+        let spans: Vec<_> = node.shards().into_iter().map(|it| it.span).collect();
+        // It fails only if the user changes shards at this moment.
+        let _ = node.close_all(&spans);
+    }
+}

@@ -1,0 +1,191 @@
+//! The stored form of the map, and what a member makes of a log that is not as it left it.
+
+use std::time::Duration;
+
+use super::*;
+use crate::node::Span;
+use crate::node::cluster::map::{Membership, Parcel, Phase, Record, Settings};
+use crate::node::cluster::{Memory, SessionId};
+
+fn session(number: u64) -> SessionId {
+    SessionId::new(number).unwrap()
+}
+
+/// A map with all phases in turn.
+fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
+    let parcel = Parcel {
+        sender: session(9),
+        first: 3,
+        end: 5,
+    };
+    let phases = [
+        Phase::Served,
+        Phase::Opening,
+        Phase::Changing,
+        Phase::Departing(session(9)),
+        Phase::Arriving(parcel),
+    ];
+    let record = |(span, phase)| Record {
+        span,
+        owner: session(7),
+        epoch: 200,
+        phase,
+    };
+    let member = Membership {
+        address: "a".to_owned(),
+        joined: 4,
+        is_leaving: true,
+    };
+    Map {
+        settings: Settings {
+            founder: 7,
+            fingerprint: 1 << 64 | 2,
+            term: Duration::from_nanos(100),
+        },
+        is_uneven: true,
+        members: [(session(7), member)].into(),
+        shards: spans
+            .into_iter()
+            .zip(phases.into_iter().cycle())
+            .map(record)
+            .collect(),
+    }
+}
+
+fn slots() -> Map {
+    map_of([0..1, 1..2, 2..3, 3..4, 6..300].map(Span::slots))
+}
+
+fn follow(log: &mut Log, store: &Memory) -> Result<(), ClusterError> {
+    log.follow(&store.read(log.last).unwrap())
+}
+
+fn commit(log: &mut Log, store: &Memory, change: impl FnOnce(&mut Map)) {
+    let mut next = Map::clone(&log.map);
+    change(&mut next);
+    log.propose(store, &next).unwrap();
+    follow(log, store).unwrap();
+    assert!(*log.map == next);
+}
+
+fn created(map: Map) -> (Log, Memory) {
+    let (mut log, store) = (Log::default(), Memory::new());
+    commit(&mut log, &store, |it| *it = map);
+    (log, store)
+}
+
+#[test]
+fn format_1_stays() {
+    let (_, store) = created(slots());
+    let hex: Vec<_> = store.read(0).unwrap().entries[0]
+        .1
+        .iter()
+        .map(|it| format!("{it:02x}"))
+        .collect();
+    // Stores of all versions of this crate have to be read.
+    let parts = [
+        "74656e757265434c01070000000000000000", // the head
+        "0702016403",                           // settings and flags
+        "010704010161",                         // the member
+        "1e000107c80100100201100302100403091206ac0204090305", // the shards
+        "dfccb5621a7a8300",                     // the checksum
+    ];
+    assert_eq!(hex.concat(), parts.concat());
+}
+
+#[test]
+fn an_entry_that_differs_in_a_bit_or_in_length_is_refused() {
+    let good = created(slots()).1.read(0).unwrap();
+    let refusal = |change: &dyn Fn(&mut Vec<u8>)| {
+        let mut changes = good.clone();
+        change(&mut changes.entries[0].1);
+        Log::default().follow(&changes).unwrap_err()
+    };
+    for place in 0..good.entries[0].1.len() {
+        refusal(&|it| it.truncate(place));
+        for bit in 0..8 {
+            refusal(&|it| it[place] ^= 1 << bit);
+        }
+    }
+    assert!(matches!(
+        refusal(&|it| it[8] = 2),
+        ClusterError::Format { found: 2 }
+    ));
+    assert!(matches!(
+        refusal(&|it| it[9] = 0),
+        ClusterError::Damaged { index: 1 }
+    ));
+}
+
+#[test]
+fn any_bytes_are_refused_or_give_a_map_that_can_be_stored_again() {
+    let keys =
+        map_of([("", "b"), ("b", "c"), ("x", "")].map(|(start, end)| Span::keys(start, end)));
+    let mut random = fastrand::Rng::with_seed(1);
+    let mut accepted = 0;
+    for base in [slots(), keys] {
+        let good = encode(&Map::default(), &base);
+        for _ in 0..5_000 {
+            let mut bytes = good.clone();
+            for _ in 0..random.usize(1..4) {
+                let place = random.usize(..bytes.len());
+                match random.u8(..3) {
+                    0 => bytes[place] = random.u8(..),
+                    1 => bytes.insert(place, 0xff),
+                    _ => drop(bytes.remove(place)),
+                }
+            }
+            if let Some(map) = decode(&base, &bytes) {
+                accepted += usize::from(map.follows(&base));
+                assert_eq!(
+                    decode(&Map::default(), &encode(&Map::default(), &map)),
+                    Some(map)
+                );
+            }
+        }
+    }
+    assert!(accepted > 0);
+}
+
+#[test]
+fn the_log_stays_short_and_a_member_that_is_far_behind_catches_up() {
+    let (mut log, store) = created(slots());
+    let mut late = Log::default();
+    follow(&mut late, &store).unwrap();
+    for step in 0..3 * MAX_ENTRIES {
+        commit(&mut log, &store, |it| it.shards[step % 5].epoch += 1);
+        assert!(store.read(0).unwrap().entries.len() <= MAX_ENTRIES + 1);
+    }
+    follow(&mut late, &store).unwrap();
+    assert_eq!(late.map, log.map);
+}
+
+#[test]
+fn a_long_change_takes_several_entries_and_is_void_without_its_end() {
+    let key = |number: u8| vec![number; MAX_VALUE / 4];
+    let (log, store) = created(map_of((0..8).map(|it| Span::keys(key(it), key(it + 1)))));
+    assert_eq!(log.last, 3);
+
+    let (torn, mut reader) = (Memory::new(), Log::default());
+    torn.append(1, &store.read(0).unwrap().entries[0].1, 0)
+        .unwrap();
+    follow(&mut reader, &torn).unwrap();
+    assert!(reader.is_unfinished() && !reader.is_created());
+    commit(&mut reader, &torn, |it| *it = slots());
+    assert!(!reader.is_unfinished());
+}
+
+#[test]
+fn a_log_that_was_rolled_back_is_refused_even_if_it_has_grown_again() {
+    for grown in [0, 1, 2, 2 * MAX_ENTRIES] {
+        let (mut log, store) = created(slots());
+        commit(&mut log, &store, |it| it.shards[0].epoch += 1);
+        let (mut other, restored) = created(slots());
+        for _ in 0..grown {
+            commit(&mut other, &restored, |it| it.shards[1].epoch += 1);
+        }
+        let answer = log.follow(&restored.read(log.last - 1).unwrap());
+        let is_refused = matches!(answer, Err(ClusterError::RolledBack { highest_epoch: 201 }));
+        assert!(is_refused, "{grown}: {answer:?}");
+    }
+}

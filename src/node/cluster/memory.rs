@@ -1,0 +1,194 @@
+//! A store in the memory of one process.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::ops::Bound::{Excluded, Unbounded};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use parking_lot::{Condvar, Mutex, MutexGuard};
+
+use super::{Changes, SessionId, Store, StoreError};
+
+/// A [`Store`] for members in one process: for tests and examples. Nothing outlives the process.
+///
+/// A value is one connection to the store, and its clones are the same connection. Give each member its own from
+/// [`connect`](Self::connect), and keep a clone to [cut it off](Self::cut_off).
+///
+/// ```
+/// use tenure::node::cluster::{Memory, Store};
+///
+/// let store = Memory::new();
+/// let connection = store.connect();
+/// connection.cut_off();
+/// assert!(connection.read(0).is_err());
+/// assert!(store.read(0).is_ok());
+/// ```
+#[derive(Clone, Default)]
+pub struct Memory {
+    server: Arc<Server>,
+    is_cut_off: Arc<AtomicBool>,
+}
+
+#[derive(Default)]
+struct Server {
+    data: Mutex<Data>,
+    appended: Condvar,
+}
+
+#[derive(Default)]
+struct Data {
+    log: BTreeMap<u64, Vec<u8>>,
+    sessions: BTreeMap<SessionId, Session>,
+}
+
+struct Session {
+    renewed: Instant,
+    term: Duration,
+    blobs: BTreeMap<u64, Vec<u8>>,
+}
+
+impl Data {
+    fn last(&self) -> u64 {
+        self.log.last_key_value().map_or(0, |(index, _)| *index)
+    }
+
+    fn session(&mut self, session: SessionId) -> Result<&mut Session, StoreError> {
+        self.sessions
+            .get_mut(&session)
+            .ok_or(StoreError::SessionEnded)
+    }
+}
+
+impl Memory {
+    /// An empty store, and the first connection to it.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Another connection to the same store.
+    #[must_use]
+    pub fn connect(&self) -> Self {
+        Self {
+            server: Arc::clone(&self.server),
+            is_cut_off: Arc::default(),
+        }
+    }
+
+    /// Makes all calls of this connection fail, like a network partition. For a crash, drop the member too.
+    pub fn cut_off(&self) {
+        self.is_cut_off.store(true, Ordering::SeqCst);
+    }
+
+    /// Ends the partition.
+    pub fn reconnect(&self) {
+        self.is_cut_off.store(false, Ordering::SeqCst);
+    }
+
+    fn is_cut_off(&self) -> bool {
+        self.is_cut_off.load(Ordering::SeqCst)
+    }
+
+    /// The data, without the sessions that have expired.
+    fn data(&self) -> Result<MutexGuard<'_, Data>, StoreError> {
+        if self.is_cut_off() {
+            return Err(StoreError::unavailable("the connection is cut off"));
+        }
+        let mut data = self.server.data.lock();
+        data.sessions
+            .retain(|_, it| it.renewed.elapsed() <= it.term);
+        Ok(data)
+    }
+}
+
+impl Store for Memory {
+    fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
+        let (renewed, blobs) = (Instant::now(), BTreeMap::new());
+        self.data()?.sessions.insert(
+            session,
+            Session {
+                renewed,
+                term,
+                blobs,
+            },
+        );
+        Ok(())
+    }
+
+    fn keep_alive(&self, session: SessionId, _: Duration) -> Result<(), StoreError> {
+        let mut data = self.data()?;
+        data.session(session)?.renewed = Instant::now();
+        Ok(())
+    }
+
+    fn close_session(&self, session: SessionId) -> Result<(), StoreError> {
+        self.data()?.sessions.remove(&session);
+        Ok(())
+    }
+
+    fn read(&self, after: u64) -> Result<Changes, StoreError> {
+        let data = self.data()?;
+        let entries = data.log.range((Excluded(after), Unbounded));
+        Ok(Changes {
+            last: data.last(),
+            entries: entries
+                .map(|(index, entry)| (*index, entry.clone()))
+                .collect(),
+            sessions: data.sessions.keys().copied().collect(),
+        })
+    }
+
+    fn append(&self, index: u64, entry: &[u8], keep_from: u64) -> Result<(), StoreError> {
+        let mut data = self.data()?;
+        if index.checked_sub(1) != Some(data.last()) {
+            return Err(StoreError::Conflict);
+        }
+        data.log = data.log.split_off(&keep_from);
+        data.log.insert(index, entry.to_vec());
+        self.server.appended.notify_all();
+        Ok(())
+    }
+
+    fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError> {
+        self.data()?
+            .session(session)?
+            .blobs
+            .insert(number, blob.to_vec());
+        Ok(())
+    }
+
+    fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
+        let data = self.data()?;
+        Ok(data
+            .sessions
+            .get(&session)
+            .and_then(|it| it.blobs.get(&number))
+            .cloned())
+    }
+
+    fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
+        if let Ok(session) = self.data()?.session(session) {
+            session.blobs = session.blobs.split_off(&below);
+        }
+        Ok(())
+    }
+
+    fn wait(&self, after: u64, timeout: Duration) -> bool {
+        let has_no_news = |data: &mut Data| self.is_cut_off() || data.last() <= after;
+        let mut data = self.server.data.lock();
+        self.server
+            .appended
+            .wait_while_for(&mut data, has_no_news, timeout);
+        !has_no_news(&mut data)
+    }
+}
+
+impl fmt::Debug for Memory {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Memory")
+            .field("is_cut_off", &self.is_cut_off())
+            .finish_non_exhaustive()
+    }
+}

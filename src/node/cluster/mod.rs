@@ -1,0 +1,262 @@
+//! Nodes that share their shards through a store.
+//!
+//! Each [`Cluster`] is one member: a [`Node`], and two threads that talk to the [`Store`]. The members spread the shards
+//! evenly, and take over those of a member that has died. A shard that moves, splits or merges keeps its leases.
+//!
+//! ```
+//! use std::time::Duration;
+//! use tenure::node::cluster::{Cluster, Memory};
+//! use tenure::node::{Node, Routing};
+//!
+//! let store = Memory::new();
+//! let join = |address: &str| {
+//!     let node = Node::builder("bank", Routing::Hashed { slots: 1024 });
+//!     Cluster::builder(node, store.connect(), address).shards(8).join()
+//! };
+//! let a = join("a").wait()?; // or `.await`
+//! a.served().wait()?;
+//! let token = a.node().try_acquire("alice", 1, Duration::from_secs(60))?.detach();
+//!
+//! let b = join("b").wait()?;
+//! a.leave().wait()?;
+//! b.node().validate("alice", token)?; // the lease has moved with its shard
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! # Costs
+//!
+//! At rest a member sends four keep-alives a term, and reads four times a second, or eight times a term if that is
+//! more. The number of shards does not matter. Each change of the cluster takes every member time in proportion to the
+//! number of shards. The store has no copy of the leases: when a member dies, its leases end with its term.
+
+mod builder;
+mod error;
+mod file;
+mod format;
+mod holdings;
+mod log;
+mod map;
+mod memory;
+mod parcel;
+mod pending;
+mod request;
+mod routes;
+mod shared;
+mod spread;
+mod store;
+mod term;
+mod worker;
+
+use std::fmt;
+use std::sync::Arc;
+
+pub use self::builder::ClusterBuilder;
+pub use self::error::ClusterError;
+pub use self::file::File;
+pub use self::memory::Memory;
+pub use self::pending::Pending;
+use self::pending::{Reply, channel};
+use self::request::{Goal, Halves, Request};
+pub use self::routes::{Member, Route, Routes};
+use self::shared::{Shared, State};
+pub use self::store::{Changes, MAX_VALUE, SessionId, Store, StoreError};
+use crate::ToKey;
+use crate::node::{Node, NodeBuilder, Span};
+
+/// One member of a cluster. Clones are handles to the same member.
+///
+/// No call blocks. A call that needs the store returns a [`Pending`] answer, and waits for as long as the store is
+/// unavailable. Any member can change any shard. If the member stops, all such calls fail with the reason.
+///
+/// A member that can't reach the store for a term closes its shards, and joins again by itself.
+///
+/// Dropping the last handle is like a crash: the member's thread closes the shards, and the others take them over after
+/// a term. The drop does not wait for that. To keep the leases, [`leave`](Self::leave) first.
+#[derive(Clone)]
+pub struct Cluster(Arc<Handle>);
+
+/// Stops the member when it is dropped.
+struct Handle(Arc<Shared>);
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        self.0.stop(ClusterError::Stopped);
+    }
+}
+
+/// The state of a member.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Status {
+    /// It has a term.
+    Joined,
+    /// It has lost its term, serves no shard, and tries to join again.
+    Rejoining,
+    /// It has stopped for ever, for this reason.
+    Stopped(ClusterError),
+}
+
+impl Cluster {
+    /// Begins to configure a member. The node is built with a term when the member joins.
+    ///
+    /// The address is any text by which callers find this member, such as `10.0.0.7:7000`. The cluster only passes it on:
+    /// members never connect to each other. Give each member its own.
+    pub fn builder(
+        node: NodeBuilder,
+        store: impl Store,
+        address: impl Into<String>,
+    ) -> ClusterBuilder {
+        ClusterBuilder::new(node, Arc::new(store), address.into())
+    }
+
+    fn shared(&self) -> &Shared {
+        &self.0.0
+    }
+
+    /// The node, for all calls about locks. Leave its shards and its term to the cluster.
+    #[must_use]
+    pub fn node(&self) -> &Node {
+        &self.shared().node
+    }
+
+    /// The address that this member has announced.
+    #[must_use]
+    pub fn address(&self) -> &str {
+        &self.shared().address
+    }
+
+    /// Whether the member has a term, or why it has stopped.
+    #[must_use]
+    pub fn status(&self) -> Status {
+        let term = self.shared().current_term();
+        match self.shared().state.lock().stopped.clone() {
+            Some(reason) => Status::Stopped(reason),
+            None if term.is_some_and(|it| !it.is_lost) => Status::Joined,
+            None => Status::Rejoining,
+        }
+    }
+
+    /// The last error of the store, even if later calls have worked.
+    #[must_use]
+    pub fn last_error(&self) -> Option<Arc<StoreError>> {
+        self.shared().state.lock().last_error.clone()
+    }
+
+    /// The members and shards, as this member last read them.
+    #[must_use]
+    pub fn routes(&self) -> Routes {
+        Routes::clone(&self.shared().routes.load())
+    }
+
+    /// The key's shard and its owner's address: where to go after a `NotServed` error.
+    ///
+    /// `None` if no shard has the key. If the caller routes the keys, use [`Routes::find`] with the slot.
+    pub fn owner_of(&self, key: impl ToKey) -> Option<Route> {
+        self.shared().routes.load().find(self.node().span_of(key)?)
+    }
+
+    /// Waits until the [version](Routes::version) of this member's routes is above `version`.
+    pub fn changed(&self, version: u64) -> Pending<()> {
+        self.request(Goal::Changed(version))
+    }
+
+    /// Waits until every shard is served, and no shard is moving. It reads the store at least once.
+    ///
+    /// A member that has just died counts as serving until its term has passed.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::OutOfEpochs`] if a shard can never be served again.
+    pub fn served(&self) -> Pending<()> {
+        self.request(Goal::Served)
+    }
+
+    /// Moves a shard with its leases to the member at that address. The answer comes when it is served there.
+    ///
+    /// The shard is frozen for a few calls of the store. It stays with its new owner until the members change, or until
+    /// [`rebalance`](Self::rebalance). If either member dies during the move, the leases may end as in any crash.
+    ///
+    /// # Errors
+    ///
+    /// - [`ClusterError::NoSuchShard`], [`ClusterError::NoSuchMember`] or [`ClusterError::OutOfEpochs`].
+    /// - [`ClusterError::CalledOff`] if the target has gone, or the store did not take the export.
+    pub fn move_shard(&self, span: impl Into<Span>, address: impl Into<String>) -> Pending<()> {
+        self.request(Goal::Moved {
+            span: span.into(),
+            address: address.into(),
+        })
+    }
+
+    /// Splits a shard into these two. Both stay with its owner, and are served all the time.
+    ///
+    /// It is no error if the two shards exist already.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::NotAdjacent`], [`ClusterError::NoSuchShard`] or [`ClusterError::OutOfEpochs`].
+    pub fn split(&self, left: impl Into<Span>, right: impl Into<Span>) -> Pending<()> {
+        self.reshape(Halves::new(left.into(), right.into()).map(Goal::Split))
+    }
+
+    /// Merges two neighbors. If they have two owners, the right one first moves to the owner of the left one.
+    ///
+    /// It is no error if the merged shard exists already.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::NotAdjacent`], [`ClusterError::NoSuchShard`] or [`ClusterError::OutOfEpochs`].
+    pub fn merge(&self, left: impl Into<Span>, right: impl Into<Span>) -> Pending<()> {
+        self.reshape(Halves::new(left.into(), right.into()).map(Goal::Merged))
+    }
+
+    /// Spreads the shards evenly again, with the fewest moves. The cluster does this itself when its members change.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`served`](Self::served).
+    pub fn rebalance(&self) -> Pending<()> {
+        self.request(Goal::Rebalanced)
+    }
+
+    /// Hands all shards with their leases to the other members, and stops this one.
+    ///
+    /// The last member closes its shards, and their leases end. A new member can serve them after a term.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::TermLost`] if it could not reach the store in time. It has stopped then too.
+    pub fn leave(&self) -> Pending<()> {
+        self.submit(|state, reply| state.leavers.push(reply))
+    }
+
+    fn reshape(&self, goal: Option<Goal>) -> Pending<()> {
+        match goal {
+            Some(goal) => self.request(goal),
+            None => Pending::failed(ClusterError::NotAdjacent),
+        }
+    }
+
+    fn request(&self, goal: Goal) -> Pending<()> {
+        self.submit(|state, reply| state.requests.push(Request::new(goal, reply)))
+    }
+
+    fn submit(&self, queue: impl FnOnce(&mut State, Reply<()>)) -> Pending<()> {
+        self.shared().update(|state| {
+            if let Some(reason) = &state.stopped {
+                return Pending::failed(reason.clone());
+            }
+            let (reply, pending) = channel();
+            queue(state, reply);
+            pending
+        })
+    }
+}
+
+impl fmt::Debug for Cluster {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Cluster")
+            .field("address", &self.address())
+            .field("status", &self.status())
+            .finish_non_exhaustive()
+    }
+}

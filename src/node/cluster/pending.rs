@@ -1,0 +1,112 @@
+//! An answer that a member's thread gives later.
+
+use std::future::Future;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
+use std::{fmt, mem};
+
+use parking_lot::Mutex;
+
+use super::ClusterError;
+use crate::engine::block_on::block_on;
+use crate::sync::wake::wake_all;
+
+/// The answer to a call of a [`Cluster`](super::Cluster). Await it on any runtime, or [`wait`](Self::wait) for it.
+///
+/// # Cancel safety
+///
+/// The member's own thread does the work, and begins at the call. A change goes on when this is dropped. Only a
+/// [`join`](super::ClusterBuilder::join) is given up.
+#[must_use = "the call has not finished: await this, or call `wait`"]
+pub struct Pending<T>(Arc<Mutex<Slot<T>>>);
+
+/// The sending side. If it is dropped unused, the answer is [`ClusterError::Stopped`].
+pub(super) struct Reply<T>(Arc<Mutex<Slot<T>>>);
+
+enum Slot<T> {
+    Waiting(Option<Waker>),
+    Answered(Result<T, ClusterError>),
+    Taken,
+}
+
+pub(super) fn channel<T>() -> (Reply<T>, Pending<T>) {
+    let slot = Arc::new(Mutex::new(Slot::Waiting(None)));
+    (Reply(Arc::clone(&slot)), Pending(slot))
+}
+
+impl<T> Pending<T> {
+    pub(super) fn failed(error: ClusterError) -> Self {
+        Self(Arc::new(Mutex::new(Slot::Answered(Err(error)))))
+    }
+
+    /// Blocks the thread until the answer is there.
+    ///
+    /// # Errors
+    ///
+    /// Those of the call.
+    pub fn wait(self) -> Result<T, ClusterError> {
+        self.wait_timeout(Duration::MAX)
+    }
+
+    /// Blocks the thread until the answer is there, for `timeout` at most.
+    ///
+    /// # Errors
+    ///
+    /// Those of the call, or [`ClusterError::TimedOut`].
+    pub fn wait_timeout(self, timeout: Duration) -> Result<T, ClusterError> {
+        block_on(self, Instant::now().checked_add(timeout), None)
+            .unwrap_or(Err(ClusterError::TimedOut))
+    }
+}
+
+impl<T> Future for Pending<T> {
+    type Output = Result<T, ClusterError>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        // Wakers are the user's code, so they are cloned and dropped outside the lock.
+        let waker = context.waker().clone();
+        let mut slot = self.0.lock();
+        match mem::replace(&mut *slot, Slot::Taken) {
+            Slot::Answered(answer) => Poll::Ready(answer),
+            Slot::Taken => Poll::Ready(Err(ClusterError::Stopped)),
+            Slot::Waiting(former) => {
+                *slot = Slot::Waiting(Some(waker));
+                drop(slot);
+                drop(former);
+                Poll::Pending
+            }
+        }
+    }
+}
+
+impl<T> fmt::Debug for Pending<T> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Pending").finish_non_exhaustive()
+    }
+}
+
+impl<T> Reply<T> {
+    /// Only the first answer counts.
+    pub(super) fn send(&self, answer: Result<T, ClusterError>) {
+        let mut slot = self.0.lock();
+        if let Slot::Waiting(waker) = &mut *slot {
+            let waker = waker.take();
+            *slot = Slot::Answered(answer);
+            drop(slot);
+            wake_all(waker.into_iter().collect());
+        }
+    }
+
+    /// Whether the caller has dropped its side.
+    pub(super) fn is_abandoned(&self) -> bool {
+        Arc::strong_count(&self.0) == 1
+    }
+}
+
+impl<T> Drop for Reply<T> {
+    fn drop(&mut self) {
+        self.send(Err(ClusterError::Stopped));
+    }
+}

@@ -1,0 +1,214 @@
+//! The calls of a [`Cluster`](super::Cluster) as goals for the map.
+//!
+//! A request never needs to know whether its own entry was appended. In each round it looks at the map: it ends if the
+//! map shows its goal, and else writes its next step into the draft. Changes wait while the shards are being spread,
+//! since that would undo them.
+
+use super::ClusterError;
+use super::map::{Map, Phase, Record, are_in_order};
+use super::pending::Reply;
+use crate::node::Span;
+
+pub(super) struct Request {
+    goal: Goal,
+    pub(super) reply: Reply<()>,
+    progress: Progress,
+}
+
+pub(super) enum Goal {
+    Served,
+    /// The log has an entry above that index.
+    Changed(u64),
+    Rebalanced,
+    Moved {
+        span: Span,
+        address: String,
+    },
+    Split(Halves),
+    Merged(Halves),
+}
+
+/// Two neighbors, and the span of both.
+pub(super) struct Halves {
+    left: Span,
+    right: Span,
+    whole: Span,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    New,
+    /// The deciding step is in the current draft.
+    Drafted,
+    /// The deciding step is in the log.
+    Asked,
+    /// The target of a move has been the owner.
+    Arrived,
+}
+
+impl Halves {
+    pub(super) fn new(left: Span, right: Span) -> Option<Self> {
+        let whole = left
+            .join(&right)
+            .filter(|_| are_in_order([&left, &right]))?;
+        Some(Self { left, right, whole })
+    }
+}
+
+impl Request {
+    pub(super) fn new(goal: Goal, reply: Reply<()>) -> Self {
+        Self {
+            goal,
+            reply,
+            progress: Progress::New,
+        }
+    }
+
+    /// Whether it has a step to write.
+    pub(super) fn is_change(&self) -> bool {
+        !matches!(self.goal, Goal::Served | Goal::Changed(_))
+    }
+
+    /// Answers the caller if the request has ended. Returns whether it goes on.
+    pub(super) fn goes_on(&mut self, map: &Map, last: u64, max_epoch: u64) -> bool {
+        let answer = match self.is_reached(map, last, max_epoch) {
+            Ok(false) => return self.is_change() || !self.reply.is_abandoned(),
+            Ok(true) => Ok(()),
+            Err(error) => Err(error),
+        };
+        self.reply.send(answer);
+        false
+    }
+
+    fn is_reached(&mut self, map: &Map, last: u64, max_epoch: u64) -> Result<bool, ClusterError> {
+        let is_asked = self.progress == Progress::Asked;
+        let needs = |span: &Span, epochs: u64| match map.shard(span) {
+            None => Err(ClusterError::NoSuchShard { span: span.clone() }),
+            Some(record) if record.epoch + epochs > max_epoch => {
+                Err(ClusterError::OutOfEpochs { span: span.clone() })
+            }
+            Some(_) => Ok(false),
+        };
+        // A shard that is gone was served first, since only such a shard can be split or merged.
+        let has_settled = |span: &Span| {
+            map.shard(span)
+                .is_none_or(|it| !matches!(it.phase, Phase::Changing | Phase::Arriving(_)))
+        };
+        match &self.goal {
+            Goal::Changed(version) => Ok(last > *version),
+            Goal::Rebalanced if !is_asked => Ok(false),
+            Goal::Served | Goal::Rebalanced if map.is_uneven || !map.is_quiet(max_epoch) => {
+                Ok(false)
+            }
+            Goal::Served | Goal::Rebalanced => match map.shards.iter().find(|it| map.is_orphan(it))
+            {
+                Some(spent) => needs(&spent.span, 1),
+                None => Ok(true),
+            },
+            Goal::Moved { span, address } => {
+                let (record, target) = (map.shard(span), map.member_at(address));
+                if self.progress == Progress::Arrived
+                    || record.is_some_and(|it| Some(it.owner) == target)
+                {
+                    self.progress = Progress::Arrived;
+                    let is_late = |it: &Record| {
+                        Some(it.owner) == target
+                            && matches!(it.phase, Phase::Opening | Phase::Arriving(_))
+                    };
+                    return match target {
+                        Some(_) => Ok(!record.is_some_and(is_late)),
+                        None => Err(ClusterError::CalledOff),
+                    };
+                }
+                match (record.map(|it| it.phase), target) {
+                    (Some(Phase::Departing(to)), Some(target)) if to == target => {
+                        self.progress = Progress::Asked;
+                        Ok(false)
+                    }
+                    (Some(Phase::Departing(_) | Phase::Changing), _) if is_asked => Ok(false),
+                    _ if is_asked => Err(ClusterError::CalledOff),
+                    (_, Some(_)) => needs(span, 2),
+                    (_, None) => Err(ClusterError::NoSuchMember {
+                        address: address.clone(),
+                    }),
+                }
+            }
+            Goal::Split(Halves { left, right, whole }) => {
+                if is_asked || map.shard(left).and(map.shard(right)).is_some() {
+                    return Ok(has_settled(left) && has_settled(right));
+                }
+                needs(whole, 1)
+            }
+            Goal::Merged(Halves { left, right, whole }) => {
+                if is_asked || map.shard(whole).is_some() {
+                    return Ok(has_settled(whole));
+                }
+                let owner = |span| map.shard(span).map(|it| it.owner);
+                needs(left, 1)?;
+                needs(right, if owner(left) == owner(right) { 1 } else { 2 })
+            }
+        }
+    }
+
+    /// Writes the next step into the draft, if its shards are ready for it.
+    pub(super) fn draft(&mut self, map: &mut Map, max_epoch: u64) {
+        if self.progress == Progress::New && self.step(map, max_epoch).is_some() {
+            self.progress = Progress::Drafted;
+        }
+    }
+
+    /// Takes note of whether the draft is known to be in the log.
+    pub(super) fn conclude(&mut self, is_appended: bool) {
+        if self.progress == Progress::Drafted {
+            self.progress = if is_appended {
+                Progress::Asked
+            } else {
+                Progress::New
+            };
+        }
+    }
+
+    /// `Some` if it has written the deciding step.
+    fn step(&self, map: &mut Map, max_epoch: u64) -> Option<()> {
+        let ready = |map: &Map, span| {
+            let position = map.position(span).filter(|_| !map.is_uneven)?;
+            let record = &map.shards[position];
+            (map.is_served(record) && record.epoch < max_epoch).then(|| (position, record.clone()))
+        };
+        let changed = |span: &Span, from: &Record, epoch: u64| Record {
+            span: span.clone(),
+            owner: from.owner,
+            epoch: epoch + 1,
+            phase: Phase::Changing,
+        };
+        match &self.goal {
+            Goal::Served | Goal::Changed(_) => return None,
+            Goal::Rebalanced => map.is_uneven = true,
+            Goal::Moved { span, address } => {
+                let (position, record) = ready(map, span)?;
+                let target = map.member_at(address)?;
+                if target == record.owner || !record.can_move(max_epoch) {
+                    return None;
+                }
+                map.shards[position].phase = Phase::Departing(target);
+            }
+            Goal::Split(Halves { left, right, whole }) => {
+                let (position, record) = ready(map, whole)?;
+                let halves = [left, right].map(|span| changed(span, &record, record.epoch));
+                map.shards.splice(position..=position, halves);
+            }
+            Goal::Merged(Halves { left, right, whole }) => {
+                let ((first, left), (second, right)) = (ready(map, left)?, ready(map, right)?);
+                if left.owner != right.owner {
+                    if right.can_move(max_epoch) && map.is_active(left.owner) {
+                        map.shards[second].phase = Phase::Departing(left.owner);
+                    }
+                    return None;
+                }
+                let merged = changed(whole, &left, left.epoch.max(right.epoch));
+                map.shards.splice(first..=second, [merged]);
+            }
+        }
+        Some(())
+    }
+}

@@ -1,0 +1,85 @@
+//! A member's view of who serves what.
+
+use std::sync::Arc;
+
+use super::map::{Map, Phase, Record, bounds};
+use crate::node::Span;
+
+/// The members and shards of a cluster, as one member last read them. Cheap to clone; it never changes.
+///
+/// It may be out of date. The node that is asked has the last word, and answers `NotServed` if the route is wrong.
+#[derive(Clone, Debug, Default)]
+pub struct Routes {
+    map: Arc<Map>,
+    version: u64,
+}
+
+/// A shard, and the member to ask for it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Route {
+    /// The shard.
+    pub span: Span,
+    /// Its epoch. If a `NotServed` error has a higher one, this route is out of date.
+    pub epoch: u64,
+    /// The address of its owner. `None` while it waits to be taken over.
+    pub address: Option<String>,
+    /// Whether the owner has confirmed that it serves the shard, and no move has been asked for.
+    pub is_settled: bool,
+}
+
+/// A member of a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Member {
+    /// The address that it has announced. After a restart, two members have the same one for up to a term.
+    pub address: String,
+    /// Whether it is handing over its shards.
+    pub is_leaving: bool,
+}
+
+impl Routes {
+    pub(super) fn new(map: Arc<Map>, version: u64) -> Self {
+        Self { map, version }
+    }
+
+    /// A number that rises with each change of the cluster. Equal numbers mean equal routes, on all members.
+    #[must_use]
+    pub fn version(&self) -> u64 {
+        self.version
+    }
+
+    /// All members, in the order in which they joined.
+    #[must_use]
+    pub fn members(&self) -> Vec<Member> {
+        let mut members: Vec<_> = self.map.members.values().collect();
+        members.sort_by_key(|it| it.joined);
+        let members = members.into_iter().map(|it| Member {
+            address: it.address.clone(),
+            is_leaving: it.is_leaving,
+        });
+        members.collect()
+    }
+
+    /// All shards, in the order of their spans.
+    #[must_use]
+    pub fn shards(&self) -> impl ExactSizeIterator<Item = Route> {
+        self.map.shards.iter().map(|it| self.route(it))
+    }
+
+    /// The shard that has the first slot or key of the span. It takes a binary search.
+    pub fn find(&self, span: impl Into<Span>) -> Option<Route> {
+        let position = self.map.position_at(bounds(&span.into()).0)?;
+        Some(self.route(&self.map.shards[position]))
+    }
+
+    fn route(&self, record: &Record) -> Route {
+        let owner = self.map.members.get(&record.owner);
+        Route {
+            span: record.span.clone(),
+            epoch: record.epoch,
+            address: owner.map(|it| it.address.clone()),
+            is_settled: owner.is_some() && record.phase == Phase::Served,
+        }
+    }
+}

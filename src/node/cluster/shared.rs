@@ -1,0 +1,65 @@
+//! What a member's handles and its two threads share.
+//!
+//! No call of the store, no call of the node that changes it, and no waker runs under the lock of `state`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use parking_lot::{Condvar, Mutex};
+
+use super::pending::Reply;
+use super::request::Request;
+use super::term::Term;
+use super::{ClusterError, Routes, StoreError};
+use crate::node::Node;
+
+pub(super) struct Shared {
+    pub(super) node: Node,
+    pub(super) address: String,
+    pub(super) term: Duration,
+    pub(super) margin: Duration,
+    pub(super) routes: ArcSwap<Routes>,
+    pub(super) state: Mutex<State>,
+    /// Both threads wait here for a change of `state`.
+    pub(super) changed: Condvar,
+}
+
+#[derive(Default)]
+pub(super) struct State {
+    pub(super) term: Option<Term>,
+    /// Calls that the worker has yet to take.
+    pub(super) requests: Vec<Request>,
+    pub(super) leavers: Vec<Reply<()>>,
+    /// The worker has a reason to begin a round now.
+    pub(super) is_woken: bool,
+    /// Why the threads have to end. It is never taken back.
+    pub(super) stopped: Option<ClusterError>,
+    /// Counts failed calls of the store, and has the last error.
+    pub(super) failures: u64,
+    pub(super) last_error: Option<Arc<StoreError>>,
+}
+
+impl Shared {
+    /// Changes the state, and wakes both threads.
+    pub(super) fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let mut state = self.state.lock();
+        state.is_woken = true;
+        self.changed.notify_all();
+        change(&mut state)
+    }
+
+    /// Returns the first reason that was given.
+    pub(super) fn stop(&self, reason: ClusterError) -> ClusterError {
+        self.update(|state| state.stopped.get_or_insert(reason).clone())
+    }
+
+    /// Takes note of a failed call of the store.
+    pub(super) fn report(&self, error: StoreError) {
+        #[cfg(feature = "tracing")]
+        tracing::warn!(target: "tenure", %error, "cluster");
+        let mut state = self.state.lock();
+        state.failures += 1;
+        state.last_error = Some(Arc::new(error));
+    }
+}

@@ -1,0 +1,196 @@
+//! What a cluster needs from a store: sessions that expire, one short log, and blobs.
+
+use std::error::Error;
+use std::fmt;
+use std::thread;
+use std::time::Duration;
+
+/// The most bytes in one entry of the log, or in one blob: 1 MiB.
+pub const MAX_VALUE: usize = 1 << 20;
+
+/// The shared, durable state of one [`Cluster`](super::Cluster).
+///
+/// A store keeps three things, and never looks into their bytes:
+///
+/// - **Sessions.** Each member has one. It ends when it is not kept alive for a term.
+/// - **A log** of entries with the indexes 1, 2, 3, and so on. It has the members, the shards, their owners and their
+///   epochs. One entry can change any number of shards. Members remove old entries, so the log stays short.
+/// - **Blobs**, which carry the leases of a shard from one member to the next. They end with their session.
+///
+/// # Rules for an implementation
+///
+/// 1. Every call is linearizable. No call is answered from a replica that may be behind.
+/// 2. Every call blocks, and returns within a bounded time. After [`StoreError::Unavailable`] the call may have taken
+///    effect, or may take effect later. Members cope with both, and try again. A store may also retry any call itself.
+/// 3. A member calls from two threads of its own, and never from an async runtime. It also drops the store there.
+///    [`keep_alive`](Self::keep_alive) must not wait behind a slow call of the other thread. A store should start no
+///    thread, and should connect at its first call, so that its constructor does not block.
+/// 4. At rest a member calls only `keep_alive`, [`wait`](Self::wait), and [`read`](Self::read) beyond the last entry.
+///    These calls must not make the store grow.
+pub trait Store: Send + Sync + 'static {
+    /// Begins a session, which lasts for at least `term` from the start of this call.
+    ///
+    /// The member draws the id at random, and calls this once for each id. A store may round the term up.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls.
+    fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError>;
+
+    /// Makes the session last for at least `term` from the start of this call. The term is that of `open_session`.
+    ///
+    /// The call should give up after about a quarter of the term, so that there is time for another try. Both threads
+    /// of a member may be in this call at once.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::SessionEnded`] if it has ended. Once any [`read`](Self::read) has missed a session, this call
+    /// must never succeed for it.
+    fn keep_alive(&self, session: SessionId, term: Duration) -> Result<(), StoreError>;
+
+    /// Ends a session now, and removes its blobs. It is no error if the session has ended already.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls.
+    fn close_session(&self, session: SessionId) -> Result<(), StoreError>;
+
+    /// Reads the entries whose index is above `after`, and lists the sessions.
+    ///
+    /// The entries and the last index are of one moment. The sessions are of the same moment or a later one.
+    ///
+    /// **A session is listed until its term has surely passed**, or until `close_session`. A broken connection or a
+    /// restart of the store must not end it earlier: other members take its shards as soon as it is missing. It should
+    /// be missing soon after its term. A store without a timer of its own ends expired sessions in this call.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls.
+    fn read(&self, after: u64) -> Result<Changes, StoreError>;
+
+    /// Adds an entry durably at `index`, if the last index is `index - 1`. In the same atomic step, it removes all
+    /// entries whose index is below `keep_from`.
+    ///
+    /// `keep_from` is at most `index`, so the last entry always stays. The entry has 1 to [`MAX_VALUE`] bytes.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Conflict`] if the last index is any other, higher or lower. A store that retries may report a
+    /// conflict with its own first try.
+    fn append(&self, index: u64, entry: &[u8], keep_from: u64) -> Result<(), StoreError>;
+
+    /// Stores a blob of 1 to [`MAX_VALUE`] bytes until it is removed or its session ends. It need not be durable.
+    ///
+    /// A session never uses a number for two different contents. Numbers are below 2^63.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::SessionEnded`] if the session has ended.
+    fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError>;
+
+    /// Reads a blob of any session. `None` if it was removed, or was never stored.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls.
+    fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError>;
+
+    /// Removes all blobs of the session whose number is below `below`. It is no error if there are none.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls.
+    fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError>;
+
+    /// Blocks until the log may have an entry above `after`, and returns `true`; or until the timeout, and returns
+    /// `false`.
+    ///
+    /// It is only a hint, which shortens the time for which a moving shard is frozen: members also poll. The thread that
+    /// keeps the session alive spends its idle time here, so this call must not overrun the timeout. The default sleeps.
+    fn wait(&self, after: u64, timeout: Duration) -> bool {
+        let _ = after;
+        thread::sleep(timeout);
+        false
+    }
+}
+
+/// The name of a session: a random number from 1 to 2^63 - 1, so that it is also a positive `i64`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
+pub struct SessionId(u64);
+
+impl SessionId {
+    /// The id with that number, or `None` if the number is out of range.
+    #[must_use]
+    pub const fn new(number: u64) -> Option<Self> {
+        if number == 0 || number >> 63 != 0 {
+            None
+        } else {
+            Some(Self(number))
+        }
+    }
+
+    /// Its number.
+    #[must_use]
+    pub const fn get(self) -> u64 {
+        self.0
+    }
+}
+
+/// Sixteen hexadecimal digits.
+impl fmt::Display for SessionId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// The answer of [`Store::read`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Changes {
+    /// The index of the log's last entry, even if it is not above `after`. It is 0 if the log is empty.
+    pub last: u64,
+    /// The entries above `after` that the log still has, each with its index, in rising order.
+    pub entries: Vec<(u64, Vec<u8>)>,
+    /// All sessions that have not ended, in any order.
+    pub sessions: Vec<SessionId>,
+}
+
+/// Why a call of a [`Store`] failed.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum StoreError {
+    /// The entry was not appended at that index. Read the log, and decide again.
+    Conflict,
+    /// The session has ended. Open another one.
+    SessionEnded,
+    /// The store did not answer, or failed. The call may still take effect. Try again.
+    Unavailable(Box<dyn Error + Send + Sync>),
+    /// Another try will not help until an operator acts: a wrong password, a missing permission, or foreign data.
+    ///
+    /// A member that is joining gives up at once. A member that has joined treats it like `Unavailable`.
+    Refused(Box<dyn Error + Send + Sync>),
+}
+
+impl StoreError {
+    /// [`Unavailable`](Self::Unavailable), from an error or a text.
+    pub fn unavailable(cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        Self::Unavailable(cause.into())
+    }
+
+    /// [`Refused`](Self::Refused), from an error or a text.
+    pub fn refused(cause: impl Into<Box<dyn Error + Send + Sync>>) -> Self {
+        Self::Refused(cause.into())
+    }
+}
+
+impl fmt::Display for StoreError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Conflict => f.write_str("the log has changed; read it again"),
+            Self::SessionEnded => f.write_str("the session has ended; open another one"),
+            Self::Unavailable(cause) => write!(f, "the store is unavailable: {cause}"),
+            Self::Refused(cause) => write!(f, "the store refuses this member: {cause}"),
+        }
+    }
+}
+
+impl Error for StoreError {}

@@ -1,0 +1,125 @@
+//! A member's term, and the thread that keeps it alive.
+//!
+//! 1. The clock is read *before* each call that opens the session or keeps it alive. The store keeps the session for a
+//!    term from that call, and the node's term ends a margin earlier. So the node has stopped granting, and all its
+//!    leases have ended, before another member can miss the session. A pause at any point only shortens the node's term.
+//! 2. A term that has lapsed is lost, even if the store still has the session. The worker closes all shards before it
+//!    opens the next session. A late answer for the old session can't extend the node's term beyond the new one, since
+//!    its clock reading is older.
+//! 3. The thread does nothing else that takes time, so a long export can't starve the keep-alive.
+
+use std::hash::{BuildHasher, RandomState};
+use std::time::{Duration, Instant};
+
+use super::shared::Shared;
+use super::{ClusterError, SessionId, Store, StoreError};
+use crate::Timestamp;
+
+/// The thread notices within this time that the member has stopped.
+const LONGEST_WAIT: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Term {
+    pub(super) session: SessionId,
+    /// When the last call began that the store has confirmed.
+    pub(super) renewed: Timestamp,
+    pub(super) is_lost: bool,
+}
+
+impl Shared {
+    fn end_of_term(&self, renewed: Timestamp) -> Timestamp {
+        renewed.saturating_add(self.term.saturating_sub(self.margin))
+    }
+
+    /// The current term, with `is_lost` brought up to date.
+    pub(super) fn current_term(&self) -> Option<Term> {
+        let now = self.node.precise_now();
+        let mut state = self.state.lock();
+        let term = state.term.as_mut()?;
+        term.is_lost |= now >= self.end_of_term(term.renewed);
+        Some(*term)
+    }
+
+    pub(super) fn begin_term(&self, store: &dyn Store) -> Result<(), StoreError> {
+        let session = loop {
+            if let Some(session) = SessionId::new(RandomState::new().hash_one(0_u8) >> 1) {
+                break session;
+            }
+        };
+        let renewed = self.node.precise_now();
+        store.open_session(session, self.term)?;
+        let term = Term {
+            session,
+            renewed,
+            is_lost: false,
+        };
+        self.update(|state| state.term = Some(term));
+        self.node.extend_term(self.end_of_term(renewed));
+        Ok(())
+    }
+
+    /// Keeps the session alive, and extends the node's term. Returns whether that has worked.
+    pub(super) fn renew(&self, store: &dyn Store, session: SessionId) -> bool {
+        let started = self.node.precise_now();
+        let answer = store.keep_alive(session, self.term);
+        let now = self.node.precise_now();
+        let mut state = self.state.lock();
+        let Some(term) = state.term.as_mut().filter(|it| it.session == session) else {
+            return false;
+        };
+        term.is_lost |= now >= self.end_of_term(term.renewed)
+            || matches!(answer, Err(StoreError::SessionEnded));
+        let is_renewed = answer.is_ok() && !term.is_lost;
+        if is_renewed {
+            term.renewed = term.renewed.max(started);
+        } else if term.is_lost {
+            state.is_woken = true;
+            self.changed.notify_all();
+        }
+        drop(state);
+        if is_renewed {
+            self.node.extend_term(self.end_of_term(started));
+        }
+        if let Err(error) = answer {
+            self.report(error);
+        }
+        is_renewed
+    }
+}
+
+/// The body of the thread. Between keep-alives it waits for news from the store, and wakes the worker.
+pub(super) fn keep(shared: &Shared, store: &dyn Store) {
+    // If the store panics, the worker has to stop too.
+    scopeguard::defer! { shared.stop(ClusterError::Stopped); }
+    let mut next_try = Timestamp::ZERO;
+    // The worker was woken at this version. The store would report the same news until the worker has read them.
+    let mut announced = None;
+    loop {
+        let mut state = shared.state.lock();
+        if state.stopped.is_some() {
+            return;
+        }
+        let Some(term) = state.term.filter(|it| !it.is_lost) else {
+            shared.changed.wait(&mut state);
+            continue;
+        };
+        let due = term.renewed.saturating_add(shared.term / 4).max(next_try);
+        let idle = due
+            .saturating_duration_since(shared.node.precise_now())
+            .min(LONGEST_WAIT);
+        let version = shared.routes.load().version();
+        if !idle.is_zero() && announced == Some(version) {
+            shared.changed.wait_until(&mut state, Instant::now() + idle);
+            continue;
+        }
+        drop(state);
+        if idle.is_zero() {
+            shared.renew(store, term.session);
+            next_try = shared.node.precise_now().saturating_add(shared.term / 32);
+            announced = None;
+        } else if store.wait(version, idle) {
+            announced = Some(version);
+            shared.update(|_| ());
+        }
+    }
+}

@@ -1,0 +1,185 @@
+//! Members whose calls of the store fail at random, while shards move, split and merge. In real time.
+//!
+//! The seed fixes the operations and each member's sequence of faults, but not the order of the threads. Set
+//! `TENURE_SEED` to run one seed.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use tenure::FencingToken;
+use tenure::node::cluster::{Cluster, ClusterError, Memory, Pending};
+
+use crate::relay::{Fate, Relay};
+use crate::suite::{LONG, PATIENCE, SLOTS, assert_held, done, eventually, member, take};
+
+const ADDRESSES: [&str; 3] = ["a", "b", "c"];
+const KEYS: u64 = 48;
+
+fn seeds() -> Vec<u64> {
+    match std::env::var("TENURE_SEED") {
+        Ok(seed) => vec![seed.parse().unwrap()],
+        Err(_) => (0..if cfg!(debug_assertions) { 1 } else { 10 }).collect(),
+    }
+}
+
+/// One call in six goes wrong.
+fn unsettle(relay: &Relay, seed: u64) {
+    let random = Mutex::new(Rng::with_seed(seed));
+    relay.rule(move |_| match random.lock().unwrap().u8(..18) {
+        0 => Fate::Fails,
+        1 => Fate::Unanswered,
+        2 => Fate::Late,
+        _ => Fate::Works,
+    });
+}
+
+fn start(term: Duration, random: &mut Rng) -> ([Cluster; 3], [Relay; 3]) {
+    let store = Memory::new();
+    let relays = ADDRESSES.map(|_| Relay::new(&store));
+    let members = [0, 1, 2].map(|it| {
+        unsettle(&relays[it], random.u64(..));
+        done(
+            member(relays[it].clone(), ADDRESSES[it])
+                .term(term)
+                .shards(6)
+                .join(),
+        )
+    });
+    (members, relays)
+}
+
+fn change(members: &[Cluster], random: &mut Rng) -> Pending<()> {
+    let member = &members[random.usize(..members.len())];
+    let spans: Vec<_> = member.routes().shards().map(|it| it.span).collect();
+    let position = random.usize(..spans.len());
+    let span = &spans[position];
+    let halves = span.split_at_slot(random.u32(span.as_slots().unwrap()));
+    match (random.u8(..8), halves, spans.get(position + 1)) {
+        (0 | 1, Some((left, right)), _) => member.split(left, right),
+        (2 | 3, _, Some(right)) => member.merge(span, right),
+        (4, ..) => member.rebalance(),
+        _ => member.move_shard(span, ADDRESSES[random.usize(..3)]),
+    }
+}
+
+/// Once the store works again, each slot has exactly one server.
+fn assert_recovery(members: &[Cluster], relays: &[Relay]) {
+    for relay in relays {
+        relay.heal();
+        relay.deliver();
+    }
+    eventually(|| {
+        members.iter().for_each(|it| done(it.served()));
+        let shards = members.iter().flat_map(|it| it.node().shards());
+        let mut slots: Vec<_> = shards.map(|it| it.span.as_slots().unwrap()).collect();
+        slots.sort_by_key(|it| it.start);
+        let end = slots
+            .iter()
+            .try_fold(0, |end, it| (it.start == end).then_some(it.end));
+        (end == Some(SLOTS)).then_some(())
+    });
+}
+
+#[test]
+fn no_lease_is_lost_while_calls_fail_and_all_members_keep_their_terms() {
+    for seed in seeds() {
+        println!("seed {seed}");
+        let mut random = Rng::with_seed(seed);
+        let (members, relays) = start(LONG, &mut random);
+        let all = members.each_ref();
+        let tokens = take(&all, KEYS);
+        let mut changed = 0;
+        for _ in 0..20 {
+            let calls = [(); 3].map(|()| change(&members, &mut random));
+            relays[random.usize(..3)].deliver();
+            changed += calls
+                .into_iter()
+                .filter_map(|it| match it.wait_timeout(PATIENCE) {
+                    Err(ClusterError::TimedOut) => panic!("a change never ended"),
+                    answer => answer.ok(),
+                })
+                .count();
+        }
+        assert!(changed > 0);
+        assert_recovery(&members, &relays);
+        assert_held(&all, &tokens);
+    }
+}
+
+/// The last grant of a key, as its holder knows it.
+struct Grant {
+    token: FencingToken,
+    /// The lease is promised until then, at least.
+    until: Instant,
+}
+
+/// Asks all members for all keys, and never releases. Returns the number of grants.
+fn contend(members: &[Cluster], is_over: &AtomicBool) -> usize {
+    let mut last: Vec<Option<Grant>> = (0..KEYS).map(|_| None).collect();
+    let mut grants = 0;
+    while !is_over.load(Ordering::SeqCst) {
+        for (key, last) in (0..KEYS).zip(&mut last) {
+            for node in members.iter().map(Cluster::node) {
+                let ttl = if key % 2 == 0 {
+                    LONG
+                } else {
+                    Duration::from_millis(30)
+                };
+                let Ok(lease) = node.try_acquire(key, 1, ttl) else {
+                    continue;
+                };
+                let granted = Instant::now();
+                let until = granted
+                    + lease
+                        .deadline()
+                        .saturating_duration_since(node.precise_now());
+                let token = lease.detach();
+                if let Some(last) = last.replace(Grant { token, until }) {
+                    assert!(token > last.token, "I2: key {key}");
+                    assert!(
+                        granted >= last.until,
+                        "I1: key {key}, {:?} early",
+                        last.until - granted
+                    );
+                }
+                grants += 1;
+            }
+        }
+        thread::sleep(Duration::from_millis(1));
+    }
+    grants
+}
+
+#[test]
+fn a_key_has_one_holder_and_rising_tokens_while_members_lose_their_terms() {
+    let term = Duration::from_millis(300);
+    for seed in seeds() {
+        println!("seed {seed}");
+        let mut random = Rng::with_seed(seed);
+        let (members, relays) = start(term, &mut random);
+        let is_over = AtomicBool::new(false);
+        thread::scope(|scope| {
+            let contender = scope.spawn(|| contend(&members, &is_over));
+            let ending = scopeguard::guard((), |()| is_over.store(true, Ordering::SeqCst));
+            for _ in 0..8 {
+                let victim = &relays[random.usize(..3)];
+                let partition = random.u32(..25);
+                for step in 0..25 {
+                    if step == partition {
+                        victim.rule(|_| Fate::Fails);
+                    }
+                    drop(change(&members, &mut random));
+                    relays[random.usize(..3)].deliver();
+                    thread::sleep(term / 16);
+                }
+                unsettle(victim, random.u64(..));
+            }
+            assert_recovery(&members, &relays);
+            drop(ending);
+            assert!(contender.join().unwrap() > 0);
+        });
+    }
+}

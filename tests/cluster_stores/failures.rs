@@ -1,0 +1,264 @@
+//! Members on a store that fails in one chosen way. In real time.
+
+use std::sync::{Mutex, mpsc};
+use std::time::Duration;
+
+use tenure::FencingToken;
+use tenure::node::ShardState;
+use tenure::node::cluster::{Cluster, ClusterError, Memory, Status, Store};
+
+use crate::members::refusal;
+use crate::relay::{Call, Fate, Relay};
+use crate::suite::{Fixture, LONG, SLOTS, assert_held, done, eventually, member, take};
+
+const SHORT: Duration = <Memory as Fixture>::SHORT_TERM;
+
+/// A member with its own relay.
+fn join(store: &Memory, address: &str, term: Duration) -> (Cluster, Relay) {
+    let relay = Relay::new(store);
+    let cluster = done(member(relay.clone(), address).term(term).shards(1).join());
+    done(cluster.served());
+    (cluster, relay)
+}
+
+fn state(member: &Cluster) -> Option<ShardState> {
+    member.node().shards().first().map(|it| it.state)
+}
+
+/// Waits until the heir grants key 0. The former owner must have no term left by then (I1), and a lower token (I2).
+fn assert_succession(former: &Cluster, token: FencingToken, heir: &Cluster) {
+    let later = take(&[heir], 1)[0];
+    assert_eq!(former.node().term_left(), Some(Duration::ZERO));
+    assert!(former.node().validate(0_u64, token).is_err());
+    assert!(former.node().try_acquire(1_u64, 1, LONG).is_err());
+    assert!(later > token);
+}
+
+#[test]
+fn a_member_that_is_cut_off_stops_before_its_successor_begins_and_joins_again() {
+    let store = Memory::new();
+    let connection = store.connect();
+    let a = done(member(connection.clone(), "a").term(SHORT).shards(1).join());
+    let token = take(&[&a], 1)[0];
+    connection.cut_off();
+    let (b, _) = join(&store, "b", SHORT);
+    assert_succession(&a, token, &b);
+    eventually(|| state(&a).is_none().then_some(()));
+    assert!(matches!(a.status(), Status::Rejoining));
+    assert!(a.last_error().unwrap().to_string().contains("cut off"));
+
+    connection.reconnect();
+    eventually(|| a.move_shard(0..SLOTS, "a").wait().ok());
+    eventually(|| a.node().try_acquire(1_u64, 1, LONG).ok().map(drop));
+}
+
+#[test]
+fn a_member_whose_threads_are_paused_never_grants_beside_its_successor() {
+    let store = Memory::new();
+    let (a, relay) = join(&store, "a", SHORT);
+    let token = take(&[&a], 1)[0];
+    let (resume, gate) = mpsc::channel::<()>();
+    let gate = Mutex::new(gate);
+    relay.rule(move |_| {
+        let _ = gate.lock().unwrap().recv();
+        Fate::Works
+    });
+    let (b, _) = join(&store, "b", SHORT);
+    assert_succession(&a, token, &b);
+    drop(resume);
+    // The next term must not bring the old shard back.
+    eventually(|| matches!(a.status(), Status::Joined).then_some(()));
+    assert!(a.node().validate(0_u64, token).is_err());
+    assert!(a.node().shards().iter().all(|it| it.epoch > 1));
+}
+
+#[test]
+fn the_term_is_kept_alive_while_the_worker_is_stuck_in_the_store() {
+    let (_a, relay) = join(&Memory::new(), "a", Duration::from_secs(2));
+    let (resume, gate) = mpsc::channel::<()>();
+    let gate = Mutex::new(gate);
+    relay.rule(move |call| {
+        if call == Call::Read {
+            let _ = gate.lock().unwrap().recv();
+        }
+        Fate::Works
+    });
+    let before = relay.count(Call::KeepAlive);
+    eventually(|| (relay.count(Call::KeepAlive) > before + 1).then_some(()));
+    drop(resume);
+}
+
+#[test]
+fn a_move_goes_through_when_all_answers_to_appends_are_lost() {
+    let store = Memory::new();
+    let [(a, from), (b, to)] = ["a", "b"].map(|it| join(&store, it, LONG));
+    let tokens = take(&[&a], 20);
+    from.only(Call::Append, Fate::Unanswered);
+    to.only(Call::Append, Fate::Unanswered);
+    done(a.move_shard(0..SLOTS, "b"));
+    done(a.split(0..1, 1..SLOTS));
+    done(b.merge(0..1, 1..SLOTS));
+    assert_eq!(state(&a), None);
+    assert_held(&[&a, &b], &tokens);
+    assert_eq!(b.node().shards()[0].epoch, 4);
+}
+
+#[test]
+fn a_shard_stays_frozen_while_its_handover_may_still_be_appended() {
+    let store = Memory::new();
+    let [(a, from), (b, _)] = ["a", "b"].map(|it| join(&store, it, LONG));
+    let tokens = take(&[&a], 20);
+    from.only(Call::Append, Fate::Late);
+    let before = from.count(Call::Append);
+    let moved = b.move_shard(0..SLOTS, "b");
+    eventually(|| (from.count(Call::Append) > before + 5).then_some(()));
+    assert_eq!([state(&a), state(&b)], [Some(ShardState::Frozen), None]);
+    from.deliver();
+    done(moved);
+    assert_held(&[&a, &b], &tokens);
+    eventually(|| state(&a).is_none().then_some(()));
+}
+
+#[test]
+fn a_move_is_called_off_when_its_target_goes_and_a_late_handover_changes_nothing() {
+    let store = Memory::new();
+    let [(a, from), (b, _)] = ["a", "b"].map(|it| join(&store, it, LONG));
+    let (c, _) = join(&store, "c", LONG);
+    let tokens = take(&[&a], 20);
+    from.only(Call::Append, Fate::Late);
+    let before = from.count(Call::Append);
+    let moved = c.move_shard(0..SLOTS, "b");
+    eventually(|| (from.count(Call::Append) > before).then_some(()));
+    done(b.leave());
+    from.heal();
+    assert!(matches!(refusal(moved), ClusterError::CalledOff));
+    from.deliver();
+    done(a.served());
+    assert_held(&[&a, &b, &c], &tokens);
+    assert_eq!(a.node().shards()[0].epoch, 3);
+}
+
+#[test]
+fn a_move_is_called_off_when_the_store_takes_no_export() {
+    let store = Memory::new();
+    let [(a, from), (_b, _)] = ["a", "b"].map(|it| join(&store, it, LONG));
+    let tokens = take(&[&a], 20);
+    from.only(Call::PutBlob, Fate::Fails);
+    assert!(matches!(
+        refusal(a.move_shard(0..SLOTS, "b")),
+        ClusterError::CalledOff
+    ));
+    assert_held(&[&a], &tokens);
+}
+
+/// The target's session ends at once, long before the deadline that the holder knows.
+#[test]
+fn a_shard_whose_export_is_not_imported_waits_for_the_deadlines_of_its_leases() {
+    for target_dies in [false, true] {
+        let store = Memory::new();
+        let term = Duration::from_secs(2);
+        let (a, _) = join(&store, "a", term);
+        let senders = store.read(0).unwrap().sessions;
+        let (b, to) = join(&store, "b", term);
+        to.only(Call::Blob, Fate::Fails);
+        let lease = eventually(|| a.node().try_acquire(0_u64, 1, LONG).ok());
+        let deadline = lease.deadline();
+        let token = lease.detach();
+        drop(a.move_shard(0..SLOTS, "b"));
+        eventually(|| (to.count(Call::Blob) > 0).then_some(()));
+        if target_dies {
+            to.rule(|_| Fate::Fails);
+            let sessions = store.read(0).unwrap().sessions;
+            for session in sessions.into_iter().filter(|it| !senders.contains(it)) {
+                store.close_session(session).unwrap();
+            }
+        }
+        assert!(take(&[&a, &b], 1)[0] > token, "I2");
+        assert!(a.node().precise_now() >= deadline, "I1");
+    }
+}
+
+#[test]
+fn a_member_stops_when_the_store_comes_back_empty_or_rolled_back() {
+    for is_empty in [true, false] {
+        let (store, restored) = (Memory::new(), Memory::new());
+        let (a, relay) = join(&store, "a", LONG);
+        let backup = store.read(0).unwrap();
+        done(a.split(0..1, 1..SLOTS));
+        let token = take(&[&a], 1)[0];
+        if !is_empty {
+            restored.open_session(backup.sessions[0], LONG).unwrap();
+            for (index, entry) in &backup.entries {
+                restored.append(*index, entry, 0).unwrap();
+            }
+        }
+        let before = restored.read(0).unwrap();
+        relay.redirect(&restored);
+        assert!(matches!(
+            refusal(a.served()),
+            ClusterError::RolledBack { highest_epoch: 2 }
+        ));
+        assert!(matches!(
+            a.status(),
+            Status::Stopped(ClusterError::RolledBack { .. })
+        ));
+        assert_eq!(a.node().shards(), []);
+        assert_eq!(restored.read(0).unwrap(), before);
+
+        let anew = done(member(Memory::new(), "a").first_epoch(3).join());
+        assert!(take(&[&anew], 1)[0] > token, "I2");
+    }
+}
+
+#[test]
+fn joining_waits_for_the_store_and_gives_up_with_its_error() {
+    let store = Memory::new();
+    store.cut_off();
+    let impatient = member(store.clone(), "a").join_timeout(Duration::from_millis(200));
+    let error = refusal(impatient.join());
+    assert!(matches!(
+        error,
+        ClusterError::Store(_) | ClusterError::TimedOut
+    ));
+
+    let relay = Relay::new(&store);
+    relay.rule(|_| Fate::Fails);
+    let joining = member(relay.clone(), "a").join();
+    eventually(|| (relay.count(Call::Read) > 2).then_some(()));
+    relay.heal();
+    done(joining);
+
+    let foreign = Memory::new();
+    foreign.append(1, b"something else", 0).unwrap();
+    assert!(matches!(
+        refusal(member(foreign, "a").join()),
+        ClusterError::Damaged { index: 1 }
+    ));
+}
+
+#[test]
+fn leaving_without_the_store_ends_with_the_term() {
+    let (a, relay) = join(&Memory::new(), "a", SHORT);
+    relay.rule(|_| Fate::Fails);
+    eventually(|| a.last_error());
+    assert!(matches!(refusal(a.leave()), ClusterError::TermLost));
+    assert_eq!(state(&a), None);
+}
+
+#[test]
+fn a_store_that_panics_stops_the_member() {
+    for call in [Call::Read, Call::KeepAlive] {
+        let (a, relay) = join(&Memory::new(), "a", SHORT);
+        relay.rule(move |it| {
+            if it == call {
+                std::panic::resume_unwind(Box::new(()));
+            }
+            Fate::Works
+        });
+        assert!(matches!(
+            refusal(a.changed(u64::MAX)),
+            ClusterError::Stopped
+        ));
+        eventually(|| state(&a).is_none().then_some(()));
+    }
+}

@@ -1,0 +1,94 @@
+//! The store in a directory, also with a member in another process. In real time.
+
+use std::io::{BufRead, BufReader, Read};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use std::{env, fs};
+
+use tempfile::TempDir;
+use tenure::node::cluster::{ClusterError, File, Store, StoreError};
+
+use crate::members::refusal;
+use crate::suite::{Fixture, done, eventually, member, take};
+
+impl Fixture for TempDir {
+    const SHORT_TERM: Duration = Duration::from_secs(1);
+
+    fn new() -> Option<Self> {
+        Some(tempfile::tempdir().unwrap())
+    }
+
+    fn store(&self) -> impl Store {
+        File::new(self.path().join("store"))
+    }
+}
+
+crate::suite::store_tests!(TempDir);
+
+#[test]
+fn the_shards_of_a_killed_process_are_taken_over_and_its_files_are_removed() {
+    const DIRECTORY: &str = "TENURE_TEST_STORE";
+    let join = |directory: &std::path::Path, address| {
+        done(
+            member(File::new(directory), address)
+                .term(TempDir::SHORT_TERM)
+                .join(),
+        )
+    };
+    if let Some(directory) = env::var_os(DIRECTORY) {
+        let child = join(directory.as_ref(), "child");
+        println!("\ntoken {}", take(&[&child], 1)[0].get());
+        // Until it is killed, or its parent ends.
+        let _ = std::io::stdin().read(&mut [0]);
+        return;
+    }
+    let directory = tempfile::tempdir().unwrap();
+    let mut child = Command::new(env::current_exe().unwrap())
+        .args(["the_shards_of_a_killed_process", "--nocapture"])
+        .env(DIRECTORY, directory.path())
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
+    let token = lines.find_map(|it| it.unwrap().strip_prefix("token ")?.parse::<u64>().ok());
+    child.kill().unwrap();
+    child.wait().unwrap();
+    let heir = join(directory.path(), "heir");
+    assert!(take(&[&heir], 1)[0].get() > token.unwrap(), "I2");
+    let sessions = || {
+        fs::read_dir(directory.path().join("sessions"))
+            .unwrap()
+            .count()
+    };
+    eventually(|| (sessions() == 1).then_some(()));
+}
+
+#[test]
+fn a_log_that_was_removed_cut_or_replaced_is_refused() {
+    let damages: [fn(&std::path::Path); 3] = [
+        |log| fs::remove_file(log).unwrap(),
+        |log| fs::write(log, &fs::read(log).unwrap()[..30]).unwrap(),
+        |log| fs::write(log, "something else entirely").unwrap(),
+    ];
+    for damage in damages {
+        let directory = tempfile::tempdir().unwrap();
+        let join = || member(File::new(directory.path()), "a").join();
+        done(done(join()).leave());
+        damage(&directory.path().join("log"));
+        let ClusterError::Store(error) = refusal(join()) else {
+            panic!("another error")
+        };
+        assert!(matches!(*error, StoreError::Refused(_)), "{error}");
+    }
+}
+
+#[test]
+fn a_path_that_is_no_directory_is_refused() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let error = refusal(member(File::new(file.path()), "a").join()).to_string();
+    assert!(
+        error.contains("refuses") && error.contains(file.path().to_str().unwrap()),
+        "{error}"
+    );
+}

@@ -1,0 +1,270 @@
+//! The calls of a member, on a store that works. In real time.
+
+use std::sync::{Arc, Mutex, mpsc};
+use std::time::{Duration, Instant};
+
+use tenure::node::cluster::{
+    Cluster, ClusterBuilder, ClusterError, Memory, Pending, SessionId, Status, Store,
+};
+use tenure::node::{Node, Routing, Span};
+
+use crate::relay::{Call, Fate, Relay};
+use crate::suite::{LONG, PATIENCE, SLOTS, assert_held, done, eventually, loads, member, take};
+
+#[track_caller]
+pub(crate) fn refusal<T: std::fmt::Debug>(pending: Pending<T>) -> ClusterError {
+    pending.wait_timeout(PATIENCE).unwrap_err()
+}
+
+#[test]
+fn members_that_start_at_once_create_one_cluster_and_spread_it_evenly() {
+    let store = Memory::new();
+    let joins = ["a", "b", "c", "d"].map(|it| member(store.connect(), it).shards(1_201).join());
+    let members = joins.map(done);
+    let mut loads = loads(&members[3]);
+    loads.sort_unstable();
+    assert_eq!(loads, [300, 300, 300, 301]);
+    assert_eq!(
+        members
+            .iter()
+            .map(|it| it.node().shards().len())
+            .sum::<usize>(),
+        1_201
+    );
+}
+
+#[test]
+fn members_that_leave_at_once_hand_all_leases_to_the_last_one() {
+    let store = Memory::new();
+    let [a, b, c] = ["a", "b", "c"].map(|it| done(member(store.connect(), it).join()));
+    let tokens = take(&[&a, &b, &c], 100);
+    for leaving in [a.leave(), b.leave()] {
+        done(leaving);
+    }
+    assert_held(&[&c], &tokens);
+    assert_eq!(store.read(0).unwrap().sessions.len(), 1);
+    // Holders count on their leases until the term ends, so the session has to stay.
+    done(c.leave());
+    assert_eq!(c.node().shards(), []);
+    assert_eq!(store.read(0).unwrap().sessions.len(), 1);
+    assert!(matches!(refusal(c.served()), ClusterError::Stopped));
+}
+
+#[test]
+fn a_moved_shard_stays_until_a_rebalance_and_leaves_no_blob() {
+    let store = Memory::new();
+    let [a, b] = ["a", "b"].map(|it| done(member(store.connect(), it).shards(4).join()));
+    done(b.served());
+    let moves: Vec<_> = b
+        .routes()
+        .shards()
+        .map(|it| b.move_shard(it.span, "a"))
+        .collect();
+    moves.into_iter().for_each(done);
+    assert_eq!(loads(&b), [4]);
+    done(a.rebalance());
+    assert_eq!(loads(&a), [2, 2]);
+    let has_blobs =
+        |session: &SessionId| (0..20).any(|it| store.blob(*session, it).unwrap().is_some());
+    eventually(|| (!store.read(0).unwrap().sessions.iter().any(has_blobs)).then_some(()));
+}
+
+#[test]
+fn ranges_of_keys_move_with_an_export_of_several_blobs() {
+    let store = Memory::new();
+    let relay = Relay::new(&store);
+    let node = || Node::builder("test", Routing::Ranges);
+    let spans = [Span::keys("m", ""), Span::keys("b", "m")];
+    let a = done(
+        Cluster::builder(node(), relay.clone(), "a")
+            .term(LONG)
+            .spans(spans)
+            .join(),
+    );
+    done(a.served());
+    let key = |number: usize| format!("n{number}{}", "x".repeat(4_000));
+    let take = |number| a.node().try_acquire(key(number), 1, LONG).unwrap().detach();
+    let tokens: Vec<_> = (0..300).map(take).collect();
+    let b = done(
+        Cluster::builder(node(), store.connect(), "b")
+            .term(LONG)
+            .join(),
+    );
+    done(b.move_shard(Span::keys("m", ""), "b"));
+    assert!(relay.count(Call::PutBlob) > 1);
+    done(b.split(Span::keys("m", "n2"), Span::keys("n2", "")));
+    for (number, token) in tokens.into_iter().enumerate() {
+        b.node().validate(key(number), token).unwrap();
+    }
+    assert_eq!(b.owner_of(key(1)).unwrap().span, Span::keys("m", "n2"));
+    assert_eq!(b.owner_of("n2").unwrap().span, Span::keys("n2", ""));
+    assert_eq!(b.owner_of("b").unwrap().address.unwrap(), "a");
+    assert_eq!(b.owner_of("a"), None);
+}
+
+#[test]
+fn calls_that_name_no_shard_or_member_are_refused() {
+    let a = done(member(Memory::new(), "a").spans([0..4, 4..8, 9..10]).join());
+    assert!(matches!(
+        refusal(a.move_shard(0..3, "a")),
+        ClusterError::NoSuchShard { .. }
+    ));
+    assert!(matches!(
+        refusal(a.move_shard(0..4, "b")),
+        ClusterError::NoSuchMember { .. }
+    ));
+    assert!(matches!(
+        refusal(a.split(0..2, 2..5)),
+        ClusterError::NoSuchShard { .. }
+    ));
+    assert!(matches!(
+        refusal(a.merge(4..8, 8..10)),
+        ClusterError::NoSuchShard { .. }
+    ));
+    assert!(matches!(
+        refusal(a.split(0..0, 0..4)),
+        ClusterError::NotAdjacent
+    ));
+    assert!(matches!(
+        refusal(a.merge(4..8, 0..4)),
+        ClusterError::NotAdjacent
+    ));
+    assert!(matches!(
+        refusal(a.merge(4..8, Span::keys("", ""))),
+        ClusterError::NotAdjacent
+    ));
+    // These ask for what is so already.
+    done(a.move_shard(0..4, "a"));
+    done(a.split(0..4, 4..8));
+    done(a.merge(0..2, 2..4));
+    assert!(a.routes().shards().all(|it| it.epoch == 1));
+}
+
+#[test]
+fn bad_options_are_refused_before_the_store_is_asked() {
+    let relay = Relay::new(&Memory::new());
+    let good = || member(relay.clone(), "a");
+    let ranges = Cluster::builder(Node::builder("test", Routing::Ranges), relay.clone(), "a");
+    for builder in [
+        good().term(Duration::ZERO),
+        good().term(Duration::MAX),
+        good().margin(LONG / 2),
+        good().shards(0),
+        good().shards(SLOTS + 1),
+        good().spans([0..2, 1..3]),
+        good().spans([0..2, 2..2]),
+        good().spans([SLOTS]),
+        good().spans([Span::keys("", "")]),
+        good().first_epoch(0),
+        good().first_epoch(u64::MAX),
+        member(relay.clone(), ""),
+        ranges.shards(2),
+    ] {
+        assert!(matches!(
+            refusal(ClusterBuilder::join(builder)),
+            ClusterError::BadOption { .. }
+        ));
+    }
+    assert!(relay.counts().is_empty());
+}
+
+#[test]
+fn a_shard_without_epochs_stays_where_it_is() {
+    let store = Memory::new();
+    let last = Node::new("test", Routing::Ranges).unwrap().max_epoch();
+    let a = done(
+        member(store.connect(), "a")
+            .spans([0..2, 2..4])
+            .first_epoch(last)
+            .join(),
+    );
+    let b = done(member(store.connect(), "b").join());
+    assert_eq!(loads(&b), [2]);
+    for call in [
+        a.move_shard(0..2, "b"),
+        a.split(0..1, 1..2),
+        a.merge(0..2, 2..4),
+    ] {
+        assert!(matches!(refusal(call), ClusterError::OutOfEpochs { .. }));
+    }
+    done(a.leave());
+    let sessions = store.read(0).unwrap().sessions;
+    assert_eq!(sessions.len(), 2);
+}
+
+#[test]
+fn a_member_at_rest_only_reads_and_keeps_alive_however_many_shards_it_has() {
+    for shards in [10, 10_000] {
+        let relay = Relay::new(&Memory::new());
+        let term = Duration::from_secs(8);
+        let a = done(member(relay.clone(), "a").term(term).shards(shards).join());
+        done(a.served());
+        let (started, before) = (Instant::now(), relay.counts());
+        eventually(|| (relay.count(Call::Read) >= before[&Call::Read] + 4).then_some(()));
+        for (call, count) in relay.counts() {
+            // A slow machine makes fewer calls, never more.
+            let allowed = match call {
+                Call::Read => 2 + started.elapsed().as_millis() as usize / 250,
+                Call::KeepAlive => 1 + started.elapsed().as_secs() as usize / 2,
+                _ => 0,
+            };
+            assert!(
+                count - before.get(&call).unwrap_or(&0) <= allowed,
+                "{call:?} at {shards}"
+            );
+        }
+    }
+}
+
+#[test]
+fn tasks_join_move_and_leave_without_blocking_their_thread() {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .build()
+        .unwrap();
+    let store = Memory::new();
+    let relay = Relay::new(&store);
+    // The store answers only after another task of the same thread has run.
+    let (open, gate) = mpsc::channel::<()>();
+    let gate = Mutex::new(gate);
+    relay.rule(move |_| {
+        let _ = gate.lock().unwrap().recv();
+        Fate::Works
+    });
+    let task = runtime.spawn(async move {
+        tokio::spawn(async move { drop(open) });
+        let a = member(relay, "a").shards(1).join().await?;
+        a.served().await?;
+        let version = a.routes().version();
+        let changed = a.changed(version);
+        let b = member(store.connect(), "b").join().await?;
+        changed.await?;
+        assert!(a.routes().version() > version);
+        a.move_shard(0..SLOTS, "b").await?;
+        b.leave().await?;
+        Ok::<_, ClusterError>(a.node().shards().len())
+    });
+    assert_eq!(runtime.block_on(task).unwrap().unwrap(), 1);
+}
+
+#[test]
+fn a_drop_does_not_wait_for_the_store_and_ends_the_threads() {
+    let relay = Relay::new(&Memory::new());
+    let a = done(member(relay.clone(), "a").join());
+    done(a.served());
+    assert!(matches!(a.status(), Status::Joined));
+    let (open, gate) = mpsc::channel::<()>();
+    let gate = Arc::new(Mutex::new(gate));
+    let in_use = Arc::downgrade(&gate);
+    relay.rule(move |_| {
+        let _ = gate.lock().unwrap().recv();
+        Fate::Works
+    });
+    let reads = relay.count(Call::Read);
+    let (node, never) = (a.node().clone(), a.changed(u64::MAX));
+    eventually(|| (relay.count(Call::Read) > reads).then_some(()));
+    drop((a, relay));
+    drop(open);
+    assert!(matches!(refusal(never), ClusterError::Stopped));
+    assert_eq!(node.shards(), []);
+    eventually(|| (in_use.strong_count() == 0).then_some(()));
+}

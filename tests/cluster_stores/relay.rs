@@ -1,0 +1,149 @@
+//! A store that passes calls on to a `Memory`, and lets the test decide the fate of each.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use tenure::node::cluster::{Changes, Memory, SessionId, Store, StoreError};
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Call {
+    Open,
+    KeepAlive,
+    Close,
+    Read,
+    Append,
+    PutBlob,
+    Blob,
+    RemoveBlobs,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Fate {
+    Works,
+    /// The request is lost.
+    Fails,
+    /// It takes effect, and the answer is lost.
+    Unanswered,
+    /// It fails, and takes effect at the next `deliver`.
+    Late,
+}
+
+type Rule = Arc<dyn Fn(Call) -> Fate + Send + Sync>;
+
+#[derive(Clone)]
+pub(crate) struct Relay(Arc<Mutex<State>>);
+
+struct State {
+    store: Memory,
+    rule: Rule,
+    counts: BTreeMap<Call, usize>,
+    late: Vec<Box<dyn FnOnce() + Send>>,
+}
+
+impl Relay {
+    pub(crate) fn new(store: &Memory) -> Self {
+        Self(Arc::new(Mutex::new(State {
+            store: store.connect(),
+            rule: Arc::new(|_| Fate::Works),
+            counts: BTreeMap::new(),
+            late: Vec::new(),
+        })))
+    }
+
+    /// The rule runs on the calling thread, and may block it.
+    pub(crate) fn rule(&self, rule: impl Fn(Call) -> Fate + Send + Sync + 'static) {
+        self.0.lock().unwrap().rule = Arc::new(rule);
+    }
+
+    /// Gives one kind of call that fate, and lets the others work.
+    pub(crate) fn only(&self, call: Call, fate: Fate) {
+        self.rule(move |it| if it == call { fate } else { Fate::Works });
+    }
+
+    pub(crate) fn heal(&self) {
+        self.rule(|_| Fate::Works);
+    }
+
+    pub(crate) fn redirect(&self, store: &Memory) {
+        self.0.lock().unwrap().store = store.connect();
+    }
+
+    pub(crate) fn deliver(&self) {
+        let late = std::mem::take(&mut self.0.lock().unwrap().late);
+        late.into_iter().for_each(|call| call());
+    }
+
+    pub(crate) fn counts(&self) -> BTreeMap<Call, usize> {
+        self.0.lock().unwrap().counts.clone()
+    }
+
+    pub(crate) fn count(&self, call: Call) -> usize {
+        self.counts().get(&call).copied().unwrap_or(0)
+    }
+
+    fn pass<T>(
+        &self,
+        call: Call,
+        run: impl FnOnce(&Memory) -> Result<T, StoreError> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let (rule, store) = {
+            let mut state = self.0.lock().unwrap();
+            *state.counts.entry(call).or_default() += 1;
+            (Arc::clone(&state.rule), state.store.clone())
+        };
+        match rule(call) {
+            Fate::Works => return run(&store),
+            Fate::Fails => {}
+            Fate::Unanswered => drop(run(&store)),
+            Fate::Late => self
+                .0
+                .lock()
+                .unwrap()
+                .late
+                .push(Box::new(move || drop(run(&store)))),
+        }
+        Err(StoreError::unavailable("the relay has lost it"))
+    }
+}
+
+impl Store for Relay {
+    fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
+        self.pass(Call::Open, move |it| it.open_session(session, term))
+    }
+
+    fn keep_alive(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
+        self.pass(Call::KeepAlive, move |it| it.keep_alive(session, term))
+    }
+
+    fn close_session(&self, session: SessionId) -> Result<(), StoreError> {
+        self.pass(Call::Close, move |it| it.close_session(session))
+    }
+
+    fn read(&self, after: u64) -> Result<Changes, StoreError> {
+        self.pass(Call::Read, move |it| it.read(after))
+    }
+
+    fn append(&self, index: u64, entry: &[u8], keep_from: u64) -> Result<(), StoreError> {
+        let entry = entry.to_vec();
+        self.pass(Call::Append, move |it| it.append(index, &entry, keep_from))
+    }
+
+    fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError> {
+        let blob = blob.to_vec();
+        self.pass(Call::PutBlob, move |it| it.put_blob(session, number, &blob))
+    }
+
+    fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
+        self.pass(Call::Blob, move |it| it.blob(session, number))
+    }
+
+    fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
+        self.pass(Call::RemoveBlobs, move |it| it.remove_blobs(session, below))
+    }
+
+    fn wait(&self, after: u64, timeout: Duration) -> bool {
+        let store = self.0.lock().unwrap().store.clone();
+        store.wait(after, timeout)
+    }
+}

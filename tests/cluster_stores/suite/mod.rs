@@ -1,0 +1,118 @@
+//! The tests that every store has to pass, in real time. A test target has this as `crate::suite`, implements
+//! [`Fixture`], and calls `store_tests!` in a module of its own.
+
+pub(crate) mod contract;
+pub(crate) mod scenarios;
+
+use std::collections::BTreeMap;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tenure::FencingToken;
+use tenure::node::cluster::{Cluster, ClusterBuilder, Pending, Store};
+use tenure::node::{Node, Routing};
+
+/// A term that no test outlasts, and a TTL like it.
+pub(crate) const LONG: Duration = Duration::from_secs(120);
+
+/// Only a test that fails waits this long.
+pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+
+pub(crate) const SLOTS: u32 = 1 << 14;
+
+/// An empty store, which no other test uses.
+pub(crate) trait Fixture: Sized {
+    /// The term of tests that wait for a term to end.
+    const SHORT_TERM: Duration;
+
+    /// `None` skips the test: its server is not installed.
+    fn new() -> Option<Self>;
+
+    /// A new connection.
+    fn store(&self) -> impl Store;
+}
+
+macro_rules! store_tests {
+    ($fixture:ty) => {
+        $crate::suite::store_tests!($fixture, contract:
+            an_entry_is_appended_only_at_the_next_index
+            old_entries_are_removed_with_an_append
+            of_appends_at_one_index_one_wins
+            the_longest_values_are_stored
+            a_session_is_listed_until_it_is_closed
+            a_session_ends_no_sooner_than_a_term_after_its_keep_alive
+            blobs_last_until_they_are_removed_or_their_session_ends
+        );
+        $crate::suite::store_tests!($fixture, scenarios:
+            leases_keep_their_tokens_while_members_join_and_leave
+            leases_keep_their_tokens_over_moves_splits_and_merges
+            tokens_rise_when_the_shards_of_a_dead_member_are_taken_over
+            a_member_that_does_not_fit_is_refused
+        );
+    };
+    ($fixture:ty, $module:ident: $($test:ident)*) => {$(
+        #[test]
+        fn $test() {
+            if let Some(fixture) = <$fixture as $crate::suite::Fixture>::new() {
+                $crate::suite::$module::$test(&fixture);
+            }
+        }
+    )*};
+}
+pub(crate) use store_tests;
+
+pub(crate) fn member(store: impl Store, address: &str) -> ClusterBuilder {
+    let node = Node::builder("test", Routing::Hashed { slots: SLOTS });
+    Cluster::builder(node, store, address).term(LONG)
+}
+
+#[track_caller]
+pub(crate) fn done<T>(pending: Pending<T>) -> T {
+    pending.wait_timeout(PATIENCE).unwrap()
+}
+
+#[track_caller]
+pub(crate) fn eventually<T>(mut attempt: impl FnMut() -> Option<T>) -> T {
+    let started = Instant::now();
+    loop {
+        if let Some(result) = attempt() {
+            return result;
+        }
+        assert!(started.elapsed() < PATIENCE, "it never happened");
+        thread::sleep(Duration::from_millis(2));
+    }
+}
+
+/// The number of shards at each address, once all are served.
+#[track_caller]
+pub(crate) fn loads(member: &Cluster) -> Vec<usize> {
+    done(member.served());
+    let mut loads = BTreeMap::new();
+    for route in member.routes().shards() {
+        *loads.entry(route.address).or_default() += 1;
+    }
+    loads.into_values().collect()
+}
+
+/// Takes the keys `0..count`, each on the member that serves it. The key is also the owner.
+pub(crate) fn take(members: &[&Cluster], count: u64) -> Vec<FencingToken> {
+    let take = |key| {
+        let mut granted = members
+            .iter()
+            .map(|it| it.node().try_acquire(key, key, LONG));
+        Some(granted.find_map(Result::ok)?.detach())
+    };
+    (0..count).map(|key| eventually(|| take(key))).collect()
+}
+
+/// Each lease of `take` is live on exactly one member.
+#[track_caller]
+pub(crate) fn assert_held(members: &[&Cluster], tokens: &[FencingToken]) {
+    for (key, token) in (0_u64..).zip(tokens) {
+        let live = members
+            .iter()
+            .filter_map(|it| it.node().validate(key, *token).ok());
+        let owners: Vec<_> = live.map(|it| it.owner).collect();
+        assert_eq!(owners, [key.into()], "key {key}");
+    }
+}
