@@ -1,7 +1,8 @@
-//! Reservations on real servers, and what all tests with servers rely on. Real time.
+//! Reservations and clusters on real servers, and what all tests with servers rely on. Real time.
 
 #[path = "../common/authority.rs"]
 mod authority;
+mod clusters;
 mod control;
 mod etcd;
 mod once;
@@ -10,3 +11,5 @@ mod postgres;
 mod secured;
 #[path = "../common/servers.rs"]
 mod servers;
+#[path = "../cluster_stores/suite/mod.rs"]
+mod suite;

@@ -31,14 +31,20 @@
 
 mod builder;
 mod error;
+#[cfg(feature = "etcd")]
+mod etcd;
 mod file;
 mod format;
 mod holdings;
+#[cfg(any(feature = "etcd", feature = "postgres"))]
+mod lanes;
 mod log;
 mod map;
 mod memory;
 mod parcel;
 mod pending;
+#[cfg(feature = "postgres")]
+mod postgres;
 mod request;
 mod routes;
 mod shared;
@@ -52,10 +58,14 @@ use std::sync::Arc;
 
 pub use self::builder::ClusterBuilder;
 pub use self::error::ClusterError;
+#[cfg(feature = "etcd")]
+pub use self::etcd::Etcd;
 pub use self::file::File;
 pub use self::memory::Memory;
 pub use self::pending::Pending;
 use self::pending::{Reply, channel};
+#[cfg(feature = "postgres")]
+pub use self::postgres::Postgres;
 use self::request::{Goal, Halves, Request};
 pub use self::routes::{Member, Route, Routes};
 use self::shared::{Shared, State};

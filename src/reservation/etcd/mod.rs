@@ -233,13 +233,7 @@ impl EtcdOptions {
         let candidate = self.candidate;
         candidate.check(SHORTEST_TERM, SECOND)?;
         check_name("prefix", &self.prefix)?;
-        if self.servers.endpoints.is_empty() {
-            return Err(ConnectError::Name {
-                what: "server",
-                name: String::new(),
-                reason: "give at least one address".to_owned(),
-            });
-        }
+        self.servers.check()?;
         Ok(Session {
             connection: Connection::new(self.servers, candidate.timeout()),
             leader: format!("{}/{}/leader", self.prefix, candidate.shard),

@@ -193,7 +193,7 @@ impl PostgresOptions {
         let statements = Statements::of(&table);
         let purpose = Purpose {
             table,
-            privileges: "SELECT, INSERT and UPDATE",
+            advice: "have the table created by its owner, and grant SELECT, INSERT and UPDATE",
             topic: self.candidate.shard.clone(),
             standby_will_do: true,
         };

@@ -10,7 +10,7 @@
 use std::num::NonZeroU64;
 use std::time::Duration;
 
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 use tokio_postgres::Row;
 use tokio_postgres::types::Type;
 
@@ -68,8 +68,9 @@ impl Retry for Session {
 impl Remote for Session {
     /// Creates the table unless there is one, and reads the row if there is one.
     async fn check(&mut self) -> Result<(), Fault> {
+        let table = self.connection.purpose.table.clone();
         self.connection
-            .create_table(&self.statements.create_table)
+            .create_table(&table, &self.statements.create_table)
             .await?;
         self.look().await.map(drop)
     }
@@ -107,7 +108,7 @@ impl Remote for Session {
                 continue;
             }
             let turn = deadline_after(seen.left.min(POLL_INTERVAL) + EXPIRY_SLACK).min(until);
-            self.connection.wait_for_news(turn).await;
+            let _ = timeout_at(turn, self.connection.news()).await;
             rounds = 0;
         }
         Err(unavailable(format!(

@@ -6,11 +6,11 @@
 use std::fmt;
 use std::time::Duration;
 
-use etcd_client::{Client, ConnectOptions, Error, LeaseKeepAliveStream, LeaseKeeper};
+use etcd_client::{Client, ConnectOptions, Error, LeaseKeepAliveStream, LeaseKeeper, WatchStream};
 
 use super::retry::{Fault, Reconnect, unavailable, with_causes};
 use crate::redact::redact;
-use crate::reservation::ReservationError;
+use crate::reservation::{ConnectError, ReservationError};
 
 // gRPC's status codes, of which the client names none.
 const INVALID_ARGUMENT: i32 = 3;
@@ -42,6 +42,17 @@ impl Servers {
         }
     }
 
+    pub(crate) fn check(&self) -> Result<(), ConnectError> {
+        if self.endpoints.is_empty() {
+            return Err(ConnectError::Name {
+                what: "server",
+                name: String::new(),
+                reason: "give at least one address".to_owned(),
+            });
+        }
+        Ok(())
+    }
+
     pub(crate) async fn connect(&self, endpoint: &str) -> Result<Client, Error> {
         let mut options = self.options.clone().unwrap_or_else(|| {
             // A server that is cut off from its cluster then says so at once, and ends its watches.
@@ -70,7 +81,9 @@ impl fmt::Debug for Servers {
 
 pub(crate) struct Connection {
     pub(crate) servers: Servers,
-    timeout: Duration,
+    pub(crate) timeout: Duration,
+    /// A watch of the owner, which ends with the connection.
+    pub(crate) watch: Option<WatchStream>,
     /// The index of the server that is asked.
     server: usize,
     client: Option<Client>,
@@ -79,11 +92,12 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    /// Connects to nothing yet.
+    /// Connects to nothing yet. The servers have passed [`Servers::check`].
     pub(crate) fn new(servers: Servers, timeout: Duration) -> Self {
         Self {
             servers,
             timeout,
+            watch: None,
             server: 0,
             client: None,
             stream: None,
@@ -94,8 +108,7 @@ impl Connection {
         if let Some(client) = &self.client {
             return Ok(client.clone());
         }
-        let endpoint = self.servers.endpoints.get(self.server);
-        let endpoint = endpoint.ok_or_else(|| unavailable("etcd: give at least one address"))?;
+        let endpoint = &self.servers.endpoints[self.server];
         let client = self.servers.connect(endpoint).await?;
         Ok(self.client.insert(client).clone())
     }
@@ -151,8 +164,9 @@ impl Reconnect for Connection {
 
     fn disconnect(&mut self) {
         self.client = None;
+        self.watch = None;
         self.stream = None;
-        self.server = (self.server + 1) % self.servers.endpoints.len().max(1);
+        self.server = (self.server + 1) % self.servers.endpoints.len();
     }
 }
 

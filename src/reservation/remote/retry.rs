@@ -70,11 +70,22 @@ pub(crate) trait Reconnect {
 pub(crate) trait Retry: Sized {
     fn connection(&mut self) -> &mut impl Reconnect;
 
-    /// Makes attempts until one succeeds or fails for good, within the timeout of a call.
+    /// [`attempts`](Self::attempts), with the error of a reservation.
     async fn retry<T>(
         &mut self,
-        mut attempt: impl AsyncFnMut(&mut Self) -> Result<T, Fault>,
+        attempt: impl AsyncFnMut(&mut Self) -> Result<T, Fault>,
     ) -> Result<T, ReservationError> {
+        self.attempts(attempt).await.map_err(|fault| match fault {
+            Fault::Passing(reason) => unavailable(reason),
+            Fault::Final(error) => error,
+        })
+    }
+
+    /// Makes attempts until one succeeds or fails for good, within the timeout of a call.
+    async fn attempts<T>(
+        &mut self,
+        mut attempt: impl AsyncFnMut(&mut Self) -> Result<T, Fault>,
+    ) -> Result<T, Fault> {
         let until = Instant::now() + self.connection().timeout();
         // The last attempt alone would hide a refused certificate behind a server that is down.
         let mut reasons = Vec::new();
@@ -88,7 +99,7 @@ pub(crate) trait Retry: Sized {
                     if matches!(error, ReservationError::Unavailable { .. }) {
                         self.connection().disconnect();
                     }
-                    return Err(error);
+                    return Err(Fault::Final(error));
                 }
                 Ok(Err(Fault::Passing(reason))) => reason,
                 Err(_) => format!("no answer within {limit:.0?}"),
@@ -102,7 +113,7 @@ pub(crate) trait Retry: Sized {
             // A connection that brings no answers may be dead, without an error that says so.
             self.connection().disconnect();
             if until.saturating_duration_since(Instant::now()) <= PAUSE {
-                return Err(unavailable(reasons.join(", and before that: ")));
+                return Err(Fault::Passing(reasons.join(", and before that: ")));
             }
             sleep(PAUSE).await;
         }

@@ -2,12 +2,15 @@
 //!
 //! All reservations of a process share one, with one thread, however many shards there are. That thread looks after
 //! connections between calls too, so that a backend notices a server that went away before it asks again.
+//!
+//! The store of a cluster has [`Local`] ones, which have no thread.
 
 use std::future::Future;
 use std::io;
 use std::mem;
 use std::sync::Arc;
 use std::thread;
+use std::time::Duration;
 
 use arc_swap::ArcSwapOption;
 use tokio::runtime::{Builder, Handle, Runtime};
@@ -25,6 +28,42 @@ where
     F: Future<Output = Result<T, ReservationError>>,
 {
     block_on_runtime(&runtime().map_err(|error| no_runtime(&error))?.1, make)
+}
+
+/// A runtime that runs on the thread that waits for it, and only meanwhile. It is built at its first use.
+#[derive(Default)]
+pub(crate) struct Local(Option<Runtime>);
+
+impl Local {
+    /// Runs the future that `make` returns to its end.
+    pub(crate) fn block_on<T, F>(
+        &mut self,
+        make: impl FnOnce() -> F + Send,
+    ) -> Result<T, ReservationError>
+    where
+        T: Send,
+        F: Future<Output = Result<T, ReservationError>>,
+    {
+        let runtime = match self.0.take() {
+            Some(runtime) => runtime,
+            None => Builder::new_current_thread()
+                .enable_all()
+                // The thread of a name's look-up ends with it.
+                .thread_keep_alive(Duration::ZERO)
+                .build()
+                .map_err(|error| no_runtime(&error))?,
+        };
+        block_on_runtime(self.0.insert(runtime), make)
+    }
+}
+
+impl Drop for Local {
+    fn drop(&mut self) {
+        // A plain drop panics inside another runtime.
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
 }
 
 fn no_runtime(error: &io::Error) -> ReservationError {

@@ -2,3 +2,4 @@
 
 mod reservations;
 mod setup;
+mod stores;

@@ -1,11 +1,10 @@
-//! A connection to the primary among several `PostgreSQL` servers, for one table.
+//! A connection to the primary among several `PostgreSQL` servers.
 
 mod dial;
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::time::{Instant, timeout_at};
 use tokio_postgres::error::SqlState;
 use tokio_postgres::types::{ToSql, Type};
 use tokio_postgres::{Client, Error};
@@ -24,10 +23,10 @@ const LONGEST_IDENTIFIER: usize = 63;
 
 /// What a connection is used for.
 pub(crate) struct Purpose {
-    /// Quoted.
+    /// The name of its table, or a pattern for several. Errors show it.
     pub(crate) table: String,
-    /// The privileges that a role needs on it, for errors.
-    pub(crate) privileges: &'static str,
+    /// What to do if it is missing, or the role lacks a privilege.
+    pub(crate) advice: &'static str,
     /// The payload of the notifications that concern it.
     pub(crate) topic: String,
     /// Whether a standby will do while there is no primary. Its answers may be out of date.
@@ -37,7 +36,9 @@ pub(crate) struct Purpose {
 pub(crate) struct Connection {
     servers: Servers,
     pub(crate) purpose: Purpose,
-    timeout: Duration,
+    pub(crate) timeout: Duration,
+    /// The first timeout: the connection outlives the call that has made it.
+    statement_timeout: Duration,
     link: Option<Link>,
     /// Whether the server notifies this connection.
     listens: bool,
@@ -61,6 +62,7 @@ impl Connection {
             servers,
             purpose,
             timeout,
+            statement_timeout: timeout,
             link: None,
             listens: false,
         }
@@ -85,7 +87,7 @@ impl Connection {
         let link = dialed.map_err(|failures| self.no_server(failures))?;
         let set = link
             .client
-            .batch_execute(&settings(self.timeout.as_millis()))
+            .batch_execute(&settings(self.statement_timeout.as_millis()))
             .await;
         set.map_err(|error| self.fault(&error))?;
         Ok(Arc::clone(&self.link.insert(link).client))
@@ -105,14 +107,11 @@ impl Connection {
     }
 
     /// Runs the statement unless the table is there.
-    pub(crate) async fn create_table(&mut self, statement: &str) -> Result<(), Fault> {
+    pub(crate) async fn create_table(&mut self, table: &str, statement: &str) -> Result<(), Fault> {
         // Creating is not tried if there is one: it needs a privilege that is needed for nothing else.
         let client = self.client().await?;
         let there = client
-            .query_typed_one(
-                "SELECT to_regclass($1) IS NOT NULL",
-                &[text(&self.purpose.table)],
-            )
+            .query_typed_one("SELECT to_regclass($1) IS NOT NULL", &[text(&table)])
             .await
             .and_then(|row| row.try_get(0));
         if there.map_err(|error| self.fault(&error))? {
@@ -143,21 +142,18 @@ impl Connection {
         Ok(())
     }
 
-    /// Waits for a notification, or for the end of the connection. Returns false if the time was over first.
-    pub(crate) async fn wait_for_news(&self, until: Instant) -> bool {
-        match &self.link {
-            Some(link) => timeout_at(until, link.news.notified()).await.is_ok(),
-            None => true,
+    /// Waits for a notification, or for the end of the connection.
+    pub(crate) async fn news(&self) {
+        if let Some(link) = &self.link {
+            link.news.notified().await;
         }
     }
 
     /// Tells an error that may pass from one that will not.
     pub(crate) fn fault(&self, error: &Error) -> Fault {
-        let Purpose {
-            table, privileges, ..
-        } = &self.purpose;
+        let Purpose { table, advice, .. } = &self.purpose;
         match error.as_db_error() {
-            Some(told) => classify(table, privileges, told.code(), told.message()),
+            Some(told) => classify(table, advice, told.code(), told.message()),
             None => Fault::Passing(with_causes(format!("PostgreSQL: {error}"), error)),
         }
     }
@@ -174,7 +170,7 @@ fn settings(milliseconds: u128) -> String {
 }
 
 /// Tells an error of the server that may pass from one that will not.
-fn classify(table: &str, privileges: &str, code: &SqlState, message: &str) -> Fault {
+fn classify(table: &str, advice: &str, code: &SqlState, message: &str) -> Fault {
     let reason = format!("PostgreSQL: {message} ({})", code.code());
     if *code == SqlState::READ_ONLY_SQL_TRANSACTION {
         // After a failover, another of the configured hosts may be the one that can be written to.
@@ -184,9 +180,7 @@ fn classify(table: &str, privileges: &str, code: &SqlState, message: &str) -> Fa
     }
     if *code == SqlState::UNDEFINED_TABLE || *code == SqlState::INSUFFICIENT_PRIVILEGE {
         return Fault::Final(ReservationError::Storage {
-            reason: format!(
-                "{reason}; have the table created by its owner, and grant {privileges}"
-            ),
+            reason: format!("{reason}; {advice}"),
         });
     }
     match code.code().get(..2).unwrap_or_default() {

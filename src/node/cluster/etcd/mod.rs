@@ -1,0 +1,156 @@
+//! The store of a cluster in etcd.
+
+mod requests;
+
+use std::fmt;
+use std::time::Duration;
+
+use self::requests::Requests;
+use super::lanes::{Lanes, TIMEOUT, check_cluster};
+use super::{Changes, SessionId, Store, StoreError};
+use crate::reservation::ConnectError;
+use crate::reservation::remote::etcd::Servers;
+
+/// The store of one cluster in etcd, under the keys `tenure-cluster/<cluster>/`.
+///
+/// It connects at its first call, and starts no thread. So it can be made and dropped inside an async runtime. (The
+/// look-up of a host name takes a thread while it lasts.)
+///
+/// # Costs
+///
+/// A member has two connections, one lease and one watch, however many shards there are. At rest it only reads and renews
+/// its lease, which makes no revision. The leases of moving shards pass through etcd and stay in its history, so let etcd
+/// compact it: `--auto-compaction-retention=1h`.
+///
+/// # Requirements
+///
+/// - **Servers of version 3.4.31, 3.5.13 or later.** Older ones may end a lease although it was renewed. Then two members
+///   may grant for the rest of a term, and only the tokens protect a resource.
+/// - **A user** needs to read and write the keys above.
+/// - **Terms** are rounded up to whole seconds, and to etcd's minimum: 2 s with its default timing. A restart of etcd, or
+///   a new leader, gives all sessions a full term again.
+///
+/// ```
+/// use tenure::node::cluster::Etcd;
+///
+/// let store = Etcd::new(["http://10.0.0.1:2379", "http://10.0.0.2:2379"], "orders")?.user("app", "secret");
+/// assert!(!format!("{store:?}").contains("secret"));
+/// # Ok::<(), tenure::reservation::ConnectError>(())
+/// ```
+pub struct Etcd {
+    servers: Servers,
+    cluster: String,
+    timeout: Duration,
+    lanes: Box<Lanes<Requests>>,
+}
+
+impl Etcd {
+    /// The store of that cluster, in the servers with those addresses, like `http://10.0.0.1:2379`.
+    ///
+    /// Give every server: after a failure or a timeout, the next one is asked.
+    ///
+    /// # Errors
+    ///
+    /// [`ConnectError::Name`] if there is no address, or unless the cluster's name has 1 to 512 bytes without slashes and
+    /// control characters.
+    pub fn new<E: Into<String>>(
+        endpoints: impl IntoIterator<Item = E>,
+        cluster: &str,
+    ) -> Result<Self, ConnectError> {
+        check_cluster(cluster)?;
+        let servers = Servers::new(endpoints);
+        servers.check()?;
+        Ok(Self::of(servers, cluster.to_owned(), TIMEOUT))
+    }
+
+    /// Logs in as that user, and again when the server's token has expired. Errors and `Debug` never show the password.
+    #[must_use]
+    pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
+        self.servers.user = Some((name.into(), password.into()));
+        Self::of(self.servers, self.cluster, self.timeout)
+    }
+
+    /// Connects over TLS. Endpoints are then `https://HOST:PORT` or `HOST:PORT`.
+    #[cfg(feature = "etcd-tls")]
+    #[must_use]
+    pub fn tls(mut self, tls: &crate::reservation::Tls) -> Self {
+        self.servers.tls = Some(tls.clone());
+        Self::of(self.servers, self.cluster, self.timeout)
+    }
+
+    /// How long a call may take with its retries: 5 s unless set. A keep-alive takes a quarter of the term at most.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self::of(self.servers, self.cluster, timeout)
+    }
+
+    fn of(servers: Servers, cluster: String, timeout: Duration) -> Self {
+        let lane = |timeout| Requests::new(servers.clone(), &cluster, timeout);
+        Self {
+            lanes: Box::new(Lanes::new(timeout, lane)),
+            servers,
+            cluster,
+            timeout,
+        }
+    }
+}
+
+impl Store for Etcd {
+    fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
+        self.lanes.open(
+            async |lane| lane.grant(session, term).await,
+            async |lane| lane.publish(session).await,
+        )
+    }
+
+    fn keep_alive(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
+        self.lanes
+            .keep_alive(term, async |lane| lane.keep_alive(session).await)
+    }
+
+    fn close_session(&self, session: SessionId) -> Result<(), StoreError> {
+        self.lanes.call(async |lane| lane.close(session).await)
+    }
+
+    fn read(&self, after: u64) -> Result<Changes, StoreError> {
+        self.lanes.call(async |lane| lane.read(after).await)
+    }
+
+    fn append(&self, index: u64, entry: &[u8], keep_from: u64) -> Result<(), StoreError> {
+        let appended = self
+            .lanes
+            .call(async |lane| lane.append(index, entry, keep_from).await)?;
+        appended.then_some(()).ok_or(StoreError::Conflict)
+    }
+
+    fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError> {
+        let stored = self
+            .lanes
+            .call(async |lane| lane.put_blob(session, number, blob).await)?;
+        stored.then_some(()).ok_or(StoreError::SessionEnded)
+    }
+
+    fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
+        self.lanes
+            .call(async |lane| lane.blob(session, number).await)
+    }
+
+    fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
+        self.lanes
+            .call(async |lane| lane.remove_blobs(session, below).await)
+    }
+
+    fn wait(&self, after: u64, timeout: Duration) -> bool {
+        self.lanes.wait(after, timeout)
+    }
+}
+
+/// Without the password.
+impl fmt::Debug for Etcd {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Etcd")
+            .field("endpoints", &self.servers)
+            .field("cluster", &self.cluster)
+            .finish_non_exhaustive()
+    }
+}

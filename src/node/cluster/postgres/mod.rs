@@ -1,0 +1,154 @@
+//! The store of a cluster in `PostgreSQL`.
+
+mod statements;
+
+use std::fmt;
+use std::time::Duration;
+
+use tokio_postgres::Config;
+
+use self::statements::Statements;
+use super::lanes::{Lanes, TIMEOUT, check_cluster};
+use super::{Changes, SessionId, Store, StoreError};
+use crate::reservation::ConnectError;
+use crate::reservation::remote::postgres::Servers;
+
+/// The store of one cluster in `PostgreSQL`. All clusters of a schema share four tables.
+///
+/// It connects at its first call, and starts no thread. So it can be made and dropped inside an async runtime. (The
+/// look-up of a host name takes a thread while it lasts.)
+///
+/// # Costs
+///
+/// A member has two connections, however many shards there are. At rest it reads, and updates its one row with each
+/// keep-alive. `PostgreSQL` reuses that space without a vacuum, unless a transaction in the database stays open for long.
+///
+/// # Requirements
+///
+/// - **A commit is kept.** The session sets `synchronous_commit` to `on`, unless it is `remote_apply`. Fail over only to
+///   synchronous standbys: another one may have forgotten the last epochs.
+/// - **The server's clock doesn't jump forward.** That ends sessions early. Then two members may grant for the rest of a
+///   term, and only the tokens protect a resource.
+/// - **One session stays one session.** Connect past proxies that pool by transaction.
+///
+/// A restart of the server gives all sessions a full term again.
+///
+/// ```
+/// use tenure::node::cluster::Postgres;
+///
+/// let store = Postgres::new("host=10.0.0.1,10.0.0.2 user=app password=secret".parse()?, "orders")?;
+/// assert!(!format!("{store:?}").contains("secret"));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+pub struct Postgres {
+    servers: Servers,
+    cluster: String,
+    timeout: Duration,
+    lanes: Box<Lanes<Statements>>,
+}
+
+impl Postgres {
+    /// Creates the tables. The store runs it if they are missing; for a role without `CREATE`, run it by hand.
+    ///
+    /// That role needs `SELECT`, `INSERT`, `UPDATE` and `DELETE` on them. They are found by the `search_path`. Never delete
+    /// their rows: the epochs, and so the tokens, would begin anew.
+    pub const CREATE_TABLES: &str = statements::CREATE_TABLES;
+
+    /// The store of that cluster, in the servers of that configuration.
+    ///
+    /// Name the primary and its standbys, in any order. Each connection goes to the first that can be written to, whatever
+    /// `target_session_attrs` says.
+    ///
+    /// # Errors
+    ///
+    /// [`ConnectError::Name`] unless the cluster's name has 1 to 512 bytes without slashes and control characters.
+    pub fn new(config: Config, cluster: &str) -> Result<Self, ConnectError> {
+        check_cluster(cluster)?;
+        Ok(Self::of(Servers::new(config), cluster.to_owned(), TIMEOUT))
+    }
+
+    /// Connects over TLS only, whatever the configuration's `sslmode` is.
+    #[cfg(feature = "postgres-tls")]
+    #[must_use]
+    pub fn tls(mut self, tls: &crate::reservation::Tls) -> Self {
+        self.servers.require_tls(tls);
+        Self::of(self.servers, self.cluster, self.timeout)
+    }
+
+    /// How long a call may take with its retries: 5 s unless set. A keep-alive takes a quarter of the term at most.
+    ///
+    /// It is the server's `statement_timeout` too.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self::of(self.servers, self.cluster, timeout)
+    }
+
+    fn of(servers: Servers, cluster: String, timeout: Duration) -> Self {
+        let lane = |timeout| Statements::new(servers.clone(), &cluster, timeout);
+        Self {
+            lanes: Box::new(Lanes::new(timeout, lane)),
+            servers,
+            cluster,
+            timeout,
+        }
+    }
+}
+
+impl Store for Postgres {
+    fn open_session(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
+        self.lanes.open(
+            async |lane| lane.last().await.map(drop),
+            async |lane| lane.open(session, term).await,
+        )
+    }
+
+    fn keep_alive(&self, session: SessionId, term: Duration) -> Result<(), StoreError> {
+        self.lanes
+            .keep_alive(term, async |lane| lane.keep_alive(session).await)
+    }
+
+    fn close_session(&self, session: SessionId) -> Result<(), StoreError> {
+        self.lanes.call(async |lane| lane.close(session).await)
+    }
+
+    fn read(&self, after: u64) -> Result<Changes, StoreError> {
+        self.lanes.call(async |lane| lane.read(after).await)
+    }
+
+    fn append(&self, index: u64, entry: &[u8], keep_from: u64) -> Result<(), StoreError> {
+        let appended = self
+            .lanes
+            .call(async |lane| lane.append(index, entry, keep_from).await)?;
+        appended.then_some(()).ok_or(StoreError::Conflict)
+    }
+
+    fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError> {
+        let stored = self
+            .lanes
+            .call(async |lane| lane.put_blob(session, number, blob).await)?;
+        stored.then_some(()).ok_or(StoreError::SessionEnded)
+    }
+
+    fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
+        self.lanes
+            .call(async |lane| lane.blob(session, number).await)
+    }
+
+    fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {
+        self.lanes
+            .call(async |lane| lane.remove_blobs(session, below).await)
+    }
+
+    fn wait(&self, after: u64, timeout: Duration) -> bool {
+        self.lanes.wait(after, timeout)
+    }
+}
+
+/// Without the configuration, which may hold a password.
+impl fmt::Debug for Postgres {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Postgres")
+            .field("cluster", &self.cluster)
+            .finish_non_exhaustive()
+    }
+}

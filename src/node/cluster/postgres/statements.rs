@@ -1,0 +1,282 @@
+//! The statements to `PostgreSQL`. Each call is one of them, so no lock is held while a client is waited for.
+//!
+//! - **A session** lives while its row is there. A read deletes the rows whose term has passed by the server's clock. The
+//!   row's lock decides a race with a keep-alive: the read sees the new time, or the keep-alive finds no row.
+//! - **An append** first raises the cluster's `last_index` by one. That row's lock orders appends, and an append that
+//!   arrives late or twice finds another index.
+//!
+//! No index has the column that a keep-alive changes, so its updates stay within their page.
+
+use std::time::Duration;
+
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::{FromSqlOwned, ToSql, Type};
+use tokio_postgres::{Error, Row};
+
+use crate::node::cluster::lanes::{Lane, foreign};
+use crate::node::cluster::store::{Changes, SessionId};
+use crate::reservation::remote::postgres::{CHANNEL, Connection, Purpose, Servers, text};
+use crate::reservation::remote::retry::{Fault, Reconnect, Retry};
+
+pub(super) const CREATE_TABLES: &str = include_str!("tables.sql");
+
+// In each statement, `$1` is the cluster.
+
+const LAST: &str = "SELECT last_index FROM tenure_clusters WHERE cluster = $1";
+
+const OPEN: &str = "
+    INSERT INTO tenure_cluster_sessions (cluster, session, renewed, term)
+    VALUES ($1, $2, clock_timestamp(), make_interval(secs => $3))";
+
+const KEEP_ALIVE: &str = "
+    UPDATE tenure_cluster_sessions SET renewed = clock_timestamp()
+    WHERE cluster = $1 AND session = $2 RETURNING session";
+
+const CLOSE: &str = "DELETE FROM tenure_cluster_sessions WHERE cluster = $1 AND session = $2";
+
+/// No member could renew its session while the server was down, so a term counts from the server's start at the earliest.
+const READ: &str = "
+    WITH ended AS (
+        DELETE FROM tenure_cluster_sessions WHERE cluster = $1 AND session = ANY (ARRAY(
+            SELECT session FROM tenure_cluster_sessions
+            WHERE cluster = $1 AND greatest(renewed, pg_postmaster_start_time()) + term < clock_timestamp()
+            FOR UPDATE SKIP LOCKED))
+        RETURNING session)
+    SELECT
+        coalesce((SELECT last_index FROM tenure_clusters WHERE cluster = $1), 0),
+        ARRAY(SELECT index FROM tenure_cluster_log WHERE cluster = $1 AND index > $2 ORDER BY index),
+        ARRAY(SELECT entry FROM tenure_cluster_log WHERE cluster = $1 AND index > $2 ORDER BY index),
+        ARRAY(SELECT session FROM tenure_cluster_sessions WHERE cluster = $1 EXCEPT SELECT session FROM ended)";
+
+/// `$2` the index, `$3` the entry, `$4` the first index to keep, `$5` the channel. Brings a row if it has appended.
+const APPEND: &str = "
+    WITH begun AS (
+        INSERT INTO tenure_clusters (cluster, last_index) SELECT $1, 1 WHERE $2 = 1
+        ON CONFLICT DO NOTHING RETURNING cluster),
+    raised AS (
+        UPDATE tenure_clusters SET last_index = $2 WHERE cluster = $1 AND last_index = $2 - 1 RETURNING cluster),
+    added AS (
+        INSERT INTO tenure_cluster_log (cluster, index, entry)
+        SELECT cluster, $2, $3 FROM (TABLE begun UNION ALL TABLE raised) AS won RETURNING cluster),
+    removed AS (
+        DELETE FROM tenure_cluster_log WHERE cluster = $1 AND index < $4 AND EXISTS (TABLE raised))
+    SELECT pg_notify($5, cluster) FROM added";
+
+const PUT_BLOB: &str = "
+    INSERT INTO tenure_cluster_blobs (cluster, session, number, blob) VALUES ($1, $2, $3, $4)
+    ON CONFLICT DO NOTHING";
+
+const BLOB: &str =
+    "SELECT blob FROM tenure_cluster_blobs WHERE cluster = $1 AND session = $2 AND number = $3";
+
+const REMOVE_BLOBS: &str =
+    "DELETE FROM tenure_cluster_blobs WHERE cluster = $1 AND session = $2 AND number <= $3";
+
+type Parameter<'a> = (&'a (dyn ToSql + Sync), Type);
+
+pub(super) struct Statements {
+    connection: Connection,
+    /// Tables that go missing later are an error, and are not made again.
+    has_tables: bool,
+    /// The last index, if it was read since the connection listens and no notification has been taken since.
+    watched: Option<u64>,
+}
+
+impl Retry for Statements {
+    fn connection(&mut self) -> &mut impl Reconnect {
+        &mut self.connection
+    }
+}
+
+impl Lane for Statements {
+    fn set_timeout(&mut self, timeout: Duration) {
+        self.connection.timeout = timeout;
+    }
+
+    async fn watch(&mut self, after: u64) -> Result<(), Fault> {
+        loop {
+            if !self.connection.listens() {
+                self.watched = None;
+                self.connection.listen().await?;
+            }
+            match self.watched {
+                None => self.watched = Some(self.last().await?),
+                Some(last) if last > after => return Ok(()),
+                Some(_) => {
+                    self.connection.news().await;
+                    self.watched = None;
+                }
+            }
+        }
+    }
+}
+
+impl Statements {
+    pub(super) fn new(servers: Servers, cluster: &str, timeout: Duration) -> Self {
+        let purpose = Purpose {
+            table: "tenure_cluster*".to_owned(),
+            advice: "have the owner run `Postgres::CREATE_TABLES`, and grant SELECT, INSERT, UPDATE and DELETE",
+            topic: cluster.to_owned(),
+            standby_will_do: false,
+        };
+        Self {
+            connection: Connection::new(servers, purpose, timeout),
+            has_tables: false,
+            watched: None,
+        }
+    }
+
+    pub(super) async fn last(&mut self) -> Result<u64, Fault> {
+        let rows = self.query(LAST, &[]).await?;
+        rows.first().map_or(Ok(0), |row| unsigned(column(row, 0)?))
+    }
+
+    pub(super) async fn open(&mut self, session: SessionId, term: Duration) -> Result<(), Fault> {
+        let (session, seconds) = (signed(session.get()), term.as_secs_f64());
+        self.query(OPEN, &[int(&session), (&seconds, Type::FLOAT8)])
+            .await
+            .map(drop)
+    }
+
+    /// Whether the session lives.
+    pub(super) async fn keep_alive(&mut self, session: SessionId) -> Result<bool, Fault> {
+        let rows = self
+            .query(KEEP_ALIVE, &[int(&signed(session.get()))])
+            .await?;
+        Ok(!rows.is_empty())
+    }
+
+    pub(super) async fn close(&mut self, session: SessionId) -> Result<(), Fault> {
+        self.query(CLOSE, &[int(&signed(session.get()))])
+            .await
+            .map(drop)
+    }
+
+    pub(super) async fn read(&mut self, after: u64) -> Result<Changes, Fault> {
+        let rows = self.query(READ, &[int(&signed(after))]).await?;
+        let row = rows.first().ok_or_else(foreign_row)?;
+        let (indexes, entries): (Vec<i64>, Vec<Vec<u8>>) = (column(row, 1)?, column(row, 2)?);
+        let entries = indexes
+            .into_iter()
+            .zip(entries)
+            .map(|(index, entry)| Ok((unsigned(index)?, entry)));
+        let sessions = column::<Vec<i64>>(row, 3)?.into_iter();
+        let sessions = sessions.map(|id| SessionId::new(unsigned(id)?).ok_or_else(foreign_row));
+        Ok(Changes {
+            last: unsigned(column(row, 0)?)?,
+            entries: entries.collect::<Result<_, Fault>>()?,
+            sessions: sessions.collect::<Result<_, _>>()?,
+        })
+    }
+
+    /// Whether the entry was appended.
+    pub(super) async fn append(
+        &mut self,
+        index: u64,
+        entry: &[u8],
+        keep_from: u64,
+    ) -> Result<bool, Fault> {
+        let (index, keep_from) = (signed(index), signed(keep_from));
+        let parameters = [
+            int(&index),
+            (&entry, Type::BYTEA),
+            int(&keep_from),
+            text(&CHANNEL),
+        ];
+        Ok(!self.query(APPEND, &parameters).await?.is_empty())
+    }
+
+    /// Whether the session lives.
+    pub(super) async fn put_blob(
+        &mut self,
+        session: SessionId,
+        number: u64,
+        blob: &[u8],
+    ) -> Result<bool, Fault> {
+        let (session, number) = (signed(session.get()), signed(number));
+        match self
+            .send(
+                PUT_BLOB,
+                &[int(&session), int(&number), (&blob, Type::BYTEA)],
+            )
+            .await?
+        {
+            Ok(_) => Ok(true),
+            Err(error) if error.code() == Some(&SqlState::FOREIGN_KEY_VIOLATION) => Ok(false),
+            Err(error) => Err(self.connection.fault(&error)),
+        }
+    }
+
+    pub(super) async fn blob(
+        &mut self,
+        session: SessionId,
+        number: u64,
+    ) -> Result<Option<Vec<u8>>, Fault> {
+        let (session, number) = (signed(session.get()), signed(number));
+        let rows = self.query(BLOB, &[int(&session), int(&number)]).await?;
+        rows.first().map(|row| column(row, 0)).transpose()
+    }
+
+    pub(super) async fn remove_blobs(
+        &mut self,
+        session: SessionId,
+        below: u64,
+    ) -> Result<(), Fault> {
+        // `below` itself may not fit the column.
+        let (session, highest) = (
+            signed(session.get()),
+            below.checked_sub(1).map_or(-1, signed),
+        );
+        self.query(REMOVE_BLOBS, &[int(&session), int(&highest)])
+            .await
+            .map(drop)
+    }
+
+    async fn query(
+        &mut self,
+        statement: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Fault> {
+        let answer = self.send(statement, parameters).await?;
+        answer.map_err(|error| self.connection.fault(&error))
+    }
+
+    /// The inner error is that of the statement.
+    async fn send(
+        &mut self,
+        statement: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Result<Vec<Row>, Error>, Fault> {
+        if !self.has_tables {
+            // The one that is created last.
+            self.connection
+                .create_table("tenure_cluster_blobs", CREATE_TABLES)
+                .await?;
+            self.has_tables = true;
+        }
+        let client = self.connection.client().await?;
+        let all = [&[text(&self.connection.purpose.topic)], parameters].concat();
+        Ok(client.query_typed(statement, &all).await)
+    }
+}
+
+fn int(number: &i64) -> Parameter<'_> {
+    (number, Type::INT8)
+}
+
+/// No stored number is higher than the highest `i64`.
+fn signed(number: u64) -> i64 {
+    i64::try_from(number).unwrap_or(i64::MAX)
+}
+
+fn unsigned(number: i64) -> Result<u64, Fault> {
+    u64::try_from(number).map_err(|_| foreign_row())
+}
+
+fn column<T: FromSqlOwned>(row: &Row, index: usize) -> Result<T, Fault> {
+    row.try_get(index).map_err(|_| foreign_row())
+}
+
+fn foreign_row() -> Fault {
+    foreign("PostgreSQL: a row of this cluster")
+}

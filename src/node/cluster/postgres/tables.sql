@@ -1,0 +1,25 @@
+CREATE TABLE IF NOT EXISTS tenure_clusters (
+    cluster text PRIMARY KEY,
+    last_index bigint NOT NULL
+);
+CREATE TABLE IF NOT EXISTS tenure_cluster_log (
+    cluster text,
+    index bigint,
+    entry bytea NOT NULL,
+    PRIMARY KEY (cluster, index)
+);
+CREATE TABLE IF NOT EXISTS tenure_cluster_sessions (
+    cluster text,
+    session bigint,
+    renewed timestamptz NOT NULL,
+    term interval NOT NULL,
+    PRIMARY KEY (cluster, session)
+) WITH (fillfactor = 50);
+CREATE TABLE IF NOT EXISTS tenure_cluster_blobs (
+    cluster text,
+    session bigint,
+    number bigint,
+    blob bytea NOT NULL,
+    PRIMARY KEY (cluster, session, number),
+    FOREIGN KEY (cluster, session) REFERENCES tenure_cluster_sessions ON DELETE CASCADE
+);

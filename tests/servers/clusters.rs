@@ -1,0 +1,94 @@
+//! Clusters whose store is a real etcd or `PostgreSQL`.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use tenure::node::cluster::{Cluster, ClusterError, Etcd, Postgres, Status, Store};
+
+use crate::servers::{self, Control, unique};
+use crate::suite::{Fixture, LONG, assert_held, done, eventually, loads, member, take};
+
+/// A cluster's name on a server.
+struct On<S> {
+    server: Arc<S>,
+    cluster: String,
+}
+
+impl<S> On<S> {
+    fn server(server: impl Into<Arc<S>>) -> Self {
+        Self {
+            server: server.into(),
+            cluster: unique("cluster"),
+        }
+    }
+}
+
+impl Fixture for On<servers::Etcd> {
+    const SHORT_TERM: Duration = Duration::from_secs(2);
+
+    fn new() -> Option<Self> {
+        Some(Self::server(servers::Etcd::shared()))
+    }
+
+    fn store(&self) -> impl Store {
+        Etcd::new([self.server.endpoint()], &self.cluster).unwrap()
+    }
+}
+
+impl Fixture for On<servers::Postgres> {
+    const SHORT_TERM: Duration = Duration::from_secs(1);
+
+    fn new() -> Option<Self> {
+        Some(Self::server(servers::Postgres::shared()))
+    }
+
+    fn store(&self) -> impl Store {
+        Postgres::new(self.server.config().parse().unwrap(), &self.cluster).unwrap()
+    }
+}
+
+mod etcd {
+    crate::suite::store_tests!(super::On<crate::servers::Etcd>);
+}
+
+mod postgres {
+    crate::suite::store_tests!(super::On<crate::servers::Postgres>);
+}
+
+/// Returns the member that is left.
+fn leases_outlast_a_restart(fixture: &impl Fixture, server: &dyn Control) -> Cluster {
+    let [a, b] = ["a", "b"].map(|address| done(member(fixture.store(), address).shards(8).join()));
+    assert_eq!(loads(&b), [4, 4]);
+    let tokens = take(&[&a, &b], 50);
+    server.kill();
+    let left = a.leave();
+    assert_held(&[&a, &b], &tokens);
+    server.restart();
+    done(left);
+    assert_held(&[&b], &tokens);
+    b
+}
+
+#[test]
+fn leases_outlast_a_restart_of_postgres() {
+    let fixture = On::<servers::Postgres>::server(servers::Postgres::start());
+    leases_outlast_a_restart(&fixture, &*fixture.server);
+}
+
+#[test]
+fn leases_outlast_a_restart_of_etcd_and_a_member_stops_if_it_comes_back_empty() {
+    let fixture = On::<servers::Etcd>::server(servers::Etcd::start());
+    let member = leases_outlast_a_restart(&fixture, &*fixture.server);
+    fixture.server.restart_empty();
+    let reason = eventually(|| match member.status() {
+        Status::Stopped(reason) => Some(reason),
+        _ => None,
+    });
+    assert!(
+        matches!(reason, ClusterError::RolledBack { .. }),
+        "{reason}"
+    );
+    eventually(|| member.node().shards().is_empty().then_some(()));
+    assert!(member.node().try_acquire("new", 1, LONG).is_err());
+    assert_eq!(fixture.store().read(0).unwrap().last, 0);
+}

@@ -1,0 +1,267 @@
+//! The stores of a cluster on such servers, and when the servers fail. `tests/cluster_stores` has the rules of all stores.
+
+use std::thread::{scope, sleep};
+use std::time::{Duration, Instant};
+
+use etcd_client::{Client, ConnectOptions};
+use tenure::node::cluster::{Etcd, MAX_VALUE, Postgres, SessionId, Store, StoreError};
+use tokio_postgres::NoTls;
+
+use super::setup::{self, Certificates, PASSWORD, run, says};
+use crate::servers::{self, Control, unique};
+
+const TERM: Duration = Duration::from_secs(30);
+/// For calls that are tried again until their time is over.
+const SHORT: Duration = Duration::from_secs(1);
+const ME: SessionId = SessionId::new(7).unwrap();
+
+/// One call of each kind. The session is open, and the log has `index - 1` entries.
+fn works(store: &impl Store, index: u64) {
+    store.keep_alive(ME, TERM).unwrap();
+    store.append(index, b"entry", index).unwrap();
+    assert!(store.wait(index - 1, TERM));
+    let changes = store.read(0).unwrap();
+    assert_eq!(changes.entries, [(index, b"entry".to_vec())]);
+    assert_eq!(changes.sessions, [ME]);
+    store.put_blob(ME, index, b"blob").unwrap();
+    assert_eq!(store.blob(ME, index).unwrap().unwrap(), b"blob");
+    store.remove_blobs(ME, index + 1).unwrap();
+}
+
+fn is_refused(store: &impl Store, words: &str) {
+    let error = store.read(0).unwrap_err();
+    assert!(matches!(error, StoreError::Refused(_)), "{error}");
+    says(&error, words);
+}
+
+/// The calls of a member at rest, whose log has that many entries.
+fn rest(store: &impl Store, last: u64, rounds: u32) {
+    for _ in 0..rounds {
+        store.keep_alive(ME, TERM).unwrap();
+        assert!(!store.wait(last, Duration::from_millis(1)));
+        assert_eq!(store.read(last).unwrap().last, last);
+    }
+}
+
+fn number(server: &servers::Postgres, query: &str) -> i64 {
+    run(async {
+        let (client, connection) = tokio_postgres::connect(&server.config(), NoTls)
+            .await
+            .unwrap();
+        tokio::spawn(connection);
+        client.query_one(query, &[]).await.unwrap().get(0)
+    })
+}
+
+fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
+    let begin = Instant::now();
+    while !holds() {
+        assert!(begin.elapsed() < TERM, "{what}");
+        sleep(Duration::from_millis(10));
+    }
+}
+
+#[test]
+fn a_secured_etcd_serves_behind_dead_endpoints_and_makes_no_revision_at_rest() {
+    let certificates = Certificates::new();
+    let server = setup::etcd(&certificates);
+    let (closed, silent) = (setup::closed(), setup::silent());
+    let dead = [closed.1, silent.1].map(|port| format!("https://127.0.0.1:{port}"));
+    let store = Etcd::new(dead.into_iter().chain([server.tls_endpoint()]), "orders").unwrap();
+    let store = store.tls(&certificates.client()).user("app", PASSWORD);
+    store.open_session(ME, TERM).unwrap();
+    works(&store, 1);
+
+    let revision = || {
+        run(async {
+            let root = ConnectOptions::new().with_user("root", "root");
+            let mut root = Client::connect([server.endpoint()], Some(root))
+                .await
+                .unwrap();
+            root.get("any", None)
+                .await
+                .unwrap()
+                .header()
+                .unwrap()
+                .revision()
+        })
+    };
+    let before = revision();
+    rest(&store, 1, 20);
+    // Until the tokens have expired.
+    assert!(!store.wait(1, Duration::from_secs(3)));
+    rest(&store, 1, 1);
+    assert_eq!(revision(), before);
+    works(&store, 2);
+
+    let store = || {
+        Etcd::new([server.tls_endpoint()], "orders")
+            .unwrap()
+            .timeout(SHORT)
+    };
+    let good = certificates.client();
+    is_refused(
+        &store().tls(&good).user("app", "closesesame"),
+        "invalid user ID or password",
+    );
+    is_refused(&store().tls(&good), "permission denied");
+    let distrustful = certificates.client_trusting(&Certificates::new());
+    is_refused(
+        &store().tls(&distrustful).user("app", PASSWORD),
+        "invalid peer certificate",
+    );
+}
+
+#[test]
+fn a_secured_postgres_serves_a_role_that_may_create_nothing_and_fails_over() {
+    let certificates = Certificates::new();
+    let primary = setup::postgres(&certificates);
+    let standby = primary.standby();
+    let silent = setup::silent();
+    let ports = [setup::port(&standby), silent.1, setup::port(&primary)];
+    let store = |ports: &[u16], password| {
+        let store = Postgres::new(setup::config(ports, password), "orders").unwrap();
+        store.tls(&certificates.client())
+    };
+    is_refused(
+        &store(&ports[2..], "closesesame"),
+        "password authentication failed",
+    );
+    let member = store(&ports, PASSWORD);
+    is_refused(&member, "CREATE_TABLES");
+    let grant = "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO app";
+    setup::administer(&primary, &format!("{}{grant}", Postgres::CREATE_TABLES));
+    member.open_session(ME, TERM).unwrap();
+    works(&member, 1);
+
+    let written = number(&primary, "SELECT (pg_current_wal_lsn() - '0/0')::bigint");
+    let replayed = "SELECT (pg_last_wal_replay_lsn() - '0/0')::bigint";
+    eventually("the standby follows", || {
+        number(&standby, replayed) >= written
+    });
+    primary.kill();
+    // A standby may be behind, so it answers nothing.
+    let error = store(&ports[..1], PASSWORD)
+        .timeout(SHORT)
+        .blob(ME, 1)
+        .unwrap_err();
+    assert!(matches!(error, StoreError::Unavailable(_)), "{error}");
+    standby.promote();
+    works(&member, 2);
+}
+
+/// The server is away for longer than the term of a member that reads, and does not renew, first.
+fn a_restart_keeps_sessions_and_the_log(server: &dyn Control, store: &impl Store) {
+    const BRIEF: Duration = Duration::from_secs(3);
+    store.open_session(ME, BRIEF).unwrap();
+    works(store, 1);
+    server.kill();
+    let error = store.keep_alive(ME, BRIEF).unwrap_err();
+    assert!(matches!(error, StoreError::Unavailable(_)), "{error}");
+    assert!(!store.wait(1, BRIEF));
+    server.restart();
+    assert_eq!(store.read(1).unwrap().sessions, [ME]);
+    works(store, 2);
+}
+
+#[test]
+fn a_restart_of_etcd_keeps_all_and_an_empty_one_shows() {
+    let server = servers::Etcd::start();
+    let store = Etcd::new([server.endpoint()], "orders").unwrap();
+    a_restart_keeps_sessions_and_the_log(&server, &store);
+    server.restart_empty();
+    assert!(matches!(
+        store.keep_alive(ME, TERM),
+        Err(StoreError::SessionEnded)
+    ));
+    assert_eq!(store.read(2).unwrap().last, 0);
+    assert!(matches!(
+        store.append(3, b"entry", 0),
+        Err(StoreError::Conflict)
+    ));
+}
+
+#[test]
+fn a_restart_of_postgres_keeps_all_and_nothing_grows_at_rest() {
+    let server = servers::Postgres::start();
+    let store = Postgres::new(server.config().parse().unwrap(), "orders").unwrap();
+    a_restart_keeps_sessions_and_the_log(&server, &store);
+    let size =
+        "SELECT sum(pg_relation_size(oid))::bigint FROM pg_class WHERE relname LIKE 'tenure%'";
+    let before = number(&server, size);
+    // Their rows would fill three pages.
+    rest(&store, 2, 300);
+    assert_eq!(number(&server, size), before);
+    let connections = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'tenure'";
+    assert_eq!(number(&server, connections), 2);
+}
+
+#[test]
+fn a_keep_alive_does_not_wait_behind_a_slow_call() {
+    let (server, cluster) = (servers::Postgres::shared(), unique("cluster"));
+    let store = Postgres::new(server.config().parse().unwrap(), &cluster)
+        .unwrap()
+        .timeout(TERM);
+    store.open_session(ME, TERM).unwrap();
+    store.append(1, b"entry", 0).unwrap();
+    run(async {
+        let (client, connection) = tokio_postgres::connect(&server.config(), NoTls)
+            .await
+            .unwrap();
+        tokio::spawn(connection);
+        let lock =
+            format!("BEGIN; SELECT FROM tenure_clusters WHERE cluster = '{cluster}' FOR UPDATE");
+        client.batch_execute(&lock).await.unwrap();
+        let pid: i32 = client
+            .query_one("SELECT pg_backend_pid()", &[])
+            .await
+            .unwrap()
+            .get(0);
+        let waiting = format!(
+            "SELECT count(*) FROM pg_stat_activity WHERE {pid} = ANY (pg_blocking_pids(pid))"
+        );
+        let store = &store;
+        scope(|scope| {
+            let append = scope.spawn(|| store.append(2, b"entry", 0));
+            let alive = scope.spawn(|| {
+                eventually("the append waits", || number(&server, &waiting) == 1);
+                store.keep_alive(ME, TERM)
+            });
+            alive.join().unwrap().unwrap();
+            assert!(!append.is_finished());
+            let end = format!("SELECT pg_terminate_backend({pid})");
+            scope.spawn(move || setup::administer(&servers::Postgres::shared(), &end));
+            append.join().unwrap().unwrap();
+        });
+    });
+}
+
+#[test]
+fn a_store_can_be_made_used_and_dropped_inside_a_runtime() {
+    let (etcd, postgres) = (servers::Etcd::shared(), servers::Postgres::shared());
+    let cluster = unique("cluster");
+    run(async {
+        let store = Etcd::new([etcd.endpoint()], &cluster).unwrap();
+        assert_eq!(store.read(0).unwrap().last, 0);
+        let store = Postgres::new(postgres.config().parse().unwrap(), &cluster).unwrap();
+        assert_eq!(store.timeout(Duration::MAX).read(0).unwrap().last, 0);
+    });
+}
+
+#[test]
+fn etcd_answers_with_a_log_of_many_megabytes_and_refuses_foreign_keys() {
+    let (server, cluster) = (servers::Etcd::shared(), unique("cluster"));
+    let store = Etcd::new([server.endpoint()], &cluster).unwrap();
+    for index in 1..=5 {
+        store.append(index, &vec![7; MAX_VALUE], 0).unwrap();
+    }
+    assert_eq!(store.read(0).unwrap().entries.len(), 5);
+    let key = format!("tenure-cluster/{cluster}/last");
+    run(async {
+        let mut client = Client::connect([server.endpoint()], None).await.unwrap();
+        client.put(key.as_str(), "five", None).await.unwrap();
+    });
+    is_refused(&store, &key);
+    assert!(Etcd::new([server.endpoint()], "orders/log").is_err());
+    assert!(Etcd::new([""; 0], "orders").is_err());
+}
