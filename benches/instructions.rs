@@ -47,10 +47,11 @@ type Done = Result<(), Box<dyn Error>>;
 type Operation = fn(u64) -> Done;
 
 /// The operations, by their names in `benches/instructions.txt`.
-const OPERATIONS: [(&str, Operation); 25] = [
+const OPERATIONS: [(&str, Operation); 26] = [
     ("pair", pair),
     ("pair_1k_keys", pair_1k_keys),
     ("pair_beside", pair_beside),
+    ("pair_of_16_managers", pair_of_16_managers),
     ("pair_shared", pair_shared),
     ("pair_shared_of_4", pair_shared_of_4),
     ("pair_permit_of_4", pair_permit_of_4),
@@ -163,6 +164,18 @@ fn pair_beside(times: u64) -> Done {
         .find(goes_on)
         .ok_or("no key shares a bucket")?;
     pairs(locks, beside..=beside, times)
+}
+
+/// On one manager after the other.
+fn pair_of_16_managers(times: u64) -> Done {
+    let all = &(0..16).map(|_| manager()).collect::<Result<Vec<_>, _>>()?;
+    let ttl = black_box(TTL);
+    measured(move || {
+        for (locks, _) in all.iter().cycle().zip(0..times) {
+            locks.try_acquire(1_u64, ME, ttl)?.release()?;
+        }
+        Ok(())
+    })
 }
 
 /// Acquires a lease that `asks` makes of a plain one, and releases it, while others hold so many like it.

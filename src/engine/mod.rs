@@ -39,6 +39,7 @@ pub(crate) mod checkpoint;
 mod deadlock;
 mod expiry;
 mod grant;
+mod identity;
 mod lease;
 mod observe;
 mod queued;
@@ -86,6 +87,7 @@ use crate::types::{HashSeed, Key, Victim};
 pub(crate) struct Engine<L: Layout = Wide> {
     /// No other engine of this process has it.
     pub(crate) id: u64,
+    _identity: identity::Identity,
     me: Weak<Engine<L>>,
     pub(crate) seed: HashSeed,
     pub(crate) time: Timeline,
@@ -157,18 +159,19 @@ impl Options {
 impl<L: Layout> Engine<L> {
     /// `None` if there is no memory for the table.
     pub(crate) fn new(options: Options) -> Option<Arc<Self>> {
-        static NEXT_ID: std::sync::atomic::AtomicU64 = std::sync::atomic::AtomicU64::new(0);
         let hasher = crate::types::BucketHasher::new(&options.table_seed);
         let table = Table::new(options.buckets, hasher)?.with_origin(options.origin)?;
         let shards = Shards::new(options.routes.as_ref(), options.introspection);
         let table = table.with_routes(options.routes);
         let is_node = table.routes.is_some();
-        let id = NEXT_ID.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
+        let identity = identity::Identity::new()?;
+        let id = identity.id();
         // The fast paths count no leases, and may skip tokens.
         let has_fast_paths =
             options.max_leases.is_none() && !options.origin.exact && !table.counts_leases;
         Some(Arc::new_cyclic(|me| Self {
             id,
+            _identity: identity,
             me: me.clone(),
             seed: options.seed,
             timers: Timers::new(options.time.start()),

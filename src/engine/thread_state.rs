@@ -1,11 +1,15 @@
 //! The state that a thread keeps for each engine that it uses: where it is found, and how it is given back.
 //!
 //! The state of the engine used last is in a thread-local slot. Those of other engines are in a list beside
-//! it. An operation takes the state out of the slot, and puts it back at its end, so no borrow has to be
-//! tracked.
+//! it, each at its engine's number (`identity.rs`), so a thread finds any of them in constant time. An operation
+//! takes the state out of the slot, and puts it back at its end, so no borrow has to be tracked.
+//!
+//! Numbers are reused, so the state at a number may be that of an engine that is gone. Only the whole id says
+//! whose a state is. The list grows only when a state leaves the slot: a thread with one engine has none.
 //!
 //! A thread gives its states back to their engines when it ends. If an engine is gone, its state is dropped
-//! the next time that the thread uses a new engine.
+//! the next time that the thread uses a new engine. Dropping a state may run any code, so the list is never
+//! borrowed meanwhile.
 //!
 //! The slot has no destructor, which spares each access a check whether that has run. The list's destructor
 //! empties the slot as well. An operation that runs after that, in a destructor of another thread-local
@@ -13,23 +17,25 @@
 
 use std::cell::{Cell, RefCell};
 use std::fmt::Debug;
-use std::mem::ManuallyDrop;
+use std::mem::{self, ManuallyDrop};
 use std::ops::{Deref, DerefMut};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Weak;
 use std::task::Waker;
 use std::thread;
 
+use super::identity::{self, NO_ENGINE, number};
 use super::metrics::Report;
 use super::ticks::Timeline;
 use crate::queue::{SessionCore, Signal, Waiter};
+use crate::sync::hint::unlikely;
 use crate::sync::{Arc, facade};
 use crate::table::Local;
 use crate::types::Loss;
 
 /// What this file needs of an engine: it opens a thread's state, and takes it back.
 pub(crate) trait StateOwner: Debug + Send + Sync {
-    /// The number of the engine, which no other engine of this process ever has.
+    /// The id of the engine, which no other engine of this process ever has.
     fn id(&self) -> u64;
     /// The table's part of a new thread state.
     fn open(&self) -> Local;
@@ -62,7 +68,7 @@ pub(crate) struct ThreadState {
 }
 
 impl ThreadState {
-    /// Whether this is the state of the engine with that number.
+    /// Whether this is the state of the engine with that id.
     #[inline(always)]
     pub(crate) fn is_of(&self, id: u64) -> bool {
         self.id == id
@@ -126,11 +132,72 @@ impl Drop for ThreadState {
     }
 }
 
-/// The states of the engines used before the last one. Boxed, because a state is over a kilobyte and moves to
-/// and from the slot.
+/// The states of the engines used before the last one.
 #[derive(Debug)]
-#[expect(clippy::vec_box, reason = "the box is what moves")]
-struct Others(RefCell<Vec<Box<ThreadState>>>);
+struct List {
+    /// By the engine's number. Boxed, because a state is over a kilobyte and moves to and from the slot.
+    places: Vec<Option<Box<ThreadState>>>,
+    /// [`identity::engines_gone`] at the last sweep.
+    swept_at: u64,
+}
+
+impl List {
+    #[inline(always)]
+    fn remove(&mut self, id: u64) -> Option<Box<ThreadState>> {
+        let place = self.places.get_mut(number(id))?;
+        place.take_if(|state| state.id == id)
+    }
+
+    /// Returns a state that has to be dropped: a second one of the same engine, or one of an engine that is gone.
+    fn insert(&mut self, state: Box<ThreadState>) -> Option<Box<ThreadState>> {
+        let at = number(state.id);
+        if at >= self.places.len() {
+            self.places.resize_with(at + 1, || None);
+        }
+        match &mut self.places[at] {
+            Some(there) if there.id >= state.id => Some(state),
+            place => place.replace(state),
+        }
+    }
+
+    /// Takes out the state with that id and puts `last` in, if that neither allocates nor drops anything. If not,
+    /// `last` stays.
+    #[inline(always)]
+    fn exchange(
+        &mut self,
+        last: &mut Option<Box<ThreadState>>,
+        id: u64,
+    ) -> Option<Box<ThreadState>> {
+        let at = number(last.as_ref()?.id);
+        if self.places.get(at)?.is_some() {
+            return None;
+        }
+        let state = self.remove(id)?;
+        mem::swap(&mut self.places[at], last);
+        Some(state)
+    }
+
+    /// Takes out the states of engines that are gone. Looks at the states only if an engine has gone since the last
+    /// sweep, so that a thread's first use of n engines does not take n^2 steps.
+    fn sweep(&mut self) -> Vec<ThreadState> {
+        let gone = identity::engines_gone();
+        if mem::replace(&mut self.swept_at, gone) == gone {
+            return Vec::new();
+        }
+        let places = self.places.iter_mut();
+        let dead =
+            places.filter_map(|place| place.take_if(|state| state.engine.strong_count() == 0));
+        let dead = dead.map(|state| *state).collect();
+        let used = self.places.iter().rposition(Option::is_some);
+        self.places.truncate(used.map_or(0, |last| last + 1));
+        self.places.shrink_to(2 * self.places.len());
+        dead
+    }
+}
+
+/// A thread's list. It gives back the state in the slot as well.
+#[derive(Debug)]
+struct Others(RefCell<List>);
 
 impl Drop for Others {
     fn drop(&mut self) {
@@ -140,7 +207,9 @@ impl Drop for Others {
 
 facade::thread_local! {
     static LAST: Slot = const { Cell::new(None) };
-    static OTHERS: Others = const { Others(RefCell::new(Vec::new())) };
+    static OTHERS: Others = const {
+        Others(RefCell::new(List { places: Vec::new(), swept_at: 0 }))
+    };
 }
 
 type Slot = Cell<Option<ManuallyDrop<Box<ThreadState>>>>;
@@ -159,6 +228,12 @@ fn with_last<R>(f: impl FnOnce(&Slot) -> R) -> R {
     }
 }
 
+/// Runs `f` on this thread's list. `None` if the thread is ending, and the list is gone.
+#[inline(always)]
+fn with_list<R>(f: impl FnOnce(&mut List) -> R) -> Option<R> {
+    OTHERS.try_with(|others| f(&mut others.0.borrow_mut())).ok()
+}
+
 /// Takes the state out of this thread's slot, if it `is_right`.
 ///
 /// Only for operations that call no code of the user's. If such code called the manager, the inner call would
@@ -171,6 +246,36 @@ pub(crate) fn take_if(is_right: impl FnOnce(&ThreadState) -> bool) -> Option<Box
     }
     put_back(state);
     None
+}
+
+/// Like [`take_if`] for the state with that id, but also takes it from the list, if that is simple.
+///
+/// For grants, with which a thread usually turns to another engine. The call in here makes the compiler spill
+/// registers in other fast paths, so these leave the list to [`take`].
+#[inline(always)]
+pub(crate) fn take_or_switch(id: u64) -> Option<Box<ThreadState>> {
+    let state = ManuallyDrop::into_inner(with_last(Cell::take)?);
+    if state.id == id {
+        return Some(state);
+    }
+    unlikely();
+    if id == NO_ENGINE {
+        put_back(state);
+        return None;
+    }
+    switch(state, id)
+}
+
+/// Exchanges `last`, which was in the slot, for the state with that id. If that is not simple, `last` goes back.
+#[cold]
+#[inline(never)]
+fn switch(last: Box<ThreadState>, id: u64) -> Option<Box<ThreadState>> {
+    let mut last = Some(last);
+    let state = with_list(|list| list.exchange(&mut last, id)).flatten();
+    if let Some(last) = last {
+        put_back(last);
+    }
+    state
 }
 
 /// Puts a state back into the empty slot.
@@ -208,13 +313,7 @@ fn put_aside(other: Box<ThreadState>) {
     let same = mine.as_ref().is_some_and(|mine| mine.id == other.id);
     let mut left = Some(other);
     if !same {
-        let _ = OTHERS.try_with(|others| {
-            let mut others = others.0.borrow_mut();
-            let id = left.as_ref().map(|left| left.id);
-            if others.iter().all(|state| Some(state.id) != id) {
-                others.extend(left.take());
-            }
-        });
+        with_list(|list| left = left.take().and_then(|state| list.insert(state)));
     }
     if let Some(mine) = mine {
         put_back(mine);
@@ -225,32 +324,27 @@ fn put_aside(other: Box<ThreadState>) {
 
 /// Gives back this thread's state of an engine that is closing down, and its memory.
 pub(crate) fn forget<E: StateOwner>(engine: &E) {
-    let last = with_last(Cell::take).map(ManuallyDrop::into_inner);
-    let others = OTHERS.try_with(|others| {
-        let mut others = others.0.borrow_mut();
-        others.extend(last);
-        let at = others.iter().position(|state| state.id == engine.id());
-        at.map(|at| others.swap_remove(at))
-    });
-    // Outside of the borrow: the drop may run any code.
-    drop(others);
+    let id = engine.id();
+    let mut last = with_last(Cell::take).map(ManuallyDrop::into_inner);
+    let from_slot = last.take_if(|state| state.id == id);
+    if let Some(last) = last {
+        put_back(last);
+    }
+    let from_list = with_list(|list| list.remove(id));
+    drop((from_slot, from_list));
 }
 
-/// Finds or makes the state for `engine`, when another engine's state was in the slot.
+/// Finds or makes the state for `engine`, when the slot was empty or had another engine's state.
 #[cold]
 #[inline(never)]
 fn find<E: StateOwner>(engine: &E, last: Option<Box<ThreadState>>) -> Box<ThreadState> {
-    let found = OTHERS.try_with(|others| {
-        let mut others = others.0.borrow_mut();
-        others.extend(last);
-        let at = others.iter().position(|state| state.id == engine.id());
-        if at.is_none() {
-            others.retain(|state| state.engine.strong_count() > 0);
-        }
-        at.map(|at| others.swap_remove(at))
-    });
-    let transient = found.is_err();
-    found.ok().flatten().unwrap_or_else(|| {
+    if let Some(last) = last {
+        drop(with_list(|list| list.insert(last)));
+    }
+    let found = with_list(|list| list.remove(engine.id()));
+    let transient = found.is_none();
+    found.flatten().unwrap_or_else(|| {
+        drop(with_list(List::sweep));
         Box::new(ThreadState {
             local: engine.open(),
             wakes: Vec::new(),

@@ -81,11 +81,11 @@ impl<L: Layout> Engine<L> {
         if plain.at_least > MAX_AT_LEAST {
             return None;
         }
-        let mut state = if NODE {
-            self.take_fast()?
+        let mut state = thread_state::take_or_switch(if NODE {
+            self.observers.fast_id()
         } else {
-            thread_state::take_if(|state| state.is_of(self.observers.ungated_id()))?
-        };
+            self.observers.ungated_id()
+        })?;
         if !state.last.is_of(self.time.now_at_most(), plain.ttl) {
             state = self.restamp(state, plain.ttl)?;
         }

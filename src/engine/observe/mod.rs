@@ -27,7 +27,7 @@ use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::types::Key;
 
 /// No engine has this id, so no thread's state matches it.
-const NO_FAST_PATHS: u64 = u64::MAX;
+const NO_FAST_PATHS: u64 = super::identity::NO_ENGINE;
 
 /// The event streams, what is kept of keys for introspection, and the switch of the fast paths.
 #[derive(Debug)]

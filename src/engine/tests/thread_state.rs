@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 
 use crate::clock::{Clock, ManualClock};
+use crate::engine::identity::{NO_ENGINE, number};
 use crate::engine::thread_state;
 use crate::{LockManager, Timestamp};
 
@@ -139,6 +140,122 @@ fn a_thread_keeps_no_buckets_of_a_manager_that_is_gone() {
     use_it(&manager(ManualClock::new()), 1);
     assert!(!kept());
     assert_eq!(parts(&stays), 1);
+}
+
+/// Whether a grant's fast path finds this thread's state for that id.
+fn is_found_fast(id: u64) -> bool {
+    thread_state::take_or_switch(id)
+        .map(thread_state::put_back)
+        .is_some()
+}
+
+#[test]
+fn a_fast_grant_finds_the_state_of_each_of_thousands_of_managers() {
+    const MANAGERS: usize = 2_000;
+    let all: Vec<LockManager> = (0..MANAGERS).map(|_| manager(ManualClock::new())).collect();
+    let work = || {
+        let leases = all.iter().map(|locks| locks.try_acquire(1, 1, TTL));
+        let mut leases: Vec<_> = leases.map(Result::ok).collect();
+        // The last state has not left the slot yet, so the list may have no place for it.
+        assert!(all[0].holder(1).is_some());
+        // A prime, so that each manager has one turn.
+        for at in (0..MANAGERS).map(|turn| turn * 769 % MANAGERS) {
+            assert!(!is_found_fast(NO_ENGINE));
+            assert!(is_found_fast(all[at].engine().id));
+            leases[at].take().unwrap().release().unwrap();
+            assert!(all[at].is_empty());
+            assert_eq!(parts(&all[at]), 1);
+        }
+    };
+    // After `join`, the thread's variables are gone as well.
+    thread::scope(|scope| scope.spawn(work).join().unwrap());
+    assert!(all.iter().all(|locks| parts(locks) == 0));
+}
+
+/// A manager that this thread has used and that is gone, and a new one with its number.
+struct Succession<F> {
+    old_id: u64,
+    old_is_kept: F,
+    new: LockManager,
+}
+
+/// `then` runs after the last use of the old manager.
+fn succession(then: impl Fn()) -> Succession<impl Fn() -> bool> {
+    // Other tests take and free numbers at the same time.
+    let attempt = |_| {
+        let old = manager(ManualClock::new());
+        old.try_acquire(1, 1, TTL).unwrap().detach();
+        use_it(&old, 2);
+        then();
+        let (old_id, old_is_kept) = (old.engine().id, old.engine().table.watch_newest());
+        // Closed by another thread, so that this one keeps its state.
+        thread::spawn(move || drop(old)).join().unwrap();
+        let new = manager(ManualClock::new());
+        (number(new.engine().id) == number(old_id)).then_some(Succession {
+            old_id,
+            old_is_kept,
+            new,
+        })
+    };
+    (0..1_000).find_map(attempt).expect("numbers are reused")
+}
+
+#[test]
+fn a_manager_with_a_reused_number_gets_a_state_of_its_own() {
+    let stays = manager(ManualClock::new());
+    for old_is_in_the_slot in [true, false] {
+        let next = succession(|| {
+            if !old_is_in_the_slot {
+                use_it(&stays, 1);
+            }
+        });
+        assert!((next.old_is_kept)());
+        assert!(!is_found_fast(next.new.engine().id));
+        for _ in 0..2 {
+            use_it(&next.new, 1);
+            use_it(&stays, 1);
+        }
+        assert!(next.new.is_empty());
+        assert_eq!(parts(&next.new), 1);
+        assert!(is_found_fast(next.new.engine().id));
+        assert!(!is_found_fast(next.old_id) && !(next.old_is_kept)());
+    }
+}
+
+#[test]
+fn a_manager_that_is_used_while_its_thread_ends_keeps_no_state() {
+    struct Last(Vec<LockManager>);
+
+    impl Drop for Last {
+        fn drop(&mut self) {
+            for locks in &self.0 {
+                locks.try_acquire(9, 1, TTL).unwrap().detach();
+            }
+        }
+    }
+
+    thread_local! {
+        static ENDING: Cell<Option<Last>> = const { Cell::new(None) };
+    }
+
+    // The order of first use decides whether the variable is dropped before the thread's states or after them.
+    for is_first in [true, false] {
+        let all: Vec<LockManager> = (0..3).map(|_| manager(ManualClock::new())).collect();
+        let used = all.clone();
+        let work = move || {
+            if is_first {
+                ENDING.set(None);
+            }
+            for locks in &used {
+                use_it(locks, 1);
+            }
+            ENDING.set(Some(Last(used)));
+        };
+        thread::spawn(work).join().unwrap();
+        for locks in &all {
+            assert_eq!((parts(locks), locks.len()), (0, 1));
+        }
+    }
 }
 
 /// Fast paths are off while the engine is observed, and on again afterwards.

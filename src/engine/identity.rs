@@ -1,0 +1,132 @@
+//! The ids of engines.
+//!
+//! An id has two halves. The low half is a *number*, by which a thread finds its state for the engine
+//! (`thread_state.rs`). No two live engines have the same number, and the lowest free one is reused first, so
+//! numbers stay small. The high half counts the engines that had this number before, which makes the id unique.
+
+use std::cmp::Reverse;
+use std::collections::BinaryHeap;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard};
+use std::thread;
+
+/// No engine has this id, so no thread's state matches it.
+pub(super) const NO_ENGINE: u64 = u64::MAX;
+
+/// The numbers of this process. Not modelled: no interleaving depends on them.
+static NUMBERS: Numbers = Numbers::new();
+
+/// An engine's claim to its id. Dropping it frees the number.
+#[derive(Debug)]
+pub(super) struct Identity(u64);
+
+impl Identity {
+    /// `None` if all 2^32 - 1 numbers are in use.
+    pub(super) fn new() -> Option<Self> {
+        NUMBERS.claim().map(Self)
+    }
+
+    pub(super) fn id(&self) -> u64 {
+        self.0
+    }
+}
+
+impl Drop for Identity {
+    fn drop(&mut self) {
+        NUMBERS.free(self.0);
+    }
+}
+
+/// The number in an id. Of two ids with the same number, the lower one is that of an engine that is gone.
+#[inline(always)]
+pub(super) fn number(id: u64) -> usize {
+    id as u32 as usize
+}
+
+/// How many engines of this process are gone.
+pub(super) fn engines_gone() -> u64 {
+    NUMBERS.freed.load(Ordering::Acquire)
+}
+
+/// Free numbers, lowest first, each with the high half of its next id.
+type Free = BinaryHeap<Reverse<(u32, u32)>>;
+
+#[derive(Debug)]
+struct Numbers {
+    free: Mutex<Free>,
+    /// The lowest number that was never used.
+    unused: AtomicU64,
+    freed: AtomicU64,
+}
+
+impl Numbers {
+    const fn new() -> Self {
+        Self {
+            free: Mutex::new(BinaryHeap::new()),
+            unused: AtomicU64::new(0),
+            freed: AtomicU64::new(0),
+        }
+    }
+
+    fn claim(&self) -> Option<u64> {
+        if let Some(Reverse((number, uses))) = self.lock().and_then(|mut free| free.pop()) {
+            return Some(u64::from(uses) << 32 | u64::from(number));
+        }
+        let id = self.unused.fetch_add(1, Ordering::Relaxed);
+        (id < number(NO_ENGINE) as u64).then_some(id)
+    }
+
+    fn free(&self, id: u64) {
+        // A thread that reads this count also sees that the engine has no strong reference left.
+        self.freed.fetch_add(1, Ordering::Release);
+        // A number whose ids are used up is retired.
+        if let Some(uses) = ((id >> 32) as u32).checked_add(1)
+            && let Some(mut free) = self.lock()
+        {
+            free.push(Reverse((id as u32, uses)));
+        }
+    }
+
+    /// Gives up after a while, because a forked child may have a copy of the lock without the thread that holds it.
+    /// The only harm is that a number is not reused.
+    fn lock(&self) -> Option<MutexGuard<'_, Free>> {
+        const ATTEMPTS: usize = 1_000;
+        (0..ATTEMPTS).find_map(|_| self.free.try_lock().map_err(|_| thread::yield_now()).ok())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_free_number_is_reused_with_a_higher_id() {
+        let numbers = Numbers::new();
+        let first = [(); 4].map(|()| numbers.claim().unwrap());
+        assert_eq!(first.map(number), [0, 1, 2, 3]);
+        for at in [2, 1, 3] {
+            numbers.free(first[at]);
+        }
+        let second = [(); 4].map(|()| numbers.claim().unwrap());
+        assert_eq!(second.map(number), [1, 2, 3, 4]);
+        assert!((0..3).all(|at| second[at] > first[at + 1]));
+    }
+
+    #[test]
+    fn no_id_is_given_twice_when_numbers_or_their_uses_run_out() {
+        let numbers = Numbers::new();
+        let last = u64::from(u32::MAX) - 1;
+        numbers.unused.store(last, Ordering::Relaxed);
+        assert_eq!(numbers.claim(), Some(last));
+        numbers.free(u64::from(u32::MAX) << 32 | last);
+        assert_eq!(numbers.claim(), None);
+    }
+
+    #[test]
+    fn a_lock_that_is_never_released_blocks_no_engine() {
+        let numbers = Numbers::new();
+        let _held = numbers.free.lock().unwrap();
+        numbers.free(numbers.claim().unwrap());
+        assert_eq!(numbers.claim(), Some(1));
+    }
+}
