@@ -72,7 +72,9 @@ fn assert_recovery(members: &[Cluster], relays: &[Relay]) {
         relay.deliver();
     }
     eventually(|| {
-        members.iter().for_each(|it| done(it.served()));
+        for member in members {
+            done(member.served());
+        }
         let shards = members.iter().flat_map(|it| it.node().shards());
         let mut slots: Vec<_> = shards.map(|it| it.span.as_slots().unwrap()).collect();
         slots.sort_by_key(|it| it.start);

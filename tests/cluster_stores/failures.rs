@@ -151,6 +151,21 @@ fn a_move_is_called_off_when_the_store_takes_no_export() {
     assert_held(&[&a], &tokens);
 }
 
+/// An older term could end before the deadlines that the holders know.
+#[test]
+fn a_shard_is_imported_only_after_a_keep_alive_that_follows_its_export() {
+    let store = Memory::new();
+    let [(a, _), (b, to)] = ["a", "b"].map(|it| join(&store, it, LONG));
+    let tokens = take(&[&a], 20);
+    to.only(Call::KeepAlive, Fate::Fails);
+    let moved = a.move_shard(0..SLOTS, "b");
+    eventually(|| (to.count(Call::KeepAlive) > 2).then_some(()));
+    assert_eq!(state(&b), None);
+    to.heal();
+    done(moved);
+    assert_held(&[&b], &tokens);
+}
+
 /// The target's session ends at once, long before the deadline that the holder knows.
 #[test]
 fn a_shard_whose_export_is_not_imported_waits_for_the_deadlines_of_its_leases() {

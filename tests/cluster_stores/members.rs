@@ -239,6 +239,7 @@ fn tasks_join_move_and_leave_without_blocking_their_thread() {
         let b = member(store.connect(), "b").join().await?;
         changed.await?;
         assert!(a.routes().version() > version);
+        a.changed(version).await?;
         a.move_shard(0..SLOTS, "b").await?;
         b.leave().await?;
         Ok::<_, ClusterError>(a.node().shards().len())

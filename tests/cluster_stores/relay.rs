@@ -71,7 +71,9 @@ impl Relay {
 
     pub(crate) fn deliver(&self) {
         let late = std::mem::take(&mut self.0.lock().unwrap().late);
-        late.into_iter().for_each(|call| call());
+        for call in late {
+            call();
+        }
     }
 
     pub(crate) fn counts(&self) -> BTreeMap<Call, usize> {

@@ -27,6 +27,8 @@ pub struct ClusterBuilder {
     shards: Shards,
     first_epoch: u64,
     join_timeout: Duration,
+    /// Only tests set it: they can't use up an epoch.
+    token_reserve: Option<u64>,
 }
 
 #[derive(Debug)]
@@ -47,6 +49,7 @@ impl ClusterBuilder {
             shards: Shards::Default,
             first_epoch: 1,
             join_timeout: Duration::from_secs(30),
+            token_reserve: None,
         }
     }
 
@@ -107,7 +110,8 @@ impl ClusterBuilder {
     /// - [`ClusterError::OtherFingerprint`] or [`ClusterError::OtherTerm`] if the member does not fit the cluster.
     /// - [`ClusterError::Damaged`] or [`ClusterError::Format`] if it can't read the store's entries.
     pub fn join(self) -> Pending<Cluster> {
-        self.start().unwrap_or_else(Pending::failed)
+        self.start()
+            .unwrap_or_else(|error| Pending::ready(Err(error)))
     }
 
     fn start(self) -> Result<Pending<Cluster>, ClusterError> {
@@ -131,7 +135,10 @@ impl ClusterBuilder {
             "the first epoch must be at least 1, and fit the node's `epoch_bits`",
         )?;
         let spans = self.shards.into_spans(node.routing())?;
+        // A new epoch has about half of its range left, or more.
+        let quarter_of_an_epoch = (1 << 63) / (node.max_epoch() + 1) / 4;
         let shared = Arc::new(Shared {
+            token_reserve: self.token_reserve.unwrap_or(quarter_of_an_epoch),
             node,
             address: self.address,
             term: self.term,
@@ -220,5 +227,35 @@ impl fmt::Debug for ClusterBuilder {
             .field("term", &self.term)
             .field("shards", &self.shards)
             .finish_non_exhaustive()
+    }
+}
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests {
+    use super::*;
+    use crate::node::Node;
+    use crate::node::cluster::Memory;
+
+    #[test]
+    fn a_shard_that_is_low_on_tokens_gets_a_new_epoch_and_keeps_its_leases() {
+        let minute = Duration::from_secs(60);
+        let node = Node::builder("test", Routing::Ranges);
+        let mut builder = Cluster::builder(node, Memory::new(), "a").term(minute);
+        builder.token_reserve = Some(u64::MAX);
+        let member = builder.join().wait().unwrap();
+        member.served().wait_timeout(minute).unwrap();
+        let node = member.node();
+        let lease = node.try_acquire("key", 1, minute).unwrap();
+        let epoch = node.shards()[0].epoch;
+        while node.shards()[0].epoch == epoch {
+            member
+                .changed(member.routes().version())
+                .wait_timeout(minute)
+                .unwrap();
+        }
+        let token = lease.token();
+        lease.release().unwrap();
+        assert!(node.try_acquire("key", 1, minute).unwrap().token() > token);
+        assert!(member.routes().shards().all(|it| it.epoch > epoch));
     }
 }

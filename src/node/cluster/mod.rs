@@ -165,9 +165,23 @@ impl Cluster {
         self.shared().routes.load().find(self.node().span_of(key)?)
     }
 
-    /// Waits until the [version](Routes::version) of this member's routes is above `version`.
+    /// Waits until the [version](Routes::version) of this member's routes is above `version`. It adds no call of the store.
     pub fn changed(&self, version: u64) -> Pending<()> {
-        self.request(Goal::Changed(version))
+        let mut state = self.shared().state.lock();
+        if let Some(reason) = &state.stopped {
+            return Pending::ready(Err(reason.clone()));
+        }
+        // Under the lock: the worker stores new routes first, and then looks for watchers.
+        if self.shared().routes.load().version() > version {
+            return Pending::ready(Ok(()));
+        }
+        // Callers that time out again and again must not fill the list.
+        if state.watchers.len() == state.watchers.capacity() {
+            state.watchers.retain(|(_, reply)| !reply.is_abandoned());
+        }
+        let (reply, pending) = channel();
+        state.watchers.push((version, reply));
+        pending
     }
 
     /// Waits until every shard is served, and no shard is moving. It reads the store at least once.
@@ -242,7 +256,7 @@ impl Cluster {
     fn reshape(&self, goal: Option<Goal>) -> Pending<()> {
         match goal {
             Some(goal) => self.request(goal),
-            None => Pending::failed(ClusterError::NotAdjacent),
+            None => Pending::ready(Err(ClusterError::NotAdjacent)),
         }
     }
 
@@ -253,7 +267,7 @@ impl Cluster {
     fn submit(&self, queue: impl FnOnce(&mut State, Reply<()>)) -> Pending<()> {
         self.shared().update(|state| {
             if let Some(reason) = &state.stopped {
-                return Pending::failed(reason.clone());
+                return Pending::ready(Err(reason.clone()));
             }
             let (reply, pending) = channel();
             queue(state, reply);

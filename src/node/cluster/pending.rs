@@ -37,8 +37,8 @@ pub(super) fn channel<T>() -> (Reply<T>, Pending<T>) {
 }
 
 impl<T> Pending<T> {
-    pub(super) fn failed(error: ClusterError) -> Self {
-        Self(Arc::new(Mutex::new(Slot::Answered(Err(error)))))
+    pub(super) fn ready(answer: Result<T, ClusterError>) -> Self {
+        Self(Arc::new(Mutex::new(Slot::Answered(answer))))
     }
 
     /// Blocks the thread until the answer is there.
@@ -108,5 +108,13 @@ impl<T> Reply<T> {
 impl<T> Drop for Reply<T> {
     fn drop(&mut self) {
         self.send(Err(ClusterError::Stopped));
+    }
+}
+
+/// Drops the waker here, so that the member's thread never runs it under a lock of its own.
+impl<T> Drop for Pending<T> {
+    fn drop(&mut self) {
+        let slot = mem::replace(&mut *self.0.lock(), Slot::Taken);
+        drop(slot);
     }
 }

@@ -17,13 +17,8 @@ pub(super) struct Request {
 
 pub(super) enum Goal {
     Served,
-    /// The log has an entry above that index.
-    Changed(u64),
     Rebalanced,
-    Moved {
-        span: Span,
-        address: String,
-    },
+    Moved { span: Span, address: String },
     Split(Halves),
     Merged(Halves),
 }
@@ -66,13 +61,13 @@ impl Request {
 
     /// Whether it has a step to write.
     pub(super) fn is_change(&self) -> bool {
-        !matches!(self.goal, Goal::Served | Goal::Changed(_))
+        !matches!(self.goal, Goal::Served)
     }
 
     /// Answers the caller if the request has ended. Returns whether it goes on.
-    pub(super) fn goes_on(&mut self, map: &Map, last: u64, max_epoch: u64) -> bool {
-        let answer = match self.is_reached(map, last, max_epoch) {
-            Ok(false) => return self.is_change() || !self.reply.is_abandoned(),
+    pub(super) fn goes_on(&mut self, map: &Map, max_epoch: u64) -> bool {
+        let answer = match self.is_reached(map, max_epoch) {
+            Ok(false) => return true,
             Ok(true) => Ok(()),
             Err(error) => Err(error),
         };
@@ -80,7 +75,7 @@ impl Request {
         false
     }
 
-    fn is_reached(&mut self, map: &Map, last: u64, max_epoch: u64) -> Result<bool, ClusterError> {
+    fn is_reached(&mut self, map: &Map, max_epoch: u64) -> Result<bool, ClusterError> {
         let is_asked = self.progress == Progress::Asked;
         let needs = |span: &Span, epochs: u64| match map.shard(span) {
             None => Err(ClusterError::NoSuchShard { span: span.clone() }),
@@ -92,10 +87,9 @@ impl Request {
         // A shard that is gone was served first, since only such a shard can be split or merged.
         let has_settled = |span: &Span| {
             map.shard(span)
-                .is_none_or(|it| !matches!(it.phase, Phase::Changing | Phase::Arriving(_)))
+                .is_none_or(|it| matches!(it.phase, Phase::Served | Phase::Departing(_)))
         };
         match &self.goal {
-            Goal::Changed(version) => Ok(last > *version),
             Goal::Rebalanced if !is_asked => Ok(false),
             Goal::Served | Goal::Rebalanced if map.is_uneven || !map.is_quiet(max_epoch) => {
                 Ok(false)
@@ -107,18 +101,14 @@ impl Request {
             },
             Goal::Moved { span, address } => {
                 let (record, target) = (map.shard(span), map.member_at(address));
-                if self.progress == Progress::Arrived
-                    || record.is_some_and(|it| Some(it.owner) == target)
-                {
+                if record.is_some_and(|it| Some(it.owner) == target) {
                     self.progress = Progress::Arrived;
-                    let is_late = |it: &Record| {
-                        Some(it.owner) == target
-                            && matches!(it.phase, Phase::Opening | Phase::Arriving(_))
-                    };
-                    return match target {
-                        Some(_) => Ok(!record.is_some_and(is_late)),
-                        None => Err(ClusterError::CalledOff),
-                    };
+                }
+                if self.progress == Progress::Arrived {
+                    if record.is_some_and(|it| map.is_orphan(it)) {
+                        return Err(ClusterError::CalledOff);
+                    }
+                    return Ok(has_settled(span));
                 }
                 match (record.map(|it| it.phase), target) {
                     (Some(Phase::Departing(to)), Some(target)) if to == target => {
@@ -182,7 +172,7 @@ impl Request {
             phase: Phase::Changing,
         };
         match &self.goal {
-            Goal::Served | Goal::Changed(_) => return None,
+            Goal::Served => return None,
             Goal::Rebalanced => map.is_uneven = true,
             Goal::Moved { span, address } => {
                 let (position, record) = ready(map, span)?;

@@ -19,6 +19,8 @@ pub(super) struct Shared {
     pub(super) address: String,
     pub(super) term: Duration,
     pub(super) margin: Duration,
+    /// A shard with fewer tokens left gets a new epoch.
+    pub(super) token_reserve: u64,
     pub(super) routes: ArcSwap<Routes>,
     pub(super) state: Mutex<State>,
     /// Both threads wait here for a change of `state`.
@@ -31,6 +33,8 @@ pub(super) struct State {
     /// Calls that the worker has yet to take.
     pub(super) requests: Vec<Request>,
     pub(super) leavers: Vec<Reply<()>>,
+    /// Callers that wait for routes above a version.
+    pub(super) watchers: Vec<(u64, Reply<()>)>,
     /// The worker has a reason to begin a round now.
     pub(super) is_woken: bool,
     /// Why the threads have to end. It is never taken back.

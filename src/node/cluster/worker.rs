@@ -36,9 +36,6 @@ const BUSY_POLL: Duration = Duration::from_millis(20);
 /// How long a member holds back its change for the next piece of another member's long change.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// A shard gets a new epoch when less than this part of an epoch's tokens is left.
-const TOKEN_RESERVE: u64 = 4;
-
 /// The call of `join`, until it is answered.
 pub(super) struct Joining {
     pub(super) cluster: Cluster,
@@ -175,6 +172,8 @@ impl Worker {
         }
         self.requests.append(&mut state.requests);
         self.leavers.append(&mut state.leavers);
+        self.requests
+            .retain(|it| it.is_change() || !it.reply.is_abandoned());
         if let Some(joining) = &self.joining
             && (joining.reply.is_abandoned()
                 || joining.deadline.is_some_and(|it| Instant::now() >= it))
@@ -249,8 +248,16 @@ impl Worker {
             .routes
             .store(Arc::new(Routes::new(Arc::clone(map), self.log.last)));
         // Under the lock, so that the other thread is not between its look at the version and its wait.
-        let _state = shared.state.lock();
+        let mut state = shared.state.lock();
         shared.changed.notify_all();
+        let watchers = state
+            .watchers
+            .extract_if(.., |(version, _)| *version < self.log.last);
+        let watchers: Vec<_> = watchers.collect();
+        drop(state);
+        for (_, reply) in watchers {
+            reply.send(Ok(()));
+        }
         Ok(())
     }
 
@@ -282,8 +289,7 @@ impl Worker {
             if let Some(Joining { cluster, reply, .. }) = self.joining.take() {
                 reply.send(Ok(cluster));
             }
-            self.requests
-                .retain_mut(|it| it.goes_on(&map, self.log.last, max_epoch));
+            self.requests.retain_mut(|it| it.goes_on(&map, max_epoch));
         }
         if rests {
             self.rests_at = Some(self.log.last);
@@ -351,7 +357,7 @@ impl Worker {
         }
         self.next_token_check = Instant::now() + self.idle_poll();
         let max_epoch = self.shared.node.max_epoch();
-        let reserve = (1 << 63) / (max_epoch + 1) / TOKEN_RESERVE;
+        let reserve = self.shared.token_reserve;
         let shards = self.shared.node.shards().into_iter();
         let low = shards.filter(|it| it.tokens_left < reserve && it.epoch < max_epoch);
         low.map(|it| (it.span, it.epoch)).collect()
@@ -419,6 +425,8 @@ impl Drop for Worker {
             state.term = None;
             self.requests.append(&mut state.requests);
             self.leavers.append(&mut state.leavers);
+            self.leavers
+                .extend(state.watchers.drain(..).map(|(_, reply)| reply));
         });
         for reply in self
             .requests

@@ -66,7 +66,7 @@ pub(crate) fn leases_keep_their_tokens_over_moves_splits_and_merges(fixture: &im
     assert_eq!([spans(&b), spans(&a)], [[left.clone()], [right.clone()]]);
     assert_held(&[&a, &b], &tokens);
 
-    let moved = (0_u64..)
+    let moved = (0_u64..200)
         .find(|it| a.node().slot_of(it) < Some(SLOTS / 2))
         .unwrap();
     let refusal = a.node().try_acquire(moved, 1, LONG).unwrap_err();

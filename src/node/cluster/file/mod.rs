@@ -6,11 +6,15 @@ mod sessions;
 use std::fs;
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::thread;
+use std::time::{Duration, Instant};
 
 use self::sessions::Sessions;
 use super::{Changes, SessionId, Store, StoreError};
 use crate::reservation::file::disk::{about, beside};
+
+/// How often a waiting member reads the head of the log.
+const WAIT_POLL: Duration = Duration::from_millis(25);
 
 /// A [`Store`] in a directory, for members in several processes of one machine.
 ///
@@ -124,6 +128,19 @@ impl Store for File {
             }
         }
         Ok(())
+    }
+
+    fn wait(&self, after: u64, timeout: Duration) -> bool {
+        let started = Instant::now();
+        loop {
+            if log::read(&self.log, u64::MAX).is_ok_and(|it| it.last > after) {
+                return true;
+            }
+            match timeout.checked_sub(started.elapsed()) {
+                Some(left) => thread::sleep(left.min(WAIT_POLL)),
+                None => return false,
+            }
+        }
     }
 }
 
