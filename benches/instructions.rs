@@ -23,6 +23,7 @@ use std::task::{Context, Poll, Waker};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use tenure::node::{Node, Routing};
 use tenure::{Acquire, FencingToken, HashSeed, Lease, LockManager, ManualClock, Mode, OwnerId};
 
 const TTL: Duration = Duration::from_secs(60);
@@ -40,6 +41,9 @@ const MANY: u64 = 1_000;
 /// Leases of a large table. It is as full as one with a million, and quicker to fill.
 const LARGE: u64 = 1_000_000 / 4;
 
+/// Shards of a node.
+const SHARDS: u32 = 4_096;
+
 /// The same in each run, so that the same keys share a bucket.
 const SEED: HashSeed = HashSeed::new(1);
 
@@ -47,7 +51,7 @@ type Done = Result<(), Box<dyn Error>>;
 type Operation = fn(u64) -> Done;
 
 /// The operations, by their names in `benches/instructions.txt`.
-const OPERATIONS: [(&str, Operation); 26] = [
+const OPERATIONS: [(&str, Operation); 28] = [
     ("pair", pair),
     ("pair_1k_keys", pair_1k_keys),
     ("pair_beside", pair_beside),
@@ -58,6 +62,8 @@ const OPERATIONS: [(&str, Operation); 26] = [
     ("pair_in_session", pair_in_session),
     ("pair_upgraded", pair_upgraded),
     ("pair_subscribed", pair_subscribed),
+    ("node_pair", node_pair),
+    ("node_pair_hashed", node_pair_hashed),
     ("batch_16", batch_16),
     ("refused", refused),
     ("refused_by_sharer", refused_by_sharer),
@@ -117,11 +123,15 @@ fn driverless() -> Result<LockManager, Box<dyn Error>> {
     )
 }
 
-fn warmed(locks: LockManager) -> Result<LockManager, Box<dyn Error>> {
-    // The clock's thread sleeps until there are enough readings. Until then no two readings are the same.
+/// The clock's thread sleeps until there are enough readings. Until then no two readings are the same.
+fn wake_clock(locks: &LockManager) {
     while locks.now() != locks.now() {
         thread::yield_now();
     }
+}
+
+fn warmed(locks: LockManager) -> Result<LockManager, Box<dyn Error>> {
+    wake_clock(&locks);
     // The thread's registration, the first cells, the wheel.
     for key in 1..=MANY {
         locks.try_acquire(key, ME, TTL)?.release()?;
@@ -240,6 +250,42 @@ fn pair_subscribed(times: u64) -> Done {
             while let Some(event) = events.try_next() {
                 black_box(event?);
             }
+        }
+        Ok(())
+    })
+}
+
+/// A node that serves each of its [`SHARDS`] slots as a shard.
+fn node(routing: Routing) -> Result<Node, Box<dyn Error>> {
+    let locks = LockManager::builder().hash_seed(SEED);
+    let node = Node::builder("bench", routing).locks(locks).build()?;
+    for slot in 0..SHARDS {
+        node.open(slot, 1)?;
+    }
+    wake_clock(&node);
+    Ok(node)
+}
+
+/// On one shard after the other, which the caller names.
+fn node_pair(times: u64) -> Done {
+    let node = &node(Routing::Caller { slots: SHARDS })?;
+    let (ttl, mask) = black_box((TTL, SHARDS - 1));
+    measured(move || {
+        for key in 0..times {
+            let shard = node.shard(key as u32 & mask);
+            shard.try_acquire(key, ME, ttl)?.release()?;
+        }
+        Ok(())
+    })
+}
+
+/// On the shard of each key's hash.
+fn node_pair_hashed(times: u64) -> Done {
+    let node = &node(Routing::Hashed { slots: SHARDS })?;
+    let ttl = black_box(TTL);
+    measured(move || {
+        for key in 0..times {
+            node.try_acquire(key, ME, ttl)?.release()?;
         }
         Ok(())
     })

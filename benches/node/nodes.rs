@@ -1,0 +1,130 @@
+//! The nodes that are measured, and their keys.
+
+use std::hash::Hash;
+use std::time::Duration;
+
+use tenure::node::{NodeBuilder, Routing, Span};
+use tenure::{Node, OwnerId};
+
+/// Longer than any run.
+pub(crate) const TTL: Duration = Duration::from_secs(3_600);
+pub(crate) const OWNER: OwnerId = OwnerId(1);
+
+pub(crate) fn builder(routing: Routing) -> NodeBuilder {
+    Node::builder("bench", routing)
+}
+
+/// A node that serves each of its slots as a shard.
+pub(crate) fn of_slots(builder: NodeBuilder, slots: u32) -> Node {
+    let node = builder.build().expect("valid settings");
+    for slot in 0..slots {
+        node.open(slot, 1).expect("a new shard");
+    }
+    node
+}
+
+pub(crate) fn by_caller(slots: u32) -> Node {
+    of_slots(builder(Routing::Caller { slots }), slots)
+}
+
+pub(crate) fn hashed(slots: u32) -> Node {
+    of_slots(builder(Routing::Hashed { slots }), slots)
+}
+
+/// A node that serves all keys, in so many equal ranges.
+pub(crate) fn of_ranges<K: Name>(shards: u32) -> Node {
+    let node = builder(Routing::Ranges).build().expect("valid settings");
+    let mut start = vec![];
+    for end in boundaries::<K>(shards).map(K::bytes).chain([vec![]]) {
+        node.open(Span::keys(&start, &end), 1).expect("a new shard");
+        start = end;
+    }
+    node
+}
+
+/// The first key of each of so many equal ranges, except the lowest.
+pub(crate) fn boundaries<K: Name>(shards: u32) -> impl Iterator<Item = K> {
+    let width = u64::MAX / u64::from(shards);
+    (1..u64::from(shards)).map(move |shard| K::of(shard * width))
+}
+
+/// A type of key. Keys are in the order of their numbers.
+pub(crate) trait Name: Copy + Ord + Hash + Send + Sync {
+    fn of(number: u64) -> Self;
+    /// As a span has it.
+    fn bytes(self) -> Vec<u8>;
+    /// Acquires and releases.
+    fn pair(&self, node: &Node) -> bool;
+}
+
+impl Name for u64 {
+    #[inline(always)]
+    fn of(number: u64) -> Self {
+        number
+    }
+
+    fn bytes(self) -> Vec<u8> {
+        self.to_be_bytes().into()
+    }
+
+    #[inline(always)]
+    fn pair(&self, node: &Node) -> bool {
+        let lease = node.try_acquire(*self, OWNER, TTL);
+        lease.is_ok_and(|lease| lease.release().is_ok())
+    }
+}
+
+/// A table's prefix, a row's number and a column's name.
+pub(crate) type Long = [u8; 40];
+
+impl Name for Long {
+    #[inline(always)]
+    fn of(number: u64) -> Self {
+        let mut key = *b"account/......../balance-in-euro-cents/1";
+        key[8..16].copy_from_slice(&number.to_be_bytes());
+        key
+    }
+
+    fn bytes(self) -> Vec<u8> {
+        self.into()
+    }
+
+    #[inline(always)]
+    fn pair(&self, node: &Node) -> bool {
+        let lease = node.try_acquire(self.as_slice(), OWNER, TTL);
+        lease.is_ok_and(|lease| lease.release().is_ok())
+    }
+}
+
+/// Acquires and releases a key of a shard that the caller names.
+#[inline(always)]
+pub(crate) fn pair_in(node: &Node, shard: u32, key: u64) -> bool {
+    let lease = node.shard(shard).try_acquire(key, OWNER, TTL);
+    lease.is_ok_and(|lease| lease.release().is_ok())
+}
+
+/// Random numbers of keys, by Knuth's linear congruential generator. No two threads get the same.
+pub(crate) struct Numbers {
+    state: u64,
+    thread: u64,
+}
+
+impl Numbers {
+    pub(crate) fn new(thread: u64, round: u64) -> Self {
+        let state = (round << 8 | thread).wrapping_mul(0x9E37_79B9_7F4A_7C15);
+        Self { state, thread }
+    }
+
+    #[inline(always)]
+    pub(crate) fn draw(&mut self) -> u64 {
+        let product = self.state.wrapping_mul(6_364_136_223_846_793_005);
+        self.state = product.wrapping_add(1_442_695_040_888_963_407);
+        self.state & !0xFF | self.thread
+    }
+}
+
+/// One of so many shards, by the high bits of a random number.
+#[inline(always)]
+pub(crate) fn shard_of(number: u64, shards: u32) -> u32 {
+    (((number >> 32) * u64::from(shards)) >> 32) as u32
+}

@@ -1,0 +1,180 @@
+//! An acquisition and its release, each pair with a new key on a random shard, beside the peer.
+
+use std::time::Duration;
+
+use tenure::LockManager;
+use tenure::node::Routing;
+use tenure_benches::measure::statistics::{calmest, quantile};
+use tenure_benches::measure::{Budget, Kind, Lane, Track, interleave};
+
+use crate::nodes::{self, Long, Name, Numbers, OWNER, TTL, shard_of};
+use crate::peer::Peer;
+use crate::plan::{Plan, Target, print_head, print_row};
+
+/// A number of shards, and the target for the ratio to the peer there.
+type Size = (u32, Target);
+
+const FASTER: Target = Target::AtLeast(1.3);
+
+const WITH_TARGETS: [Size; 5] = [
+    (1, Target::None),
+    (16, FASTER),
+    (256, FASTER),
+    (4_096, FASTER),
+    (10_000, Target::None),
+];
+
+const WITHOUT_TARGETS: [Size; 2] = [(16, Target::None), (4_096, Target::None)];
+
+/// The target for the cost at the most shards, as a multiple of that at one.
+const LEVEL: Target = Target::AtMost(1.3);
+
+const UNLIMITED: usize = usize::MAX;
+
+pub(crate) fn run(plan: &Plan) {
+    compare(plan, "Caller", &WITH_TARGETS, |shards| {
+        let node = nodes::by_caller(shards);
+        let pair = move |key| nodes::pair_in(&node, shard_of(key, shards), key);
+        [
+            lane(shards, Kind::Tenure, pair),
+            peer_by_caller(shards, UNLIMITED),
+        ]
+    });
+    compare(plan, "Hashed", &WITH_TARGETS, |shards| {
+        let (node, peer) = (nodes::hashed(shards), Peer::new(shards, UNLIMITED));
+        [
+            lane(shards, Kind::Tenure, move |key| key.pair(&node)),
+            lane(shards, Kind::Coarse, move |key| peer.pair_by_hash(key)),
+        ]
+    });
+    compare(plan, "separate managers", &[(16, FASTER)], |shards| {
+        let managers: Vec<_> = (0..shards).map(|_| LockManager::new()).collect();
+        let pair = move |key| {
+            let locks = &managers[shard_of(key, shards) as usize];
+            let lease = locks.try_acquire(key, OWNER, TTL);
+            lease.is_ok_and(|lease| lease.release().is_ok())
+        };
+        [
+            lane(shards, Kind::Tenure, pair),
+            peer_by_caller(shards, UNLIMITED),
+        ]
+    });
+    compare(
+        plan,
+        "Ranges, integer keys",
+        &WITHOUT_TARGETS,
+        ranges::<u64>,
+    );
+    compare(
+        plan,
+        "Ranges, 40-byte keys",
+        &WITHOUT_TARGETS,
+        ranges::<Long>,
+    );
+    compare(
+        plan,
+        "Caller, max_leases_per_shard",
+        &WITHOUT_TARGETS,
+        |shards| {
+            const LIMIT: usize = 1_000;
+            let builder = nodes::builder(Routing::Caller { slots: shards });
+            let node = nodes::of_slots(builder.max_leases_per_shard(LIMIT), shards);
+            let pair = move |key| nodes::pair_in(&node, shard_of(key, shards), key);
+            [
+                lane(shards, Kind::Tenure, pair),
+                peer_by_caller(shards, LIMIT),
+            ]
+        },
+    );
+}
+
+fn peer_by_caller(shards: u32, limit: usize) -> Lane<'static> {
+    let peer = Peer::new(shards, limit);
+    lane(shards, Kind::Coarse, move |key| {
+        peer.pair_in(shard_of(key, shards), key)
+    })
+}
+
+fn ranges<K: Name + 'static>(shards: u32) -> [Lane<'static>; 2] {
+    let (node, peer) = (nodes::of_ranges::<K>(shards), Peer::new(shards, UNLIMITED));
+    [
+        lane(shards, Kind::Tenure, move |key| K::of(key).pair(&node)),
+        lane(shards, Kind::Coarse, move |key| {
+            peer.pair_by_range(K::of(key))
+        }),
+    ]
+}
+
+/// A contender that makes a `pair` of each random number.
+fn lane(shards: u32, kind: Kind, pair: impl Fn(u64) -> bool + Sync + 'static) -> Lane<'static> {
+    Lane {
+        name: if kind == Kind::Tenure {
+            "tenure"
+        } else {
+            "peer"
+        },
+        kind,
+        run: Box::new(move |seat| {
+            let (pair, mut numbers) = (&pair, Numbers::new(seat.thread, seat.round));
+            // The usual warm-up is too short to bring thousands of the peer's shards back into the cache.
+            let mut warm_up = 4 * shards;
+            let mut next = move || pair(numbers.draw());
+            while warm_up > 0 && next() {
+                warm_up -= 1;
+            }
+            seat.measure(next)
+        }),
+    }
+}
+
+/// Prints a table for one thread and one for two. `contenders` makes `tenure` and the peer with so many shards.
+/// All sizes take turns, so they can be compared with each other as well.
+fn compare(
+    plan: &Plan,
+    name: &str,
+    sizes: &[Size],
+    contenders: impl Fn(u32) -> [Lane<'static>; 2],
+) {
+    let (rounds, budget) = if plan.test {
+        (1, Budget::Operations(100))
+    } else {
+        (61, Budget::Time(Duration::from_millis(4)))
+    };
+    let mut lanes = vec![];
+    for (threads, label) in [(1, "1 thread"), (2, "2 threads")] {
+        let table = format!("pair, {name}, {label}");
+        if !plan.wants(&table) {
+            continue;
+        }
+        if lanes.is_empty() {
+            lanes.extend(sizes.iter().flat_map(|(shards, _)| contenders(*shards)));
+        }
+        let tracks = interleave(&lanes, threads, rounds, budget);
+        for track in &tracks {
+            let all_granted = track.success_rates.iter().all(|rate| *rate >= 1.0);
+            assert!(all_granted, "{table}: a pair of {} has failed", track.name);
+        }
+        print(&table, sizes, &tracks);
+    }
+}
+
+/// Prints medians over the calmest third of the rounds.
+fn print(table: &str, sizes: &[Size], tracks: &[Track]) {
+    let calm = calmest(tracks);
+    let median = |value: &dyn Fn(usize) -> f64| {
+        let values: Vec<f64> = calm.iter().map(|round| value(*round)).collect();
+        quantile(&values, 0.5)
+    };
+    let nanos = |track: &Track| median(&|round| track.nanos[round]);
+    let ratio = |of: &Track, to: &Track| median(&|round| of.nanos[round] / to.nanos[round]);
+    print_head(table, ["tenure, ns", "peer, ns", "ratio"]);
+    let (pairs, _) = tracks.as_chunks();
+    for ((shards, target), [tenure, peer]) in sizes.iter().zip(pairs) {
+        let figures = [nanos(tenure), nanos(peer), ratio(peer, tenure)];
+        print_row(&format!("a random shard of {shards}"), &figures, *target);
+    }
+    if let ([(1, _), .., (most, _)], [[at_one, _], .., [at_most, _]]) = (sizes, pairs) {
+        let name = format!("tenure's cost at {most} over its cost at 1");
+        print_row(&name, &[ratio(at_most, at_one)], LEVEL);
+    }
+}
