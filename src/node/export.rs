@@ -10,7 +10,7 @@
 //! | fingerprint of the cluster | `u128` |
 //! | span | 0 and two `u32`, or 1 and two strings |
 //! | the shard's epoch, and the next | two `u64` |
-//! | entries of leases, by key and token | list of: key `u128`, owner `u64`, token `u64`, mode `u8`, permits `u32`, times entered `u32`, remaining `u64`, option of terms |
+//! | entries of leases, by key and token | list of: key `u128`, owner `u64`, token `u64`, mode `u8` (plus 128 if the lease was transferred), permits `u32`, times entered `u32`, remaining `u64`, option of terms |
 //! | (terms) | lock-delay `u64`, minimum hold `u64`, option of maximum hold `u64`, option of a renewal's TTL and next time, two `u64` |
 //! | keys that are kept free | list of: key `u128`, remaining `u64` |
 //! | names, by key | list of: key `u128`, string |
@@ -29,6 +29,7 @@ use crate::types::{Key, Mode};
 
 const MAGIC: &[u8; 8] = b"tenureSX";
 const FORMAT: u32 = 1;
+const TRANSFERRED: u8 = 128;
 /// A mode is stored as its index here.
 const MODES: [Mode; 6] = [
     Mode::Exclusive,
@@ -92,6 +93,7 @@ impl Export {
             epochs,
             content,
             names,
+            transferred,
         } = &self.shard;
         let mut out = Writer(MAGIC.to_vec());
         out.put(FORMAT.to_le_bytes());
@@ -107,7 +109,9 @@ impl Export {
         }
         out.number(epochs.0);
         out.number(epochs.1);
-        out.list(&content.leases, Writer::entry);
+        out.list(&content.leases, |out, entry| {
+            out.entry(entry, transferred.binary_search(&entry.place()).is_ok());
+        });
         out.list(&content.kept, |out, kept| {
             out.key(kept.key);
             out.number(kept.remaining);
@@ -201,12 +205,12 @@ impl Writer {
         }
     }
 
-    fn entry(&mut self, entry: &Saved) {
+    fn entry(&mut self, entry: &Saved, was_transferred: bool) {
         self.key(entry.key);
         self.number(entry.owner);
         self.number(entry.token);
         let index = MODES.iter().take_while(|it| it.kind() != entry.mode.kind());
-        self.put([index.count() as u8]);
+        self.put([index.count() as u8 + u8::from(was_transferred) * TRANSFERRED]);
         self.put(match entry.mode {
             Mode::Permit { of } => of.to_le_bytes(),
             _ => [0; 4],
@@ -274,7 +278,17 @@ impl<'b> Reader<'b> {
             _ => return None,
         };
         let epochs = (self.number()?, self.number()?);
-        let leases = self.list(Self::entry)?;
+        let entries = self.list(Self::entry)?;
+        let mut transferred = vec![];
+        for lease in entries.chunk_by(|one, next| one.0.is_of(&next.0)) {
+            let (first, was_transferred) = lease[0];
+            lease
+                .iter()
+                .all(|it| it.1 == was_transferred)
+                .then_some(())?;
+            transferred.extend(was_transferred.then(|| first.place()));
+        }
+        let leases = entries.into_iter().map(|it| it.0).collect();
         let kept = self.list(|it| {
             let (key, remaining) = (it.key()?, it.number()?);
             Some(Kept { key, remaining })
@@ -286,19 +300,21 @@ impl<'b> Reader<'b> {
             epochs,
             content,
             names,
+            transferred,
         };
         Some(Export { fingerprint, shard })
     }
 
-    fn entry(&mut self) -> Option<Saved> {
+    /// With whether its lease was transferred.
+    fn entry(&mut self) -> Option<(Saved, bool)> {
         let (key, owner, token) = (self.key()?, self.number()?, self.number()?);
         let [index] = self.take()?;
-        let mode = match (MODES.get(usize::from(index))?, self.small()?) {
+        let mode = match (MODES.get(usize::from(index % TRANSFERRED))?, self.small()?) {
             (Mode::Permit { .. }, of) => Mode::Permit { of },
             (&mode, 0) => mode,
             _ => return None,
         };
-        Some(Saved {
+        let entry = Saved {
             key,
             owner,
             token,
@@ -306,7 +322,8 @@ impl<'b> Reader<'b> {
             entries: self.small()?,
             remaining: self.number()?,
             terms: self.option(Self::terms)?,
-        })
+        };
+        Some((entry, index >= TRANSFERRED))
     }
 
     fn terms(&mut self) -> Option<Terms> {

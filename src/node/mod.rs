@@ -277,8 +277,11 @@ impl Node {
     /// before you asked for the renewal, and take off a margin for clocks of different speed. A successor that waits
     /// for the end of your lease then meets no live lock, even if this process is paused.
     ///
-    /// Sessions, transactions and imported leases that the term has cut are extended. An earlier time than the present
-    /// one changes nothing, and neither does any call on a node without a term.
+    /// Sessions, transactions and imported leases that the term has cut are extended. Renew other leases by their
+    /// [deadlines](Lease::deadline), or use [`auto_renew`](crate::Acquire::auto_renew). Once the term is over, calls fail
+    /// with `AuthorityLost`, and so does each waiter whose turn comes.
+    ///
+    /// An earlier time than the present one changes nothing, and neither does any call on a node without a term.
     pub fn extend_term(&self, until: Timestamp) {
         if self.has_term() {
             self.locks

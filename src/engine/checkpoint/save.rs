@@ -38,6 +38,8 @@ pub(in crate::engine) struct Saver<'e, L: Layout> {
     with_renewals: bool,
     leases: Vec<Saved>,
     kept: Vec<Kept>,
+    /// The keys and tokens of the leases that were transferred. Only an export has them.
+    pub(in crate::engine) transferred: Vec<(Key, u64)>,
 }
 
 impl<'e, L: Layout> Saver<'e, L> {
@@ -48,6 +50,7 @@ impl<'e, L: Layout> Saver<'e, L> {
             with_renewals,
             leases: vec![],
             kept: vec![],
+            transferred: vec![],
         }
     }
 
@@ -74,6 +77,9 @@ impl<'e, L: Layout> Saver<'e, L> {
                 let holders = queue.holders.iter();
                 for holder in holders.filter(|it| !over.contains_key(&it.token)) {
                     let saved = save_holder(time, key, holder, (tick, now), self.with_renewals);
+                    if holder.was_transferred && !saved.is_empty() {
+                        self.transferred.push((key, holder.token));
+                    }
                     self.leases.extend(saved);
                 }
             }

@@ -58,6 +58,18 @@ impl<L: Layout> LockedKey<'_, L> {
         session.book.lock().leaving.remove(&(self.key, *token));
     }
 
+    /// Marks an imported lease as transferred (`reassign.rs`). False if there is no memory for it.
+    pub(in crate::engine) fn mark_transferred(&mut self, token: u64) -> bool {
+        let is_taken = self.take_over(|lease| lease.token == token);
+        if let Some(queued) = self.queue() {
+            queued
+                .queue
+                .holders
+                .change(token, |holder| holder.was_transferred = true);
+        }
+        is_taken
+    }
+
     /// Ends the key's leases and refuses its waiters, and leaves no lock-delay. Its gate is closed, and the table was
     /// swept. Returns the last deadline, and the leases in sessions. Needs no memory of the table.
     pub(in crate::engine) fn evict(&mut self, refusal: NotServed) -> (u64, Vec<InSession>) {

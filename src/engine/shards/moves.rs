@@ -38,6 +38,9 @@ pub(crate) struct Exported {
     pub(crate) content: Content,
     /// The names of the keys that need one to be routed, sorted by key.
     pub(crate) names: Vec<(Key, Arc<[u8]>)>,
+    /// The leases that were transferred, sorted by key and token. If one comes back to the node of its transaction, that
+    /// must still count it as lost.
+    pub(crate) transferred: Vec<(Key, u64)>,
 }
 
 impl<L: Layout> NodeHandler<'_, L> {
@@ -164,6 +167,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             Ok(Exported {
                 span: span.clone(),
                 epochs: (source, epoch),
+                transferred: std::mem::take(&mut saver.transferred),
                 content: saver.finish(),
                 names,
             })
@@ -235,7 +239,9 @@ impl<L: Layout> NodeHandler<'_, L> {
                     self.routes.count(lease[0].key, usize::MAX);
                 }
             }
-            if import(engine, content).is_err() {
+            let mark =
+                |&(key, token): &(Key, u64)| self.with_key(key, |it| it.mark_transferred(token));
+            if import(engine, content).is_err() || !export.transferred.iter().all(mark) {
                 for key in export.keys() {
                     self.evict(key, closed.refusal());
                 }

@@ -62,6 +62,7 @@
 
 mod blocks;
 mod endings;
+mod freezes;
 mod handing;
 mod late;
 mod modes;

@@ -1,5 +1,6 @@
 //! Tests of the engine that the public interface cannot reach.
 
+mod epochs;
 mod races;
 mod stress;
 #[cfg(all(

@@ -25,6 +25,7 @@ mod sessions;
 mod sharing;
 mod shutting;
 mod store;
+mod sweeps;
 
 use loom::thread::{self, JoinHandle};
 

@@ -1,0 +1,99 @@
+//! Rule N: a sweep stops the grants of a shard whose gate is closed.
+
+use super::*;
+use crate::routing::{Gate, Record, Routing, ShardState, Span};
+
+/// With one shard, which is open.
+fn node_table() -> Arc<Small> {
+    let routes = Routes::new(Routing::Hashed { slots: 1 }, 20, None);
+    let table = Table::new(1, BucketHasher::new(&HashSeed::new(7)));
+    let table = table.expect("memory").with_routes(routes);
+    set_gate(&table, 1, ShardState::Open);
+    Arc::new(table)
+}
+
+fn set_gate(table: &Small, epoch: u64, state: ShardState) {
+    let (routes, span) = (table.routes.as_ref().expect("a node"), Span::from(0));
+    let gate = Gate::open(epoch, 0, routes.counter_bits).with_state(state);
+    routes.change(&span, |map| {
+        map.take(&span);
+        map.insert(Record::new(span.clone(), gate));
+    });
+}
+
+impl Hand {
+    /// The lease, if the key is granted.
+    fn grant_on_node(&mut self, raw: u128) -> Option<Lease> {
+        let (ask, stamp) = (self.ask(raw, 10, false), Stamp::new::<Wide>(10));
+        let Self { table, local, path } = self;
+        let short = match path {
+            Path::Fast => table.grant_fast_in_slot(local, &ask, |_| stamp, |_, _| true),
+            Path::ByKey => table.grant_chain(local, &ask, &stamp, |_| true),
+            Path::Slow => ChainGrant::Neither,
+        };
+        let granted = short.granted().or_else(|| table.grant(local, &ask).ok())?;
+        Some(Lease {
+            raw,
+            handle: granted.handle,
+            token: granted.token,
+            deadline: 10,
+        })
+    }
+
+    /// Closes the gate, and says whether the sweep has found a key.
+    fn freeze(&mut self) -> bool {
+        set_gate(&self.table, 1, ShardState::Frozen);
+        let mut keys = vec![];
+        let swept = self
+            .table
+            .sweep(&mut self.local, (0, 0), true, &|_| true, &mut keys);
+        assert_eq!(swept, Ok(()));
+        !keys.is_empty()
+    }
+}
+
+/// Sweep against a grant, with and without a resize: a grant that succeeds is found.
+///
+/// Fails if the sweep only reads the bucket.
+#[test]
+fn a_grant_is_refused_or_found_by_the_sweep() {
+    for resizes in [false, true] {
+        model(if resizes { 2 } else { 5 }, move |path| {
+            let table = node_table();
+            let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+            if resizes {
+                start_resize(&table, 2);
+                table.catch_up(&mut a.local);
+            }
+            let granter = spawn(b, |b| b.grant_on_node(1).is_some());
+            let found = a.freeze();
+            let (granted, mut b) = granter.join().unwrap();
+            assert_eq!(found, granted);
+            assert_eq!(
+                settle(&mut [&mut a, &mut b]),
+                totals(i64::from(granted), 0, 0)
+            );
+        });
+    }
+}
+
+/// A new epoch against a grant that has read the old one: tokens rise without a sweep (I2).
+#[test]
+fn no_token_of_an_old_epoch_follows_one_of_the_new() {
+    model(5, |path| {
+        let table = node_table();
+        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let granter = spawn(b, |b| b.grant_on_node(1));
+        set_gate(&table, 2, ShardState::Open);
+        let first = a.grant_on_node(1);
+        if let Some(lease) = &first {
+            assert_eq!(a.release(lease), Ok(()));
+        }
+        let (other, mut b) = granter.join().unwrap();
+        if let (Some(first), Some(other)) = (first, other) {
+            assert!(other.token > first.token, "{other:?} after {first:?}");
+        }
+        let held = i64::from(other.is_some());
+        assert_eq!(settle(&mut [&mut a, &mut b]), totals(held, 0, 0));
+    });
+}

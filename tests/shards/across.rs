@@ -1,0 +1,124 @@
+//! Transactions, sessions and `acquire_all` that span the shards of a node.
+
+use tenure::{SessionError, TransactionError};
+
+use super::*;
+
+#[test]
+fn a_deadlock_across_two_shards_is_found() {
+    let (node, _) = two_shards();
+    let [a, b] = [0, 1].map(|slot| node.shard(slot).key("row"));
+    let (mut one, mut two) = (node.shard(0).transaction(1, TTL), node.transaction(2, TTL));
+    one.try_lock("row", Mode::Exclusive).unwrap();
+    assert!(one.token(a).is_some());
+    two.try_lock(b, Mode::Exclusive).unwrap();
+    let mut waiting = Task::pending(one.lock(b, Mode::Exclusive));
+    let error = two.lock(a, Mode::Exclusive).wait().unwrap_err();
+    assert!(
+        error
+            .to_string()
+            .contains("owner 2 waits for row in slot 0"),
+        "{error}"
+    );
+    drop(two);
+    assert!(matches!(waiting.poll(), Some(Ok(_))));
+}
+
+#[test]
+fn a_transaction_is_told_which_lock_has_moved_and_goes_on_by_token() {
+    let (from, clock) = two_shards();
+    let to = node(BY_CALLER, &clock);
+    let [key, stays] = [0, 1].map(|slot| from.shard(slot).key("row"));
+    let mut transaction = from.transaction(1, TTL);
+    let token = transaction.try_lock(key, Mode::Exclusive).unwrap();
+    let other = transaction.try_lock(stays, Mode::Shared).unwrap();
+    move_shard(&from, &to, 0, 2);
+    let moved = TransactionError::Moved { key, token };
+    assert_eq!(transaction.keep_alive(), Err(moved));
+    assert_eq!(
+        transaction.try_lock(stays, Mode::Exclusive),
+        Err(AcquireError::Lapsed { token })
+    );
+    assert_eq!(
+        transaction.tokens().collect::<Vec<_>>(),
+        [(key, token), (stays, other)]
+    );
+    assert_eq!(transaction.commit(), Err(moved));
+    assert!(from.is_empty());
+    assert_eq!(to.release(key, token), Ok(()));
+}
+
+/// I3 for the new owner.
+#[test]
+fn a_lock_that_was_transferred_stays_lost_when_its_shard_comes_back() {
+    let (here, clock) = two_shards();
+    let (there, key) = (node(BY_CALLER, &clock), here.shard(0).key("row"));
+    let mut transaction = here.transaction(1, TTL);
+    let token = transaction.try_lock(key, Mode::Exclusive).unwrap();
+    move_shard(&here, &there, 0, 2);
+    there.transfer(key, token, 2).unwrap();
+    move_shard(&there, &here, 0, 3);
+    assert_eq!(
+        transaction.commit(),
+        Err(TransactionError::Lost { key, token })
+    );
+    assert_eq!(here.validate(key, token).unwrap().owner, 2.into());
+}
+
+#[test]
+fn a_session_reports_a_lease_that_has_moved_until_it_is_taken() {
+    let (from, clock) = two_shards();
+    let (to, session) = (node(BY_CALLER, &clock), from.session(1, TTL).unwrap());
+    let [key, stays] = [0, 1].map(|slot| from.shard(slot).key("row"));
+    let token = session.try_acquire(key).unwrap().detach();
+    let other = session.try_acquire(stays).unwrap();
+    clock.advance(20 * SECOND);
+    move_shard(&from, &to, 0, 2);
+    assert_eq!(to.validate(key, token).unwrap().remaining, 10 * SECOND);
+    let (state, epoch) = (ShardState::Closed, 1);
+    assert_eq!(
+        session.keep_alive(),
+        Err(SessionError::NotServed { state, epoch })
+    );
+    assert_eq!(other.remaining(), TTL);
+    assert_eq!(session.take_moved(), [(key, token)]);
+    assert!(session.keep_alive().is_ok() && to.renew(key, token, TTL).is_ok());
+}
+
+#[test]
+fn an_acquire_all_is_not_renewed_once_a_shard_of_it_is_frozen() {
+    let (node, _) = two_shards();
+    let keys = [0, 1].map(|slot| node.shard(slot).key("row"));
+    let all = node.acquire_all(keys, 1, TTL).wait().unwrap();
+    node.freeze(1).unwrap();
+    assert!(matches!(all.renew(TTL), Err(RenewError::NotServed { .. })));
+    assert_eq!(node.export(1, 2).unwrap().len(), 1);
+    node.close(1).unwrap();
+    assert!(!all.is_live());
+}
+
+#[test]
+fn an_unfinished_acquire_all_exports_nothing_and_fails() {
+    let (node, _) = two_shards();
+    let keys = [0, 1].map(|slot| node.shard(slot).key("row"));
+    let _held = node.try_acquire(keys[1], 2, TTL).unwrap();
+    let mut all = Task::pending(node.acquire_all(keys, 1, TTL));
+    node.freeze(0).unwrap();
+    assert!(node.export(0, 2).unwrap().is_empty());
+    assert_eq!((all.wakes(), node.waiting()), (1, 0));
+    assert!(matches!(
+        all.poll(),
+        Some(Err(AcquireError::NotServed { .. }))
+    ));
+}
+
+#[test]
+fn a_node_has_no_spaces() {
+    let node = node(Routing::Hashed { slots: 1 }, &ManualClock::new());
+    node.open(0, 1).unwrap();
+    let (space, mut transaction) = (node.space("rows"), node.transaction(1, TTL));
+    let locked = transaction
+        .try_lock_range(&space, 1..5, Mode::Shared)
+        .map(drop);
+    assert_eq!(locked, Err(AcquireError::NotInSpace));
+}

@@ -1,0 +1,54 @@
+//! Nodes with shards, under an embedder's own consensus.
+
+mod across;
+mod epochs;
+mod exports;
+mod frozen;
+mod limits;
+mod routing;
+#[path = "../common/task.rs"]
+mod task;
+
+use std::time::Duration;
+
+use tenure::node::{Export, Node, NodeBuilder, Routing, ShardError, Span};
+use tenure::{AcquireError, LockManager, ManualClock, Mode, ReleaseError, RenewError, ShardState};
+
+use self::task::Task;
+
+const SECOND: Duration = Duration::from_secs(1);
+const TTL: Duration = Duration::from_secs(30);
+const BY_CALLER: Routing = Routing::Caller { slots: 64 };
+const LONG_NAME: &str = "accounts/zoe/balance/in/euros";
+
+fn builder(routing: Routing, clock: &ManualClock) -> NodeBuilder {
+    Node::builder("test", routing).locks(LockManager::builder().clock(clock.clone()))
+}
+
+fn node(routing: Routing, clock: &ManualClock) -> Node {
+    builder(routing, clock).build().expect("valid options")
+}
+
+/// A node with the shards 0 and 1 at epoch 1, and its clock.
+fn two_shards() -> (Node, ManualClock) {
+    let clock = ManualClock::new();
+    let node = node(BY_CALLER, &clock);
+    node.open(0, 1).unwrap();
+    node.open(1, 1).unwrap();
+    (node, clock)
+}
+
+/// Moves a shard by way of its bytes.
+fn move_shard(from: &Node, to: &Node, span: impl Into<Span>, epoch: u64) {
+    let span = &span.into();
+    from.freeze(span).unwrap();
+    let export = from.export(span, epoch).unwrap();
+    let read = Export::from_bytes(&export.to_bytes()).unwrap();
+    assert_eq!(read, export);
+    to.import(&read, epoch).unwrap();
+    from.close(span).unwrap();
+}
+
+fn not_served(state: ShardState, epoch: u64) -> AcquireError {
+    AcquireError::NotServed { state, epoch }
+}
