@@ -97,6 +97,7 @@ pub mod manual {
     // Its example needs the feature.
     #[cfg(any(feature = "serve", not(doctest)))]
     page!(server, "../docs/server.md");
+    page!(shards, "../docs/shards.md");
     page!(verification, "../docs/verification.md");
 }
 
