@@ -69,7 +69,7 @@ use crate::engine::{Engine, Seen};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
 use crate::manager::lease::{bad_ttl, release_error, renew_error};
 use crate::queue::{Acquired, PlainRequest, Request};
-use crate::routing::NotServed;
+use crate::routing::{NotServed, SlotGate};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::process::Process;
@@ -205,6 +205,7 @@ impl LockManager {
         Builder::default()
     }
 
+    #[inline(always)]
     pub(crate) fn engine(&self) -> &Engine {
         &self.engine
     }
@@ -268,7 +269,7 @@ impl LockManager {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> Result<Lease<'_>, AcquireError> {
-        self.acquire_now::<false>(key, owner.into(), ttl, 0)
+        self.acquire_now((self.key(&key), key), owner.into(), ttl, 0, None)
     }
 
     /// Acquires a lease like [`try_acquire`](Self::try_acquire), with a token of at least
@@ -294,27 +295,32 @@ impl LockManager {
         ttl: Duration,
         at_least: FencingToken,
     ) -> Result<Lease<'_>, AcquireError> {
-        self.acquire_now::<false>(key, owner.into(), ttl, at_least.get())
+        self.acquire_now(
+            (self.key(&key), key),
+            owner.into(),
+            ttl,
+            at_least.get(),
+            None,
+        )
     }
 
-    /// `NODE` says that the caller knows the manager to be a node's.
+    /// A caller that knows the manager to be a node's passes the `gate` of the key, for a shorter path.
     #[inline(always)]
-    pub(crate) fn acquire_now<const NODE: bool>(
+    pub(crate) fn acquire_now(
         &self,
-        named: impl ToKey,
+        (key, named): (Key, impl ToKey),
         owner: OwnerId,
         ttl: Duration,
         at_least: u64,
+        gate: Option<SlotGate<'_>>,
     ) -> Result<Lease<'_>, AcquireError> {
-        let key = named.to_key(&self.engine.seed);
         let plain = PlainRequest {
             key,
             owner: owner.0,
             ttl,
             at_least,
         };
-        let _pin = NODE.then(|| self.engine.shards().pin(key, &named));
-        let acquired = match self.engine.grant_fast_on::<NODE>(plain, Mode::Exclusive) {
+        let acquired = match self.engine.grant_fast(plain, Mode::Exclusive, gate) {
             Some(answer) => answer?,
             // Copies: the originals stay in registers.
             None if !self.engine.shards().wants_names() => self
@@ -449,14 +455,19 @@ impl LockManager {
         {
             return Ok(holder);
         }
-        let _pin = engine.shards().pin(name.key, &key);
-        self.validate_slow(&{ name })
+        self.validate_slow(name.key, token, key)
     }
 
+    #[cold]
     #[inline(never)]
-    fn validate_slow(&self, name: &Name) -> Result<Holder, ValidateError> {
-        let (engine, token) = (&*self.engine, FencingToken::granted(name.token));
-        engine.shards().in_shard(name.key, || {
+    fn validate_slow(
+        &self,
+        key: Key,
+        token: FencingToken,
+        named: impl ToKey,
+    ) -> Result<Holder, ValidateError> {
+        let (engine, name) = (&*self.engine, &self.engine.name(key, token.get()));
+        self.in_shard(key, &named, || {
             let now = engine.time.now();
             match engine.leases().validate(name, now) {
                 Ok(seen) => Ok(self.holder_of(&seen, now)),
@@ -608,6 +619,7 @@ impl LockManager {
     ///
     /// Long names and tuples are hashed. In a manager with another
     /// [`hash_seed`](Builder::hash_seed), the result names another lock: pass the name there.
+    #[inline(always)]
     #[must_use]
     pub fn key(&self, key: impl ToKey) -> Key {
         key.to_key(&self.engine.seed)

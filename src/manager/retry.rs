@@ -66,6 +66,14 @@ pub struct Retry {
     max_elapsed: Option<Duration>,
 }
 
+impl LockManager {
+    /// The key, and what lets a node route it meanwhile.
+    fn pinned(&self, named: impl ToKey) -> (crate::Key, Option<std::sync::Arc<str>>) {
+        let key = self.key(&named);
+        (key, self.engine.shards().pin(key, &named))
+    }
+}
+
 impl Retry {
     /// Creates the default policy: a base of 10 ms, a cap of 1 s, and 10 retries at most. That is
     /// some 2 s of sleep on average.
@@ -166,7 +174,8 @@ impl Retry {
         ttl: Duration,
         sleep: impl Fn(Duration) + 'static,
     ) -> Result<Lease<'_>, AcquireError> {
-        let (key, owner) = (locks.key(key), owner.into());
+        let (key, _pin) = locks.pinned(key);
+        let owner = owner.into();
         let attempt = || locks.try_acquire(key, owner, ttl);
         let retrying = BlockingRetryable::retry(attempt, self.delays(locks));
         retrying.sleep(sleep).when(is_passing).call()
@@ -214,7 +223,8 @@ impl Retry {
         ttl: Duration,
         sleep: impl Fn(Duration) -> S + 'static,
     ) -> Result<Lease<'_>, AcquireError> {
-        let (key, owner) = (locks.key(key), owner.into());
+        let (key, _pin) = locks.pinned(key);
+        let owner = owner.into();
         let attempt = || ready(locks.try_acquire(key, owner, ttl));
         let retrying = Retryable::retry(attempt, self.delays(locks));
         retrying.sleep(sleep).when(is_passing).await

@@ -87,11 +87,13 @@ pub struct Session<'m> {
     unwinding: bool,
     /// The slot of its names, on a node whose callers route them.
     slot: Option<u32>,
+    is_on_node: bool,
 }
 
 impl<'m> Session<'m> {
     pub(crate) fn new(engine: EngineRef<'m>, core: Arc<SessionCore>) -> Self {
         Self {
+            is_on_node: engine.get().shards().is_node(),
             engine,
             core,
             terms: Terms::default(),
@@ -175,8 +177,10 @@ impl<'m> Session<'m> {
         }
         let time = &self.engine.get().time;
         let now = time.now();
-        let is_plain = |_: &u64| !self.engine.get().shards().is_node();
-        let Some(deadline) = time.full_deadline(now, self.core.ttl).filter(is_plain) else {
+        let Some(deadline) = time
+            .full_deadline(now, self.core.ttl)
+            .filter(|_| !self.is_on_node)
+        else {
             return self.keep_alive_slow(now);
         };
         match self.core.keep_alive(time.tick_of(now), deadline) {
@@ -207,14 +211,15 @@ impl<'m> Session<'m> {
     /// Fails if a lease is leaving with its shard. The caller has changed the session before
     /// (`engine/queued/frozen.rs`).
     pub(super) fn check_served(&self) -> Result<(), NotServed> {
-        if !self.engine.get().shards().is_node() {
+        if !self.is_on_node {
             return Ok(());
         }
         let book = self.core.book.lock();
         book.leaving.values().next().copied().map_or(Ok(()), Err)
     }
 
-    /// Returns the keys and tokens of its leases whose shards have left the [`Node`](crate::Node), and forgets them.
+    /// Returns the keys and tokens of its leases whose shards have left the [`Node`](crate::Node), and forgets them. A
+    /// lease that has ended while its shard was frozen is among them too.
     ///
     /// Each is a lease of its own where the shard was imported, and lasts as long as the session did at the freeze.
     /// Renew and release it there by its token. Until this call, [`keep_alive`](Self::keep_alive) reports them.
@@ -251,7 +256,10 @@ impl<'m> Session<'m> {
     pub fn try_acquire(&self, key: impl ToKey) -> Result<Lease<'m>, AcquireError> {
         let plain = self.plain(&key);
         let engine = self.engine.get();
-        let _pin = engine.shards().pin(plain.key, &key);
+        let _pin;
+        if engine.shards().may_pin(&key) {
+            _pin = engine.shards().pin(plain.key, &key);
+        }
         if self.terms.lock_delay.is_zero()
             && let Some(acquired) = engine.sessions().grant(&self.core, &plain, Mode::Exclusive)
         {
@@ -262,6 +270,7 @@ impl<'m> Session<'m> {
         self.acquire(key).try_now()
     }
 
+    #[inline(always)]
     fn plain(&self, key: &impl ToKey) -> PlainRequest {
         PlainRequest {
             key: Key::of_name(key, self.slot, &self.engine.get().seed),
@@ -340,6 +349,7 @@ impl<'m> Session<'m> {
             closes: true,
             unwinding: this.unwinding,
             slot: this.slot,
+            is_on_node: this.is_on_node,
         }
     }
 }

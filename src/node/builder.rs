@@ -55,7 +55,7 @@ impl NodeBuilder {
     /// Sets how many of a token's 63 bits are the epoch of its shard, from 8 to 24. Default: 20. All nodes need the
     /// same, for as long as any resource remembers a token.
     ///
-    /// The default gives a shard a million epochs, with at least 2^42 - 2^33 tokens each. The node's busiest key uses
+    /// The default gives a shard a million epochs, with some 2^42 to 2^43 tokens each. The node's busiest key uses
     /// them up for all of its shards: in 50 days at a million grants a second. Each further bit halves that, and doubles
     /// the epochs.
     pub fn epoch_bits(mut self, bits: u32) -> Self {

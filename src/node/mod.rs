@@ -19,11 +19,11 @@ pub use self::shard::Shard;
 use crate::engine::{NodeHandler, ShardCounts};
 use crate::error::{AcquireError, BuildError};
 use crate::manager::{Lease, LockManager};
-use crate::routing::Record;
 pub use crate::routing::{NotServed, Routing, ShardError, ShardState, Span};
+use crate::routing::{Record, SlotGate};
 use crate::snapshot::Holder;
 use crate::table::Wide;
-use crate::types::{OwnerId, Timestamp, ToKey};
+use crate::types::{Key, OwnerId, Timestamp, ToKey};
 
 /// A lock manager whose keys belong to shards. It grants only the keys of the shards that are open on it.
 ///
@@ -119,6 +119,7 @@ impl Node {
         NodeBuilder::new(cluster, routing)
     }
 
+    #[inline(always)]
     fn handler(&self) -> NodeHandler<'_, Wide> {
         let node = self.locks.engine().shards().node();
         node.expect("the builder gives the engine its routes")
@@ -229,7 +230,26 @@ impl Node {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> Result<Lease<'_>, AcquireError> {
-        self.locks.acquire_now::<true>(key, owner.into(), ttl, 0)
+        let raw = self.key(&key);
+        let gate = self.handler().routes.fast_gate(raw);
+        self.acquire_through(gate, (raw, key), owner.into(), ttl)
+    }
+
+    #[inline(always)]
+    fn acquire_through(
+        &self,
+        gate: SlotGate<'_>,
+        (key, named): (Key, impl ToKey),
+        owner: OwnerId,
+        ttl: Duration,
+    ) -> Result<Lease<'_>, AcquireError> {
+        // Not an `Option` that is dropped at the end: the compiler would test it even for an integer.
+        let _pin;
+        if self.locks.engine().shards().may_pin(&named) {
+            _pin = self.locks.engine().shards().pin(key, &named);
+        }
+        self.locks
+            .acquire_now((key, named), owner, ttl, 0, Some(gate))
     }
 
     /// Returns the live lease of `key`, like [`LockManager::holder`].

@@ -1,5 +1,6 @@
 //! The handle of a shard.
 
+use std::ops::Range;
 use std::time::Duration;
 
 use super::{Node, NotServed, Routing, ShardInfo, ShardStats, Span};
@@ -7,6 +8,7 @@ use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeErro
 use crate::manager::{Acquire, AcquireAll, Lease, Lost, Session, Transaction};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
+use crate::sync::hint::unlikely;
 use crate::types::{FencingToken, HashSeed, Key, MAX_SLOTS, OwnerId, Timestamp, ToKey};
 
 /// The calls of a lock manager for the keys of one span, made by [`Node::shard`].
@@ -70,6 +72,11 @@ impl<K: ToKey> ToKey for InShard<'_, K> {
     fn is_key_identity(&self) -> bool {
         self.named.is_key_identity()
     }
+}
+
+#[inline(never)]
+fn key_in(node: &Node, span: Span, named: &impl ToKey) -> Key {
+    node.shard(span).key(named)
 }
 
 impl<'n> Shard<'n> {
@@ -179,7 +186,22 @@ impl<'n> Shard<'n> {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> Result<Lease<'n>, AcquireError> {
-        self.node.try_acquire(self.inside(key), owner, ttl)
+        let (node, slots) = (self.node, self.span.as_slots());
+        let routes = node.handler().routes;
+        let (raw, gate) = if let Some(Range { start, end }) = slots
+            && let Some(gate) = routes.caller_gate(start)
+            && end == start + 1
+            && !key.is_key_identity()
+        {
+            (node.key(&key).in_slot(start, &node.engine().seed), gate)
+        } else {
+            unlikely();
+            // A copy of the span: the original stays in registers.
+            let span = slots.map_or_else(|| self.span.clone(), Span::slots);
+            let raw = key_in(node, span, &key);
+            (raw, routes.fast_gate(raw))
+        };
+        node.acquire_through(gate, (raw, key), owner.into(), ttl)
     }
 
     /// Waits for a lease, in any mode and with any option, like [`LockManager::acquire`](crate::LockManager::acquire).

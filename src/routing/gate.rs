@@ -2,32 +2,39 @@
 //!
 //! | bits | field |
 //! |---|---|
-//! | 63 to 32 | the upper half of the offset; its lower half is zero |
-//! | 31, 30 | the state: closed (0), open, frozen, or no shard at all |
-//! | 29 to 0 | the epoch |
+//! | 63 | the shard is not open |
+//! | 62 to 32 | the first counter beyond the epoch, less 2^32 |
+//! | 31 to 27 | the number of a token's bits below the epoch, less 32 |
+//! | 26 | the shard is frozen |
+//! | 25 to 0 | the upper bits of the offset; its others are zero |
+//!
+//! A word of zero stands for a shard that was never open. So one signed comparison with a counter says that the shard
+//! is open, and that its epoch has a token for that counter. The lower half may only move that bound by less than 2^32.
 //!
 //! # Tokens
 //!
 //! All shards count in the buckets of one table, so a counter says nothing about one shard. If tokens were counters,
 //! a busy shard would raise the tokens of all others. A node that has lost a shard without knowing it could then
-//! outbid its successor. So a token is `counter + offset`, and is granted only if its upper bits are the shard's epoch.
+//! outbid its successor. So a token is `counter + offset`, and its upper bits are the shard's epoch.
 //!
 //! The offset is the first token of the epoch less an *origin*: the table's lowest counter when the shard opened,
-//! rounded down to half of an epoch's tokens. So at least half of them are left, and a token equals its counter in all
+//! rounded down to half of an epoch's tokens. So nearly half of them or more are left, and a token equals its counter in all
 //! lower bits. A release finds the bucket's version from those (rule G).
 
 use std::ops::RangeInclusive;
 
 use super::{NotServed, ShardState};
+use crate::sync::{AtomicU64, Ordering};
 
 /// With more, the bits that a token shares with its counter would be too few for rule G.
 pub(crate) const EPOCH_BITS: RangeInclusive<u32> = 8..=24;
 
-const STATE_SHIFT: u32 = 30;
-const OPEN: u64 = 1 << STATE_SHIFT;
-const FROZEN: u64 = 2 << STATE_SHIFT;
-const STATE: u64 = 3 << STATE_SHIFT;
-const OFFSET: u64 = u64::MAX << 32;
+const NOT_OPEN: u64 = 1 << 63;
+const END: u64 = !NOT_OPEN & u64::MAX << 32;
+const BITS_SHIFT: u32 = 27;
+const FROZEN: u64 = 1 << 26;
+/// An offset is a multiple of half an epoch, and so has at least so many low bits of zero.
+const OFFSET_SHIFT: u32 = 62 - *EPOCH_BITS.end();
 
 /// See the head of this file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -41,44 +48,59 @@ pub(crate) enum NoToken {
     Exhausted(u64),
 }
 
+/// The gate of a slot, before it is read.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SlotGate<'r>(pub(super) &'r AtomicU64);
+
+impl SlotGate<'_> {
+    /// Partner: the store in [`Routes::change`](super::Routes::change).
+    #[inline(always)]
+    pub(crate) fn load(self) -> Gate {
+        Gate(self.0.load(Ordering::SeqCst))
+    }
+}
+
 impl Gate {
     /// Of a shard that this node has never served.
     pub(super) const UNKNOWN: Self = Self(0);
     /// Of a key that belongs to no shard.
-    pub(super) const UNROUTED: Self = Self(STATE);
+    pub(super) const UNROUTED: Self = Self(NOT_OPEN);
 
     /// An open gate. No counter of the table is below `lowest`.
     pub(crate) fn open(epoch: u64, lowest: u64, counter_bits: u32) -> Self {
         let origin = lowest >> (counter_bits - 1) << (counter_bits - 1);
-        Self((epoch << counter_bits).wrapping_sub(origin) | OPEN | epoch)
+        let offset = (epoch << counter_bits).wrapping_sub(origin);
+        let end = (origin + (1 << counter_bits) - (1 << 32)) & END;
+        Self(end | u64::from(counter_bits - 32) << BITS_SHIFT | offset >> OFFSET_SHIFT)
     }
 
+    /// The same gate of a shard that has been open.
     pub(crate) fn with_state(self, state: ShardState) -> Self {
-        let state = match state {
-            ShardState::Closed => 0,
-            ShardState::Open => OPEN,
-            ShardState::Frozen => FROZEN,
-            ShardState::Unrouted => STATE,
-        };
-        Self(self.0 & !STATE | state)
+        let open = self.0 & !(NOT_OPEN | FROZEN);
+        match state {
+            ShardState::Open => Self(open),
+            ShardState::Frozen => Self(open | NOT_OPEN | FROZEN),
+            ShardState::Closed | ShardState::Unrouted => Self(open | NOT_OPEN),
+        }
     }
 
     pub(crate) fn state(self) -> ShardState {
-        match self.0 & STATE {
-            0 => ShardState::Closed,
-            OPEN => ShardState::Open,
-            FROZEN => ShardState::Frozen,
-            _ => ShardState::Unrouted,
+        match self {
+            Self::UNROUTED => ShardState::Unrouted,
+            _ if self.is_open() => ShardState::Open,
+            _ if self.0 & FROZEN != 0 => ShardState::Frozen,
+            _ => ShardState::Closed,
         }
     }
 
     pub(crate) fn epoch(self) -> u64 {
-        self.0 & (OPEN - 1)
+        let counter_bits = (self.0 as u32 >> BITS_SHIFT) + 32;
+        (self.0 & END).wrapping_add(self.0 << OFFSET_SHIFT) >> counter_bits
     }
 
     #[inline(always)]
     pub(crate) fn is_open(self) -> bool {
-        self.0 & STATE == OPEN
+        self.0.cast_signed() > 0
     }
 
     pub(crate) fn refusal(self) -> NotServed {
@@ -95,11 +117,11 @@ impl Gate {
         }
     }
 
-    /// The token for that counter. One comparison checks that the gate is open, and that the token is of its epoch.
+    /// The token for that counter, if the gate is open and its epoch has one.
     #[inline(always)]
-    pub(crate) fn token(self, counter: u64, counter_bits: u32) -> Option<u64> {
-        let token = counter.wrapping_add(self.0 & OFFSET);
-        (token >> counter_bits | OPEN == self.0 & !OFFSET).then_some(token)
+    pub(crate) fn token(self, counter: u64) -> Option<u64> {
+        (counter.cast_signed() < self.0.cast_signed())
+            .then_some(counter.wrapping_add(self.0 << OFFSET_SHIFT))
     }
 
     /// Why [`token`](Self::token) gave none.
@@ -110,11 +132,8 @@ impl Gate {
         }
     }
 
-    /// The tokens of the epoch above that of this counter.
-    pub(crate) fn tokens_left(self, counter: u64, counter_bits: u32) -> u64 {
-        let token = self
-            .with_state(ShardState::Open)
-            .token(counter, counter_bits);
-        token.map_or(0, |token| !token & ((1 << counter_bits) - 1))
+    /// The tokens of the epoch above that of this counter, at least.
+    pub(crate) fn tokens_left(self, counter: u64) -> u64 {
+        (self.0 & END).saturating_sub(counter)
     }
 }

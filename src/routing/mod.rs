@@ -29,7 +29,7 @@ use std::sync::{Arc, PoisonError};
 use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard};
 
 pub use self::error::{NotServed, ShardError, ShardState};
-pub(crate) use self::gate::{EPOCH_BITS, Gate, NoToken};
+pub(crate) use self::gate::{EPOCH_BITS, Gate, NoToken, SlotGate};
 pub(crate) use self::map::{Record, ShardMap};
 pub(crate) use self::names::Names;
 pub(crate) use self::quota::Quota;
@@ -57,7 +57,8 @@ pub enum Routing {
         slots: u32,
     },
     /// A shard is a range of keys, in the order of their bytes. An unsigned integer counts as 8 bytes, big-endian.
-    /// Tuples, negative integers and `u128`s belong to no shard.
+    /// Tuples and negative integers belong to no shard. Nor do raw identities, unless they look like other keys: pass
+    /// a UUID as a slice, `&id[..]`. [Recipes](crate::recipes) make keys of their own, and so need another routing.
     ///
     /// A grant takes a read lock. The node keeps the bytes of names that are longer than 15 bytes while they are in
     /// use. So pass such a name itself, and not its [`Key`].
@@ -107,8 +108,12 @@ pub(crate) struct Routes {
     pub(crate) routing: Routing,
     /// The low bits of a token, which count within an epoch.
     pub(crate) counter_bits: u32,
-    /// A copy of each record's gate, for each of its slots.
-    gates: Box<[AtomicU64]>,
+    /// A copy of each record's gate, for each of its slots. At most one of the two has any, so that the check of an
+    /// index also checks the routing.
+    hashed_gates: Box<[AtomicU64]>,
+    caller_gates: Box<[AtomicU64]>,
+    /// Never opens.
+    no_gate: AtomicU64,
     map: ShardedLock<ShardMap>,
     pub(crate) names: Names,
     /// The number of leases that a shard may have.
@@ -120,10 +125,17 @@ pub(crate) struct Routes {
 impl Routes {
     /// `None` if there is no memory for the slots.
     pub(crate) fn new(routing: Routing, epoch_bits: u32, limit: Option<usize>) -> Option<Self> {
+        let slots = routing.slots() as usize;
+        let (hashed, by_caller) = match routing {
+            Routing::Hashed { .. } => (slots, 0),
+            _ => (0, slots),
+        };
         Some(Self {
             routing,
             counter_bits: i64::BITS - 1 - epoch_bits,
-            gates: zeroed_words(routing.slots() as usize)?,
+            hashed_gates: zeroed_words(hashed)?,
+            caller_gates: zeroed_words(by_caller)?,
+            no_gate: AtomicU64::new(0),
             map: ShardedLock::default(),
             names: Names::new(routing == Routing::Ranges),
             limit,
@@ -131,19 +143,32 @@ impl Routes {
         })
     }
 
-    /// The gate of the key's slot. `None` if the key has no slot.
-    ///
-    /// Partner: the store in [`change`](Self::change).
+    /// The gate of that slot, if callers route the keys.
     #[inline(always)]
-    pub(crate) fn slot_gate(&self, key: Key) -> Option<Gate> {
-        let gate = self.gates.get(self.routing.slot(key) as usize)?;
-        Some(Gate(gate.load(Ordering::SeqCst)))
+    pub(crate) fn caller_gate(&self, slot: u32) -> Option<SlotGate<'_>> {
+        self.caller_gates.get(slot as usize).map(SlotGate)
+    }
+
+    #[inline(always)]
+    fn slot_gate(&self, key: Key) -> Option<SlotGate<'_>> {
+        let slot = key.hashed_slot(self.hashed_gates.len() as u32);
+        match self.hashed_gates.get(slot as usize) {
+            Some(gate) if key != Key::UNROUTED => Some(SlotGate(gate)),
+            _ => self.caller_gate(key.slot()),
+        }
+    }
+
+    /// The gate for the fast path of a grant. If the key has no slot, it is a closed one, and a slower path decides.
+    #[inline(always)]
+    pub(crate) fn fast_gate(&self, key: Key) -> SlotGate<'_> {
+        self.slot_gate(key).unwrap_or(SlotGate(&self.no_gate))
     }
 
     /// The gate of the key's shard.
-    #[inline]
+    #[inline(never)]
     pub(crate) fn gate(&self, key: Key) -> Gate {
-        self.slot_gate(key).unwrap_or_else(|| self.range_gate(key))
+        self.slot_gate(key)
+            .map_or_else(|| self.range_gate(key), SlotGate::load)
     }
 
     #[inline(never)]
@@ -200,10 +225,14 @@ impl Routes {
         let mut map = self.map.write().unwrap_or_else(PoisonError::into_inner);
         self.openings.fetch_add(1, Ordering::SeqCst);
         let result = change(&mut map);
+        let gates = match self.routing {
+            Routing::Hashed { .. } => &self.hashed_gates,
+            _ => &self.caller_gates,
+        };
         for record in map.overlapping(span) {
             for slot in record.span.as_slots().into_iter().flatten() {
                 // Publishes the state and the epoch. `table/sweep.rs` says how a closed gate stops grants under way.
-                self.gates[slot as usize].store(record.gate.0, Ordering::SeqCst);
+                gates[slot as usize].store(record.gate.0, Ordering::SeqCst);
             }
         }
         result

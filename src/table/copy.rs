@@ -91,6 +91,8 @@ impl<L: Layout> Table<L> {
             {
                 let copy = self.cell_for_copy(local);
                 let (cell, key) = (self.cell(copy), source.key());
+                // Rule N.
+                self.notes.add(key);
                 let hash = self.hash(key);
                 let chain = &mut copies.chains[usize::from(hash & split != 0)];
                 if state.is_frozen() {

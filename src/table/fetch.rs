@@ -59,23 +59,6 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// The same for a sweep that is about to begin at that bucket. First cells are asked for two chunks ahead. Second
-    /// cells are asked for one chunk ahead, when the first ones are there.
-    #[inline(never)]
-    pub(super) fn fetch_for_sweep(&self, array: &Array, index: usize) {
-        if array.len() < LARGE {
-            return;
-        }
-        let head = |at| array.at(index + at).load::<L>().head();
-        // Without branches: the null cell stands in where there is none.
-        for at in 2 * CHUNK..3 * CHUNK {
-            self.cell(head(at).cell()).prefetch();
-        }
-        for at in CHUNK..2 * CHUNK {
-            self.cell(self.cell(head(at).cell()).next()).prefetch();
-        }
-    }
-
     /// The first two cells of those chains that are wanted. At most a [`CHUNK`].
     #[inline(always)]
     fn fetch_chains(&self, chains: impl Iterator<Item = (Head, bool)>) {

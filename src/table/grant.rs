@@ -25,7 +25,7 @@ use super::cell::{Cell, Contents, DEAD, EXCLUSIVE, KILLED_EXPIRED, Stamp, State,
 use super::layout::Layout;
 use super::local::{Local, Moved};
 use super::{BucketWord, Handle, Head, MAX_TOKEN, Table, WALK_CHECK};
-use crate::routing::NoToken;
+use crate::routing::{NoToken, SlotGate};
 use crate::sync::Ordering;
 use crate::sync::failpoint::failpoint;
 use crate::sync::hint::unlikely;
@@ -188,12 +188,13 @@ impl<L: Layout> Table<L> {
         self.grant_first(local, ask, stamp, Some, is_live)
     }
 
-    /// The same on a node. Keys without a slot are left to [`grant_chain`](Self::grant_chain).
+    /// The same on a node, through the gate of the key's slot.
     #[inline(always)]
     pub(crate) fn grant_fast_in_slot(
         &self,
         local: &mut Local,
         ask: &Ask,
+        gate: SlotGate<'_>,
         stamp: impl Fn(&Local) -> Stamp,
         is_live: impl Fn(&Local, u64) -> bool,
     ) -> ChainGrant<'_> {
@@ -202,7 +203,7 @@ impl<L: Layout> Table<L> {
             ask,
             stamp,
             #[inline(always)]
-            |counter| self.gated_by_slot(ask.key, counter),
+            |counter| gate.load().token(counter),
             is_live,
         )
     }
@@ -551,7 +552,7 @@ impl<L: Layout> Table<L> {
         };
         // Rule N: after the load of the bucket.
         let gate = routes.gate(ask.key);
-        let token = gate.token(counter, routes.counter_bits);
+        let token = gate.token(counter);
         let token = token.filter(|&token| token >= ask.at_least);
         token.ok_or_else(|| Refused::Gate(gate.no_token()))
     }

@@ -291,6 +291,7 @@ pub(crate) struct Table<L: Layout> {
     pub(crate) routes: Option<Routes>,
     /// The shards have a limit on their leases.
     pub(crate) counts_leases: bool,
+    notes: sweep::Notes,
 }
 
 impl<L: Layout> Table<L> {
@@ -312,6 +313,7 @@ impl<L: Layout> Table<L> {
             expired: None,
             routes: None,
             counts_leases: false,
+            notes: sweep::Notes::new(),
         })
     }
 

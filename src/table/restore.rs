@@ -40,7 +40,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Puts a lease with its token into the table. The caller knows that the key has no lease and no queue,
-    /// and that the token is not above the floor or the table is exact.
+    /// and that later tokens are higher: by the floor, by the epoch, or because the table is exact.
     ///
     /// One CAS on the bucket, like a grant.
     pub(crate) fn put(
@@ -58,7 +58,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Puts the mark of a queue into the table. The caller knows that the key has no lease here, and that no
-    /// other thread knows the table yet. So no token has to come with the mark, as it does from
+    /// other thread can be granted one. So no token has to come with the mark, as it does from
     /// [`issue`](Self::issue).
     pub(crate) fn put_first_mark(
         &self,

@@ -3,11 +3,11 @@
 //! On a node, a grant reads the gate of its key (`routing/gate.rs`) *after* it has loaded the bucket, and *before* its
 //! CAS. The gate gives it its token, or refuses. A closed gate alone is not enough to stop a shard: a thread may have
 //! read it long ago. So the thread that closes it then *sweeps* the table. It raises the version of each bucket by one
-//! CAS, which also proves that it has seen the whole chain.
+//! CAS.
 //!
 //! | the grant | the sweep's CAS on its bucket | outcome |
 //! |---|---|---|
-//! | makes its CAS first | fails, and walks the chain again | the sweep finds the lease |
+//! | makes its CAS first | fails, and is repeated | the lease is in the table when the sweep ends |
 //! | has loaded the bucket, and made no CAS yet | comes first | the grant fails, and reads the gate again |
 //! | loads the bucket later | has published the closed gate | the grant is refused |
 //!
@@ -16,16 +16,63 @@
 //!
 //! An open gate may be replaced by one of a higher epoch without a sweep. A grant that has read the old one succeeds only
 //! if no other grant has come to its bucket since. So the tokens of a key still rise.
+//!
+//! # Finding the keys
+//!
+//! After the sweep, a *scan* reads all cells in the order of their memory. That is three times as fast as to follow
+//! the chains. But a resize or a rebuild may copy a lease from a cell ahead of the scan to one behind it. So from before
+//! the sweep until after the scan, each copy *notes* its key, before it is published.
+//!
+//! | the copy | outcome |
+//! |---|---|
+//! | began before the sweep of its bucket | the sweep has finished it, so the scan finds the new cell |
+//! | began later | it has acquired the sweep's word, and so sees that it has to note the key |
+//!
+//! The original is freed after the note. So the scan finds the original, or the note is there when the scan ends.
 
-use super::array::Array;
-use super::bucket::{DONE, FROZEN};
-use super::fetch::CHUNK;
+use scopeguard::guard;
+
 use super::grant::Refused;
 use super::layout::Layout;
 use super::local::Local;
-use super::{BucketWord, Table, WALK_CHECK};
+use super::{BucketWord, Table};
 use crate::routing::Routes;
+use crate::sync::hint::unlikely;
+use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::types::Key;
+
+/// A scan asks for the memory of the cell that is so many ahead.
+const AHEAD: u32 = 48;
+
+/// The keys that were copied during a scan.
+#[derive(Debug)]
+pub(super) struct Notes {
+    is_wanted: AtomicBool,
+    keys: Mutex<Vec<Key>>,
+}
+
+impl Notes {
+    pub(super) fn new() -> Self {
+        Self {
+            is_wanted: AtomicBool::new(false),
+            keys: Mutex::new(vec![]),
+        }
+    }
+
+    #[inline(always)]
+    pub(super) fn add(&self, key: Key) {
+        // Relaxed: the sweep publishes it by the word of the bucket.
+        if self.is_wanted.load(Ordering::Relaxed) {
+            self.add_slow(key);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn add_slow(&self, key: Key) {
+        self.keys.lock().push(key);
+    }
+}
 
 impl<L: Layout> Table<L> {
     /// Makes this the table of a node. No thread has seen it yet.
@@ -40,15 +87,11 @@ impl<L: Layout> Table<L> {
     pub(super) fn gated(&self, key: Key, counter: u64) -> Option<u64> {
         match &self.routes {
             None => Some(counter),
-            Some(routes) => routes.gate(key).token(counter, routes.counter_bits),
+            Some(routes) => {
+                unlikely();
+                routes.gate(key).token(counter)
+            }
         }
-    }
-
-    /// The same without a call or a lock. `None` for a key that has no slot.
-    #[inline(always)]
-    pub(super) fn gated_by_slot(&self, key: Key, counter: u64) -> Option<u64> {
-        let routes = self.routes.as_ref()?;
-        routes.slot_gate(key)?.token(counter, routes.counter_bits)
     }
 
     /// Notes the end of a lease of that key, if the shards' leases are counted.
@@ -72,26 +115,18 @@ impl<L: Layout> Table<L> {
         self.newest().base + (1 << L::VERSION_BITS)
     }
 
-    /// Sweeps the buckets with hashes that end in the `bits` low bits of `class`. Adds the keys that `is_meant` picks
-    /// to `keys`, if they have a lease or a mark. A key may be added more than once. Like
-    /// [`collect`](Self::collect), it allows for a resize meanwhile. Unless it `stops` grants, it only reads.
+    /// Sweeps the buckets with hashes that end in the `bits` low bits of `class`. Like [`collect`](Self::collect), it
+    /// allows for a resize meanwhile.
     #[inline]
-    pub(crate) fn sweep(
-        &self,
-        local: &mut Local,
-        (class, bits): (usize, u32),
-        stops: bool,
-        is_meant: &impl Fn(Key) -> bool,
-        keys: &mut Vec<Key>,
-    ) -> Result<(), Refused> {
-        if class.is_multiple_of(CHUNK) {
-            self.fetch_for_sweep(&local.array, class);
-        }
+    pub(crate) fn sweep(&self, local: &mut Local, class: usize, bits: u32) -> Result<(), Refused> {
         let mut index = class & (local.array.len() - 1);
         while index < local.array.len() {
-            let word = local.array.at(index).load::<L>();
-            if word.is_normal() && (!stops || word.version() < local.array.version_limit) {
-                if self.sweep_bucket(&local.array, (index, word), stops, is_meant, keys) {
+            let bucket = local.array.at(index);
+            let word = bucket.load::<L>();
+            if word.is_normal() && word.version() < local.array.version_limit {
+                // Publishes the closed gate to every later grant in this bucket, and makes those under way fail. If any
+                // change of the bucket comes first, this fails, and is repeated.
+                if bucket.change(word, BucketWord::<L>::new(word.version() + 1, word.head())) {
                     index += 1 << bits;
                 }
                 continue;
@@ -101,47 +136,43 @@ impl<L: Layout> Table<L> {
             } else {
                 self.help_bucket(local, index as u64);
             }
-            if word.is_normal() || matches!(word.flag(), FROZEN | DONE) {
-                // The thread has another array now.
-                index = class & (local.array.len() - 1);
-            }
+            // The thread may have another array now, whatever the word has said.
+            index = class & (local.array.len() - 1);
         }
         Ok(())
     }
 
-    /// False if the bucket has changed, and has to be swept again.
-    #[inline(always)]
-    fn sweep_bucket(
+    /// Runs `sweep`, and then returns the keys with a lease or a mark that `is_meant` picks. Some may come several
+    /// times, or have none. One thread at a time scans.
+    ///
+    /// If `sweep` sweeps nothing, a lease is missed whose copy was under way at the start.
+    #[inline]
+    pub(crate) fn scan_keys<E>(
         &self,
-        array: &Array,
-        (index, word): (usize, BucketWord<L>),
-        stops: bool,
-        is_meant: &impl Fn(Key) -> bool,
-        keys: &mut Vec<Key>,
-    ) -> bool {
-        let (bucket, before) = (array.at(index), keys.len());
-        let (mut at, mut steps) = (word.cell(), 0);
-        while at != 0 {
-            let cell = self.cell(at);
-            if cell.state::<L>().is_kept() && is_meant(cell.key()) {
+        sweep: impl FnOnce() -> Result<(), E>,
+        is_meant: impl Fn(Key) -> bool,
+    ) -> Result<Vec<Key>, E> {
+        self.notes.is_wanted.store(true, Ordering::SeqCst);
+        let notes = guard(&self.notes, |it| {
+            it.is_wanted.store(false, Ordering::Relaxed)
+        });
+        sweep()?;
+        let mut keys = vec![];
+        let cells = self.slab.used();
+        for at in 1..cells {
+            if let Some(ahead) = self.slab.get((at + AHEAD).min(cells - 1)) {
+                ahead.prefetch();
+            }
+            if let Some(cell) = self.slab.get(at)
+                && cell.state::<L>().is_kept()
+                && is_meant(cell.key())
+            {
                 keys.push(cell.key());
             }
-            at = cell.next();
-            steps += 1;
-            if steps % WALK_CHECK == 0 && bucket.load::<L>() != word {
-                break;
-            }
         }
-        let swept = if stops {
-            // Publishes the closed gate to every later grant in this bucket, and makes those under way fail. If any
-            // change of the bucket comes first, this fails, and what was read counts for nothing.
-            bucket.change(word, BucketWord::<L>::new(word.version() + 1, word.head()))
-        } else {
-            bucket.load::<L>() == word
-        };
-        if !swept {
-            keys.truncate(before);
-        }
-        swept
+        drop(notes);
+        let noted = std::mem::take(&mut *self.notes.keys.lock());
+        keys.extend(noted.into_iter().filter(|&key| is_meant(key)));
+        Ok(keys)
     }
 }

@@ -54,6 +54,33 @@ fn a_frozen_shard_refuses_every_change_and_thaws_as_it_was() {
 }
 
 #[test]
+fn an_entry_is_not_upgraded_by_another_one_and_batches_report_the_freeze() {
+    let (node, _) = two_shards();
+    let enter = |mode| {
+        node.shard(0)
+            .acquire("a", 1, TTL)
+            .mode(mode)
+            .reentrant()
+            .try_now()
+            .unwrap()
+    };
+    let (outer, mut inner) = (enter(Mode::Exclusive), enter(Mode::Shared));
+    node.freeze(0).unwrap();
+    assert_eq!(
+        inner.upgrade(TTL).wait(),
+        Err(not_served(ShardState::Frozen, 1))
+    );
+    let released = tenure::Lease::release_many([outer, inner]);
+    assert!(matches!(
+        released[..],
+        [
+            Err(ReleaseError::NotServed { .. }),
+            Err(ReleaseError::NotServed { .. })
+        ]
+    ));
+}
+
+#[test]
 fn waiters_and_upgrades_are_answered_by_the_freeze() {
     let (node, _) = two_shards();
     let share = |owner: u64| {
@@ -114,6 +141,12 @@ fn nothing_prolongs_a_lease_of_a_frozen_shard() {
         assert!(session.keep_alive().is_err());
     }
     assert!(!renewed.is_live() && !in_session.is_live() && beside.is_live());
+    node.thaw(0, 1).unwrap();
+    assert!(session.keep_alive().is_err(), "it has lost a lease");
+    assert_eq!(
+        session.take_moved(),
+        [(in_session.key(), in_session.token())]
+    );
 }
 
 #[test]

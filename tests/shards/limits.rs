@@ -88,6 +88,7 @@ fn counts_follow_leases_through_splits_merges_and_moves() {
     take(1, 1);
     from.merge(0, 1, 3).unwrap();
     move_shard(&from, &to, 0..2, 4);
+    assert_eq!(to.shard(0).replace(0, 2, TTL).map(drop), FULL);
     assert_eq!((to.len(), room(&to, 0)), (4, 0));
     for (key, token) in tokens.into_iter().enumerate() {
         to.shard(0).release(key, token).unwrap();

@@ -19,6 +19,7 @@ use std::time::Duration;
 use super::AuthorityHandler;
 use crate::engine::ticks::nanos;
 use crate::queue::SessionCore;
+use crate::routing::{NotServed, ShardState};
 use crate::sync::{MODELLED, Mutex, MutexGuard};
 use crate::table::{FIRST_ENTRY, Layout, Name, Unrenewed};
 use crate::types::Key;
@@ -31,6 +32,17 @@ type Shard = BTreeMap<(Key, u64), u64>;
 /// The wanted deadlines of locks. A session has its own.
 #[derive(Debug, Default)]
 pub(super) struct Extensions([Mutex<Shard>; SHARDS]);
+
+enum Unextended {
+    Refused(Unrenewed),
+    NotServed(ShardState),
+}
+
+impl From<NotServed> for Unextended {
+    fn from(refusal: NotServed) -> Self {
+        Self::NotServed(refusal.state)
+    }
+}
 
 impl Extensions {
     fn lock(&self, name: &Name) -> MutexGuard<'_, Shard> {
@@ -99,6 +111,19 @@ impl<L: Layout> AuthorityHandler<'_, L> {
             .unwrap_or(0)
     }
 
+    /// The tick to which a lock is being extended, or 0.
+    pub(in crate::engine) fn extension_of(self, key: Key, token: u64) -> u64 {
+        if !self.engine.time.has_limit() {
+            return 0;
+        }
+        let shard = self
+            .engine
+            .authority
+            .extensions
+            .lock(&self.engine.name(key, token));
+        shard.get(&(key, token)).copied().unwrap_or(0)
+    }
+
     /// Leaves a lease with the deadline that it has.
     pub(crate) fn cancel_extension(self, name: &Name) {
         if self.engine.time.has_limit() {
@@ -111,7 +136,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
     }
 
     /// Called when the limit has risen. Takes time in the number of sessions and records.
-    pub(super) fn extend_all(self) {
+    pub(in crate::engine) fn extend_all(self) {
         for session in self.engine.sessions.all() {
             self.renew_session(&session, 0);
         }
@@ -128,15 +153,17 @@ impl<L: Layout> AuthorityHandler<'_, L> {
                 let Some(wanted) = shard.lock().get(&(key, token)).copied() else {
                     continue;
                 };
-                let renewed = self.engine.leases().renew_by_key(
-                    &name,
-                    wanted.min(limit),
-                    self.engine.time.now(),
-                );
-                // A frozen shard renews nothing, but may be thawed.
-                let is_frozen = renewed.is_err() && self.engine.shards().is_frozen(key);
-                let is_done =
-                    !is_frozen && (wanted <= limit || matches!(renewed, Err(Unrenewed::Ended(_))));
+                let renewed = self.engine.shards().in_shard(key, || {
+                    let (leases, now) = (self.engine.leases(), self.engine.time.now());
+                    let renewed = leases.renew_by_key(&name, wanted.min(limit), now);
+                    renewed.map_err(Unextended::Refused)
+                });
+                let is_done = match renewed {
+                    // A frozen shard renews nothing, but may be thawed or exported.
+                    Err(Unextended::NotServed(state)) => state != ShardState::Frozen,
+                    Err(Unextended::Refused(Unrenewed::Ended(_))) => true,
+                    _ => wanted <= limit,
+                };
                 let mut shard = shard.lock();
                 // A keep-alive may have recorded a later deadline meanwhile.
                 if is_done && shard.get(&(key, token)) == Some(&wanted) {

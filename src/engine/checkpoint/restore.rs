@@ -53,17 +53,7 @@ pub(in crate::engine) fn import<L: Layout>(
         grace: Duration::ZERO,
         is_import: true,
     };
-    put_all(restorer, content)?;
-    if engine.time.has_limit() {
-        for lease in &content.leases {
-            // The term may have cut it. A lease with several entries is extended by its first.
-            let name = engine.name(lease.key, lease.token);
-            engine
-                .authority()
-                .record_extension(&name, Duration::from_nanos(lease.remaining));
-        }
-    }
-    Ok(())
+    put_all(restorer, content)
 }
 
 fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<(), RestoreError> {

@@ -34,8 +34,8 @@ pub(crate) fn save<L: Layout>(engine: &Engine<L>) -> Content {
 pub(in crate::engine) struct Saver<'e, L: Layout> {
     engine: &'e Engine<L>,
     now: u64,
-    /// Automatic renewals are saved too. After a restart their holders are gone, but not after a move.
-    with_renewals: bool,
+    /// The holders are still there after a move. So what the manager would renew or extend for them is saved too.
+    is_export: bool,
     leases: Vec<Saved>,
     kept: Vec<Kept>,
     /// The keys and tokens of the leases that were transferred. Only an export has them.
@@ -43,11 +43,11 @@ pub(in crate::engine) struct Saver<'e, L: Layout> {
 }
 
 impl<'e, L: Layout> Saver<'e, L> {
-    pub(in crate::engine) fn new(engine: &'e Engine<L>, with_renewals: bool) -> Self {
+    pub(in crate::engine) fn new(engine: &'e Engine<L>, is_export: bool) -> Self {
         Self {
             engine,
             now: engine.time.now(),
-            with_renewals,
+            is_export,
             leases: vec![],
             kept: vec![],
             transferred: vec![],
@@ -76,7 +76,7 @@ impl<'e, L: Layout> Saver<'e, L> {
                 }));
                 let holders = queue.holders.iter();
                 for holder in holders.filter(|it| !over.contains_key(&it.token)) {
-                    let saved = save_holder(time, key, holder, (tick, now), self.with_renewals);
+                    let saved = save_holder(self.engine, key, holder, (tick, now), self.is_export);
                     if holder.was_transferred && !saved.is_empty() {
                         self.transferred.push((key, holder.token));
                     }
@@ -100,13 +100,14 @@ impl<'e, L: Layout> Saver<'e, L> {
 }
 
 /// The entries of a lease; none if the checkpoint leaves the lease out.
-fn save_holder(
-    time: &Timeline,
+fn save_holder<L: Layout>(
+    engine: &Engine<L>,
     key: Key,
     holder: &Holder,
     (tick, now): (u64, u64),
-    with_renewals: bool,
+    is_export: bool,
 ) -> Vec<Saved> {
+    let time = &engine.time;
     // Read once, because another thread may change it. Read even if the session is over: the lease was
     // live when the queue was read.
     let ends = holder.session.as_ref().map(|session| session.deadline());
@@ -123,18 +124,25 @@ fn save_holder(
     let after = |tick, length| time.after(tick, length);
     let kept = |entry: &&Entry| delayed(entry, entry.deadline, after).max(entry.min_until);
     let mut kept = lapsed.iter().map(kept).fold(holder.kept_until, u64::max);
+    // The first entry is the one that is extended.
+    let mut extension = is_export.then(|| engine.authority().extension_of(key, holder.token));
     let save = |entry: &Entry| {
+        let deadline = if is_export {
+            // The freeze has given a session's lease a deadline of its own.
+            entry
+                .deadline
+                .max(extension.take().unwrap_or(0).min(entry.cap))
+        } else {
+            entry.deadline.min(ends)
+        };
         let terms = Terms {
             lock_delay: nanos(entry.lock_delay),
             min_hold: left(entry.min_until.max(std::mem::take(&mut kept))),
             max_hold: (entry.cap < u64::MAX).then(|| left(entry.cap)),
-            renewal: entry
-                .auto_renewal
-                .filter(|_| with_renewals)
-                .map(|it| Renewal {
-                    ttl: nanos(it.ttl),
-                    due: left(it.next.min(entry.deadline)),
-                }),
+            renewal: entry.auto_renewal.filter(|_| is_export).map(|it| Renewal {
+                ttl: nanos(it.ttl),
+                due: left(it.next.min(entry.deadline)),
+            }),
         };
         Saved {
             key,
@@ -142,7 +150,7 @@ fn save_holder(
             token: holder.token,
             mode: entry.mode,
             entries: entry.times,
-            remaining: remaining(time, entry.deadline.min(ends), now),
+            remaining: remaining(time, deadline, now),
             terms: (terms != Terms::default()).then_some(terms),
         }
     };

@@ -26,6 +26,7 @@ use super::Engine;
 use super::thread_state::{self, ThreadState};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, PlainRequest};
+use crate::routing::SlotGate;
 pub(crate) use crate::table::CHUNK;
 use crate::table::{Ask, Cell, ChainGrant, Granted, LastStamp, Layout, Local, Stamp};
 use crate::types::{FencingToken, Key, Mode};
@@ -62,26 +63,19 @@ impl Unstamped {
 impl<L: Layout> Engine<L> {
     /// Grants a lease in any mode that the table has room for, or says why not. Never waits. `None` if there is
     /// no fast path for it: then the caller goes on with [`GrantHandler::grant`].
+    ///
+    /// A node needs the `gate` of the key. Whether there is one is known where this is inlined, so only a node pays.
     #[inline(always)]
     pub(crate) fn grant_fast(
         &self,
         plain: PlainRequest,
         mode: Mode,
-    ) -> Option<Result<Located<'_>, AcquireError>> {
-        self.grant_fast_on::<false>(plain, mode)
-    }
-
-    /// The same if the engine is, or is not, that of a `NODE`. Only a node pays for the gate.
-    #[inline(always)]
-    pub(crate) fn grant_fast_on<const NODE: bool>(
-        &self,
-        plain: PlainRequest,
-        mode: Mode,
+        gate: Option<SlotGate<'_>>,
     ) -> Option<Result<Located<'_>, AcquireError>> {
         if plain.at_least > MAX_AT_LEAST {
             return None;
         }
-        let mut state = thread_state::take_or_switch(if NODE {
+        let mut state = thread_state::take_or_switch(if gate.is_some() {
             self.observers.fast_id()
         } else {
             self.observers.ungated_id()
@@ -89,7 +83,7 @@ impl<L: Layout> Engine<L> {
         if !state.last.is_of(self.time.now_at_most(), plain.ttl) {
             state = self.restamp(state, plain.ttl)?;
         }
-        Some(self.grant_stamped::<NODE>(state, self.table.hash(plain.key), plain, mode))
+        Some(self.grant_stamped(state, self.table.hash(plain.key), plain, mode, gate))
     }
 
     /// The same with its fallback.
@@ -99,7 +93,7 @@ impl<L: Layout> Engine<L> {
         plain: PlainRequest,
         mode: Mode,
     ) -> Result<Located<'_>, AcquireError> {
-        match self.grant_fast(plain, mode) {
+        match self.grant_fast(plain, mode, None) {
             Some(answer) => answer,
             // A copy: the original stays in registers.
             None => Ok(self.locate(self.grants().grant(&{ plain }, mode)?)),
@@ -151,19 +145,20 @@ impl<L: Layout> Engine<L> {
 
     /// Grants or refuses a request that the thread has the stamp for.
     #[inline(always)]
-    fn grant_stamped<const NODE: bool>(
+    fn grant_stamped(
         &self,
         mut state: Box<ThreadState>,
         hash: u64,
         plain: PlainRequest,
         mode: Mode,
+        gate: Option<SlotGate<'_>>,
     ) -> Result<Located<'_>, AcquireError> {
         let ask = plain.ask(hash, state.last.stamp.deadline, mode);
         let stamp = |local: &Local| local.last.stamp.of_mode(mode);
         let is_live = |local: &Local, deadline| self.time.is_before(local.last.now, deadline);
-        let answer = if NODE {
+        let answer = if let Some(gate) = gate {
             self.table
-                .grant_fast_in_slot(&mut state, &ask, stamp, is_live)
+                .grant_fast_in_slot(&mut state, &ask, gate, stamp, is_live)
         } else {
             self.table.grant_fast(&mut state, &ask, stamp, is_live)
         };

@@ -24,8 +24,8 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
     #[cold]
     #[inline(never)]
     pub(crate) fn grant(self, plain: &PlainRequest, mode: Mode) -> Result<Acquired, AcquireError> {
-        if self.engine.shards().is_node()
-            && let Some(answer) = self.engine.grant_fast_on::<true>(*plain, mode)
+        if let gate @ Some(_) = self.engine.shards().fast_gate(plain.key)
+            && let Some(answer) = self.engine.grant_fast(*plain, mode, gate)
         {
             return Ok(answer?.0);
         }
@@ -144,6 +144,12 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                     thread.reserved += 1;
                     self.grant_or_mark(thread, ask)
                 });
+                if matches!(granted, Err(Refused::ShardFull(_)))
+                    && !std::mem::replace(&mut swept, true)
+                {
+                    self.engine.expiry().advance();
+                    continue;
+                }
                 return granted
                     .map_err(|refused| Denied::refused(self.engine, refused, capacity.max(), now));
             }

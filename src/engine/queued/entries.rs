@@ -39,6 +39,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// other entries are left. Returns the token under which the lease has that mode; `None` if it does not cover it.
     pub(crate) fn keep_mode(self, name: &Name, mode: Mode) -> Option<u64> {
         self.change_lease(name, |queued| {
+            queued.may_change().ok()?;
             let tick = queued.thread.now;
             queued.queue.holders.change(name.token, |holder| {
                 let kept = holder.mode.covers(mode)

@@ -12,7 +12,7 @@
 use super::{LockedKey, LockedQueue};
 use crate::error::AcquireError;
 use crate::queue::SessionCore;
-use crate::routing::NotServed;
+use crate::routing::{NotServed, ShardState};
 use crate::sync::Arc;
 use crate::table::{Ended, Layout, Unrenewed};
 use crate::types::Loss;
@@ -40,7 +40,8 @@ impl<L: Layout> LockedKey<'_, L> {
         }
         let is_timed = queued.need_timer().is_ok();
         for (session, token) in &in_sessions {
-            let (deadline, tick) = (session.deadline(), queued.thread.now);
+            // With what a term has cut off its TTL.
+            let (deadline, tick) = (session.deadline().max(session.want(0)), queued.thread.now);
             let holders = &mut queued.queue.holders;
             holders.change(*token, |holder| holder.set_deadline(deadline, tick));
         }
@@ -48,14 +49,19 @@ impl<L: Layout> LockedKey<'_, L> {
         (in_sessions, is_taken && is_timed)
     }
 
-    /// Lets a lease last as long as its session again, unless it is over.
+    /// Lets a lease last as long as its session again. If it has ended meanwhile, the session goes on reporting it.
     pub(in crate::engine) fn thaw(&mut self, (session, token): &InSession) {
         self.serve();
-        if let Some(queued) = self.queue() {
+        let lasts = self.queue().and_then(|queued| {
             let (holders, tick) = (&mut queued.queue.holders, queued.thread.now);
-            holders.change(*token, |holder| holder.set_deadline(u64::MAX, tick));
+            holders.change(*token, |holder| holder.set_deadline(u64::MAX, tick))
+        });
+        let leaving = &mut session.book.lock().leaving;
+        if lasts.is_some() {
+            leaving.remove(&(self.key, *token));
+        } else if let Some(refusal) = leaving.get_mut(&(self.key, *token)) {
+            refusal.state = ShardState::Closed;
         }
-        session.book.lock().leaving.remove(&(self.key, *token));
     }
 
     /// Marks an imported lease as transferred (`reassign.rs`). False if there is no memory for it.
@@ -84,6 +90,9 @@ impl<L: Layout> LockedKey<'_, L> {
             let holders: Vec<_> = holders.map(|it| (it.token, it.owner, it.until())).collect();
             for (token, owner, until) in holders {
                 let _intervention = engine.interventions.begin(owner, key);
+                engine
+                    .authority()
+                    .cancel_extension(&engine.name(key, token));
                 queued.end_holder(token, Loss::Moved);
                 last = last.max(until);
             }

@@ -72,6 +72,13 @@ impl QueuedKeys {
         }
     }
 
+    /// Adds the keys with a queue that `is_meant` picks.
+    pub(super) fn keys(&self, is_meant: impl Fn(Key) -> bool, keys: &mut Vec<Key>) {
+        for stripe in self.0.stripes() {
+            keys.extend(stripe.lock().queues.keys().filter(|&&key| is_meant(key)));
+        }
+    }
+
     /// Gives back the memory of queues that have gone.
     pub(super) fn trim(&self) {
         for stripe in self.0.stripes() {

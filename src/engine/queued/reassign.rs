@@ -125,6 +125,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 return Err(AcquireError::Closed);
             }
             self.check_served()?;
+            self.engine.shards().check_replace(self.key)?;
             self.serve();
             let granted = self.changing(|locked| {
                 let ended = locked.end_all();

@@ -71,8 +71,8 @@ impl<L: Layout> LockedKey<'_, L> {
         }
     }
 
-    /// Makes the key's queue from a checkpoint, with its mark and its timer. The key is kept free until the tick
-    /// `kept`.
+    /// Makes the key's queue from a checkpoint or an export, with its mark and its timer. The key is kept free until the
+    /// tick `kept`. If it `emits`, subscribers get a grant for each lease.
     pub(in crate::engine) fn restore(
         &mut self,
         holders: Vec<Holder>,
@@ -80,10 +80,15 @@ impl<L: Layout> LockedKey<'_, L> {
         emits: bool,
     ) -> Result<(), Refused> {
         let (engine, key, hash) = (self.engine, self.key, self.hash);
-        let mut queue = KeyQueue::default();
-        let mut queued = self.with_queue(&mut queue);
-        queued.need_timer()?;
-        engine.table.put_first_mark(queued.thread, key, hash)?;
+        // On a node, a queue may be left that waits to report the end of an earlier lease.
+        if !self.has_queue() {
+            engine.table.put_first_mark(self.thread, key, hash)?;
+        }
+        let mut queued = self.queue_or_new();
+        if let Err(refused) = queued.need_timer() {
+            self.tidy();
+            return Err(refused);
+        }
         for holder in holders {
             queued.thread.counters.add_grant();
             if emits {
@@ -94,7 +99,6 @@ impl<L: Layout> LockedKey<'_, L> {
         if let Some(until) = kept {
             queued.quarantine_until(until);
         }
-        self.stripe.queues.insert(key, Box::new(queue));
         self.tidy();
         Ok(())
     }

@@ -68,9 +68,6 @@ impl<L: Layout> NodeHandler<'_, L> {
 
     /// The grants that each key of a shard with that gate can still have, at least.
     pub(crate) fn tokens_left(self, gate: Gate) -> u64 {
-        gate.tokens_left(
-            self.engine.table.highest_counter(),
-            self.routes.counter_bits,
-        )
+        gate.tokens_left(self.engine.table.highest_counter())
     }
 }

@@ -13,8 +13,8 @@
 //! | `moves.rs` | changes that touch leases: freeze, thaw, export, import, close |
 //! | `scan.rs` | finds the keys of some shards in the table |
 //!
-//! A freeze has three steps. It closes the gate. It sweeps the table, after which no grant succeeds, and all keys of the
-//! shard are known (`table/sweep.rs`). Then it moves their leases into their queues, after which no renewal or release
+//! A freeze has three steps. It closes the gate. It sweeps the table, after which no grant succeeds, and scans it for
+//! the keys of the shard (`table/sweep.rs`). Then it moves their leases into their queues, after which no renewal or release
 //! succeeds (`queued/frozen.rs`).
 //!
 //! One thread at a time changes shards, under a lock that comes before all others. No operation on a lease takes it.
@@ -31,7 +31,8 @@ use self::moves::Frozen;
 pub(crate) use self::scan::ShardCounts;
 use super::Engine;
 use super::thread_state::ThreadState;
-use crate::routing::{NoToken, NotServed, Routes, Routing, ShardState, Span};
+use crate::error::AcquireError;
+use crate::routing::{NoToken, NotServed, Routes, Routing, ShardState, SlotGate, Span};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Mutex};
 use crate::table::{Ask, Layout, Refused};
@@ -94,14 +95,32 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         self.engine.table.routes.is_some()
     }
 
+    /// The gate for the fast path of a grant, on a node.
+    #[inline(always)]
+    pub(crate) fn fast_gate(self, key: Key) -> Option<SlotGate<'e>> {
+        Some(self.node()?.routes.fast_gate(key))
+    }
+
     /// Fails unless the key's shard is open.
     #[inline]
     pub(crate) fn check(self, key: Key) -> Result<(), NotServed> {
         self.node().map_or(Ok(()), |node| check(node.routes, key))
     }
 
-    pub(crate) fn is_frozen(self, key: Key) -> bool {
-        matches!(self.check(key), Err(it) if it.state == ShardState::Frozen)
+    /// Fails if the shard is above its limit, so that the end of one lease would make no room for another.
+    pub(super) fn check_replace(self, key: Key) -> Result<(), AcquireError> {
+        let Some((routes, limit)) = self.limit() else {
+            return Ok(());
+        };
+        let counted = routes.count(key, limit.saturating_add(1));
+        counted
+            .then(|| routes.uncount(key))
+            .ok_or(AcquireError::ShardFull { limit })
+    }
+
+    fn limit(self) -> Option<(&'e Routes, usize)> {
+        let routes = self.node()?.routes;
+        Some((routes, routes.limit?))
     }
 
     /// Why a lease of the key was not found, if its shard is the reason.
@@ -149,20 +168,26 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     ) -> Result<T, Refused> {
         let table = &self.engine.table;
         if table.counts_leases {
-            self.count(thread, ask)?;
+            return self.grant_counted(thread, ask, grant);
         }
-        let granted = grant(thread);
-        if granted.is_err() {
-            table.uncount(|| ask.key);
-        }
-        granted
+        grant(thread)
     }
 
     #[cold]
+    #[inline(never)]
+    fn grant_counted<T>(
+        self,
+        thread: &mut ThreadState,
+        ask: &Ask,
+        grant: impl FnOnce(&mut ThreadState) -> Result<T, Refused>,
+    ) -> Result<T, Refused> {
+        self.count(thread, ask)?;
+        grant(thread).inspect_err(|_| self.engine.table.uncount(|| ask.key))
+    }
+
     fn count(self, thread: &mut ThreadState, ask: &Ask) -> Result<(), Refused> {
         let table = &self.engine.table;
-        let Some((routes, limit)) = table.routes.as_ref().and_then(|it| Some((it, it.limit?)))
-        else {
+        let Some((routes, limit)) = self.limit() else {
             return Ok(());
         };
         if routes.count(ask.key, limit) {
@@ -203,9 +228,13 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     /// Lets the key be routed as long as the result lives (`routing/names.rs`). Costs nothing for an integer.
     #[inline(always)]
     pub(crate) fn pin(self, key: Key, named: &impl ToKey) -> Option<Arc<str>> {
-        let bytes = named.key_bytes();
-        let may_need = (bytes.is_some() || named.is_key_identity()) && self.wants_names();
-        may_need.then(|| self.pin_slow(key, bytes))?
+        self.may_pin(named)
+            .then(|| self.pin_slow(key, named.key_bytes()))?
+    }
+
+    #[inline(always)]
+    pub(crate) fn may_pin(self, named: &impl ToKey) -> bool {
+        (named.key_bytes().is_some() || named.is_key_identity()) && self.wants_names()
     }
 
     #[inline(never)]
@@ -231,6 +260,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     }
 }
 
+#[cold]
 #[inline(never)]
 fn check(routes: &Routes, key: Key) -> Result<(), NotServed> {
     routes.gate(key).check()

@@ -15,7 +15,7 @@ use crate::checkpoint::Content;
 use crate::engine::checkpoint::{Saver, import};
 use crate::engine::queued::InSession;
 use crate::routing::{Gate, NotServed, Quota, ShardError, ShardState, Span};
-use crate::table::Layout;
+use crate::table::{FIRST_ENTRY, Layout, Name};
 use crate::types::Key;
 
 /// What the freeze of a shard has found. No other key of it can get a lease or a queue.
@@ -131,6 +131,10 @@ impl<L: Layout> NodeHandler<'_, L> {
                     .change(span, |map| map.update(span, |it| it.gate = open));
             } else {
                 self.put(span, [span], self.open_gate(epoch));
+            }
+            if self.engine.time.has_limit() {
+                // The term may have been extended meanwhile.
+                self.engine.authority().extend_all();
             }
             Ok(())
         })
@@ -254,8 +258,27 @@ impl<L: Layout> NodeHandler<'_, L> {
             self.routes.change(span, |map| {
                 map.update(span, |it| (it.gate, it.is_imported) = (open, true));
             });
+            self.extend_imported(content);
             Ok(())
         })
+    }
+
+    /// Gives the leases the time that the term has cut off, now or as it is extended. Their gate has to be open.
+    fn extend_imported(self, content: &Content) {
+        let engine = self.engine;
+        for first in content
+            .by_lease()
+            .take_while(|_| engine.time.has_limit())
+            .map(|it| &it[0])
+        {
+            let name = Name {
+                entry: FIRST_ENTRY,
+                ..engine.name(first.key, first.token)
+            };
+            engine
+                .authority()
+                .extend_lock(&name, 0, Duration::from_nanos(first.remaining));
+        }
     }
 
     /// Fails if this node has the export already, or knows of something later.
@@ -289,7 +312,19 @@ impl<L: Layout> NodeHandler<'_, L> {
         if export.content.leases.iter().any(|it| it.token > last) {
             return Err(ShardError::malformed("a token is of a later epoch"));
         }
-        let is_named = |(key, name): &(Key, Arc<[u8]>)| routes.needs_name(*key) && !name.is_empty();
+        let is_named = |(key, name): &(Key, Arc<[u8]>)| {
+            let is_held = export
+                .content
+                .leases
+                .binary_search_by_key(key, |it| it.key)
+                .is_ok();
+            let is_kept = export
+                .content
+                .kept
+                .binary_search_by_key(key, |it| it.key)
+                .is_ok();
+            routes.needs_name(*key) && !name.is_empty() && (is_held || is_kept)
+        };
         if !export.names.iter().all(is_named) {
             return Err(ShardError::malformed(
                 "a key has a name that it does not need",

@@ -1,4 +1,4 @@
-//! Finds the keys of some shards. The table has no index by shard, so this reads all of it.
+//! Finds the keys of some shards. The table has no index by shard, so this reads all of its cells.
 
 use std::collections::HashSet;
 
@@ -65,19 +65,24 @@ impl<L: Layout> NodeHandler<'_, L> {
     }
 
     fn scan_for(self, stops: bool, is_meant: impl Fn(Key) -> bool) -> Result<Vec<Key>, ShardError> {
+        let sweep = || if stops { self.sweep_all() } else { Ok(()) };
+        let mut keys = self.engine.table.scan_keys(sweep, &is_meant)?;
+        // After the cells: a lease gets its queue before it leaves the table, and never goes back.
+        self.engine.queues.keys(is_meant, &mut keys);
+        Ok(keys)
+    }
+
+    fn sweep_all(self) -> Result<(), ShardError> {
         let engine = self.engine;
-        let (bits, mut keys) = (engine.survey().class_bits(), vec![]);
+        let bits = engine.survey().class_bits();
         for first in (0..1 << bits).step_by(STEP) {
+            let mut classes = first..(first + STEP).min(1 << bits);
             let swept = engine.with(engine.time.now(), |thread| {
-                (first..(first + STEP).min(1 << bits)).try_for_each(|class| {
-                    engine
-                        .table
-                        .sweep(thread, (class, bits), stops, &is_meant, &mut keys)
-                })
+                classes.try_for_each(|class| engine.table.sweep(thread, class, bits))
             });
             swept.map_err(|_| ShardError::OutOfMemory)?;
         }
-        Ok(keys)
+        Ok(())
     }
 
     /// Runs `f` as an operation of its own, under the lock of the key.
@@ -104,7 +109,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             counts
         };
         // Only a scan that stops grants can fail.
-        let keys = self.scan(spans, false).unwrap_or_default();
+        let keys = self.change(|_| self.scan(spans, false)).unwrap_or_default();
         keys.into_iter().map(count).collect()
     }
 }

@@ -56,7 +56,7 @@ fn shuttle_a_grant_is_refused_or_exported() {
                 drop(world.locks.try_acquire(OTHER, 1, LONG));
             }
             let granted = match toss() {
-                true => world.locks.acquire_now::<true>(KEY, 1.into(), LONG, 0),
+                true => world.locks.try_acquire(KEY, 1, LONG),
                 false => world.locks.acquire(KEY, 1, LONG).lock_delay(TICK).try_now(),
             };
             match granted {

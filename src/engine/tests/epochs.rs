@@ -19,14 +19,14 @@ fn an_epoch_that_is_used_up_refuses_until_it_is_raised() {
     };
     let token = || node.try_acquire(1, 1, ttl).map(|it| it.token().get());
     node.open(0, 1).unwrap();
-    raise((1 << 43) - 100);
+    raise((1 << 43) - (1 << 32));
     assert_eq!(node.shards()[0].tokens_left, 0);
-    let last = std::iter::from_fn(|| token().ok()).last();
-    assert_eq!(last, Some((2 << 43) - 1));
+    assert_eq!(token().map(|token| token >> 43), Ok(1));
+    raise((1 << 43) - 1);
     assert_eq!(token(), Err(AcquireError::EpochExhausted { epoch: 1 }));
 
     node.raise_epoch(0, 2).unwrap();
-    assert!(node.shards()[0].tokens_left > (1 << 42) - (1 << 33));
+    assert!(node.shards()[0].tokens_left > (1 << 42) - (1 << 34));
     let lease = node.try_acquire(1, 1, ttl).unwrap();
     assert_eq!(lease.token().get() >> 43, 2);
     assert_eq!((lease.release(), node.len()), (Ok(()), 0));

@@ -2,10 +2,9 @@
 
 use std::{iter, mem, ptr};
 
-use super::{Lease, release_error};
+use super::{Lease, unreleased};
 use crate::engine::CHUNK;
 use crate::error::ReleaseError;
-use crate::types::FencingToken;
 
 impl<'m> Lease<'m> {
     /// Releases many leases. The answers are those of single calls of [`release`](Self::release),
@@ -152,6 +151,6 @@ impl<'m> Lease<'m> {
         let engine = self.engine.get();
         let released =
             engine.release_in_chunk(now, (handle, self.granted_in), deadline, self.key, token);
-        released.map_err(|ended| release_error(ended, FencingToken::granted(token)))
+        released.map_err(|ended| unreleased(engine, self.key, ended, token))
     }
 }

@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::Lease;
+use super::{Lease, unreleased};
 use crate::error::ReleaseError;
 use crate::manager::Lost;
 use crate::sync::Ordering;
-use crate::types::FencingToken;
+use crate::table::Ended;
 
 impl Lease<'_> {
     /// The deadline in ticks, as this guard last saw it.
@@ -53,10 +53,11 @@ impl Lease<'_> {
         if std::mem::take(&mut self.token) == 0 || self.engine.is_closed() {
             return Err(ReleaseError::Closed);
         }
-        let token = FencingToken::granted(name.token);
-        let released = self.engine.get().leases().release_if_owned(&name, dropped);
-        released
-            .then_some(())
-            .ok_or(ReleaseError::Expired { token })
+        let engine = self.engine.get();
+        let released = engine
+            .leases()
+            .release_if_owned(&name, dropped)
+            .then_some(());
+        released.ok_or_else(|| unreleased(engine, name.key, Ended::Expired, name.token))
     }
 }

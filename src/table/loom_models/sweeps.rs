@@ -27,7 +27,10 @@ impl Hand {
         let (ask, stamp) = (self.ask(raw, 10, false), Stamp::new::<Wide>(10));
         let Self { table, local, path } = self;
         let short = match path {
-            Path::Fast => table.grant_fast_in_slot(local, &ask, |_| stamp, |_, _| true),
+            Path::Fast => {
+                let gate = table.routes.as_ref()?.fast_gate(ask.key);
+                table.grant_fast_in_slot(local, &ask, gate, |_| stamp, |_, _| true)
+            }
             Path::ByKey => table.grant_chain(local, &ask, &stamp, |_| true),
             Path::Slow => ChainGrant::Neither,
         };
@@ -40,15 +43,12 @@ impl Hand {
         })
     }
 
-    /// Closes the gate, and says whether the sweep has found a key.
+    /// Closes the gate, and says whether the scan has found the key 1.
     fn freeze(&mut self) -> bool {
         set_gate(&self.table, 1, ShardState::Frozen);
-        let mut keys = vec![];
-        let swept = self
-            .table
-            .sweep(&mut self.local, (0, 0), true, &|_| true, &mut keys);
-        assert_eq!(swept, Ok(()));
-        !keys.is_empty()
+        let sweep = || self.table.sweep(&mut self.local, 0, 0);
+        let keys = self.table.scan_keys(sweep, |key| key.as_raw() == 1);
+        !keys.expect("versions are left").is_empty()
     }
 }
 
@@ -68,13 +68,33 @@ fn a_grant_is_refused_or_found_by_the_sweep() {
             let granter = spawn(b, |b| b.grant_on_node(1).is_some());
             let found = a.freeze();
             let (granted, mut b) = granter.join().unwrap();
-            assert_eq!(found, granted);
+            assert!(found || !granted, "the lease is in no export");
             assert_eq!(
                 settle(&mut [&mut a, &mut b]),
                 totals(i64::from(granted), 0, 0)
             );
         });
     }
+}
+
+/// Scan against a rebuild that copies the lease to a cell which the scan has passed.
+///
+/// Fails if copies are not noted.
+#[test]
+fn a_lease_that_is_copied_during_the_scan_is_found() {
+    explore(3, "", || {
+        let table = node_table();
+        let (b, mut a) = (
+            Hand::new(&table, Path::Slow, 1),
+            Hand::new(&table, Path::Slow, 1),
+        );
+        a.grant_on_node(1).expect("the key is free");
+        let scanner = spawn(a, Hand::freeze);
+        let copier = spawn(b, |b| b.shed(1));
+        let ((found, mut a), ((), mut b)) = (scanner.join().unwrap(), copier.join().unwrap());
+        assert!(found, "the lease is in no export");
+        assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
+    });
 }
 
 /// A new epoch against a grant that has read the old one: tokens rise without a sweep (I2).

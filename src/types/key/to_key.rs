@@ -149,11 +149,6 @@ impl ToKey for [u8; 16] {
     fn to_key(&self, _: &HashSeed) -> Key {
         Key(u128::from_be_bytes(*self))
     }
-
-    #[inline]
-    fn key_bytes(&self) -> Option<&[u8]> {
-        Some(self)
-    }
 }
 
 impl ToKey for [u8] {
