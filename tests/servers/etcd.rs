@@ -472,7 +472,7 @@ fn a_change_of_users_is_no_end_of_the_authority() {
     let key = directory.path().join("key");
     std::fs::write(&key, "no secret").unwrap();
     let kind = format!("jwt,sign-method=HS256,priv-key={}", key.display());
-    let server = servers::Etcd::start_with(&["--auth-token", &kind]);
+    let server = servers::Etcd::start_with(&["--auth-token", &kind, "--bcrypt-cost", "4"]);
     let shard = Shard::of(Arc::new(server));
     let Intruder {
         runtime,

@@ -102,7 +102,7 @@ pub(crate) trait Retry: Sized {
                     return Err(Fault::Final(error));
                 }
                 Ok(Err(Fault::Passing(reason))) => reason,
-                Err(_) => format!("no answer within {limit:.0?}"),
+                Err(_) => format!("no answer within {:.0} ms", limit.as_secs_f64() * 1e3),
             };
             if let Some(server) = server {
                 reason = format!("{server}: {reason}");
