@@ -151,6 +151,7 @@ impl fmt::Debug for Etcd {
         f.debug_struct("Etcd")
             .field("endpoints", &self.servers)
             .field("cluster", &self.cluster)
+            .field("timeout", &self.timeout)
             .finish_non_exhaustive()
     }
 }

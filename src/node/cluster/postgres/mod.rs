@@ -149,6 +149,7 @@ impl fmt::Debug for Postgres {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Postgres")
             .field("cluster", &self.cluster)
+            .field("timeout", &self.timeout)
             .finish_non_exhaustive()
     }
 }
