@@ -15,6 +15,7 @@
 //! schedule.rs     the time for which the manager's driver waited for a CPU
 //! memory.rs       resident memory, where the system tells it
 //! remote.rs       `--server`: the clients of a lock server
+//! shards/         `--shards`: several nodes, whose shards move, split and merge
 //! spike.rs        `--spike`: many leases at once and few again, and how much memory is given back
 //! ```
 //!
@@ -55,6 +56,7 @@ pub(crate) mod report;
 mod resource;
 mod run;
 mod schedule;
+mod shards;
 mod soak;
 mod spike;
 mod state;
@@ -85,6 +87,9 @@ pub(crate) fn run(args: &Args, out: &mut impl Write) -> io::Result<bool> {
     }
     if let Some(address) = &args.server {
         return remote::run(args, address, out);
+    }
+    if let Some(shards) = args.shards {
+        return shards::run(args, shards, out);
     }
     if args.soak {
         return soak::run(args, out);

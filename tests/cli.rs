@@ -468,6 +468,26 @@ mod all_commands {
     }
 
     #[test]
+    fn leases_survive_shards_that_move_split_and_merge_and_nodes_that_crash() {
+        let report = until_enough(
+            &["1", "4", "16"],
+            |seconds| stress(&["--shards", "64", "--seconds", seconds], 0),
+            |report| number(report, "confirmed_after_a_move") > 0.0,
+        );
+        assert_zero(&report, &["violations"]);
+        for field in [
+            "moves",
+            "splits",
+            "merges",
+            "crashes",
+            "moved_leases",
+            "confirmed_after_a_move",
+        ] {
+            assert!(number(&report, field) > 0.0, "{field} in {report}");
+        }
+    }
+
+    #[test]
     fn a_plot_that_cannot_be_written_fails_before_the_run() {
         let begun = std::time::Instant::now();
         let output = tenure(&["stress", "--soak", "--plot", "/no such directory/soak.svg"]);
@@ -492,7 +512,7 @@ mod all_commands {
 
     #[test]
     fn bad_arguments_exit_with_2_and_say_which_one() {
-        let cases: [(&[&str], &str); 23] = [
+        let cases: [(&[&str], &str); 29] = [
             (&["--threads", "0"], "--threads"),
             (&["--keys", "0"], "--keys"),
             (&["--seconds", "0"], "--seconds"),
@@ -516,6 +536,12 @@ mod all_commands {
             (&["--spike", "--keys", "5000"], "--keys"),
             (&["--spike", "--keys", "20000000"], "--keys"),
             (&["--introspection"], "--spike"),
+            (&["--shards", "0"], "--shards"),
+            (&["--shards", "4", "--mode", "shared"], "--mode"),
+            (&["--shards", "4", "--async"], "--async"),
+            (&["--shards", "4", "--resource", "sqlite"], "--resource"),
+            (&["--shards", "4", "--unfenced"], "--unfenced"),
+            (&["--shards", "4", "--keys", "100000"], "--keys"),
         ];
         for (arguments, named) in cases {
             let output = tenure(&[&["stress"], arguments].concat());

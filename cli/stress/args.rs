@@ -45,6 +45,9 @@ const MAX_LEASES: u32 = 1 << 24;
 /// --spike, the number of leases rises to --keys and falls to 1,000, twice, and memory is reported at
 /// each stage.
 ///
+/// With --shards, workers use leases on three nodes in this process, while shards move between the nodes
+/// with their leases, split and merge, and nodes crash.
+///
 /// Throughput and latency figures need a release build (cargo run --release).
 ///
 /// Exit code 0 if nothing was violated, 1 if anything was, 2 for bad arguments.
@@ -134,6 +137,16 @@ pub(crate) struct Args {
     #[arg(long, value_name = "ADDRESS", conflicts_with_all = ["mode", "soak", "spike", "resource"])]
     pub(super) server: Option<String>,
 
+    /// Spread the keys over so many shards on three nodes; shards move, split and merge, and nodes crash
+    #[arg(
+        long,
+        value_parser = clap::value_parser!(u32).range(1..=1_000_000),
+        conflicts_with_all = [
+            "mode", "asynchronous", "soak", "plot", "spike", "introspection", "resource", "unfenced", "server"
+        ]
+    )]
+    pub(super) shards: Option<u32>,
+
     /// Print one JSON object instead of a table, and no progress bar or warnings
     ///
     /// Latencies are those of `try_acquire`, refusals included, with two clock readings in each
@@ -200,6 +213,11 @@ impl Args {
             return Some(format!(
                 "--keys: {} to {MAX_LEASES} with --spike, which holds them all at once",
                 10 * SPIKE_REST
+            ));
+        }
+        if self.shards.is_some() && self.fills() {
+            return Some(format!(
+                "--keys: at most {CHECKED_KEYS} with --shards, since each has checks of its own"
             ));
         }
         match self.scenario() {

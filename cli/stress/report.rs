@@ -409,6 +409,7 @@ mod tests {
     ) -> bool {
         let args = Args {
             server: None,
+            shards: None,
             mode,
             asynchronous: false,
             threads: 1,

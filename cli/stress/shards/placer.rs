@@ -1,0 +1,334 @@
+//! The one thread that changes shards and extends terms, in the role of a consensus.
+//!
+//! Its rules are those of any embedder:
+//!
+//! - Every change of a shard takes a higher epoch.
+//! - An export is imported on one node at most, and not after its move was called off.
+//! - The term of the importing node is extended between the export and the import.
+//! - A crashed node gets no more terms. Its shards are opened elsewhere once its own clock has passed its term. Until
+//!   then workers go on calling it, as they would call a node that is only cut off from the consensus.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::ops::Range;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use indicatif::ProgressBar;
+use rand::rngs::SmallRng;
+use rand::{Rng, SeedableRng};
+use serde::Serialize;
+use tenure::Timestamp;
+use tenure::node::{Export, ShardError, Span};
+
+use super::cluster::{Cluster, NODES, SLOTS_PER_SHARD};
+use crate::stress::tally::{Tally, Violation};
+
+const TERM: Duration = Duration::from_millis(300);
+const HEARTBEAT: Duration = Duration::from_millis(30);
+/// From the restart of one node to the crash of the next.
+const UPTIME: Duration = Duration::from_millis(500);
+/// Between two changes, so that the workers get a CPU.
+const REST: Duration = Duration::from_micros(200);
+/// The time that the nodes may take to reclaim their leases after their last term.
+const DRAIN: Duration = Duration::from_secs(30);
+
+/// An answer of a node that the rules above don't explain.
+type Outcome<T = ()> = Result<T, Box<dyn Error>>;
+
+/// The counts of the placer. Each field is a key of the JSON report.
+#[derive(Clone, Copy, Debug, Default, Serialize)]
+pub(super) struct Changes {
+    pub(super) moves: u64,
+    /// The leases in the exports of those moves.
+    pub(super) moved_leases: u64,
+    pub(super) called_off_moves: u64,
+    /// Damaged, repeated and stale exports, all of which have to be refused.
+    pub(super) refused_exports: u64,
+    pub(super) splits: u64,
+    pub(super) merges: u64,
+    pub(super) raised_epochs: u64,
+    pub(super) crashes: u64,
+}
+
+impl Changes {
+    fn has_each_kind(&self) -> bool {
+        [self.moves, self.splits, self.merges, self.crashes]
+            .iter()
+            .all(|&count| count > 0)
+    }
+}
+
+#[derive(Clone, Debug)]
+struct Placed {
+    slots: Range<u32>,
+    epoch: u64,
+    node: usize,
+}
+
+impl Placed {
+    fn span(&self) -> Span {
+        Span::slots(self.slots.clone())
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Placer<'c> {
+    cluster: &'c Cluster,
+    keys: u32,
+    rng: SmallRng,
+    /// By their first slot.
+    shards: BTreeMap<u32, Placed>,
+    /// The end of each node's term, on its own clock.
+    terms: [Timestamp; NODES],
+    /// The node that has crashed, until it is restarted.
+    crashed: Option<usize>,
+    changes: Changes,
+}
+
+impl<'c> Placer<'c> {
+    pub(super) fn new(cluster: &'c Cluster, keys: u32, seed: u64) -> Self {
+        Self {
+            cluster,
+            keys,
+            rng: SmallRng::seed_from_u64(seed),
+            shards: BTreeMap::new(),
+            terms: [Timestamp::ZERO; NODES],
+            crashed: None,
+            changes: Changes::default(),
+        }
+    }
+
+    /// Changes shards for `length`, and longer if some kind of change has not happened by then.
+    pub(super) fn run(&mut self, length: Duration, bar: &ProgressBar) -> Outcome {
+        for number in 0..self.cluster.slots() / SLOTS_PER_SHARD {
+            let first = number * SLOTS_PER_SHARD;
+            self.open(first..first + SLOTS_PER_SHARD, 1, number as usize % NODES)?;
+        }
+        // A change takes two epochs at most. In a long run they are further apart, so that the epochs last.
+        let rest = REST.max(length * 4 / self.cluster.node(0).max_epoch() as u32);
+        let begun = Instant::now();
+        let (mut heartbeat, mut crash) = (begun, begun + UPTIME);
+        while begun.elapsed() < length || !self.changes.has_each_kind() {
+            let now = Instant::now();
+            if now >= heartbeat {
+                heartbeat = now + HEARTBEAT;
+                (0..NODES).for_each(|node| self.extend_term(node));
+                bar.set_position(begun.elapsed().as_millis() as u64);
+                bar.set_message(format!("{} moves", self.changes.moves));
+            }
+            match self.crashed {
+                None if now >= crash => self.crashed = Some(self.rng.random_range(0..NODES)),
+                Some(node) if self.cluster.node(node).now() > self.terms[node] => {
+                    self.take_over(node)?;
+                    crash = Instant::now() + UPTIME;
+                }
+                _ => self.change()?,
+            }
+            thread::sleep(rest);
+        }
+        Ok(())
+    }
+
+    /// Checks that nothing is left on the nodes after their last terms. The workers have ended.
+    pub(super) fn finish(self, outcome: Outcome, tally: &mut Tally) -> Changes {
+        if let Err(error) = outcome {
+            tally.violate(Violation::UnexpectedError, || error.to_string());
+        }
+        let begun = Instant::now();
+        for number in 0..NODES {
+            let node = self.cluster.node(number);
+            while !node.is_empty() && begun.elapsed() < DRAIN {
+                thread::sleep(HEARTBEAT);
+            }
+            let (leases, waiters) = (node.len(), node.waiting());
+            if leases + waiters > 0 {
+                tally.violate(Violation::Ghost, || {
+                    format!("node {number} is left with {leases} leases and {waiters} waiters")
+                });
+            }
+        }
+        self.changes
+    }
+
+    fn extend_term(&mut self, number: usize) {
+        if self.crashed != Some(number) {
+            let node = self.cluster.node(number);
+            self.terms[number] = node.precise_now().saturating_add(TERM);
+            node.extend_term(self.terms[number]);
+        }
+    }
+
+    /// Calls a node that needs its authority for the call. This thread may be stopped for longer than a term.
+    fn with_authority(
+        &mut self,
+        node: usize,
+        call: impl Fn() -> Result<(), ShardError>,
+    ) -> Result<(), ShardError> {
+        loop {
+            self.extend_term(node);
+            match call() {
+                Err(ShardError::NoAuthority) if self.term_has_ended(node) => {}
+                result => return result,
+            }
+        }
+    }
+
+    fn term_has_ended(&self, node: usize) -> bool {
+        let soon = self.cluster.node(node).precise_now();
+        soon.saturating_add(HEARTBEAT) > self.terms[node]
+    }
+
+    fn open(&mut self, slots: Range<u32>, epoch: u64, node: usize) -> Outcome {
+        let shard = Placed { slots, epoch, node };
+        self.cluster.node(node).open(shard.span(), epoch)?;
+        self.record(shard);
+        Ok(())
+    }
+
+    fn record(&mut self, shard: Placed) {
+        self.cluster.publish(shard.slots.clone(), shard.node);
+        self.shards.insert(shard.slots.start, shard);
+    }
+
+    fn take_over(&mut self, crashed: usize) -> Outcome {
+        self.cluster.restart(crashed)?;
+        self.crashed = None;
+        self.extend_term(crashed);
+        let lost = self.shards.values().filter(|shard| shard.node == crashed);
+        for shard in lost.cloned().collect::<Vec<_>>() {
+            let node = self.rng.random_range(0..NODES);
+            self.open(shard.slots, shard.epoch + 1, node)?;
+        }
+        self.changes.crashes += 1;
+        Ok(())
+    }
+
+    fn shard_of(&self, slot: u32) -> Option<Placed> {
+        let (_, shard) = self.shards.range(..=slot).next_back()?;
+        (shard.slots.contains(&slot) && self.crashed != Some(shard.node)).then(|| shard.clone())
+    }
+
+    fn change(&mut self) -> Outcome {
+        // With many shards and few keys, most shards have no lease.
+        let slot = if self.rng.random_ratio(3, 4) {
+            self.cluster.slot_of(self.rng.random_range(0..self.keys))
+        } else {
+            self.rng.random_range(0..self.cluster.slots())
+        };
+        let Some(shard) = self.shard_of(slot) else {
+            return Ok(());
+        };
+        // The number of shards stays near that of the start.
+        let is_crowded = self.shards.len() as u32 > self.cluster.slots() / SLOTS_PER_SHARD;
+        match self.rng.random_range(0..10) {
+            0..4 => {
+                let to = (shard.node + self.rng.random_range(1..NODES)) % NODES;
+                self.move_to(shard, to).map(drop)
+            }
+            4 => self.call_off(shard),
+            5 => self.raise_epoch(shard),
+            _ if is_crowded => self.merge(&shard),
+            _ => self.split(shard),
+        }
+    }
+
+    /// Returns the shard as it is afterwards. It stays where it is if the other node has crashed.
+    fn move_to(&mut self, mut shard: Placed, to: usize) -> Outcome<Placed> {
+        if to == shard.node || self.crashed == Some(to) {
+            return Ok(shard);
+        }
+        let (source, target) = (self.cluster.node(shard.node), self.cluster.node(to));
+        let epoch = shard.epoch + 1;
+        source.freeze(shard.span())?;
+        let mut bytes = source.export(shard.span(), epoch)?.to_bytes();
+        if self.rng.random_ratio(1, 4) {
+            // The bytes are on their way, and the workers call the frozen shard.
+            thread::sleep(REST);
+        }
+        let export = Export::from_bytes(&bytes)?;
+        self.with_authority(to, || target.import(&export, epoch))?;
+        (shard.node, shard.epoch) = (to, epoch);
+        self.record(shard.clone());
+        source.close(shard.span())?;
+        self.changes.moves += 1;
+        self.changes.moved_leases += export.len() as u64;
+        if self.rng.random_ratio(1, 8) {
+            self.expect_refusal("repeated", &target.import(&export, epoch))?;
+            let at = self.rng.random_range(0..bytes.len());
+            bytes[at] ^= 1 << self.rng.random_range(0..8);
+            self.expect_refusal("damaged", &Export::from_bytes(&bytes))?;
+        }
+        Ok(shard)
+    }
+
+    /// Freezes a shard and thaws it. Half of the time an export is made in between, and gets lost.
+    fn call_off(&mut self, mut shard: Placed) -> Outcome {
+        let node = self.cluster.node(shard.node);
+        node.freeze(shard.span())?;
+        let mut lost = None;
+        if self.rng.random() {
+            lost = Some(node.export(shard.span(), shard.epoch + 1)?);
+            shard.epoch += 2;
+        }
+        node.thaw(shard.span(), shard.epoch)?;
+        if let Some(export) = lost {
+            self.expect_refusal("stale", &node.import(&export, export.epoch()))?;
+        }
+        self.record(shard);
+        self.changes.called_off_moves += 1;
+        Ok(())
+    }
+
+    fn expect_refusal<T>(&mut self, kind: &str, answer: &Result<T, ShardError>) -> Outcome {
+        if answer.is_ok() {
+            return Err(format!("a {kind} export was accepted").into());
+        }
+        self.changes.refused_exports += 1;
+        Ok(())
+    }
+
+    fn raise_epoch(&mut self, mut shard: Placed) -> Outcome {
+        shard.epoch += 1;
+        let node = self.cluster.node(shard.node);
+        node.raise_epoch(shard.span(), shard.epoch)?;
+        self.record(shard);
+        self.changes.raised_epochs += 1;
+        Ok(())
+    }
+
+    fn split(&mut self, mut left: Placed) -> Outcome {
+        if left.slots.len() < 2 {
+            return Ok(());
+        }
+        left.epoch += 1;
+        let mut right = left.clone();
+        left.slots.end = self.rng.random_range(left.slots.start + 1..left.slots.end);
+        right.slots.start = left.slots.end;
+        let node = self.cluster.node(left.node);
+        node.split(left.span(), right.span(), left.epoch)?;
+        self.record(left);
+        self.record(right);
+        self.changes.splits += 1;
+        Ok(())
+    }
+
+    /// Merges a shard with the next one, which moves to the same node first.
+    fn merge(&mut self, left: &Placed) -> Outcome {
+        let Some(right) = self.shard_of(left.slots.end) else {
+            return Ok(());
+        };
+        let right = self.move_to(right, left.node)?;
+        let epoch = left.epoch.max(right.epoch) + 1;
+        let node = self.cluster.node(left.node);
+        node.merge(left.span(), right.span(), epoch)?;
+        self.shards.remove(&right.slots.start);
+        self.record(Placed {
+            slots: left.slots.start..right.slots.end,
+            epoch,
+            node: left.node,
+        });
+        self.changes.merges += 1;
+        Ok(())
+    }
+}
