@@ -1,0 +1,143 @@
+//! Any bytes, as the export of a shard: what is read is written as it was, and is imported or refused with a reason. A
+//! refused export changes nothing. An imported one has its leases, can move again, and leaves other shards alone.
+//!
+//! The first byte of an input chooses the node. The rest is an export, which gets that node's fingerprint and a checksum.
+//!
+//! `RUSTC_BOOTSTRAP=1 cargo fuzz run export -- -max_total_time=60`
+
+#![no_main]
+
+use std::time::Duration;
+
+use libfuzzer_sys::fuzz_target;
+use siphasher::sip::SipHasher24;
+use tenure::node::{Export, Routing, ShardError, Span};
+use tenure::{AcquireError, Holder, Key, LockManager, ManualClock, Mode, Node, Timestamp};
+
+/// Where an export has these fields.
+const FINGERPRINT: std::ops::Range<usize> = 12..28;
+const CHECKSUM_BYTES: usize = 8;
+
+const TTL: Duration = Duration::from_secs(1);
+const SLOTS: u32 = 8;
+
+fuzz_target!(|input: &[u8]| {
+    let Some((&options, bytes)) = input.split_first() else {
+        return;
+    };
+    let unrepaired = Export::from_bytes(bytes);
+    if bytes.len() < FINGERPRINT.end + CHECKSUM_BYTES {
+        assert!(unrepaired.is_err());
+        return;
+    }
+    let mut bytes = bytes.to_vec();
+    // Building a node takes longer than reading, so read first.
+    match Export::from_bytes(seal(&mut bytes)) {
+        Ok(export) => assert_eq!(export.to_bytes(), bytes, "equal exports are equal bytes"),
+        Err(error) => return assert!(unrepaired.is_err() && !error.to_string().is_empty()),
+    }
+    let clock = ManualClock::new();
+    let node = build(options, &clock);
+    bytes[FINGERPRINT].copy_from_slice(&node.fingerprint().to_le_bytes());
+    let export = Export::from_bytes(seal(&mut bytes)).expect("any fingerprint can be read");
+    import(&node, &clock, &export, options);
+});
+
+fn seal(bytes: &mut [u8]) -> &[u8] {
+    let (content, checksum) = bytes.split_at_mut(bytes.len() - CHECKSUM_BYTES);
+    checksum.copy_from_slice(&SipHasher24::new().hash(content).to_le_bytes());
+    bytes
+}
+
+fn build(options: u8, clock: &ManualClock) -> Node {
+    let routing = match options & 3 {
+        0 => Routing::Hashed { slots: SLOTS },
+        1 => Routing::Caller { slots: SLOTS },
+        _ => Routing::Ranges,
+    };
+    let locks = LockManager::builder().clock(clock.clone()).driver(false);
+    let mut builder = Node::builder("fuzz", routing).locks(locks);
+    if options & 4 != 0 {
+        builder = builder.max_leases_per_shard(3);
+    }
+    if options & 8 != 0 {
+        builder = builder.with_term();
+    }
+    let node = builder.build().expect("these options are in order");
+    node.extend_term(node.now().saturating_add(10 * TTL));
+    node
+}
+
+/// Opens a shard at the end of the key space, and returns a lease in it.
+fn bystander(node: &Node) -> Holder {
+    let span = match node.routing() {
+        Routing::Ranges => Span::keys("~", ""),
+        _ => Span::from(SLOTS - 1),
+    };
+    node.open(&span, 1).expect("the node is new");
+    let shard = node.shard(span);
+    let lease = (0..).find_map(|number| shard.try_acquire(format!("~{number}"), 1, TTL).ok());
+    let lease = lease.expect("some key is in that shard");
+    let holder = node.validate(lease.key(), lease.detach());
+    holder.expect("it is live")
+}
+
+fn import(node: &Node, clock: &ManualClock, export: &Export, options: u8) {
+    let other = bystander(node);
+    let shards = node.shards();
+    if let Err(error) = node.import(export, export.epoch()) {
+        assert!(!error.to_string().is_empty());
+        assert_eq!(node.shards(), shards);
+        assert_eq!(node.iter().collect::<Vec<_>>(), [other], "{error}");
+        return;
+    }
+    let again = node.import(export, export.epoch());
+    assert_eq!(again, Err(ShardError::RepeatedExport));
+    let leases: Vec<_> = node.iter().filter(|it| *it != other).collect();
+    assert_eq!(leases.len(), export.len());
+    let highest = leases.iter().map(|it| it.token).max();
+    for (number, lease) in leases.iter().enumerate() {
+        assert_eq!(node.validate(lease.key, lease.token).as_ref(), Ok(lease));
+        let rivals = leases.iter().filter(|it| it.key == lease.key).count();
+        assert!(lease.mode != Mode::Exclusive || rivals == 1, "I1");
+        if number.is_multiple_of(2) {
+            let renewed = node.renew(lease.key, lease.token, TTL);
+            assert!(renewed.is_ok(), "{renewed:?}");
+        }
+    }
+    if options & 16 != 0 {
+        let mut keys: Vec<Key> = leases.iter().map(|it| it.key).collect();
+        keys.sort_unstable();
+        keys.dedup();
+        for key in keys {
+            node.revoke(key).expect("it is held");
+            match node.try_acquire(key, 2, TTL) {
+                Ok(lease) => assert!(Some(lease.token()) > highest, "I2"),
+                Err(AcquireError::Delayed { .. } | AcquireError::ShardFull { .. }) => {}
+                Err(error) => panic!("{error:?}"),
+            }
+        }
+    }
+    assert_eq!(node.validate(other.key, other.token), Ok(other));
+    for _ in 0..options >> 5 {
+        let next = node.next_wakeup().unwrap_or(Timestamp::ZERO);
+        clock.set(next.max(node.now()));
+        node.advance();
+    }
+    move_on(node, export, options);
+}
+
+/// What a node exports, the next one imports. Nothing is left behind.
+fn move_on(node: &Node, first: &Export, options: u8) {
+    let (span, epoch) = (first.span(), first.epoch() + 1);
+    node.freeze(span).expect("it is open");
+    if epoch <= node.max_epoch() {
+        let export = node.export(span, epoch).expect("it is frozen");
+        assert_eq!(Export::from_bytes(&export.to_bytes()).as_ref(), Ok(&export));
+        let next = build(options, &ManualClock::new());
+        assert_eq!(next.import(&export, epoch), Ok(()));
+        assert_eq!(next.len(), export.len());
+    }
+    node.close(span).expect("it is frozen");
+    assert!(node.len() <= 1, "only the other shard's lease is left");
+}
