@@ -1,4 +1,4 @@
-//! A node with many shards: the time of a pair, what an idle shard takes, and the move of a shard with its leases.
+//! A node with many shards: the time of a pair, what an idle shard takes, the move of a shard, and a cluster on etcd.
 //!
 //! ```text
 //! cargo bench -p tenure-benches --bench node            everything
@@ -17,6 +17,7 @@ mod nodes;
 mod pairs;
 mod peer;
 mod plan;
+mod store;
 
 use plan::Plan;
 
@@ -26,4 +27,5 @@ fn main() {
     footprint::run(&plan);
     pairs::run(&plan);
     moves::run(&plan);
+    store::run(&plan);
 }

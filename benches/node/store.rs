@@ -1,0 +1,53 @@
+//! A cluster on a real etcd: its requests at rest, and the time until the shards of a killed member are served again.
+//!
+//! etcd's client needs `protoc` to build. So without the feature `etcd`, this section has Cargo build and run it apart.
+
+#[cfg(all(feature = "etcd", target_os = "linux"))]
+mod etcd;
+
+use std::env;
+use std::process::Command;
+
+use crate::plan::Plan;
+
+const AT_REST: &str = "etcd: three members at rest";
+const FAILOVER: &str = "etcd: a member with 3,000 shards is killed";
+
+pub(crate) fn run(plan: &Plan) {
+    if !plan.wants(AT_REST) && !plan.wants(FAILOVER) {
+        return;
+    }
+    let runs = |program: &str| Command::new(program).arg("--version").output().is_ok();
+    let obstacle = if !cfg!(target_os = "linux") {
+        "it counts connections and threads in Linux's /proc"
+    } else if !runs("etcd") {
+        "there is no `etcd`: apt-get install etcd-server"
+    } else if cfg!(feature = "etcd") {
+        #[cfg(all(feature = "etcd", target_os = "linux"))]
+        etcd::run(plan);
+        return;
+    } else if plan.test {
+        "add `--features etcd`"
+    } else if !runs(&env::var("PROTOC").unwrap_or_else(|_| "protoc".to_owned())) {
+        "there is no `protoc`: apt-get install protobuf-compiler libprotobuf-dev"
+    } else {
+        return forward(plan);
+    };
+    println!("\netcd: NOT MEASURED, {obstacle}");
+}
+
+fn forward(plan: &Plan) {
+    let only = match (plan.wants(AT_REST), plan.wants(FAILOVER)) {
+        (true, true) => "etcd:",
+        (true, false) => AT_REST,
+        (false, _) => FAILOVER,
+    };
+    let status = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+        .args("bench --package tenure-benches --features etcd --bench node --".split(' '))
+        .arg(only)
+        .status();
+    assert!(
+        status.expect("Cargo runs").success(),
+        "the run with etcd has failed"
+    );
+}
