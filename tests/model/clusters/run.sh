@@ -1,13 +1,13 @@
 #!/usr/bin/env bash
 # Verifies the protocols of clusters and their servers: quorum*.pml are those of recipes::Quorum, hand_over.pml that of a
-# shard that moves, transaction.pml that of EXEC. Then breaks one step at a time: each of those has to fail. One PASS or
-# FAIL line for each; exits nonzero on any surprise.
+# shard that moves between servers, shard_move.pml that of node::cluster, transaction.pml that of EXEC. Then breaks one
+# step at a time: each of those has to fail. One PASS or FAIL line for each; exits nonzero on any surprise.
 # Needs spin and gcc. With FULL=1, also the runs that take minutes. ONLY=regex selects by name.
 set -uo pipefail
 cd "$(dirname "$0")"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-bad=0 runs=0
+bad=0 runs=0 optimize=-O2
 
 check() { # what is expected, name, switches
     local expected=$1 name=$2 found=unfinished search=-DCOLLAPSE
@@ -20,7 +20,7 @@ check() { # what is expected, name, switches
     local clients
     clients=$(grep -oE 'CL=[0-9]' <<<"$*" | cut -d= -f2)
     mkdir "$work/$name"
-    if (cd "$work/$name" && cp "$OLDPWD/$model.pml" . && spin -a "$@" "$model.pml" && gcc -O2 -w -DNC="${clients:-0}" -DSAFETY -DNOFAIR \
+    if (cd "$work/$name" && cp "$OLDPWD/$model.pml" . && spin -a "$@" "$model.pml" && gcc "$optimize" -w -DNC="${clients:-0}" -DSAFETY -DNOFAIR \
         -DMEMLIM=2500 -DVECTORSZ=512 "$search" -o pan pan.c) >"$work/$name/build.log" 2>&1; then
         (cd "$work/$name" && timeout "${TMO:-900}" ./pan -m200000 -w24 >out.log 2>&1)
     fi
@@ -77,7 +77,14 @@ check fails M_locks_without_the_number_of_their_opening -DN=2 -DOPENINGS=4 -DUNN
 check fails M_served_before_the_store_confirms -DN=2 -DOPENINGS=4 -DUNCONFIRMED
 check fails M_resigns_before_it_leaves_the_locks -DN=2 -DOPENINGS=4 -DRESIGNS_FIRST
 
-model=transaction
+# Its search takes less time than the optimizer would.
+model=shard_move optimize=-O0
+check holds member_moves
+check fails M_member_thaws_before_it_reads_its_entry -DEARLY_THAW
+check fails M_member_opens_without_export_or_wait -DNO_WAIT
+check fails M_member_appends_without_a_compare -DNO_COMPARE
+
+model=transaction optimize=-O2
 check holds exec
 for step in GATE PIN FRAME WAIT PAUSE; do
     check fails "M_exec_without_${step,,}" "-DNO_$step"
