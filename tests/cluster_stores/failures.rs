@@ -1,5 +1,6 @@
 //! Members on a store that fails in one chosen way. In real time.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Mutex, mpsc};
 use std::time::Duration;
 
@@ -149,6 +150,74 @@ fn a_move_is_called_off_when_the_store_takes_no_export() {
         ClusterError::CalledOff
     ));
     assert_held(&[&a], &tokens);
+}
+
+/// The store lists a dead member for a term, so it looks like an heir.
+#[test]
+fn a_member_that_leaves_hands_no_lease_to_one_that_has_died() {
+    let store = Memory::new();
+    let [a, c] = ["a", "c"].map(|it| done(member(store.connect(), it).shards(6).join()));
+    let living = store.read(0).unwrap().sessions;
+    let (b, relay) = join(&store, "b", LONG);
+    for route in b.routes().shards() {
+        done(b.move_shard(route.span, "a"));
+    }
+    let tokens = take(&[&a], 100);
+    relay.rule(|_| Fate::Fails);
+    eventually(|| b.last_error());
+
+    let leaving = a.leave();
+    eventually(|| (c.node().shards().len() == 3).then_some(()));
+    assert_held(&[&a, &c], &tokens);
+    let sessions = store.read(0).unwrap().sessions;
+    for session in sessions.into_iter().filter(|it| !living.contains(it)) {
+        store.close_session(session).unwrap();
+    }
+    done(leaving);
+    assert_held(&[&c], &tokens);
+}
+
+#[test]
+fn a_member_that_dies_while_it_gets_many_shards_is_handed_one_batch() {
+    let store = Memory::new();
+    let (from, to) = (Relay::new(&store), Relay::new(&store));
+    let a = done(member(from.clone(), "a").shards(1_200).join());
+    done(a.served());
+    let has_joined = AtomicBool::new(false);
+    to.rule(move |call| {
+        if call == Call::Append && has_joined.swap(true, Ordering::SeqCst) {
+            Fate::Fails
+        } else {
+            Fate::Works
+        }
+    });
+    let _b = done(member(to, "b").join());
+    eventually(|| (a.node().shards().len() < 1_200).then_some(()));
+    let reads = from.count(Call::Read);
+    eventually(|| (from.count(Call::Read) > reads + 3).then_some(()));
+    assert_eq!(a.node().shards().len(), 1_200 - 512);
+}
+
+#[test]
+fn a_move_is_called_off_even_if_the_caller_never_sees_its_shard_without_an_owner() {
+    let store = Memory::new();
+    let term = Duration::from_secs(2);
+    let [(a, _), (c, caller)] = ["a", "c"].map(|it| join(&store, it, term));
+    let living = store.read(0).unwrap().sessions;
+    let (_b, to) = join(&store, "b", term);
+    to.only(Call::Blob, Fate::Fails);
+    let moved = c.move_shard(0..SLOTS, "b");
+    eventually(|| c.routes().find(0)?.address.filter(|it| it == "b"));
+    caller.only(Call::Read, Fate::Fails);
+    eventually(|| c.last_error());
+    to.rule(|_| Fate::Fails);
+    let sessions = store.read(0).unwrap().sessions;
+    for session in sessions.into_iter().filter(|it| !living.contains(it)) {
+        store.close_session(session).unwrap();
+    }
+    eventually(|| a.routes().shards().all(|it| it.epoch > 2).then_some(()));
+    caller.heal();
+    assert!(matches!(refusal(moved), ClusterError::CalledOff));
 }
 
 /// An older term could end before the deadlines that the holders know.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use std::{env, fs};
 
 use tempfile::TempDir;
-use tenure::node::cluster::{ClusterError, File, Store, StoreError};
+use tenure::node::cluster::{ClusterError, File, SessionId, Store, StoreError};
 
 use crate::members::refusal;
 use crate::suite::{Fixture, done, eventually, member, take};
@@ -62,6 +62,18 @@ fn the_shards_of_a_killed_process_are_taken_over_and_its_files_are_removed() {
             .count()
     };
     eventually(|| (sessions() == 1).then_some(()));
+}
+
+#[test]
+fn a_session_ends_even_if_another_program_has_put_a_file_into_its_directory() {
+    let directory = tempfile::tempdir().unwrap();
+    let (store, session) = (File::new(directory.path()), SessionId::new(1).unwrap());
+    store
+        .open_session(session, Duration::from_millis(10))
+        .unwrap();
+    let stray = format!("sessions/{session}/.DS_Store");
+    fs::write(directory.path().join(stray), []).unwrap();
+    eventually(|| store.read(0).unwrap().sessions.is_empty().then_some(()));
 }
 
 #[test]

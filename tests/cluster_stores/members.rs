@@ -103,6 +103,41 @@ fn ranges_of_keys_move_with_an_export_of_several_blobs() {
 }
 
 #[test]
+fn many_shards_split_and_merge_at_once_with_their_leases() {
+    let shards = 200;
+    let node = Node::builder("test", Routing::Hashed { slots: 4 * shards });
+    let a = Cluster::builder(node, Memory::new(), "a");
+    let a = done(a.term(LONG).shards(shards).join());
+    let tokens = take(&[&a], 100);
+    let halves = |shard| (4 * shard..4 * shard + 2, 4 * shard + 2..4 * shard + 4);
+    let split = |(left, right)| a.split(left, right);
+    let merge = |(left, right)| a.merge(left, right);
+    let all = |calls: Vec<Pending<()>>| calls.into_iter().for_each(done);
+
+    // Each call comes twice, and the second one finds its shards taken.
+    let twice = (0..shards).rev().flat_map(|it| [it, it]);
+    all(twice
+        .filter(|it| it % 2 == 0)
+        .map(halves)
+        .map(split)
+        .collect());
+    all((0..shards)
+        .map(|it| match it % 2 {
+            0 => merge(halves(it)),
+            _ => split(halves(it)),
+        })
+        .collect());
+
+    let expected = (0..shards).flat_map(|it| match (it % 2, halves(it)) {
+        (0, (left, right)) => vec![Span::slots(left.start..right.end)],
+        (_, (left, right)) => vec![left.into(), right.into()],
+    });
+    let served = a.node().shards().into_iter().map(|it| it.span);
+    assert!(served.eq(expected));
+    assert_held(&[&a], &tokens);
+}
+
+#[test]
 fn calls_that_name_no_shard_or_member_are_refused() {
     let a = done(member(Memory::new(), "a").spans([0..4, 4..8, 9..10]).join());
     assert!(matches!(

@@ -18,7 +18,7 @@
 //! | (always) | the end; no bytes for keys without an end | |
 //! | 4 | the owner | as before |
 //! | 8 | the epoch | as before |
-//! | 16 | the phase: 0 served, 1 opening, 2 changing, 3 departing and the target, 4 arriving and the parcel | as before |
+//! | 16 | the phase: 0 served, 1 opening, 2 changing, 3 departing and the target, 4 arriving and the parcel, 5 offered and the target | as before |
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -156,6 +156,7 @@ fn put_record(out: &mut Vec<u8>, record: &Record, before: Option<&Record>) {
             Phase::Changing => &[2],
             Phase::Departing(target) => &[3, target.get()],
             Phase::Arriving(parcel) => &[4, parcel.sender.get(), parcel.first, parcel.end],
+            Phase::Offered(target) => &[5, target.get()],
         };
         for number in numbers {
             put_number(out, *number);
@@ -225,6 +226,7 @@ impl<'a> Reader<'a> {
                 first: self.number()?,
                 end: self.number()?,
             }),
+            5 => Phase::Offered(self.session()?),
             _ => return None,
         })
     }

@@ -14,9 +14,6 @@ use super::{ClusterError, SessionId, Store, parcel};
 use crate::Timestamp;
 use crate::node::{ShardError, Span};
 
-/// The most shards that are frozen at once. Each batch costs one scan of the node's table.
-const BATCH: usize = 512;
-
 /// After so many failures in a row to store exports, their moves are called off.
 const UPLOAD_TRIES: u32 = 3;
 
@@ -27,7 +24,7 @@ const DOUBLINGS: u32 = 8;
 pub(super) struct Holdings {
     shared: Arc<Shared>,
     pub(super) session: SessionId,
-    held: HashMap<Span, Held>,
+    held: BTreeMap<Span, Held>,
     /// Parcels that were read. Their shards that are still not open have lost their leases.
     received: BTreeSet<Parcel>,
     next_blob: u64,
@@ -57,7 +54,7 @@ impl Holdings {
         Self {
             shared,
             session,
-            held: HashMap::new(),
+            held: BTreeMap::new(),
             received: BTreeSet::new(),
             next_blob: 0,
             removed_below: 0,
@@ -156,13 +153,13 @@ impl Holdings {
             self.hold(right, epoch);
             return Ok(());
         }
-        let mut halves: Vec<_> = self
-            .held
-            .keys()
+        // Spans sort by their starts. Only the left half has the same start, so it may be on either side.
+        let before = self.held.range(..span).next_back();
+        let near = before.into_iter().chain(self.held.range(span..).take(2));
+        let halves: Vec<_> = near
+            .map(|(half, _)| half.clone())
             .filter(|it| span.contains(it))
-            .cloned()
             .collect();
-        halves.sort_by(|one, other| bounds(one).cmp(&bounds(other)));
         // Only a foreign entry can ask for another change. The node refuses it, and the member stops.
         let [left, right] = &halves[..] else {
             return self.shared.node.raise_epoch(span, epoch);
@@ -234,7 +231,7 @@ impl Holdings {
             match self.held.get(&record.span).map(|it| it.stage) {
                 _ if !map.is_active(target) => continue,
                 Some(Stage::Frozen) => {}
-                Some(Stage::Open) if frozen < BATCH && now >= self.resting_until => {
+                Some(Stage::Open) if frozen < map.batch() && now >= self.resting_until => {
                     frozen += 1;
                     freezing.push(record.span.clone());
                 }
@@ -284,7 +281,8 @@ impl Holdings {
     pub(super) fn draft(&self, map: &mut Map) {
         for position in 0..map.shards.len() {
             let record = &map.shards[position];
-            if record.owner != self.session || record.phase == Phase::Served || !self.has(record) {
+            let is_settled = matches!(record.phase, Phase::Served | Phase::Offered(_));
+            if record.owner != self.session || is_settled || !self.has(record) {
                 continue;
             }
             let (owner, epochs, phase) = match (record.phase, self.held[&record.span].stage) {

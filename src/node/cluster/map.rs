@@ -6,13 +6,18 @@
 //! |---|---|---|---|---|
 //! | any | `Opening` | + 1 | any member | the owner's session has ended; for `Arriving`, also see `worker.rs` |
 //! | `Served` | `Changing` | + 1 | any member | a split, a merge, or few tokens are left |
-//! | `Served` | `Departing` | same | any member | a move is asked for |
+//! | `Served` | `Offered` | same | any member | a move is asked for |
+//! | `Offered` | `Served` | same | any member | the target has gone, or is leaving |
+//! | `Offered` | `Departing` | same | the target | it has room in its batch |
 //! | `Departing` | `Arriving` | + 1 | the owner | it has frozen the shard and stored the export; the owner changes |
 //! | `Departing` | `Changing` | + 2 | the owner | it calls the move off; an export for + 1 may exist |
 //! | `Opening`, `Arriving`, `Changing` | `Served` | same | the owner | its node serves the shard at this epoch |
 //!
-//! While the owner lives, other members change only shards that are `Served`. So its node is at most one step behind
-//! the map, and the map alone says what that step is.
+//! While the owner lives, other members change only shards that are `Served` or `Offered`. So its node is at most one
+//! step behind the map, and the map alone says what that step is.
+//!
+//! The store lists a dead member for up to a term, and leases that are handed to it are lost. So a shard is frozen only
+//! after its target has answered the offer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -63,6 +68,8 @@ pub(super) enum Phase {
     Opening,
     /// The owner has to split, merge or thaw what it has, or raise its epoch.
     Changing,
+    /// The owner serves it. That member has to accept it.
+    Offered(SessionId),
     /// The owner has to hand it to that member.
     Departing(SessionId),
     /// The owner has to import it.
@@ -106,6 +113,14 @@ pub(super) fn are_in_order<'a>(spans: impl IntoIterator<Item = &'a Span>) -> boo
 }
 
 impl Map {
+    /// The most shards that a member freezes at once.
+    ///
+    /// Each batch costs a scan of the node's table, and a few passes over the map on every member. So it grows with the
+    /// map: with a fixed size, a spread would take quadratic time.
+    pub(super) fn batch(&self) -> usize {
+        (self.shards.len() / 16).max(512)
+    }
+
     /// The position of the shard that has this place.
     pub(super) fn position_at(&self, place: Bound<'_>) -> Option<usize> {
         let after = self

@@ -197,13 +197,14 @@ impl Cluster {
 
     /// Moves a shard with its leases to the member at that address. The answer comes when it is served there.
     ///
-    /// The shard is frozen for a few calls of the store. It stays with its new owner until the members change, or until
-    /// [`rebalance`](Self::rebalance). If either member dies during the move, the leases may end as in any crash.
+    /// Once the target has accepted it, the shard is frozen for a few calls of the store. If either member dies then, the
+    /// leases may end as in any crash. The shard stays with its new owner until the members change, or until
+    /// [`rebalance`](Self::rebalance).
     ///
     /// # Errors
     ///
     /// - [`ClusterError::NoSuchShard`], [`ClusterError::NoSuchMember`] or [`ClusterError::OutOfEpochs`].
-    /// - [`ClusterError::CalledOff`] if the target has gone, or the store did not take the export.
+    /// - [`ClusterError::CalledOff`] if the target has gone, the store did not take the export, or the shard has moved on.
     pub fn move_shard(&self, span: impl Into<Span>, address: impl Into<String>) -> Pending<()> {
         self.request(Goal::Moved {
             span: span.into(),
@@ -243,6 +244,8 @@ impl Cluster {
     }
 
     /// Hands all shards with their leases to the other members, and stops this one.
+    ///
+    /// If another member has just died, this takes up to a term.
     ///
     /// The last member closes its shards, and their leases end. A new member can serve them after a term.
     ///

@@ -4,9 +4,12 @@
 //! map shows its goal, and else writes its next step into the draft. Changes wait while the shards are being spread,
 //! since that would undo them.
 
-use super::ClusterError;
+use std::collections::BTreeMap;
+use std::mem;
+
 use super::map::{Map, Phase, Record, are_in_order};
 use super::pending::Reply;
+use super::{ClusterError, SessionId};
 use crate::node::Span;
 
 pub(super) struct Request {
@@ -37,8 +40,32 @@ enum Progress {
     Drafted,
     /// The deciding step is in the log.
     Asked,
-    /// The target of a move has been the owner.
-    Arrived,
+    /// The target of a move, with that session, has been the owner.
+    Arrived(SessionId),
+}
+
+/// The records that take the place of those at some positions of a draft.
+type Replacements = BTreeMap<usize, Vec<Record>>;
+
+/// Writes the next step of each request into the draft, if its shards are ready for it.
+pub(super) fn draft(requests: &mut [Request], map: &mut Map, max_epoch: u64) {
+    // Applied in one pass. To shift the records for each split or merge would take quadratic time.
+    let mut replacements = Replacements::new();
+    for request in requests {
+        if request.progress == Progress::New
+            && request.step(map, &mut replacements, max_epoch).is_some()
+        {
+            request.progress = Progress::Drafted;
+        }
+    }
+    if !replacements.is_empty() {
+        for (position, record) in mem::take(&mut map.shards).into_iter().enumerate() {
+            match replacements.remove(&position) {
+                Some(records) => map.shards.extend(records),
+                None => map.shards.push(record),
+            }
+        }
+    }
 }
 
 impl Halves {
@@ -86,8 +113,12 @@ impl Request {
         };
         // A shard that is gone was served first, since only such a shard can be split or merged.
         let has_settled = |span: &Span| {
-            map.shard(span)
-                .is_none_or(|it| matches!(it.phase, Phase::Served | Phase::Departing(_)))
+            map.shard(span).is_none_or(|it| {
+                matches!(
+                    it.phase,
+                    Phase::Served | Phase::Offered(_) | Phase::Departing(_)
+                )
+            })
         };
         match &self.goal {
             Goal::Rebalanced if !is_asked => Ok(false),
@@ -101,17 +132,20 @@ impl Request {
             },
             Goal::Moved { span, address } => {
                 let (record, target) = (map.shard(span), map.member_at(address));
-                if record.is_some_and(|it| Some(it.owner) == target) {
-                    self.progress = Progress::Arrived;
+                if let Some(record) = record.filter(|it| Some(it.owner) == target) {
+                    self.progress = Progress::Arrived(record.owner);
                 }
-                if self.progress == Progress::Arrived {
-                    if record.is_some_and(|it| map.is_orphan(it)) {
+                if let Progress::Arrived(owner) = self.progress {
+                    // One read can bring both the end of the target and the take-over.
+                    if record.is_some_and(|it| it.owner != owner || map.is_orphan(it)) {
                         return Err(ClusterError::CalledOff);
                     }
                     return Ok(has_settled(span));
                 }
                 match (record.map(|it| it.phase), target) {
-                    (Some(Phase::Departing(to)), Some(target)) if to == target => {
+                    (Some(Phase::Offered(to) | Phase::Departing(to)), Some(target))
+                        if to == target =>
+                    {
                         self.progress = Progress::Asked;
                         Ok(false)
                     }
@@ -140,13 +174,6 @@ impl Request {
         }
     }
 
-    /// Writes the next step into the draft, if its shards are ready for it.
-    pub(super) fn draft(&mut self, map: &mut Map, max_epoch: u64) {
-        if self.progress == Progress::New && self.step(map, max_epoch).is_some() {
-            self.progress = Progress::Drafted;
-        }
-    }
-
     /// Takes note of whether the draft is known to be in the log.
     pub(super) fn conclude(&mut self, is_appended: bool) {
         if self.progress == Progress::Drafted {
@@ -159,9 +186,11 @@ impl Request {
     }
 
     /// `Some` if it has written the deciding step.
-    fn step(&self, map: &mut Map, max_epoch: u64) -> Option<()> {
+    fn step(&self, map: &mut Map, replacements: &mut Replacements, max_epoch: u64) -> Option<()> {
         let ready = |map: &Map, span| {
-            let position = map.position(span).filter(|_| !map.is_uneven)?;
+            let position = map
+                .position(span)
+                .filter(|it| !map.is_uneven && !replacements.contains_key(it))?;
             let record = &map.shards[position];
             (map.is_served(record) && record.epoch < max_epoch).then(|| (position, record.clone()))
         };
@@ -180,23 +209,23 @@ impl Request {
                 if target == record.owner || !record.can_move(max_epoch) {
                     return None;
                 }
-                map.shards[position].phase = Phase::Departing(target);
+                map.shards[position].phase = Phase::Offered(target);
             }
             Goal::Split(Halves { left, right, whole }) => {
                 let (position, record) = ready(map, whole)?;
                 let halves = [left, right].map(|span| changed(span, &record, record.epoch));
-                map.shards.splice(position..=position, halves);
+                replacements.insert(position, halves.into());
             }
             Goal::Merged(Halves { left, right, whole }) => {
                 let ((first, left), (second, right)) = (ready(map, left)?, ready(map, right)?);
                 if left.owner != right.owner {
                     if right.can_move(max_epoch) && map.is_active(left.owner) {
-                        map.shards[second].phase = Phase::Departing(left.owner);
+                        map.shards[second].phase = Phase::Offered(left.owner);
                     }
                     return None;
                 }
                 let merged = changed(whole, &left, left.epoch.max(right.epoch));
-                map.shards.splice(first..=second, [merged]);
+                replacements.extend([(first, vec![merged]), (second, Vec::new())]);
             }
         }
         Some(())

@@ -13,7 +13,9 @@ fn loads(map: &Map) -> BTreeMap<SessionId, usize> {
     for record in &map.shards {
         let destination = match record.phase {
             _ if map.is_orphan(record) => continue,
-            Phase::Departing(target) if loads.contains_key(&target) => target,
+            Phase::Offered(target) | Phase::Departing(target) if loads.contains_key(&target) => {
+                target
+            }
             _ => record.owner,
         };
         loads.entry(destination).and_modify(|load| *load += 1);
@@ -36,6 +38,35 @@ pub(super) fn take_over(map: &mut Map, max_epoch: u64, must_wait: impl Fn(&Recor
         record.owner = *member;
         record.epoch += 1;
         record.phase = Phase::Opening;
+    }
+}
+
+/// Takes back the offers to members that have gone, or are leaving.
+pub(super) fn withdraw_offers(map: &mut Map) {
+    for position in 0..map.shards.len() {
+        if matches!(map.shards[position].phase, Phase::Offered(target) if !map.is_active(target)) {
+            map.shards[position].phase = Phase::Served;
+        }
+    }
+}
+
+/// Accepts the offers to this member, up to a batch from each owner. If the member dies, no more are handed to it.
+pub(super) fn accept_offers(map: &mut Map, session: SessionId) {
+    let batch = map.batch();
+    let mut accepted = BTreeMap::<_, usize>::new();
+    for record in &map.shards {
+        if record.phase == Phase::Departing(session) {
+            *accepted.entry(record.owner).or_default() += 1;
+        }
+    }
+    for record in &mut map.shards {
+        if record.phase == Phase::Offered(session) {
+            let count = accepted.entry(record.owner).or_default();
+            if *count < batch {
+                *count += 1;
+                record.phase = Phase::Departing(session);
+            }
+        }
     }
 }
 
@@ -72,10 +103,36 @@ pub(super) fn rebalance(map: &mut Map, max_epoch: u64) {
             continue;
         }
         let Some(target) = vacancies.pop() else { break };
-        record.phase = Phase::Departing(target);
+        record.phase = Phase::Offered(target);
         if let Some(surplus) = surplus {
             *surplus -= 1;
         }
     }
     map.is_uneven = !map.is_quiet(max_epoch);
+}
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn any_number_of_offers_is_accepted_in_16_batches() {
+        let [owner, target] = [1, 2].map(|it| SessionId::new(it).unwrap());
+        let offer = |slot: u32| Record {
+            span: slot.into(),
+            owner,
+            epoch: 1,
+            phase: Phase::Offered(target),
+        };
+        let mut map = Map {
+            shards: (0..32_000).map(offer).collect(),
+            ..Map::default()
+        };
+        // The second call finds the batch full.
+        for _ in 0..2 {
+            accept_offers(&mut map, target);
+            let is_accepted = |it: &&Record| it.phase == Phase::Departing(target);
+            assert_eq!(map.shards.iter().filter(is_accepted).count(), 2_000);
+        }
+    }
 }

@@ -6,7 +6,7 @@
 //! 2. A term that has lapsed is lost, even if the store still has the session. The worker closes all shards before it
 //!    opens the next session. A late answer for the old session can't extend the node's term beyond the new one, since
 //!    its clock reading is older.
-//! 3. The thread does nothing else that takes time, so a long export can't starve the keep-alive.
+//! 3. The thread does no work on shards, so a long export can't starve the keep-alive.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};

@@ -22,7 +22,7 @@ use super::holdings::Holdings;
 use super::log::Log;
 use super::map::{Map, Membership, Parcel, Phase, Record, Settings};
 use super::pending::Reply;
-use super::request::Request;
+use super::request::{self, Request};
 use super::shared::Shared;
 use super::term::Term;
 use super::{Cluster, ClusterError, Routes, SessionId, Store, StoreError, spread};
@@ -309,6 +309,7 @@ impl Worker {
         member.is_leaving = !self.leavers.is_empty();
         draft.is_uneven |= draft.members != map.members;
         holdings.draft(&mut draft);
+        spread::withdraw_offers(&mut draft);
         raise_epochs(&mut draft, &low, max_epoch);
         spread::take_over(&mut draft, max_epoch, |it| {
             it.parcel().is_some_and(|it| !is_over(it))
@@ -316,9 +317,8 @@ impl Worker {
         if draft.is_uneven {
             spread::rebalance(&mut draft, max_epoch);
         }
-        self.requests
-            .iter_mut()
-            .for_each(|it| it.draft(&mut draft, max_epoch));
+        request::draft(&mut self.requests, &mut draft, max_epoch);
+        spread::accept_offers(&mut draft, session);
         if draft != *map {
             return self.propose(&draft);
         }

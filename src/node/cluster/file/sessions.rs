@@ -106,7 +106,11 @@ impl Sessions {
                     continue;
                 }
                 let path = directory.join(name);
-                if_found("remove", &path, fs::remove_file(&path))?;
+                if if_found("remove", &path, fs::remove_file(&path))?.is_some() {
+                    // A file of another program would keep the session listed for ever.
+                    if_found("remove", &directory, fs::remove_dir_all(&directory))?;
+                    continue;
+                }
             }
             match fs::remove_dir(&directory) {
                 Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {

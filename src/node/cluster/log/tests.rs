@@ -94,6 +94,15 @@ fn format_1_stays() {
 }
 
 #[test]
+fn an_offer_is_stored_as_phase_5_with_its_target() {
+    let mut next = slots();
+    next.shards[0].phase = Phase::Offered(session(9));
+    let bytes = encode(&slots(), &next);
+    assert!(bytes.ends_with(&[5, 9]));
+    assert_eq!(decode(&slots(), &bytes), Some(next));
+}
+
+#[test]
 fn an_entry_that_differs_in_a_bit_or_in_length_is_refused() {
     let good = created(slots()).1.read(0).unwrap();
     let refusal = |change: &dyn Fn(&mut Vec<u8>)| {
