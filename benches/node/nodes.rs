@@ -4,7 +4,7 @@ use std::hash::Hash;
 use std::time::Duration;
 
 use tenure::node::{NodeBuilder, Routing, Span};
-use tenure::{Node, OwnerId};
+use tenure::{AcquireError, Lease, Node, OwnerId};
 
 /// Longer than any run.
 pub(crate) const TTL: Duration = Duration::from_secs(3_600);
@@ -69,8 +69,7 @@ impl Name for u64 {
 
     #[inline(always)]
     fn pair(&self, node: &Node) -> bool {
-        let lease = node.try_acquire(*self, OWNER, TTL);
-        lease.is_ok_and(|lease| lease.release().is_ok())
+        released(node.try_acquire(*self, OWNER, TTL))
     }
 }
 
@@ -91,16 +90,23 @@ impl Name for Long {
 
     #[inline(always)]
     fn pair(&self, node: &Node) -> bool {
-        let lease = node.try_acquire(self.as_slice(), OWNER, TTL);
-        lease.is_ok_and(|lease| lease.release().is_ok())
+        released(node.try_acquire(self.as_slice(), OWNER, TTL))
     }
 }
 
 /// Acquires and releases a key of a shard that the caller names.
 #[inline(always)]
 pub(crate) fn pair_in(node: &Node, shard: u32, key: u64) -> bool {
-    let lease = node.shard(shard).try_acquire(key, OWNER, TTL);
-    lease.is_ok_and(|lease| lease.release().is_ok())
+    released(node.shard(shard).try_acquire(key, OWNER, TTL))
+}
+
+/// Whether the lease was granted and released. Not by `is_ok_and`, which the compiler may leave as a call.
+#[inline(always)]
+pub(crate) fn released(granted: Result<Lease<'_>, AcquireError>) -> bool {
+    match granted {
+        Ok(lease) => lease.release().is_ok(),
+        Err(_) => false,
+    }
 }
 
 /// Random numbers of keys, by Knuth's linear congruential generator. No two threads get the same.

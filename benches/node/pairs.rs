@@ -51,8 +51,7 @@ pub(crate) fn run(plan: &Plan) {
         let managers: Vec<_> = (0..shards).map(|_| LockManager::new()).collect();
         let pair = move |key| {
             let locks = &managers[shard_of(key, shards) as usize];
-            let lease = locks.try_acquire(key, OWNER, TTL);
-            lease.is_ok_and(|lease| lease.release().is_ok())
+            nodes::released(locks.try_acquire(key, OWNER, TTL))
         };
         [
             lane(shards, Kind::Tenure, pair),
