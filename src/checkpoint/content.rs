@@ -285,6 +285,15 @@ pub(crate) fn mode_of(entries: &[Saved]) -> Mode {
 
 /// Checks that these leases can be on one key at the same time.
 fn check_modes(leases: &[Saved]) -> Result<(), RestoreError> {
+    if let [
+        Saved {
+            mode: Mode::Exclusive,
+            ..
+        },
+    ] = leases
+    {
+        return Ok(());
+    }
     let modes: Vec<Mode> = leases.chunk_by(Saved::is_of).map(mode_of).collect();
     let mut kinds = [0_usize; KINDS];
     // The limit that counts is that of the last request. It is not known, so the highest one is used.

@@ -29,6 +29,8 @@ use crate::types::{Key, Mode};
 
 const MAGIC: &[u8; 8] = b"tenureSX";
 const FORMAT: u32 = 1;
+/// The length of an entry without terms.
+const PLAIN_BYTES: usize = 50;
 const TRANSFERRED: u8 = 128;
 /// A mode is stored as its index here.
 const MODES: [Mode; 6] = [
@@ -95,7 +97,8 @@ impl Export {
             names,
             transferred,
         } = &self.shard;
-        let mut out = Writer(MAGIC.to_vec());
+        let mut out = Writer(Vec::with_capacity(256 + PLAIN_BYTES * content.leases.len()));
+        out.put(*MAGIC);
         out.put(FORMAT.to_le_bytes());
         out.put(self.fingerprint.to_le_bytes());
         if let Some(slots) = span.as_slots() {
@@ -278,17 +281,20 @@ impl<'b> Reader<'b> {
             _ => return None,
         };
         let epochs = (self.number()?, self.number()?);
-        let entries = self.list(Self::entry)?;
-        let mut transferred = vec![];
-        for lease in entries.chunk_by(|one, next| one.0.is_of(&next.0)) {
-            let (first, was_transferred) = lease[0];
-            lease
-                .iter()
-                .all(|it| it.1 == was_transferred)
-                .then_some(())?;
-            transferred.extend(was_transferred.then(|| first.place()));
+        let (mut leases, mut transferred) = (
+            Vec::<Saved>::with_capacity(self.0.len() / PLAIN_BYTES),
+            vec![],
+        );
+        for _ in 0..self.number()? {
+            let (entry, was_transferred) = self.entry()?;
+            if leases.last().is_some_and(|last| last.is_of(&entry)) {
+                // All entries of a lease have to agree.
+                (was_transferred == (transferred.last() == Some(&entry.place()))).then_some(())?;
+            } else if was_transferred {
+                transferred.push(entry.place());
+            }
+            leases.push(entry);
         }
-        let leases = entries.into_iter().map(|it| it.0).collect();
         let kept = self.list(|it| {
             let (key, remaining) = (it.key()?, it.number()?);
             Some(Kept { key, remaining })

@@ -190,7 +190,7 @@ impl<'n> Shard<'n> {
         let routes = node.handler().routes;
         let (raw, gate) = if let Some(Range { start, end }) = slots
             && let Some(gate) = routes.caller_gate(start)
-            && end == start + 1
+            && end == start.wrapping_add(1)
             && !key.is_key_identity()
         {
             (node.key(&key).in_slot(start, &node.engine().seed), gate)

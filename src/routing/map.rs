@@ -3,6 +3,7 @@
 //! Spans never overlap. A closed shard keeps its record, so that an older epoch is refused for every part of it. A
 //! shard that opens later takes the place of the parts that it covers.
 
+use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Bound;
 
@@ -42,15 +43,37 @@ impl Record {
     }
 }
 
+/// Bytes, in their order. Their first eight come first as a number, which decides most comparisons without a call.
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Position<'b>(u64, Cow<'b, [u8]>);
+
+impl<'b> Position<'b> {
+    fn new(bytes: impl Into<Cow<'b, [u8]>>) -> Self {
+        let bytes = bytes.into();
+        let first = (0..8).map(|at| bytes.get(at).copied().unwrap_or(0));
+        Self(
+            first.fold(0, |prefix, byte| prefix << 8 | u64::from(byte)),
+            bytes,
+        )
+    }
+}
+
 /// The records by the start of their spans.
 #[derive(Debug, Default)]
-pub(crate) struct ShardMap(BTreeMap<Box<[u8]>, Record>);
+pub(crate) struct ShardMap(BTreeMap<Position<'static>, Record>);
 
 impl ShardMap {
+    /// To be searched with borrowed bytes.
+    fn records(&self) -> &BTreeMap<Position<'_>, Record> {
+        &self.0
+    }
+
     /// The record with that position in its span.
-    pub(crate) fn find(&self, position: &[u8]) -> Option<&Record> {
-        let below = (Bound::Unbounded, Bound::Included(position));
-        let (_, record) = self.0.range::<[u8], _>(below).next_back()?;
+    pub(crate) fn find<'m>(&'m self, position: &'m [u8]) -> Option<&'m Record> {
+        let (_, record) = self
+            .records()
+            .range(..=Position::new(position))
+            .next_back()?;
         record.span.has(position).then_some(record)
     }
 
@@ -61,15 +84,18 @@ impl ShardMap {
 
     /// In the order of their spans.
     pub(crate) fn overlapping<'m>(&'m self, span: &'m Span) -> impl Iterator<Item = &'m Record> {
-        let above = (Bound::Excluded(span.start()), Bound::Unbounded);
-        let later = self.0.range::<[u8], _>(above).map(|(_, record)| record);
+        let above = (
+            Bound::Excluded(Position::new(span.start())),
+            Bound::Unbounded,
+        );
+        let later = self.records().range(above).map(|(_, record)| record);
         let first = self.find(span.start()).into_iter();
         first.chain(later.take_while(|record| span.has(record.span.start())))
     }
 
     /// The shard with exactly that span, if it is in one of these states.
     pub(crate) fn get(&self, span: &Span, states: &[ShardState]) -> Result<&Record, ShardError> {
-        let gate = match self.0.get(span.start()).filter(|it| it.span == *span) {
+        let gate = match self.0.get(&key_of(span)).filter(|it| it.span == *span) {
             Some(record) if states.contains(&record.gate.state()) => return Ok(record),
             Some(record) => record.gate,
             None => {
@@ -86,7 +112,7 @@ impl ShardMap {
 
     /// Changes the record that [`get`](Self::get) has found.
     pub(crate) fn update(&mut self, span: &Span, change: impl FnOnce(&mut Record)) {
-        if let Some(record) = self.0.get_mut(span.start()) {
+        if let Some(record) = self.0.get_mut(&key_of(span)) {
             change(record);
         }
     }
@@ -113,7 +139,7 @@ impl ShardMap {
     /// Removes what lies within the span, and returns the records that it has touched. Their other parts stay.
     pub(crate) fn take(&mut self, span: &Span) -> Vec<Record> {
         let spans: Vec<Span> = self.overlapping(span).map(|it| it.span.clone()).collect();
-        let old = spans.iter().filter_map(|it| self.0.remove(it.start()));
+        let old = spans.iter().filter_map(|it| self.0.remove(&key_of(it)));
         let old: Vec<Record> = old.collect();
         for record in &old {
             if record.span.start() < span.start() {
@@ -128,6 +154,10 @@ impl ShardMap {
 
     /// Adds a record that overlaps no other.
     pub(crate) fn insert(&mut self, record: Record) {
-        self.0.insert(record.span.start().into(), record);
+        self.0.insert(key_of(&record.span), record);
     }
+}
+
+fn key_of(span: &Span) -> Position<'static> {
+    Position::new(span.start().to_vec())
 }

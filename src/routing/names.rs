@@ -35,7 +35,7 @@ struct Stripe {
 #[derive(Debug)]
 struct Name {
     bytes: Arc<[u8]>,
-    /// The name for people. Each other reference to it is a pin.
+    /// The name for people, or none. Each other reference to it is a pin.
     text: Arc<str>,
     /// How many pins were ever taken.
     pins: u64,
@@ -57,12 +57,13 @@ impl Names {
         Some(Arc::clone(&self.lock(key).by_key.get(&key)?.bytes))
     }
 
-    /// Keeps the key's name as long as the result lives. `None` if there is no name. `now` is a tick.
+    /// Keeps the key's name as long as the result lives. `None` if there is no name. `now` is a tick. The result
+    /// has the name as text if that `is_shown` to people.
     pub(crate) fn pin(
         &self,
         key: Key,
         bytes: Option<&[u8]>,
-        now: u64,
+        (now, is_shown): (u64, bool),
         is_in_use: impl Fn(Key) -> bool,
     ) -> Option<Arc<str>> {
         let mut stripe = self.lock(key);
@@ -70,9 +71,11 @@ impl Names {
             name.pins += 1;
             return Some(Arc::clone(&name.text));
         }
-        let text: Arc<str> = String::from_utf8_lossy(bytes?).into();
+        let bytes = bytes?;
+        let shown = if is_shown { bytes } else { &[] };
+        let text: Arc<str> = String::from_utf8_lossy(shown).into();
         let name = Name {
-            bytes: bytes?.into(),
+            bytes: bytes.into(),
             text: Arc::clone(&text),
             pins: 0,
             kept_until: 0,

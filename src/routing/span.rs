@@ -17,14 +17,11 @@ use std::sync::Arc;
 /// assert_eq!(Span::from(7), Span::slots(7..8));
 /// ```
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-pub struct Span(Bounds);
-
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-enum Bounds {
-    /// Big-endian, so that slots compare as the bytes of keys do.
-    Slots([u8; 4], [u8; 4]),
-    /// An empty end is no end.
-    Keys(Arc<[Box<[u8]>; 2]>),
+pub struct Span {
+    /// Big-endian, so that slots compare as the bytes of keys do. (In an enum, they would not stay in registers.)
+    slots: ([u8; 4], [u8; 4]),
+    /// If there are any, the slots are zero. An empty end is no end.
+    keys: Option<Arc<[Box<[u8]>; 2]>>,
 }
 
 impl Span {
@@ -32,10 +29,10 @@ impl Span {
     #[inline]
     #[must_use]
     pub fn slots(slots: Range<u32>) -> Self {
-        Self(Bounds::Slots(
-            slots.start.to_be_bytes(),
-            slots.end.to_be_bytes(),
-        ))
+        Self {
+            slots: (slots.start.to_be_bytes(), slots.end.to_be_bytes()),
+            keys: None,
+        }
     }
 
     /// Returns the span of the keys from `start` up to `end`. An empty `end` means that there is no end, so
@@ -43,23 +40,26 @@ impl Span {
     #[must_use]
     pub fn keys(start: impl AsRef<[u8]>, end: impl AsRef<[u8]>) -> Self {
         let bounds = [start.as_ref().into(), end.as_ref().into()];
-        Self(Bounds::Keys(Arc::new(bounds)))
+        Self {
+            slots: Default::default(),
+            keys: Some(Arc::new(bounds)),
+        }
     }
 
     /// Returns the slots, if this is a span of slots.
     #[inline]
     #[must_use]
     pub fn as_slots(&self) -> Option<Range<u32>> {
-        match self.0 {
-            Bounds::Slots(start, end) => Some(u32::from_be_bytes(start)..u32::from_be_bytes(end)),
-            Bounds::Keys(_) => None,
-        }
+        let (start, end) = self.slots;
+        self.keys
+            .is_none()
+            .then(|| u32::from_be_bytes(start)..u32::from_be_bytes(end))
     }
 
     /// Returns the start and the end, if this is a span of keys.
     #[must_use]
     pub fn as_keys(&self) -> Option<(&[u8], &[u8])> {
-        matches!(self.0, Bounds::Keys(_)).then(|| (self.start(), self.end()))
+        self.keys.is_some().then(|| (self.start(), self.end()))
     }
 
     /// Returns the part below `slot` and the rest, unless one of them would be empty.
@@ -115,23 +115,20 @@ impl Span {
     }
 
     pub(crate) fn start(&self) -> &[u8] {
-        match &self.0 {
-            Bounds::Slots(start, _) => start,
-            Bounds::Keys(bounds) => &bounds[0],
-        }
+        self.keys.as_ref().map_or(&self.slots.0, |keys| &keys[0])
     }
 
     pub(crate) fn end(&self) -> &[u8] {
-        match &self.0 {
-            Bounds::Slots(_, end) => end,
-            Bounds::Keys(bounds) => &bounds[1],
-        }
+        self.keys.as_ref().map_or(&self.slots.1, |keys| &keys[1])
     }
 
     /// A span of the same kind, between bounds of such spans.
     pub(super) fn like(&self, start: &[u8], end: &[u8]) -> Self {
-        match (&self.0, start.try_into(), end.try_into()) {
-            (Bounds::Slots(..), Ok(start), Ok(end)) => Self(Bounds::Slots(start, end)),
+        match (&self.keys, start.try_into(), end.try_into()) {
+            (None, Ok(start), Ok(end)) => Self {
+                slots: (start, end),
+                keys: None,
+            },
             _ => Self::keys(start, end),
         }
     }
@@ -140,7 +137,7 @@ impl Span {
 impl From<u32> for Span {
     #[inline]
     fn from(slot: u32) -> Self {
-        Self::slots(slot..slot.saturating_add(1))
+        Self::slots(slot..slot.wrapping_add(1))
     }
 }
 

@@ -42,6 +42,8 @@ use super::layout::Layout;
 use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU32, AtomicU64, MODELLED, Ordering, zeroed_words};
 
+/// A scan asks for the memory of the cell that is so many ahead.
+const AHEAD: usize = 48;
 const CACHE_LINE: usize = 64;
 const MAX_CHUNKS: usize = 32;
 
@@ -179,5 +181,28 @@ impl<L: Layout> Slab<L> {
     /// Cells that were ever used.
     pub(crate) fn used(&self) -> u32 {
         self.fresh.load(Ordering::Relaxed)
+    }
+
+    /// Shows all cells that were ever used to `look`, in the order of their memory.
+    #[inline(always)]
+    pub(super) fn for_each(&self, mut look: impl FnMut(Cell<'_>)) {
+        let used = self.used() as usize;
+        for line in self.first.iter().take(used).skip(1) {
+            look(Cell(&line.0));
+        }
+        for first in (FIRST.ilog2()..L::CELL_BITS).map(|level| 1_u32 << level) {
+            let Some(chunk) = self.chunks[chunk_of(first)].get() else {
+                continue;
+            };
+            let start = chunk.origin.wrapping_add(first * CELL_WORDS as u32) as usize;
+            let (cells, _) = chunk.words[start..].as_chunks();
+            let count = used.saturating_sub(first as usize).min(first as usize);
+            for (at, cell) in cells.iter().enumerate().take(count) {
+                if let Some(ahead) = cells.get(at + AHEAD) {
+                    Cell(ahead).prefetch();
+                }
+                look(Cell(cell));
+            }
+        }
     }
 }

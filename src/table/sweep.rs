@@ -30,8 +30,11 @@
 //!
 //! The original is freed after the note. So the scan finds the original, or the note is there when the scan ends.
 
+use std::ops::Range;
+
 use scopeguard::guard;
 
+use super::array::Array;
 use super::grant::Refused;
 use super::layout::Layout;
 use super::local::Local;
@@ -40,9 +43,6 @@ use crate::routing::Routes;
 use crate::sync::hint::unlikely;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::types::Key;
-
-/// A scan asks for the memory of the cell that is so many ahead.
-const AHEAD: u32 = 48;
 
 /// The keys that were copied during a scan.
 #[derive(Debug)]
@@ -115,22 +115,48 @@ impl<L: Layout> Table<L> {
         self.newest().base + (1 << L::VERSION_BITS)
     }
 
-    /// Sweeps the buckets with hashes that end in the `bits` low bits of `class`. Like [`collect`](Self::collect), it
-    /// allows for a resize meanwhile.
-    #[inline]
-    pub(crate) fn sweep(&self, local: &mut Local, class: usize, bits: u32) -> Result<(), Refused> {
+    /// Sweeps the buckets with hashes whose `bits` low bits are one of these classes. Like
+    /// [`collect`](Self::collect), it allows for a resize meanwhile.
+    #[inline(never)]
+    pub(crate) fn sweep(
+        &self,
+        local: &mut Local,
+        mut classes: Range<usize>,
+        bits: u32,
+    ) -> Result<(), Refused> {
+        loop {
+            let array = &*local.array;
+            let is_one_bucket = array.len() == 1 << bits;
+            let Some(class) =
+                classes.find(|&class| !(is_one_bucket && Self::sweep_bucket(array, class)))
+            else {
+                return Ok(());
+            };
+            self.sweep_class(local, class, bits)?;
+        }
+    }
+
+    /// False if the bucket is being copied, has no version left, or has just changed.
+    #[inline(always)]
+    fn sweep_bucket(array: &Array, index: usize) -> bool {
+        let bucket = array.at(index);
+        let word = bucket.load::<L>();
+        // Publishes the closed gate to every later grant in this bucket, and makes those under way fail. If any change
+        // of the bucket comes first, this fails, and is repeated.
+        word.is_normal()
+            && word.version() < array.version_limit
+            && bucket.change(word, BucketWord::<L>::new(word.version() + 1, word.head()))
+    }
+
+    #[cold]
+    fn sweep_class(&self, local: &mut Local, class: usize, bits: u32) -> Result<(), Refused> {
         let mut index = class & (local.array.len() - 1);
         while index < local.array.len() {
-            let bucket = local.array.at(index);
-            let word = bucket.load::<L>();
-            if word.is_normal() && word.version() < local.array.version_limit {
-                // Publishes the closed gate to every later grant in this bucket, and makes those under way fail. If any
-                // change of the bucket comes first, this fails, and is repeated.
-                if bucket.change(word, BucketWord::<L>::new(word.version() + 1, word.head())) {
-                    index += 1 << bits;
-                }
+            if Self::sweep_bucket(&local.array, index) {
+                index += 1 << bits;
                 continue;
             }
+            let word = local.array.at(index).load::<L>();
             if word.is_normal() {
                 self.version_without_token(local, word)?;
             } else {
@@ -158,18 +184,14 @@ impl<L: Layout> Table<L> {
         });
         sweep()?;
         let mut keys = vec![];
-        let cells = self.slab.used();
-        for at in 1..cells {
-            if let Some(ahead) = self.slab.get((at + AHEAD).min(cells - 1)) {
-                ahead.prefetch();
-            }
-            if let Some(cell) = self.slab.get(at)
-                && cell.state::<L>().is_kept()
-                && is_meant(cell.key())
-            {
-                keys.push(cell.key());
-            }
-        }
+        self.slab.for_each(
+            #[inline(always)]
+            |cell| {
+                if is_meant(cell.key()) && cell.state::<L>().is_kept() {
+                    keys.push(cell.key());
+                }
+            },
+        );
         drop(notes);
         let noted = std::mem::take(&mut *self.notes.keys.lock());
         keys.extend(noted.into_iter().filter(|&key| is_meant(key)));

@@ -76,14 +76,67 @@ impl<'e, L: Layout> Saver<'e, L> {
                 }));
                 let holders = queue.holders.iter();
                 for holder in holders.filter(|it| !over.contains_key(&it.token)) {
-                    let saved = save_holder(self.engine, key, holder, (tick, now), self.is_export);
-                    if holder.was_transferred && !saved.is_empty() {
+                    let before = self.leases.len();
+                    self.save_holder(key, holder, tick);
+                    if holder.was_transferred && self.leases.len() > before {
                         self.transferred.push((key, holder.token));
                     }
-                    self.leases.extend(saved);
                 }
             }
         }
+    }
+
+    /// Adds the entries of a lease, unless the checkpoint leaves it out.
+    fn save_holder(&mut self, key: Key, holder: &Holder, tick: u64) {
+        let (engine, now, is_export) = (self.engine, self.now, self.is_export);
+        let time = &engine.time;
+        // Read once, because another thread may change it. Read even if the session is over: the lease was
+        // live when the queue was read.
+        let ends = holder.session.as_ref().map(|session| session.deadline());
+        let ends = ends.unwrap_or(u64::MAX);
+        // The lease is one of an `acquire_all` that still waits for other keys. No caller knows of the lease
+        // yet, and the acquisition ends with this process.
+        if ends <= tick || holder.session.is_some() && ends >= time.last_tick() {
+            return;
+        }
+        let left = |tick| time.nanos_until(tick, now);
+        let lasting = holder.entries().filter(|entry| entry.deadline > tick);
+        let lapsed = holder.entries().filter(|entry| entry.deadline <= tick);
+        // The lock-delays and minimum holds of lapsed entries are saved with the first entry that lasts.
+        let after = |tick, length| time.after(tick, length);
+        let kept = |entry: &Entry| delayed(entry, entry.deadline, after).max(entry.min_until);
+        let mut kept = lapsed.map(kept).fold(holder.kept_until, u64::max);
+        // The first entry is the one that is extended.
+        let mut extension = is_export.then(|| engine.authority().extension_of(key, holder.token));
+        let save = |entry: &Entry| {
+            let deadline = if is_export {
+                // The freeze has given a session's lease a deadline of its own.
+                entry
+                    .deadline
+                    .max(extension.take().unwrap_or(0).min(entry.cap))
+            } else {
+                entry.deadline.min(ends)
+            };
+            let terms = Terms {
+                lock_delay: nanos(entry.lock_delay),
+                min_hold: left(entry.min_until.max(std::mem::take(&mut kept))),
+                max_hold: (entry.cap < u64::MAX).then(|| left(entry.cap)),
+                renewal: entry.auto_renewal.filter(|_| is_export).map(|it| Renewal {
+                    ttl: nanos(it.ttl),
+                    due: left(it.next.min(entry.deadline)),
+                }),
+            };
+            Saved {
+                key,
+                owner: holder.owner,
+                token: holder.token,
+                mode: entry.mode,
+                entries: entry.times,
+                remaining: remaining(time, deadline, now),
+                terms: (terms != Terms::default()).then_some(terms),
+            }
+        };
+        self.leases.extend(lasting.map(save));
     }
 
     /// The number of entries and kept keys so far.
@@ -97,64 +150,6 @@ impl<'e, L: Layout> Saver<'e, L> {
         self.kept.sort_unstable_by_key(|kept| kept.key);
         Content::of_leases(self.leases, self.kept)
     }
-}
-
-/// The entries of a lease; none if the checkpoint leaves the lease out.
-fn save_holder<L: Layout>(
-    engine: &Engine<L>,
-    key: Key,
-    holder: &Holder,
-    (tick, now): (u64, u64),
-    is_export: bool,
-) -> Vec<Saved> {
-    let time = &engine.time;
-    // Read once, because another thread may change it. Read even if the session is over: the lease was
-    // live when the queue was read.
-    let ends = holder.session.as_ref().map(|session| session.deadline());
-    let ends = ends.unwrap_or(u64::MAX);
-    // The lease is one of an `acquire_all` that still waits for other keys. No caller knows of the lease
-    // yet, and the acquisition ends with this process.
-    if ends <= tick || holder.session.is_some() && ends >= time.last_tick() {
-        return vec![];
-    }
-    let left = |tick| time.nanos_until(tick, now);
-    let (lasting, lapsed): (Vec<&Entry>, Vec<&Entry>) =
-        holder.entries().partition(|entry| entry.deadline > tick);
-    // The lock-delays and minimum holds of lapsed entries are saved with the first entry that lasts.
-    let after = |tick, length| time.after(tick, length);
-    let kept = |entry: &&Entry| delayed(entry, entry.deadline, after).max(entry.min_until);
-    let mut kept = lapsed.iter().map(kept).fold(holder.kept_until, u64::max);
-    // The first entry is the one that is extended.
-    let mut extension = is_export.then(|| engine.authority().extension_of(key, holder.token));
-    let save = |entry: &Entry| {
-        let deadline = if is_export {
-            // The freeze has given a session's lease a deadline of its own.
-            entry
-                .deadline
-                .max(extension.take().unwrap_or(0).min(entry.cap))
-        } else {
-            entry.deadline.min(ends)
-        };
-        let terms = Terms {
-            lock_delay: nanos(entry.lock_delay),
-            min_hold: left(entry.min_until.max(std::mem::take(&mut kept))),
-            max_hold: (entry.cap < u64::MAX).then(|| left(entry.cap)),
-            renewal: entry.auto_renewal.filter(|_| is_export).map(|it| Renewal {
-                ttl: nanos(it.ttl),
-                due: left(it.next.min(entry.deadline)),
-            }),
-        };
-        Saved {
-            key,
-            owner: holder.owner,
-            token: holder.token,
-            mode: entry.mode,
-            entries: entry.times,
-            remaining: remaining(time, deadline, now),
-            terms: (terms != Terms::default()).then_some(terms),
-        }
-    };
-    lasting.into_iter().map(save).collect()
 }
 
 /// The time until a tick, in nanoseconds. Rounding, a grace period or a lock-delay can make it longer

@@ -9,16 +9,26 @@
 //! it the session's present deadline as its own. A keep-alive changes the deadline, *then* reads the book. If the note
 //! comes first, the keep-alive reports the lease. If the keep-alive does, the lease gets the new deadline.
 
-use super::{LockedKey, LockedQueue};
+use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::error::AcquireError;
-use crate::queue::SessionCore;
+use crate::queue::{KeyQueue, SessionCore};
 use crate::routing::{NotServed, ShardState};
 use crate::sync::Arc;
 use crate::table::{Ended, Layout, Unrenewed};
-use crate::types::Loss;
+use crate::types::{Key, Loss};
 
 /// A session, and the token of one of its leases.
 pub(in crate::engine) type InSession = (Arc<SessionCore>, u64);
+
+impl<L: Layout> QueueHandler<'_, L> {
+    /// Shows the queue of a key whose shard is frozen, if it has one. The table has no lease of such a key.
+    pub(in crate::engine) fn read_frozen(self, key: Key, read: impl FnOnce(&KeyQueue)) {
+        let mut stripe = self.engine.queues.0.lock(self.engine.table.hash(key));
+        if let Some(queue) = stripe.get(key) {
+            read(queue);
+        }
+    }
+}
 
 impl<L: Layout> LockedKey<'_, L> {
     #[inline]
@@ -29,7 +39,10 @@ impl<L: Layout> LockedKey<'_, L> {
     /// Refuses the key's waiters, and moves its leases into its queue. Its gate is closed, and the table was swept.
     /// Returns its leases in sessions. False if there is no memory for it.
     pub(in crate::engine) fn freeze(&mut self, refusal: NotServed) -> (Vec<InSession>, bool) {
-        self.serve();
+        // Most keys have one plain lease, and nothing to serve.
+        if self.has_queue() || self.engine.sessions.is_used() {
+            self.serve();
+        }
         let is_taken = self.take_over(|_| true);
         let Some(mut queued) = self.queue() else {
             return (vec![], is_taken);

@@ -247,9 +247,12 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
             });
             found.map_or_else(|gone| gone.marked, |_| true) || routes.is_counted(key)
         };
-        routes
-            .names
-            .pin(key, bytes, engine.time.tick_of(now), is_in_use)
+        routes.names.pin(
+            key,
+            bytes,
+            (engine.time.tick_of(now), engine.observers.keeps_names()),
+            is_in_use,
+        )
     }
 
     /// On a node, a token that no lease is above.

@@ -13,6 +13,7 @@ use std::time::Duration;
 use super::NodeHandler;
 use crate::checkpoint::Content;
 use crate::engine::checkpoint::{Saver, import};
+use crate::engine::observe::Surveyed;
 use crate::engine::queued::InSession;
 use crate::routing::{Gate, NotServed, Quota, ShardError, ShardState, Span};
 use crate::table::{FIRST_ENTRY, Layout, Name};
@@ -82,7 +83,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                 let frozen = all.entry(span.clone()).or_default();
                 (frozen.keys, frozen.has_all_keys) = (keys, true);
                 let mut has_all = true;
-                for &key in &frozen.keys {
+                for key in self.fetching(&frozen.keys) {
                     let (in_sessions, is_frozen) =
                         self.with_key(key, |locked| locked.freeze(refusal));
                     self.wind_up_closed(&in_sessions);
@@ -160,8 +161,8 @@ impl<L: Layout> NodeHandler<'_, L> {
                 // Before the leases: a name is dropped only after them.
                 let name = self.routes.name_of(key);
                 let before = saver.len();
-                self.with_key(key, |locked| {
-                    locked.survey(&mut |part, seen| saver.add(&part, seen))
+                self.engine.queues().read_frozen(key, |queue| {
+                    saver.add(&Surveyed::Queue(key, queue), self.engine.time.now());
                 });
                 names.extend(
                     name.filter(|_| saver.len() > before)
@@ -208,7 +209,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                 *left = refusal;
             }
         }
-        for key in frozen.keys {
+        for key in self.fetching(&frozen.keys) {
             self.evict(key, refusal);
         }
     }

@@ -8,7 +8,7 @@ use super::NodeHandler;
 use crate::engine::observe::Surveyed;
 use crate::engine::queued::LockedKey;
 use crate::routing::{Routing, ShardError, Span};
-use crate::table::Layout;
+use crate::table::{CHUNK, Layout};
 use crate::types::Key;
 
 /// Buckets for one operation. What follows from the moves of a resize is done between two.
@@ -76,9 +76,9 @@ impl<L: Layout> NodeHandler<'_, L> {
         let engine = self.engine;
         let bits = engine.survey().class_bits();
         for first in (0..1 << bits).step_by(STEP) {
-            let mut classes = first..(first + STEP).min(1 << bits);
+            let classes = first..(first + STEP).min(1 << bits);
             let swept = engine.with(engine.time.now(), |thread| {
-                classes.try_for_each(|class| engine.table.sweep(thread, class, bits))
+                engine.table.sweep(thread, classes, bits)
             });
             swept.map_err(|_| ShardError::OutOfMemory)?;
         }
@@ -89,6 +89,22 @@ impl<L: Layout> NodeHandler<'_, L> {
     pub(super) fn with_key<R>(self, key: Key, f: impl FnOnce(&mut LockedKey<'_, L>) -> R) -> R {
         let engine = self.engine;
         engine.queues().with_key(key, engine.table.hash(key), f)
+    }
+
+    /// The keys, whose memory is asked for a chunk ahead, so that their cache misses overlap.
+    pub(super) fn fetching(self, keys: &[Key]) -> impl Iterator<Item = Key> {
+        let chunks = keys.chunks(CHUNK).inspect(move |keys| self.fetch(keys));
+        chunks.flatten().copied()
+    }
+
+    fn fetch(self, keys: &[Key]) {
+        let (engine, mut hashes) = (self.engine, [0; CHUNK]);
+        for (hash, key) in hashes.iter_mut().zip(keys) {
+            *hash = engine.table.hash(*key);
+        }
+        engine.with(engine.time.now(), |thread| {
+            engine.table.fetch_buckets(thread, &hashes)
+        });
     }
 
     /// Counts the live leases and the waiters in each of these sorted spans.

@@ -46,7 +46,7 @@ impl Hand {
     /// Closes the gate, and says whether the scan has found the key 1.
     fn freeze(&mut self) -> bool {
         set_gate(&self.table, 1, ShardState::Frozen);
-        let sweep = || self.table.sweep(&mut self.local, 0, 0);
+        let sweep = || self.table.sweep(&mut self.local, 0..1, 0);
         let keys = self.table.scan_keys(sweep, |key| key.as_raw() == 1);
         !keys.expect("versions are left").is_empty()
     }
