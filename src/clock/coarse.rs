@@ -191,6 +191,9 @@ struct Ticker {
     counting_suspend: OnceLock<CoarseClock>,
 }
 
+/// A shared clock. Replaced after a fork. Not a lock, since another thread could hold it at the moment of the fork.
+type Slot = ArcSwapOption<(Process, CoarseClock)>;
+
 impl CoarseClock {
     /// Returns the shared clock of this process, with a resolution of one millisecond.
     ///
@@ -205,19 +208,36 @@ impl CoarseClock {
     /// ```
     #[must_use]
     pub fn shared() -> Self {
-        /// Replaced after a fork. Not a lock, since another thread could hold it at the moment of
-        /// the fork.
-        static SHARED: ArcSwapOption<(Process, CoarseClock)> = ArcSwapOption::const_empty();
+        static SHARED: Slot = Slot::const_empty();
+        Self::of_this_process(&SHARED, || Self::with_resolution(SHARED_RESOLUTION))
+    }
+
+    /// Returns the shared clock of managers with a term. It does not start the thread of the other shared clock.
+    pub(crate) fn shared_counting_suspend() -> Self {
+        static SHARED: Slot = Slot::const_empty();
+        let Some(boot) = BootClock::new() else {
+            return Self::shared();
+        };
+        Self::of_this_process(&SHARED, || {
+            Self::ticking(
+                SHARED_RESOLUTION,
+                Real::Boot(boot.clone()),
+                Timers::of_the_system(),
+            )
+        })
+    }
+
+    fn of_this_process(slot: &Slot, start: impl Fn() -> Self) -> Self {
         let this = Process::this();
         loop {
-            let shared = SHARED.load();
+            let shared = slot.load();
             if let Some(shared) = &*shared
                 && shared.0 == this
             {
                 return shared.1.clone();
             }
-            let new = Arc::new((this, Self::with_resolution(SHARED_RESOLUTION)));
-            SHARED.compare_and_swap(&shared, Some(new));
+            let new = Arc::new((this, start()));
+            slot.compare_and_swap(&shared, Some(new));
         }
     }
 

@@ -394,7 +394,10 @@ impl Builder {
     }
 
     fn count_suspend(&mut self) {
-        self.clock = Some(counting_suspend(self.clock_or_default()));
+        self.clock = Some(match self.clock.take() {
+            Some(clock) => counting_suspend(clock),
+            None => Arc::new(CoarseClock::shared_counting_suspend()),
+        });
         self.counts_suspend = true;
     }
 
