@@ -4,8 +4,10 @@
 //! it, each at its engine's number (`identity.rs`), so a thread finds any of them in constant time. An operation
 //! takes the state out of the slot, and puts it back at its end, so no borrow has to be tracked.
 //!
+//! The first places of the list are *near*: beside the slot, where a grant reaches them without a borrow.
+//!
 //! Numbers are reused, so the state at a number may be that of an engine that is gone. Only the whole id says
-//! whose a state is. The list grows only when a state leaves the slot: a thread with one engine has none.
+//! whose a state is.
 //!
 //! A thread gives its states back to their engines when it ends. If an engine is gone, its state is dropped
 //! the next time that the thread uses a new engine. Dropping a state may run any code, so the list is never
@@ -29,7 +31,7 @@ use super::metrics::Report;
 use super::ticks::Timeline;
 use crate::queue::{SessionCore, Signal, Waiter};
 use crate::sync::hint::unlikely;
-use crate::sync::{Arc, facade};
+use crate::sync::{Arc, MODELLED, facade};
 use crate::table::Local;
 use crate::types::Loss;
 
@@ -135,8 +137,8 @@ impl Drop for ThreadState {
 /// The states of the engines used before the last one.
 #[derive(Debug)]
 struct List {
-    /// By the engine's number. Boxed, because a state is over a kilobyte and moves to and from the slot.
-    places: Vec<Option<Box<ThreadState>>>,
+    /// By the engine's number, but for those that are near. Boxed, because a state is over a kilobyte and moves to and from the slot.
+    places: Vec<Place>,
     /// [`identity::engines_gone`] at the last sweep.
     swept_at: u64,
 }
@@ -144,37 +146,24 @@ struct List {
 impl List {
     #[inline(always)]
     fn remove(&mut self, id: u64) -> Option<Box<ThreadState>> {
-        let place = self.places.get_mut(number(id))?;
-        place.take_if(|state| state.id == id)
+        let take = |place: &mut Place| place.take_if(|state| state.id == id);
+        with_near(number(id), take).unwrap_or_else(|| take(self.places.get_mut(number(id))?))
     }
 
     /// Returns a state that has to be dropped: a second one of the same engine, or one of an engine that is gone.
     fn insert(&mut self, state: Box<ThreadState>) -> Option<Box<ThreadState>> {
         let at = number(state.id);
+        let put = |place: &mut Place| match place {
+            Some(there) if there.id >= state.id => Some(state),
+            place => place.replace(state),
+        };
+        if at < NEAR {
+            return with_near(at, put).flatten();
+        }
         if at >= self.places.len() {
             self.places.resize_with(at + 1, || None);
         }
-        match &mut self.places[at] {
-            Some(there) if there.id >= state.id => Some(state),
-            place => place.replace(state),
-        }
-    }
-
-    /// Takes out the state with that id and puts `last` in, if that neither allocates nor drops anything. If not,
-    /// `last` stays.
-    #[inline(always)]
-    fn exchange(
-        &mut self,
-        last: &mut Option<Box<ThreadState>>,
-        id: u64,
-    ) -> Option<Box<ThreadState>> {
-        let at = number(last.as_ref()?.id);
-        if self.places.get(at)?.is_some() {
-            return None;
-        }
-        let state = self.remove(id)?;
-        mem::swap(&mut self.places[at], last);
-        Some(state)
+        put(&mut self.places[at])
     }
 
     /// Takes out the states of engines that are gone. Looks at the states only if an engine has gone since the last
@@ -184,9 +173,9 @@ impl List {
         if mem::replace(&mut self.swept_at, gone) == gone {
             return Vec::new();
         }
-        let places = self.places.iter_mut();
-        let dead =
-            places.filter_map(|place| place.take_if(|state| state.engine.strong_count() == 0));
+        let take = |place: &mut Place| place.take_if(|state| state.engine.strong_count() == 0);
+        let near = (0..NEAR).filter_map(|at| with_near(at, take)?);
+        let dead = near.chain(self.places.iter_mut().filter_map(take));
         let dead = dead.map(|state| *state).collect();
         let used = self.places.iter().rposition(Option::is_some);
         self.places.truncate(used.map_or(0, |last| last + 1));
@@ -201,28 +190,63 @@ struct Others(RefCell<List>);
 
 impl Drop for Others {
     fn drop(&mut self) {
-        drop(with_last(Cell::take).map(ManuallyDrop::into_inner));
+        // All are taken out first: the code that a drop runs must find none.
+        let near = with_slots(|slots| slots.near.each_ref().map(Cell::take));
+        drop((
+            with_last(Cell::take).map(ManuallyDrop::into_inner),
+            near.map(|state| state.map(ManuallyDrop::into_inner)),
+        ));
     }
 }
 
 facade::thread_local! {
-    static LAST: Slot = const { Cell::new(None) };
+    static SLOTS: Slots = const {
+        Slots { last: Cell::new(None), near: [const { Cell::new(None) }; NEAR] }
+    };
     static OTHERS: Others = const {
         Others(RefCell::new(List { places: Vec::new(), swept_at: 0 }))
     };
 }
 
 type Slot = Cell<Option<ManuallyDrop<Box<ThreadState>>>>;
+type Place = Option<Box<ThreadState>>;
+
+/// The number of near places.
+const NEAR: usize = if MODELLED { 1 } else { 32 };
+
+struct Slots {
+    last: Slot,
+    near: [Slot; NEAR],
+}
 
 /// Runs `f` on this thread's slot.
 #[inline(always)]
 fn with_last<R>(f: impl FnOnce(&Slot) -> R) -> R {
+    with_slots(
+        #[inline(always)]
+        |slots| f(&slots.last),
+    )
+}
+
+/// Runs `f` on the place of that number, if it is near.
+fn with_near<R>(at: usize, f: impl FnOnce(&mut Place) -> R) -> Option<R> {
+    with_slots(|slots| {
+        let slot = slots.near.get(at)?;
+        let mut place = slot.take().map(ManuallyDrop::into_inner);
+        let result = f(&mut place);
+        slot.set(place.map(ManuallyDrop::new));
+        Some(result)
+    })
+}
+
+#[inline(always)]
+fn with_slots<R>(f: impl FnOnce(&Slots) -> R) -> R {
     // Shuttle drops a thread's variables in the order of their first use, also those without a destructor:
     // the list must be the first.
     #[cfg(tenure_shuttle)]
     let _ = OTHERS.try_with(|_| ());
     // Of the methods of `LocalKey`, only this one is inlined everywhere.
-    match LAST.try_with(f) {
+    match SLOTS.try_with(f) {
         Ok(result) => result,
         Err(_) => unreachable!("the slot has no destructor"),
     }
@@ -266,16 +290,51 @@ pub(crate) fn take_or_switch(id: u64) -> Option<Box<ThreadState>> {
     switch(state, id)
 }
 
-/// Exchanges `last`, which was in the slot, for the state with that id. If that is not simple, `last` goes back.
+/// Exchanges `last`, which was in the slot, for the state with that id. If the thread has none, `last` goes back.
 #[cold]
 #[inline(never)]
 fn switch(last: Box<ThreadState>, id: u64) -> Option<Box<ThreadState>> {
+    with_slots(|slots| {
+        let (Some(from), Some(to)) = (slots.near.get(number(id)), slots.near.get(number(last.id)))
+        else {
+            return switch_slow(last, id);
+        };
+        // No state is dropped here, so this needs no stack frame.
+        match (from.take(), to.take()) {
+            (Some(state), None) if state.id == id => {
+                to.set(Some(ManuallyDrop::new(last)));
+                Some(ManuallyDrop::into_inner(state))
+            }
+            (one, other) => {
+                // In this order: both may be the same place, and then `other` is none.
+                to.set(other);
+                from.set(one);
+                switch_slow(last, id)
+            }
+        }
+    })
+}
+
+#[cold]
+#[inline(never)]
+fn switch_slow(last: Box<ThreadState>, id: u64) -> Option<Box<ThreadState>> {
     let mut last = Some(last);
-    let state = with_list(|list| list.exchange(&mut last, id)).flatten();
+    let exchanged = with_list(|list| {
+        let state = list.remove(id)?;
+        Some((state, list.insert(last.take()?)))
+    });
     if let Some(last) = last {
         put_back(last);
     }
-    state
+    match exchanged.flatten()? {
+        (state, None) => Some(state),
+        // Dropping a state may run any code, which a fast path must not. The caller takes a slow one.
+        (state, Some(spare)) => {
+            put_back(state);
+            drop(spare);
+            None
+        }
+    }
 }
 
 /// Puts a state back into the empty slot.

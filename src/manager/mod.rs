@@ -391,13 +391,11 @@ impl LockManager {
             Err(bad) => return Err(bad_ttl(ttl, bad)),
         };
         let name = engine.name(key.to_key(&engine.seed), token.get());
-        match engine.renew_by_key_fast(&name, &wanted) {
-            Some(deadline) => Ok(engine.time.start_of(deadline)),
-            None => {
-                let _pin = engine.shards().pin(name.key, &key);
-                self.renew_slow(&{ name }, wanted.ticks().1, now)
-            }
+        if let Some(deadline) = engine.renew_by_key_fast(&name, &wanted) {
+            return Ok(engine.time.start_of(deadline));
         }
+        let _pin = engine.shards().pin(name.key, &key);
+        self.renew_slow(&{ name }, wanted.ticks().1, now)
     }
 
     /// Renews a lease that the fast path can't renew.

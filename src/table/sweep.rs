@@ -180,7 +180,7 @@ impl<L: Layout> Table<L> {
     ) -> Result<Vec<Key>, E> {
         self.notes.is_wanted.store(true, Ordering::SeqCst);
         let notes = guard(&self.notes, |it| {
-            it.is_wanted.store(false, Ordering::Relaxed)
+            it.is_wanted.store(false, Ordering::Relaxed);
         });
         sweep()?;
         let mut keys = vec![];
@@ -193,8 +193,8 @@ impl<L: Layout> Table<L> {
             },
         );
         drop(notes);
-        let noted = std::mem::take(&mut *self.notes.keys.lock());
-        keys.extend(noted.into_iter().filter(|&key| is_meant(key)));
+        let copied = std::mem::take(&mut *self.notes.keys.lock());
+        keys.extend(copied.into_iter().filter(|&key| is_meant(key)));
         Ok(keys)
     }
 }

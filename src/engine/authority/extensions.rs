@@ -136,40 +136,67 @@ impl<L: Layout> AuthorityHandler<'_, L> {
     }
 
     /// Called when the limit has risen. Takes time in the number of sessions and records.
-    pub(in crate::engine) fn extend_all(self) {
+    pub(super) fn extend_all(self) {
         for session in self.engine.sessions.all() {
             self.renew_session(&session, 0);
         }
-        let limit = self.engine.time.limit_tick();
         for shard in &self.engine.authority.extensions.0 {
             // A copy, because a renewal may run the user's code (I10).
             let leases: Vec<_> = shard.lock().keys().copied().collect();
             for (key, token) in leases {
-                let name = Name {
-                    entry: FIRST_ENTRY,
-                    ..self.engine.name(key, token)
-                };
-                // Read now, since `set_ttl` may have shortened it since the copy.
-                let Some(wanted) = shard.lock().get(&(key, token)).copied() else {
-                    continue;
-                };
-                let renewed = self.engine.shards().in_shard(key, || {
-                    let (leases, now) = (self.engine.leases(), self.engine.time.now());
-                    let renewed = leases.renew_by_key(&name, wanted.min(limit), now);
-                    renewed.map_err(Unextended::Refused)
-                });
-                let is_done = match renewed {
-                    // A frozen shard renews nothing, but may be thawed or exported.
-                    Err(Unextended::NotServed(state)) => state != ShardState::Frozen,
-                    Err(Unextended::Refused(Unrenewed::Ended(_))) => true,
-                    _ => wanted <= limit,
-                };
-                let mut shard = shard.lock();
-                // A keep-alive may have recorded a later deadline meanwhile.
-                if is_done && shard.get(&(key, token)) == Some(&wanted) {
-                    shard.remove(&(key, token));
-                }
+                self.extend_recorded(key, token);
             }
+        }
+    }
+
+    /// The same for the locks of one key, whose shard has thawed.
+    pub(in crate::engine) fn extend_key(self, key: Key) {
+        if !self.engine.time.has_limit() {
+            return;
+        }
+        let shard = self
+            .engine
+            .authority
+            .extensions
+            .lock(&self.engine.name(key, 0));
+        let tokens: Vec<_> = shard
+            .range((key, 0)..=(key, u64::MAX))
+            .map(|it| it.0.1)
+            .collect();
+        drop(shard);
+        for token in tokens {
+            self.extend_recorded(key, token);
+        }
+    }
+
+    fn extend_recorded(self, key: Key, token: u64) {
+        let (extensions, limit) = (
+            &self.engine.authority.extensions,
+            self.engine.time.limit_tick(),
+        );
+        let name = Name {
+            entry: FIRST_ENTRY,
+            ..self.engine.name(key, token)
+        };
+        // Read now, since `set_ttl` may have shortened it since the copy.
+        let Some(wanted) = extensions.lock(&name).get(&(key, token)).copied() else {
+            return;
+        };
+        let renewed = self.engine.shards().in_shard(key, || {
+            let (leases, now) = (self.engine.leases(), self.engine.time.now());
+            let renewed = leases.renew_by_key(&name, wanted.min(limit), now);
+            renewed.map_err(Unextended::Refused)
+        });
+        let is_done = match renewed {
+            // A frozen shard renews nothing, but may be thawed or exported.
+            Err(Unextended::NotServed(state)) => state != ShardState::Frozen,
+            Err(Unextended::Refused(Unrenewed::Ended(_))) => true,
+            _ => wanted <= limit,
+        };
+        let mut shard = extensions.lock(&name);
+        // A keep-alive may have recorded a later deadline meanwhile.
+        if is_done && shard.get(&(key, token)) == Some(&wanted) {
+            shard.remove(&(key, token));
         }
     }
 }

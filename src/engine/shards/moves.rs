@@ -123,8 +123,9 @@ impl<L: Layout> NodeHandler<'_, L> {
             if epoch != gate.epoch() || exported_for > 0 {
                 self.check_epoch(epoch, gate.epoch().max(exported_for))?;
             }
-            for (key, in_session) in all.remove(span).unwrap_or_default().in_sessions {
-                self.with_key(key, |locked| locked.thaw(&in_session));
+            let frozen = all.remove(span).unwrap_or_default();
+            for (key, in_session) in &frozen.in_sessions {
+                self.with_key(*key, |locked| locked.thaw(in_session));
             }
             if epoch == gate.epoch() {
                 let open = gate.with_state(ShardState::Open);
@@ -133,9 +134,9 @@ impl<L: Layout> NodeHandler<'_, L> {
             } else {
                 self.put(span, [span], self.open_gate(epoch));
             }
-            if self.engine.time.has_limit() {
-                // The term may have been extended meanwhile.
-                self.engine.authority().extend_all();
+            // The term may have been extended meanwhile.
+            for key in frozen.keys {
+                self.engine.authority().extend_key(key);
             }
             Ok(())
         })
@@ -251,7 +252,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                     self.evict(key, closed.refusal());
                 }
                 self.routes.change(span, |map| {
-                    map.update(span, |it| it.quota = Quota::default())
+                    map.update(span, |it| it.quota = Quota::default());
                 });
                 return Err(ShardError::OutOfMemory);
             }

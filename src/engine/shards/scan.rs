@@ -103,7 +103,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             *hash = engine.table.hash(*key);
         }
         engine.with(engine.time.now(), |thread| {
-            engine.table.fetch_buckets(thread, &hashes)
+            engine.table.fetch_buckets(thread, &hashes);
         });
     }
 
