@@ -36,7 +36,7 @@ use crate::types::{Key, OwnerId, Timestamp, ToKey};
 /// # Cost
 ///
 /// All shards share one table, one timing wheel and one driver thread. A grant reads one more word than on a plain
-/// manager. An idle shard takes some 250 bytes. To [freeze](Self::freeze) or [close](Self::close) a shard reads the
+/// manager. An idle shard takes a few hundred bytes. To [freeze](Self::freeze) or [close](Self::close) a shard reads the
 /// whole table, without holding up other shards.
 ///
 /// # Differences from a plain manager
