@@ -140,6 +140,12 @@ pub enum AcquireError {
         /// The epoch of the shard.
         epoch: u64,
     },
+    /// An earlier lock of the transaction has left this [`Node`](crate::Node) with its shard, so the transaction gets
+    /// no more. Release its [`tokens`](crate::Transaction::tokens) on the nodes that serve them, and begin again.
+    Moved {
+        /// The token of that lock.
+        token: FencingToken,
+    },
 }
 
 /// A deadlock: a cycle of owners that wait for each other.
@@ -167,10 +173,12 @@ pub enum SessionError {
     Closed,
     /// A lease of the session is in a shard that is frozen, or has left this [`Node`](crate::Node). The call has
     /// worked for all other leases. See [`Session::take_moved`](crate::Session::take_moved).
+    ///
+    /// A lease does not return to its session, even if its shard comes back.
     NotServed {
-        /// The state of the shard on this node.
+        /// The state in which the shard took the lease from the session.
         state: ShardState,
-        /// Its last epoch here, or 0.
+        /// Its epoch then.
         epoch: u64,
     },
 }
@@ -192,8 +200,9 @@ pub enum TransactionError {
     AuthorityLost,
     /// A lock could not be renewed: out of memory. The locks last until their deadlines.
     OutOfMemory,
-    /// The shard of a lock is frozen, or has left this [`Node`](crate::Node). The lock goes on by its token where the
-    /// shard is served next: renew or release it there. [`Transaction::tokens`](crate::Transaction::tokens) lists all.
+    /// The shard of a lock is frozen, or has left this [`Node`](crate::Node). Only the node that serves the shard
+    /// next knows whether the lock is in force: renew or release it there by its token.
+    /// [`Transaction::tokens`](crate::Transaction::tokens) lists all locks.
     Moved {
         /// The key of the lock.
         key: Key,
@@ -491,6 +500,11 @@ impl fmt::Display for AcquireError {
                 "epoch {epoch} of the shard has no such token left: call `raise_epoch`, or ask without \
                  `at_least`"
             ),
+            Self::Moved { token } => write!(
+                f,
+                "the lock of token {token} has left this node with its shard, so its transaction gets no more \
+                 locks: release its `tokens` on the nodes that serve them, and begin again"
+            ),
         }
     }
 }
@@ -516,7 +530,11 @@ impl fmt::Display for SessionError {
             }
             Self::AuthorityLost => authority_lost(f),
             Self::Closed => closed(f),
-            &Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
+            Self::NotServed { state, epoch } => write!(
+                f,
+                "the shard of one of the session's leases was {state} at epoch {epoch}: get the leases that have \
+                 left with `take_moved`, and go on by token on the nodes that serve them"
+            ),
         }
     }
 }
@@ -536,8 +554,8 @@ impl fmt::Display for TransactionError {
             ),
             Self::Moved { key, token } => write!(
                 f,
-                "the shard of key {key} is moving or has moved: renew or release the lock of token {token} on \
-                 the node that serves it next"
+                "the shard of key {key} is not open on this node: renew or release the lock of token {token} on \
+                 the node that serves it next, which knows whether the lock is still in force"
             ),
         }
     }

@@ -394,7 +394,7 @@ impl LockManager {
         if let Some(deadline) = engine.renew_by_key_fast(&name, &wanted) {
             return Ok(engine.time.start_of(deadline));
         }
-        let _pin = engine.shards().pin(name.key, &key);
+        let _pin = engine.shards().pin_or_refuse(name.key, &key)?;
         self.renew_slow(&{ name }, wanted.ticks().1, now)
     }
 
@@ -482,7 +482,7 @@ impl LockManager {
         named: &impl ToKey,
         operation: impl Fn() -> Result<T, E>,
     ) -> Result<T, E> {
-        let _pin = self.engine.shards().pin(key, named);
+        let _pin = self.engine.shards().pin_or_refuse(key, named)?;
         self.engine.shards().in_shard(key, operation)
     }
 

@@ -30,10 +30,12 @@ impl LockManager {
     /// Blocks the thread until the manager may grant leases, for `timeout` of real time at most.
     ///
     /// Returns `false` if the manager may not grant leases by then: it has no authority, or has
-    /// resigned. Returns `true` at once if the manager has no reservation.
+    /// resigned. Returns `true` at once if the manager has no reservation. A [`Node`](crate::Node) with a term waits
+    /// for that to be extended.
     #[must_use]
     pub fn wait_for_authority(&self, timeout: Duration) -> bool {
-        self.engine.authority().standing().is_none()
+        let has_keeper = self.engine.authority().standing().is_some();
+        !(has_keeper || self.engine.shards().is_node())
             || self.engine.authority().wait_until_open(timeout)
     }
 

@@ -221,7 +221,7 @@ impl<'m> Session<'m> {
     /// Returns the keys and tokens of its leases whose shards have left the [`Node`](crate::Node), and forgets them. A
     /// lease that has ended while its shard was frozen is among them too.
     ///
-    /// Each is a lease of its own where the shard was imported, and lasts as long as the session did at the freeze.
+    /// If the shard was imported, each is a lease of its own there, and lasts as long as the session did at the freeze.
     /// Renew and release it there by its token. Until this call, [`keep_alive`](Self::keep_alive) reports them.
     #[must_use]
     pub fn take_moved(&self) -> Vec<(Key, FencingToken)> {

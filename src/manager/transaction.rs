@@ -91,6 +91,7 @@ impl LockManager {
             strengthened: Vec::new(),
             savepoints: Vec::new(),
             slot: None,
+            moved: Vec::new(),
         }
     }
 }
@@ -110,6 +111,9 @@ impl LockManager {
 /// Every further lock then fails with [`Lapsed`](AcquireError::Lapsed), and `keep_alive` and `commit`
 /// with [`Lost`](TransactionError::Lost). Begin again, or [roll back](Self::rollback_to) to a
 /// savepoint from before that lock was taken.
+///
+/// On a [`Node`](crate::Node), these calls fail with `Moved` once the shard of a lock has left. Release the
+/// [`tokens`](Self::tokens) on the nodes that serve them, and begin again.
 ///
 /// # Cost
 ///
@@ -164,6 +168,8 @@ pub struct Transaction<'m> {
     savepoints: Vec<Savepoint>,
     /// The slot of its names, on a node whose callers route them.
     slot: Option<u32>,
+    /// The locks that a rollback could not release, because their shards were not open.
+    moved: Vec<(Key, FencingToken)>,
 }
 
 /// A set of keys that errs on one side: it has all that were added, and some others. Most keys of a transaction are
@@ -250,10 +256,12 @@ impl<'m> Transaction<'m> {
     }
 
     /// Returns the key and the fencing token of each lock, in the order in which they were taken.
+    ///
+    /// On a node they are followed by the locks that a rollback could not release, because their shards had left.
     pub fn tokens(&self) -> impl Iterator<Item = (Key, FencingToken)> {
-        self.locks
-            .iter()
-            .map(|it| (it.lease.key(), it.lease.token()))
+        let locks = self.locks.iter();
+        let held = locks.map(|it| (it.lease.key(), it.lease.token()));
+        held.chain(self.moved.iter().copied())
     }
 
     /// Locks `key` now, or returns why that is not possible. Never waits.
@@ -346,8 +354,7 @@ impl<'m> Transaction<'m> {
             _ => (0, u64::MAX),
         };
         for Lock { lease, .. } in &self.locks[trusted..] {
-            let token = lease.token();
-            let tick = lease.owned_until().ok_or(AcquireError::Lapsed { token })?;
+            let tick = lease.owned_until().ok_or_else(|| lapsed(lease))?;
             until = until.min(time.start_of(tick.min(time.last_tick())).as_nanos());
         }
         (self.validated, self.valid_until) = (version, until);
@@ -549,9 +556,14 @@ impl<'m> Transaction<'m> {
     ///
     /// [`TransactionError::Lost`] if a lock was over before. What was read or written under it may
     /// be out of date: undo it, and begin again. A fenced resource has rejected such writes if
-    /// another owner was faster. On a node, [`TransactionError::Moved`] if the shard of a lock is moving or has moved.
+    /// another owner was faster. On a node, [`TransactionError::Moved`] if no lock is known to be lost, but the shard
+    /// of one is not open. The error names only one such lock: copy [`tokens`](Self::tokens) before the call.
     pub fn commit(mut self) -> Result<(), TransactionError> {
-        self.release_all()
+        self.release_all()?;
+        match self.moved.first() {
+            Some(&(key, token)) => Err(TransactionError::Moved { key, token }),
+            None => Ok(()),
+        }
     }
 
     fn release_all(&mut self) -> Result<(), TransactionError> {
@@ -559,7 +571,7 @@ impl<'m> Transaction<'m> {
         self.release_from(0)
     }
 
-    /// Releases the locks from that place on.
+    /// Releases the locks from that place on. Fails if one is lost; those that have moved are noted.
     fn release_from(&mut self, first: usize) -> Result<(), TransactionError> {
         if self.locks.len() <= first {
             return Ok(());
@@ -570,7 +582,7 @@ impl<'m> Transaction<'m> {
             let lease = &mut self.locks[at].lease;
             let (key, token) = (lease.key(), lease.token());
             if !lease.release_if_owned(&mut now) {
-                released = released.and(Err(lost(self.engine.get(), key, token)));
+                released = released.and(self.note_unreleased(key, token));
             }
             self.cancel_extension(key, token);
         }
@@ -579,6 +591,15 @@ impl<'m> Transaction<'m> {
             watch.covered = watch.covered.min(first);
         }
         released
+    }
+
+    #[cold]
+    fn note_unreleased(&mut self, key: Key, token: FencingToken) -> Result<(), TransactionError> {
+        match lost(self.engine.get(), key, token) {
+            TransactionError::Moved { .. } => self.moved.push((key, token)),
+            lost => return Err(lost),
+        }
+        Ok(())
     }
 
     pub(super) fn engine_ref(&self) -> &EngineRef<'m> {
@@ -711,6 +732,16 @@ fn lost(engine: &Engine, key: Key, token: FencingToken) -> TransactionError {
     match engine.shards().refusal(key) {
         Some(_) => TransactionError::Moved { key, token },
         None => TransactionError::Lost { key, token },
+    }
+}
+
+/// The same, for a call that asks for another lock.
+#[cold]
+fn lapsed(lease: &Lease<'_>) -> AcquireError {
+    let token = lease.token();
+    match lost(lease.engine_ref().get(), lease.key(), token) {
+        TransactionError::Moved { .. } => AcquireError::Moved { token },
+        _ => AcquireError::Lapsed { token },
     }
 }
 

@@ -137,7 +137,7 @@ impl<'n> Shard<'n> {
     /// Returns the key as the node stores it.
     ///
     /// Under [`Routing::Caller`] it includes the slot. Pass it to the node, or to a transaction, a session or an
-    /// `acquire_all` that spans several shards.
+    /// `acquire_all` that spans several shards. Under [`Routing::Ranges`], pass the name itself instead.
     #[must_use]
     pub fn key(&self, key: impl ToKey) -> Key {
         self.node.key(self.inside(key))

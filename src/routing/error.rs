@@ -144,7 +144,7 @@ impl fmt::Display for NotServed {
         match (self.state, self.epoch) {
             (ShardState::Unrouted, _) => f.write_str(
                 "the key is not in this shard, or the node's routing has no shard for it: ask the key's own \
-                 shard, with a kind of key that the routing takes",
+                 shard, with a kind of key that the routing takes (for ranges: a long name itself, not its `Key`)",
             ),
             (_, 0) => f.write_str(
                 "the key's shard has never been open on this node: open it, or ask the node that serves it",
@@ -169,6 +169,7 @@ impl fmt::Display for ShardError {
             Self::BadSpan { span, reason } => {
                 write!(f, "{span} can't be used, since {reason}: pass another span")
             }
+            Self::BadEpoch { epoch: 0, .. } => f.write_str("there is no epoch 0: count from 1"),
             Self::BadEpoch { epoch, max } => write!(
                 f,
                 "epoch {epoch} is out of range: choose from 1 to {max}, or give all nodes more `epoch_bits`"

@@ -61,7 +61,7 @@ pub enum Routing {
     /// a UUID as a slice, `&id[..]`. [Recipes](crate::recipes) make keys of their own, and so need another routing.
     ///
     /// A grant takes a read lock. The node keeps the bytes of names that are longer than 15 bytes while they are in
-    /// use. So pass such a name itself, and not its [`Key`].
+    /// use. So pass such a name itself: its [`Key`] is `Unrouted` on a node that does not know it at the moment.
     Ranges,
 }
 
@@ -91,6 +91,7 @@ impl Routing {
     /// Checks that a shard can have that span.
     pub(crate) fn check(self, span: &Span) -> Result<(), ShardError> {
         let reason = match (span.as_slots(), self) {
+            (Some(range), _) if range.start >= MAX_SLOTS => "it begins beyond the last slot",
             _ if span.is_empty() => "it is empty",
             (Some(_), Self::Ranges) => "this node routes by ranges of keys, not by slots",
             (None, Self::Ranges) => return Ok(()),

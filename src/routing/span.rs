@@ -155,16 +155,28 @@ impl From<&Self> for Span {
     }
 }
 
-/// `slots 0..16`, `keys "a".."m"` or `keys "m"..`. Bytes that are not printable ASCII are escaped.
+/// `slots 0..16`, `keys "a".."m"` or `keys "m"..`. Bytes that are not printable ASCII are escaped, and
+/// a bound is cut off after 256 bytes.
 impl fmt::Display for Span {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         if let Some(slots) = self.as_slots() {
             return write!(f, "slots {slots:?}");
         }
-        write!(f, "keys \"{}\"..", self.start().escape_ascii())?;
+        write!(f, "keys {}..", Bound(self.start()))?;
         match self.end() {
             [] => Ok(()),
-            end => write!(f, "\"{}\"", end.escape_ascii()),
+            end => Bound(end).fmt(f),
+        }
+    }
+}
+
+struct Bound<'a>(&'a [u8]);
+
+impl fmt::Display for Bound<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.0.split_at_checked(256) {
+            Some((shown, [_, ..])) => write!(f, "\"{}…\"", shown.escape_ascii()),
+            _ => write!(f, "\"{}\"", self.0.escape_ascii()),
         }
     }
 }

@@ -222,8 +222,14 @@ impl<'n> World<'n> {
             (Some(Err(AcquireError::SessionOver)), _) => {
                 assert!(lease.end.earliest <= self.now, "I3");
             }
-            (Some(Err(AcquireError::Lapsed { .. } | AcquireError::NotServed { .. })), _)
-                if !is_intact => {}
+            (
+                Some(Err(
+                    AcquireError::Lapsed { .. }
+                    | AcquireError::Moved { .. }
+                    | AcquireError::NotServed { .. },
+                )),
+                _,
+            ) if !is_intact => {}
             // No call, or an upgrade that has to wait.
             (None, _) | (Some(Err(_)), Some(_)) => {}
             (Some(Err(error)), None) => self.check_refusal(at, key, mode, &error),

@@ -37,7 +37,7 @@ fn a_transaction_is_told_which_lock_has_moved_and_goes_on_by_token() {
     assert_eq!(transaction.keep_alive(), Err(moved));
     assert_eq!(
         transaction.try_lock(stays, Mode::Exclusive),
-        Err(AcquireError::Lapsed { token })
+        Err(AcquireError::Moved { token })
     );
     assert_eq!(
         transaction.tokens().collect::<Vec<_>>(),
@@ -46,6 +46,50 @@ fn a_transaction_is_told_which_lock_has_moved_and_goes_on_by_token() {
     assert_eq!(transaction.commit(), Err(moved));
     assert!(from.is_empty());
     assert_eq!(to.release(key, token), Ok(()));
+}
+
+#[test]
+fn a_lock_that_a_rollback_could_not_release_is_still_reported() {
+    let (from, clock) = two_shards();
+    let to = node(BY_CALLER, &clock);
+    let [key, stays] = [0, 1].map(|slot| from.shard(slot).key("row"));
+    let mut transaction = from.transaction(1, TTL);
+    let start = transaction.savepoint();
+    let token = transaction.try_lock(key, Mode::Exclusive).unwrap();
+    move_shard(&from, &to, 0, 2);
+    transaction.rollback_to(start);
+    let other = transaction.try_lock(stays, Mode::Exclusive).unwrap();
+    let tokens: Vec<_> = transaction.tokens().collect();
+    assert_eq!(tokens, [(stays, other), (key, token)]);
+    let moved = TransactionError::Moved { key, token };
+    assert_eq!(transaction.commit(), Err(moved));
+    assert_eq!(to.release(key, token), Ok(()));
+}
+
+#[test]
+fn a_commit_reports_a_lost_lock_before_one_that_has_moved() {
+    let (from, clock) = two_shards();
+    let [moves, key] = [0, 1].map(|slot| from.shard(slot).key("row"));
+    let mut transaction = from.transaction(1, TTL);
+    transaction.try_lock(moves, Mode::Exclusive).unwrap();
+    let token = transaction.try_lock(key, Mode::Exclusive).unwrap();
+    move_shard(&from, &node(BY_CALLER, &clock), 0, 2);
+    from.revoke(key).unwrap();
+    let lost = TransactionError::Lost { key, token };
+    assert_eq!(transaction.commit(), Err(lost));
+}
+
+#[test]
+fn a_guard_works_again_when_its_shard_comes_back() {
+    let (here, clock) = two_shards();
+    let there = node(BY_CALLER, &clock);
+    let lease = here.shard(0).try_acquire("row", 1, TTL).unwrap();
+    move_shard(&here, &there, 0, 2);
+    assert!(!lease.is_live());
+    move_shard(&there, &here, 0, 3);
+    assert!(lease.renew(TTL).is_ok());
+    assert_eq!(lease.release(), Ok(()));
+    assert!(here.is_empty());
 }
 
 /// I3 for the new owner.

@@ -195,6 +195,21 @@ fn no_lease_outlasts_the_term_and_an_imported_one_is_extended_with_it() {
     assert_eq!(refused, Err(AcquireError::AuthorityLost));
 }
 
+#[test]
+fn a_thread_can_wait_for_the_next_term() {
+    let clock = ManualClock::new();
+    assert!(node(BY_CALLER, &clock).wait_for_authority(Duration::ZERO));
+    let node = builder(BY_CALLER, &clock).with_term().build().unwrap();
+    std::thread::scope(|scope| {
+        let waiter = scope.spawn(|| node.wait_for_authority(2 * TTL));
+        assert!(!node.wait_for_authority(SECOND / 50));
+        node.extend_term(node.now().saturating_add(TTL));
+        assert!(waiter.join().unwrap());
+    });
+    clock.advance(TTL);
+    assert!(!node.wait_for_authority(Duration::ZERO));
+}
+
 /// I3: under a term, the manager extends these locks up to their TTLs.
 #[test]
 fn what_the_term_has_cut_off_a_lock_survives_a_thaw_and_two_moves() {

@@ -116,6 +116,29 @@ fn ranges_split_and_move_by_the_bytes_of_long_keys() {
     assert_eq!(to.try_acquire(("a", 1), 1, TTL).map(drop), unrouted);
 }
 
+/// I3: the lease is live on another node.
+#[test]
+fn a_key_whose_name_is_unknown_is_unrouted_and_not_expired() {
+    let clock = ManualClock::new();
+    let [owner, other] = [(); 2].map(|()| node(Routing::Ranges, &clock));
+    owner.open(Span::keys("", "m"), 1).unwrap();
+    other.open(Span::keys("m", ""), 1).unwrap();
+    let lease = owner.try_acquire(LONG_NAME, 1, TTL).unwrap();
+    let (key, token, state) = (lease.key(), lease.token(), ShardState::Unrouted);
+    let released = other.release(key, token);
+    assert_eq!(released, Err(ReleaseError::NotServed { state, epoch: 0 }));
+    let renewed = other.renew(key, token, TTL);
+    assert_eq!(renewed, Err(RenewError::NotServed { state, epoch: 0 }));
+    assert_eq!(owner.release(key, token), Ok(()));
+}
+
+#[test]
+fn a_long_bound_is_cut_off_in_messages() {
+    let shown = Span::keys([b'a'; 256], [b'b'; 100_000]).to_string();
+    let [start, end] = ["a", "b"].map(|it| it.repeat(256));
+    assert_eq!(shown, format!("keys \"{start}\"..\"{end}…\""));
+}
+
 /// I9.
 #[test]
 fn names_are_kept_only_while_their_keys_are_in_use() {

@@ -273,6 +273,7 @@ impl<'r> Client<'r> {
             | AcquireError::TimedOut
             | AcquireError::Deadlock { .. }
             | AcquireError::Lapsed { .. }
+            | AcquireError::Moved { .. }
             | AcquireError::SessionOver => self.tally.counts.refusals += 1,
             _ => self.tally.unexpected(key, error),
         }

@@ -128,7 +128,8 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
             let mut state = self.engine.authority.state.lock();
             // `is_open` alone is not enough: the limit may have passed, and no thread has closed the engine
             // yet.
-            let open = state.is_open && self.engine.time.authority(now) != Some(Duration::ZERO);
+            let has_term = self.engine.time.authority(now) != Some(Duration::ZERO);
+            let open = has_term && (state.is_open || self.engine.shards().is_node());
             if open || state.resigns {
                 return open;
             }
@@ -167,6 +168,9 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
     /// The same for a node, whose embedder keeps the term. An earlier limit than the present one changes nothing.
     pub(crate) fn extend_term(self, limit: u64) {
         self.engine.time.raise_limit(limit);
+        // A thread in `wait_until_open` reads the limit under this lock: it sees the new one, or waits already.
+        drop(self.engine.authority.state.lock());
+        self.engine.authority.changed.notify_all();
         self.extend_all();
     }
 

@@ -232,6 +232,20 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
             .then(|| self.pin_slow(key, named.key_bytes()))?
     }
 
+    /// The same for a call by token. Without its name, this node can't tell whether another one has the key's lease.
+    #[inline(always)]
+    pub(crate) fn pin_or_refuse(
+        self,
+        key: Key,
+        named: &impl ToKey,
+    ) -> Result<Option<Arc<str>>, NotServed> {
+        let pin = self.pin(key, named);
+        if pin.is_none() && self.wants_names() {
+            self.check(key)?;
+        }
+        Ok(pin)
+    }
+
     #[inline(always)]
     pub(crate) fn may_pin(self, named: &impl ToKey) -> bool {
         (named.key_bytes().is_some() || named.is_key_identity()) && self.wants_names()

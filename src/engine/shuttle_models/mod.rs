@@ -59,6 +59,12 @@
 //! | `a_transferred_lease_lives` | a transfer against the end of a transaction or session | the session ends a lease that has left it |
 //! | `a_long_ttl_reaches_the_new_limit` | a grant against a renewal of the authority | the holder does not renew after it has recorded its deadline |
 //! | `all_at_once_is_driven` | the same as `all_at_once`, with only a driver to turn the wheel, and with permits | a copy is not registered |
+//! | `a_grant_is_refused_or_exported` | the freeze of a shard against a grant | the sweep only reads the buckets |
+//! | `a_renewal_is_refused_or_exported` | the same against a renewal (I5) | a queue changes a lease without reading the gate |
+//! | `a_release_is_refused_or_leaves_nothing_to_export` | the same against a release | a release does not read the gate |
+//! | `a_waiter_is_refused_or_its_lease_exported` | the same against a hand-over | a waiter that reads its answer after the shard has closed takes its lease for over |
+//! | `a_keep_alive_is_refused_or_exported` | the same against a session | the freeze leaves no note in the session's book |
+//! | `a_lease_is_never_told_to_be_over_while_its_shard_thaws` | a thaw against a call by token (I3) | the call is not repeated although the gate has opened meanwhile |
 
 mod blocks;
 mod endings;

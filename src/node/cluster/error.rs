@@ -68,9 +68,9 @@ pub enum ClusterError {
         /// The shard.
         span: Span,
     },
-    /// The move was called off, or another change of the shard overtook it. The shard is served elsewhere.
+    /// The move was called off, or another change of the shard overtook it. The target does not have the shard.
     CalledOff,
-    /// The member lost its term before it had handed over all shards. Their leases have ended.
+    /// The member lost its term before it had left. The leases of any shards that it still had have ended.
     TermLost,
     /// The member has left, or was dropped.
     Stopped,
@@ -127,7 +127,7 @@ impl fmt::Display for ClusterError {
                 f.write_str("the move was called off or overtaken: look at `routes`, and ask again")
             }
             Self::TermLost => f.write_str(
-                "the member lost its term before it had handed over its shards; their leases have ended",
+                "the member lost its term before it had left; the leases of any shards that it still had have ended",
             ),
             Self::Stopped => f.write_str("the member has stopped: join again"),
             Self::TimedOut => f.write_str("the time to wait has passed; the change may still happen"),
