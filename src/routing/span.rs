@@ -134,6 +134,21 @@ impl Span {
     }
 }
 
+/// Small enough to be inlined even where a panic unwinds. So the span of a shard's handle needs no address, and stays
+/// in registers.
+impl Drop for Span {
+    #[inline(always)]
+    fn drop(&mut self) {
+        #[inline(never)]
+        fn drop_keys(keys: Arc<[Box<[u8]>; 2]>) {
+            drop(keys);
+        }
+        if let Some(keys) = self.keys.take() {
+            drop_keys(keys);
+        }
+    }
+}
+
 impl From<u32> for Span {
     #[inline]
     fn from(slot: u32) -> Self {
