@@ -8,7 +8,7 @@ use super::*;
 fn a_frozen_shard_refuses_every_change_and_thaws_as_it_was() {
     let (node, _) = two_shards();
     let shard = node.shard(0);
-    let mut shared = shard.acquire("s", 1, TTL).shared().try_now().unwrap();
+    let mut reader = shard.acquire("s", 1, TTL).shared().try_now().unwrap();
     let mut lease = shard.try_acquire("a", 1, TTL).unwrap();
     drop(shard.acquire("kept", 1, TTL).min_hold(TTL).try_now());
     let (token, before) = (lease.token(), node.checkpoint());
@@ -39,7 +39,7 @@ fn a_frozen_shard_refuses_every_change_and_thaws_as_it_was() {
     );
     assert_eq!(shard.holder("a").map_err(|it| it.state), Err(state));
     let refused = Err(not_served(state, epoch));
-    assert_eq!(shared.upgrade(TTL).wait(), refused);
+    assert_eq!(reader.upgrade(TTL).wait(), refused);
     assert_eq!(shard.replace("a", 2, TTL).map(drop), refused);
     assert_eq!(
         shard.acquire("a", 1, TTL).reentrant().wait().map(drop),
@@ -50,7 +50,7 @@ fn a_frozen_shard_refuses_every_change_and_thaws_as_it_was() {
     assert_eq!(node.checkpoint(), before);
     lease.renew(2 * TTL).unwrap();
     lease.release().unwrap();
-    shared.upgrade(TTL).wait().unwrap();
+    reader.upgrade(TTL).wait().unwrap();
 }
 
 #[test]

@@ -134,7 +134,7 @@ fn a_key_whose_name_is_unknown_is_unrouted_and_not_expired() {
 
 #[test]
 fn a_long_bound_is_cut_off_in_messages() {
-    let shown = Span::keys([b'a'; 256], [b'b'; 100_000]).to_string();
+    let shown = Span::keys([b'a'; 256], vec![b'b'; 100_000]).to_string();
     let [start, end] = ["a", "b"].map(|it| it.repeat(256));
     assert_eq!(shown, format!("keys \"{start}\"..\"{end}…\""));
 }
