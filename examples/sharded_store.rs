@@ -80,7 +80,7 @@ impl Bank {
                     });
                 }
                 Err(AcquireError::NotServed { .. } | AcquireError::AuthorityLost) => {
-                    sleep(STEP).await
+                    sleep(STEP).await;
                 }
                 Err(error) => return Err(error.into()),
             }
@@ -186,12 +186,12 @@ async fn operate(bank: Arc<Bank>, store_of_c: Memory) -> Result<(), Failure> {
     bank.report("split in three", &a).await;
 
     // The shard of account 20 moves twice in the middle of a transfer, which goes through.
-    let moves = async {
+    let journey = async {
         for (span, address) in [(&low, "a"), (&middle, "b"), (&high, "b"), (&high, "c")] {
             a.move_shard(span, address).await.expect("all nodes are up");
         }
     };
-    let moved = bank.transfer(100, (20, 21), moves).await?;
+    let moved = bank.transfer(100, (20, 21), journey).await?;
     bank.report("moved with their locks", &a).await;
 
     // Node c dies in the middle of a transfer, whose teller is paused until another one has the accounts.
