@@ -369,7 +369,10 @@ impl<'m> Transaction<'m> {
 
     /// Whether an intervention has taken that lock. Its lease may go on for another owner, and must be left alone.
     fn is_taken(&self, lease: &Lease<'_>) -> bool {
-        !self.interventions.is_still(self.validated) && lease.owned_until().is_none()
+        // A node does not see what is done to a lock while its shard is away.
+        let may_be =
+            !self.interventions.is_still(self.validated) || self.engine.get().shards().is_node();
+        may_be && lease.owned_until().is_none()
     }
 
     /// Makes a lock last for the TTL from now, and returns its deadline.

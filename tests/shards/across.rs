@@ -48,6 +48,24 @@ fn a_transaction_is_told_which_lock_has_moved_and_goes_on_by_token() {
     assert_eq!(to.release(key, token), Ok(()));
 }
 
+/// I5: the copy that stayed behind has expired, so nothing on this node has taken the lock.
+#[test]
+fn a_transaction_does_not_renew_a_transferred_lock_that_comes_back_late() {
+    let (here, clock) = two_shards();
+    let (there, key) = (node(BY_CALLER, &clock), here.shard(0).key("row"));
+    let mut transaction = here.transaction(1, TTL);
+    let token = transaction.try_lock(key, Mode::Exclusive).unwrap();
+    here.freeze(0).unwrap();
+    there.import(&here.export(0, 2).unwrap(), 2).unwrap();
+    there.renew(key, token, 3 * TTL).unwrap();
+    there.transfer(key, token, 2).unwrap();
+    clock.advance(2 * TTL);
+    here.close(0).unwrap();
+    move_shard(&there, &here, 0, 3);
+    let lost = TransactionError::Lost { key, token };
+    assert_eq!(transaction.keep_alive(), Err(lost));
+}
+
 #[test]
 fn a_lock_that_a_rollback_could_not_release_is_still_reported() {
     let (from, clock) = two_shards();
