@@ -140,7 +140,7 @@ pub enum AcquireError {
         /// The epoch of the shard.
         epoch: u64,
     },
-    /// An earlier lock of the transaction has left this [`Node`](crate::Node) with its shard, so the transaction gets
+    /// The shard of an earlier lock of the transaction is frozen, or has left this [`Node`](crate::Node). So it gets
     /// no more. Release its [`tokens`](crate::Transaction::tokens) on the nodes that serve them, and begin again.
     Moved {
         /// The token of that lock.
@@ -502,7 +502,7 @@ impl fmt::Display for AcquireError {
             ),
             Self::Moved { token } => write!(
                 f,
-                "the lock of token {token} has left this node with its shard, so its transaction gets no more \
+                "the shard of the lock of token {token} is frozen or has left this node, so its transaction gets no more \
                  locks: release its `tokens` on the nodes that serve them, and begin again"
             ),
         }

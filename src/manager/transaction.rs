@@ -354,6 +354,11 @@ impl<'m> Transaction<'m> {
             _ => (0, u64::MAX),
         };
         for Lock { lease, .. } in &self.locks[trusted..] {
+            // A frozen lease is only a copy: the lock may have ended on another node. So the gate comes first.
+            if self.engine.get().shards().refusal(lease.key()).is_some() {
+                let token = lease.token();
+                return Err(AcquireError::Moved { token });
+            }
             let tick = lease.owned_until().ok_or_else(|| lapsed(lease))?;
             until = until.min(time.start_of(tick.min(time.last_tick())).as_nanos());
         }
@@ -369,10 +374,7 @@ impl<'m> Transaction<'m> {
 
     /// Whether an intervention has taken that lock. Its lease may go on for another owner, and must be left alone.
     fn is_taken(&self, lease: &Lease<'_>) -> bool {
-        // A node does not see what is done to a lock while its shard is away.
-        let may_be =
-            !self.interventions.is_still(self.validated) || self.engine.get().shards().is_node();
-        may_be && lease.owned_until().is_none()
+        !self.interventions.is_still(self.validated) && lease.owned_until().is_none()
     }
 
     /// Makes a lock last for the TTL from now, and returns its deadline.

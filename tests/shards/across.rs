@@ -48,7 +48,31 @@ fn a_transaction_is_told_which_lock_has_moved_and_goes_on_by_token() {
     assert_eq!(to.release(key, token), Ok(()));
 }
 
-/// I5: the copy that stayed behind has expired, so nothing on this node has taken the lock.
+/// The old node can't know what is done to the lock on the new one. Above 128 locks, a transaction validates by key.
+#[test]
+fn a_transaction_gets_no_further_lock_while_one_is_frozen() {
+    for others in [0, 200] {
+        let (here, clock) = two_shards();
+        let (there, key) = (node(BY_CALLER, &clock), here.shard(0).key("row"));
+        let mut transaction = here.transaction(1, TTL);
+        let token = transaction.try_lock(key, Mode::Exclusive).unwrap();
+        let mut lock = |row: u64| transaction.try_lock(here.shard(1).key(row), Mode::Exclusive);
+        for row in 0..others {
+            lock(row).unwrap();
+        }
+        here.freeze(0).unwrap();
+        assert_eq!(lock(others), Err(AcquireError::Moved { token }));
+        here.thaw(0, 1).unwrap();
+        lock(others).unwrap();
+
+        here.freeze(0).unwrap();
+        there.import(&here.export(0, 2).unwrap(), 2).unwrap();
+        let _successor = there.replace(key, 2, TTL).unwrap();
+        assert_eq!(lock(others + 1), Err(AcquireError::Moved { token }));
+    }
+}
+
+/// I5: the copy that stayed behind has expired, so closing the shard ends no lease.
 #[test]
 fn a_transaction_does_not_renew_a_transferred_lock_that_comes_back_late() {
     let (here, clock) = two_shards();
@@ -63,7 +87,10 @@ fn a_transaction_does_not_renew_a_transferred_lock_that_comes_back_late() {
     here.close(0).unwrap();
     move_shard(&there, &here, 0, 3);
     let lost = TransactionError::Lost { key, token };
+    let before = here.validate(key, token).unwrap();
+    clock.advance(SECOND);
     assert_eq!(transaction.keep_alive(), Err(lost));
+    assert_eq!(here.validate(key, token).unwrap().deadline, before.deadline);
 }
 
 #[test]

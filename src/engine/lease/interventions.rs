@@ -1,5 +1,5 @@
-//! Interventions: changes of a lease that bypass its guard. These are `revoke`, `replace`, `transfer`, `set_ttl` and a
-//! release by token.
+//! Interventions: changes of a lease that bypass its guard. These are `revoke`, `replace`, `transfer`, `set_ttl`, a
+//! release by token, and the freeze or close of a shard.
 //!
 //! A transaction has to know at each grant that it still has all its locks. Before its deadline a lock is lost only by
 //! an intervention. So interventions are counted by owner, and the transaction validates its locks only if its owner's

@@ -8,6 +8,10 @@
 //! A keep-alive of a session takes no such lock. So the freeze first notes the lease in the session's book, *then* gives
 //! it the session's present deadline as its own. A keep-alive changes the deadline, *then* reads the book. If the note
 //! comes first, the keep-alive reports the lease. If the keep-alive does, the lease gets the new deadline.
+//!
+//! Once a lease is exported, another node may end or transfer it. So a freeze is an intervention in each lease
+//! (`lease/interventions.rs`): it closes the gate, *then* changes the owner's counter, and both before any export. A
+//! transaction reads the counter, *then* the gate. So it finds the gate closed, or it validates again at its next grant.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::error::AcquireError;
@@ -47,6 +51,9 @@ impl<L: Layout> LockedKey<'_, L> {
         let Some(mut queued) = self.queue() else {
             return (vec![], is_taken);
         };
+        for holder in queued.queue.holders.iter() {
+            drop(queued.engine.interventions.begin(holder.owner, queued.key));
+        }
         let in_sessions = queued.leave_sessions(refusal);
         if in_sessions.is_empty() {
             return (in_sessions, is_taken);
