@@ -502,8 +502,8 @@ impl fmt::Display for AcquireError {
             ),
             Self::Moved { token } => write!(
                 f,
-                "the shard of the lock of token {token} is frozen or has left this node, so its transaction gets no more \
-                 locks: release its `tokens` on the nodes that serve them, and begin again"
+                "the shard of the lock of token {token} is frozen or has left this node, so its transaction \
+                 gets no more locks: release its `tokens` on the nodes that serve them, and begin again"
             ),
         }
     }

@@ -132,6 +132,23 @@ fn shuttle_a_waiter_is_refused_or_its_lease_exported() {
 }
 
 #[test]
+fn shuttle_a_freeze_leaves_no_waiter_behind() {
+    check(|| {
+        let world = World::node();
+        let (_lease, _above) = world.hold(LONG);
+        let waiter = world.spawn(|world| world.locks.acquire(KEY, 2, LONG).wait().map(drop));
+        assert!(world.export().is_some());
+        // Nothing but the freeze can wake it.
+        let answer = join(waiter);
+        assert!(
+            matches!(answer, Err(AcquireError::NotServed { .. })),
+            "{answer:?}"
+        );
+        world.close_shard();
+    });
+}
+
+#[test]
 fn shuttle_a_keep_alive_is_refused_or_exported() {
     check(|| {
         let world = World::node();
