@@ -105,6 +105,7 @@ struct Ring {
 }
 
 impl Ring {
+    #[inline]
     fn next(&mut self) -> Poll<Option<Result<Event, Missed>>> {
         if self.missed > 0 {
             let count = std::mem::take(&mut self.missed);
@@ -135,6 +136,7 @@ impl Stream {
 
     /// Adds events, and drops the oldest ones if the buffer is full. The caller wakes the returned waker, when
     /// it holds no lock.
+    #[inline]
     pub(crate) fn push(&self, events: impl Iterator<Item = Event>) -> Option<Waker> {
         let mut ring = self.ring.lock();
         for event in events {
@@ -169,6 +171,7 @@ impl Stream {
         ring.waker.take()
     }
 
+    #[inline]
     pub(crate) fn next(&self, waker: Option<&Waker>) -> Poll<Option<Result<Event, Missed>>> {
         let next = self.ring.lock().next();
         let (Poll::Pending, Some(waker)) = (&next, waker) else {
