@@ -436,10 +436,14 @@ impl MultiLease<'_> {
         self.session.deadline()
     }
 
-    /// Returns `true` if all leases are in force.
+    /// Returns `true` if all leases are in force; see [`Lease::is_live`](crate::Lease::is_live).
     #[must_use]
     pub fn is_live(&self) -> bool {
-        self.session.is_live() && self.lost_token().is_none()
+        let shards = self.session.engine_ref().get().shards();
+        // Only a freeze or a close makes the session report a shard. Otherwise the keys need no look.
+        let is_exported = self.session.check_served().is_err()
+            && self.held.iter().any(|held| shards.is_exported(held.0));
+        !is_exported && self.session.is_live() && self.lost_token().is_none()
     }
 
     /// Returns the token of a lease that was lost before the others.

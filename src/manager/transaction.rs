@@ -112,8 +112,8 @@ impl LockManager {
 /// with [`Lost`](TransactionError::Lost). Begin again, or [roll back](Self::rollback_to) to a
 /// savepoint from before that lock was taken.
 ///
-/// On a [`Node`](crate::Node), these calls fail with `Moved` once the shard of a lock has left. Release the
-/// [`tokens`](Self::tokens) on the nodes that serve them, and begin again.
+/// On a [`Node`](crate::Node), these calls fail with `Moved` while the shard of a lock is frozen or has left. They work
+/// again if it thaws. Otherwise release the [`tokens`](Self::tokens) on the nodes that serve them, and begin again.
 ///
 /// # Cost
 ///

@@ -182,6 +182,13 @@ impl Routes {
         self.at(key, None, gate).unwrap_or(Gate::UNROUTED)
     }
 
+    /// Whether the key's shard was exported, and has not opened since.
+    #[inline(never)]
+    pub(crate) fn is_exported(&self, key: Key) -> bool {
+        let is_marked = |at: &[u8]| self.map().find(at).is_some_and(|it| it.exported_for > 0);
+        !self.gate(key).is_open() && self.at(key, None, is_marked) == Some(true)
+    }
+
     /// Runs `f` on the key's position among the spans, if it has one. `bytes` are those of its name, if known.
     pub(crate) fn at<R>(
         &self,

@@ -185,3 +185,44 @@ fn a_waiter_that_is_polled_after_the_move_gets_the_token_of_its_lease() {
     let lease = waiter.poll().unwrap().unwrap();
     assert_eq!(to.shard(0).release("a", lease.token()), Ok(()));
 }
+
+/// I1: after an export the new node may grant the key to another owner, also before the old one has closed the shard.
+#[test]
+fn no_guard_is_live_while_its_shard_is_exported() {
+    let slots = (Routing::Hashed { slots: 1 }, Span::from(0));
+    for (routing, shard) in [slots, (Routing::Ranges, Span::keys("", ""))] {
+        let clock = ManualClock::new();
+        let (here, there) = (node(routing, &clock), node(routing, &clock));
+        here.open(&shard, 1).unwrap();
+        let lease = here.try_acquire("a", 1, TTL).unwrap();
+        let session = here.session(1, TTL).unwrap();
+        let in_session = session.try_acquire("b").unwrap();
+        let all = here.acquire_all(["c", "d"], 1, TTL).wait().unwrap();
+        let live = || [lease.is_live(), in_session.is_live(), all.is_live()];
+        here.freeze(&shard).unwrap();
+        assert_eq!((live(), lease.remaining()), ([true; 3], TTL));
+
+        here.export(&shard, 2).unwrap();
+        assert_eq!((live(), lease.remaining()), ([false; 3], Duration::ZERO));
+        here.thaw(&shard, 3).unwrap();
+        assert_eq!((live(), lease.remaining()), ([true; 3], TTL));
+
+        here.freeze(&shard).unwrap();
+        there.import(&here.export(&shard, 4).unwrap(), 4).unwrap();
+        there.release("a", lease.token()).unwrap();
+        let successor = there.try_acquire("a", 2, TTL).unwrap();
+        assert!(successor.is_live() && !lease.is_live());
+    }
+}
+
+#[test]
+fn no_leader_leads_while_its_shard_is_exported() {
+    let node = node(Routing::Hashed { slots: 1 }, &ManualClock::new());
+    node.open(0, 1).unwrap();
+    let election = tenure::recipes::Election::new(&node, "leader");
+    let term = election.campaign(1, TTL).try_now().unwrap();
+    node.freeze(0).unwrap();
+    assert!(term.is_leader());
+    node.export(0, 2).unwrap();
+    assert!(!term.is_leader() && term.remaining().is_zero());
+}

@@ -133,6 +133,15 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         self.check(key).err().filter(|it| !is_forgotten(it))
     }
 
+    /// Whether the key's leases here are only copies of exported ones, which another node may have ended.
+    ///
+    /// An export marks its shard under the lock of the map, *then* reads the leases. A guard reads the mark, *then* its
+    /// lease. So a guard that finds no mark and a live lease has had it before any other node could.
+    #[inline]
+    pub(crate) fn is_exported(self, key: Key) -> bool {
+        self.node().is_some_and(|it| it.routes.is_exported(key))
+    }
+
     /// Runs an operation on the leases of a key, which changes nothing if it fails. It fails for want of a lease, too,
     /// while the shard is frozen or closed. So its error counts only if the shard has been open throughout.
     #[inline]

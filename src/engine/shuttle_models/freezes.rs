@@ -1,6 +1,7 @@
 //! The freeze of a shard against the operations on its leases: what has succeeded is in the export.
 
 use super::*;
+use crate::Mode;
 use crate::checkpoint::Saved;
 use crate::engine::NodeHandler;
 use crate::error::{ReleaseError, RenewError, SessionError};
@@ -143,6 +144,35 @@ fn shuttle_a_freeze_leaves_no_waiter_behind() {
         assert!(
             matches!(answer, Err(AcquireError::NotServed { .. })),
             "{answer:?}"
+        );
+        world.close_shard();
+    });
+}
+
+#[test]
+fn shuttle_a_transaction_stops_once_a_lock_is_exported() {
+    check(|| {
+        let world = World::node();
+        let mut work = world.locks.transaction(1, LONG);
+        work.try_lock(KEY, Mode::Exclusive).expect("free");
+        // With two locks it validates by a watch.
+        if toss() {
+            work.try_lock(OTHER, Mode::Exclusive).expect("free");
+        }
+        // Another intervention of its owner, so that its next call validates while the shard freezes.
+        let beside = world.locks.try_acquire(OTHER + 1, 1, LONG).expect("free");
+        assert_eq!(world.locks.release(OTHER + 1, beside.detach()), Ok(()));
+        let exporter = world.spawn(World::export);
+        let during = work.try_lock(KEY, Mode::Exclusive);
+        assert!(join(exporter).is_some());
+        let after = work.try_lock(KEY, Mode::Exclusive);
+        assert!(
+            matches!(during, Ok(_) | Err(AcquireError::Moved { .. })),
+            "{during:?}"
+        );
+        assert!(
+            matches!(after, Err(AcquireError::Moved { .. })),
+            "it goes on with a copy of its lock: {after:?}"
         );
         world.close_shard();
     });

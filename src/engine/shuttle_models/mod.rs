@@ -64,6 +64,7 @@
 //! | `a_release_is_refused_or_leaves_nothing_to_export` | the same against a release | a release does not read the gate |
 //! | `a_waiter_is_refused_or_its_lease_exported` | the same against a hand-over | a waiter that reads its answer after the shard has closed takes its lease for over |
 //! | `a_freeze_leaves_no_waiter_behind` | the same against a request that has to wait | the waiters of a frozen shard are not refused |
+//! | `a_transaction_stops_once_a_lock_is_exported` | the same against a transaction | a freeze is no intervention, or is one before it closes the gate; the transaction does not read the gate, or reads it before the counter |
 //! | `a_keep_alive_is_refused_or_exported` | the same against a session | the freeze leaves no note in the session's book |
 //! | `a_lease_is_never_told_to_be_over_while_its_shard_thaws` | a thaw against a call by token (I3) | the call is not repeated although the gate has opened meanwhile |
 

@@ -147,8 +147,7 @@ impl<'m> Lease<'m> {
         self.engine.get().time.start_of(current)
     }
 
-    /// Returns how long the lease still lasts, or zero if it has expired, or was released or
-    /// revoked.
+    /// Returns how long the lease still lasts, or zero if it is not [live](Self::is_live).
     ///
     /// Less is left by the time the caller uses the answer, since the thread may be paused in
     /// between. A resource has to check the [`token`](Self::token) for that reason.
@@ -164,6 +163,9 @@ impl<'m> Lease<'m> {
     }
 
     /// Returns `true` if the lease is in force: not expired, not released and not revoked.
+    ///
+    /// On a [`Node`](crate::Node) it is `false` from the export of its shard until that thaws or returns: another node may
+    /// have ended the lease.
     #[must_use]
     pub fn is_live(&self) -> bool {
         let live = || self.live_until(self.engine.get().time.now());
@@ -185,6 +187,9 @@ impl<'m> Lease<'m> {
     /// Returns the deadline of the lease if it is after `now` and the lease is in force.
     fn live_until(&self, now: u64) -> Option<u64> {
         let engine = self.engine.get();
+        if engine.shards().is_exported(self.key) {
+            return None;
+        }
         let deadline = self.current_deadline()?;
         if engine.time.is_before(now, deadline) {
             return Some(deadline);
