@@ -26,7 +26,11 @@ mod span;
 
 use std::sync::{Arc, PoisonError};
 
+#[cfg(not(tenure_shuttle))]
 use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard};
+// Shuttle runs all threads on one, so a lock that it does not know would block them all.
+#[cfg(tenure_shuttle)]
+use shuttle::sync::{RwLock as ShardedLock, RwLockReadGuard as ShardedLockReadGuard};
 
 pub use self::error::{NotServed, ShardError, ShardState};
 pub(crate) use self::gate::{EPOCH_BITS, Gate, NoToken, SlotGate};
