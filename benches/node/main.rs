@@ -1,9 +1,11 @@
-//! A node with many shards: the time of a pair, what an idle shard takes, the move of a shard, and a cluster on etcd.
+//! The headline figures: everyday calls, hand-overs, cost by size and a whole workload. Then a node with many shards:
+//! the time of a pair, the move of a shard, and a cluster on etcd.
 //!
 //! ```text
-//! cargo bench -p tenure-benches --bench node            everything
-//! cargo bench -p tenure-benches --bench node -- Hashed  only the tables whose name contains that
-//! cargo bench -p tenure-benches --bench node -- --test  everything once, small, unmeasured
+//! cargo bench -p tenure-benches --bench node                        everything
+//! cargo bench -p tenure-benches --bench node -- everyday            only the tables whose name contains that
+//! cargo bench -p tenure-benches --bench node -- manager auto_renew  one row of a headline table
+//! cargo bench -p tenure-benches --bench node -- --test              everything once, small, unmeasured
 //! ```
 //!
 //! The contenders take turns, and ratios are taken within a round: see [`tenure_benches::measure`].
@@ -11,12 +13,15 @@
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss)]
 
+mod everyday;
 mod footprint;
+mod hand_over;
 mod moves;
 mod nodes;
 mod pairs;
 mod peer;
 mod plan;
+mod rounds;
 mod store;
 
 use plan::Plan;
@@ -25,6 +30,8 @@ fn main() {
     let plan = Plan::from_args();
     // First, while the process has no freed memory that would hide its growth.
     footprint::run(&plan);
+    everyday::run(&plan);
+    hand_over::run(&plan);
     pairs::run(&plan);
     moves::run(&plan);
     store::run(&plan);

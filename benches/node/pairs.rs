@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use tenure::LockManager;
 use tenure::node::Routing;
-use tenure_benches::measure::statistics::{calmest, quantile};
 use tenure_benches::measure::{Budget, Kind, Lane, Track, interleave};
 
 use crate::nodes::{self, Long, Name, Numbers, OWNER, TTL, shard_of};
-use crate::peer::Peer;
+use crate::peer::{self, Peer, UNLIMITED};
 use crate::plan::{Plan, Target, print_head, print_row};
+use crate::rounds::Calm;
 
 /// A number of shards, and the target for the ratio to the peer there.
 type Size = (u32, Target);
@@ -29,8 +29,6 @@ const WITHOUT_TARGETS: [Size; 2] = [(16, Target::None), (4_096, Target::None)];
 /// The target for the cost at the most shards, as a multiple of that at one.
 const LEVEL: Target = Target::AtMost(1.3);
 
-const UNLIMITED: usize = usize::MAX;
-
 pub(crate) fn run(plan: &Plan) {
     compare(plan, "Caller", &WITH_TARGETS, |shards| {
         let node = nodes::by_caller(shards);
@@ -44,7 +42,9 @@ pub(crate) fn run(plan: &Plan) {
         let (node, peer) = (nodes::hashed(shards), Peer::new(shards, UNLIMITED));
         [
             lane(shards, Kind::Tenure, move |key| key.pair(&node)),
-            lane(shards, Kind::Coarse, move |key| peer.pair_by_hash(key)),
+            lane(shards, Kind::Coarse, move |key| {
+                peer::released(peer.acquire_by_hash(&key))
+            }),
         ]
     });
     compare(plan, "separate managers", &[(16, FASTER)], |shards| {
@@ -90,16 +90,16 @@ pub(crate) fn run(plan: &Plan) {
 fn peer_by_caller(shards: u32, limit: usize) -> Lane<'static> {
     let peer = Peer::new(shards, limit);
     lane(shards, Kind::Coarse, move |key| {
-        peer.pair_in(shard_of(key, shards), key)
+        peer::released(peer.acquire_in(shard_of(key, shards), &key))
     })
 }
 
 fn ranges<K: Name + 'static>(shards: u32) -> [Lane<'static>; 2] {
-    let (node, peer) = (nodes::of_ranges::<K>(shards), Peer::new(shards, UNLIMITED));
+    let (node, peer) = (nodes::of_ranges::<K>(shards), Peer::of_ranges(shards));
     [
         lane(shards, Kind::Tenure, move |key| K::of(key).pair(&node)),
         lane(shards, Kind::Coarse, move |key| {
-            peer.pair_by_range(K::of(key))
+            peer::released(peer.acquire_by_range(&K::of(key)))
         }),
     ]
 }
@@ -149,31 +149,22 @@ fn compare(
             lanes.extend(sizes.iter().flat_map(|(shards, _)| contenders(*shards)));
         }
         let tracks = interleave(&lanes, threads, rounds, budget);
-        for track in &tracks {
-            let all_granted = track.success_rates.iter().all(|rate| *rate >= 1.0);
-            assert!(all_granted, "{table}: a pair of {} has failed", track.name);
-        }
         print(&table, sizes, &tracks);
     }
 }
 
 /// Prints medians over the calmest third of the rounds.
 fn print(table: &str, sizes: &[Size], tracks: &[Track]) {
-    let calm = calmest(tracks);
-    let median = |value: &dyn Fn(usize) -> f64| {
-        let values: Vec<f64> = calm.iter().map(|round| value(*round)).collect();
-        quantile(&values, 0.5)
-    };
-    let nanos = |track: &Track| median(&|round| track.nanos[round]);
-    let ratio = |of: &Track, to: &Track| median(&|round| of.nanos[round] / to.nanos[round]);
+    let calm = Calm::new(table, tracks);
     print_head(table, ["tenure, ns", "peer, ns", "ratio"]);
     let (pairs, _) = tracks.as_chunks();
     for ((shards, target), [tenure, peer]) in sizes.iter().zip(pairs) {
-        let figures = [nanos(tenure), nanos(peer), ratio(peer, tenure)];
+        let figures = calm.compare(tenure, peer);
         print_row(&format!("a random shard of {shards}"), &figures, *target);
     }
     if let ([(1, _), .., (most, _)], [[at_one, _], .., [at_most, _]]) = (sizes, pairs) {
         let name = format!("tenure's cost at {most} over its cost at 1");
-        print_row(&name, &[ratio(at_most, at_one)], LEVEL);
+        let [.., ratio] = calm.compare(at_one, at_most);
+        print_row(&name, &[ratio], LEVEL);
     }
 }

@@ -6,23 +6,23 @@ use std::env;
 pub(crate) struct Plan {
     /// Everything runs once and small. The figures mean nothing.
     pub(crate) test: bool,
-    only: String,
+    words: Vec<String>,
 }
 
 impl Plan {
     pub(crate) fn from_args() -> Self {
         let args: Vec<String> = env::args().skip(1).collect();
         let flag = |name: &str| args.iter().any(|arg| arg == name);
-        let word = args.iter().find(|arg| !arg.starts_with('-'));
+        let words = args.iter().filter(|arg| !arg.starts_with('-'));
         Self {
             test: flag("--test") || !flag("--bench"),
-            only: word.cloned().unwrap_or_default(),
+            words: words.cloned().collect(),
         }
     }
 
-    /// Whether the table of that name is to be measured.
+    /// Whether the table of that name is to be measured: its name contains every word of the command line.
     pub(crate) fn wants(&self, table: &str) -> bool {
-        table.contains(&self.only)
+        self.words.iter().all(|word| table.contains(word))
     }
 }
 
@@ -43,6 +43,41 @@ impl Target {
         };
         let verdict = if is_met { "met" } else { "MISSED" };
         format!("   {sign} {bound}: {verdict}")
+    }
+}
+
+/// A table whose rows are chosen one by one. Its head is printed with the first row.
+pub(crate) struct Table<'p> {
+    plan: &'p Plan,
+    name: &'p str,
+    /// Until the head is printed.
+    columns: Option<[&'p str; 3]>,
+}
+
+impl<'p> Table<'p> {
+    pub(crate) fn new(plan: &'p Plan, name: &'p str, columns: [&'p str; 3]) -> Self {
+        Self {
+            plan,
+            name,
+            columns: Some(columns),
+        }
+    }
+
+    /// Whether the row is to be measured. A word may be in its name or in that of the table.
+    pub(crate) fn wants(&self, row: &str) -> bool {
+        self.plan.wants(&format!("{}: {row}", self.name))
+    }
+
+    /// See [`print_row`].
+    pub(crate) fn print(&mut self, row: &str, figures: &[f64], target: Target) {
+        self.begin();
+        print_row(row, figures, target);
+    }
+
+    fn begin(&mut self) {
+        if let Some(columns) = self.columns.take() {
+            print_head(self.name, columns);
+        }
     }
 }
 
