@@ -1,7 +1,7 @@
 //! Repeats one hot operation, for a profiler or an instruction counter.
 //!
 //! ```text
-//! cargo run --release -p tenure-benches --bin instructions                    the names of the operations
+//! cargo run --release -p tenure-benches --bin instructions                    the operations, and their repetitions
 //! cargo run --release -p tenure-benches --bin instructions -- pair 1000000    one of them, a million times
 //! bash .ci/instructions check                                                 all, with their budget
 //! ```
@@ -12,6 +12,12 @@
 //! valgrind --fair-sched=yes --tool=callgrind --toggle-collect='*instructions::measured*' \
 //!     target/release/instructions pair 100000
 //! ```
+
+#[path = "node/everyday/calls.rs"]
+mod calls;
+#[path = "node/nodes.rs"]
+#[allow(dead_code)]
+mod nodes;
 
 use std::env;
 use std::error::Error;
@@ -25,6 +31,9 @@ use std::time::{Duration, Instant};
 
 use tenure::node::{Node, Routing};
 use tenure::{Acquire, FencingToken, HashSeed, Lease, LockManager, ManualClock, Mode, OwnerId};
+
+use calls::{Call, Locks, Meter};
+use nodes::Numbers;
 
 const TTL: Duration = Duration::from_secs(60);
 const ME: OwnerId = OwnerId(1);
@@ -50,51 +59,107 @@ const SEED: HashSeed = HashSeed::new(1);
 type Done = Result<(), Box<dyn Error>>;
 type Operation = fn(u64) -> Done;
 
-/// The operations, by their names in `benches/instructions.txt`.
-const OPERATIONS: [(&str, Operation); 28] = [
-    ("pair", pair),
-    ("pair_1k_keys", pair_1k_keys),
-    ("pair_beside", pair_beside),
-    ("pair_of_16_managers", pair_of_16_managers),
-    ("pair_shared", pair_shared),
-    ("pair_shared_of_4", pair_shared_of_4),
-    ("pair_permit_of_4", pair_permit_of_4),
-    ("pair_in_session", pair_in_session),
-    ("pair_upgraded", pair_upgraded),
-    ("pair_subscribed", pair_subscribed),
-    ("node_pair", node_pair),
-    ("node_pair_hashed", node_pair_hashed),
-    ("batch_16", batch_16),
-    ("refused", refused),
-    ("refused_by_sharer", refused_by_sharer),
-    ("renew", renew),
-    ("renew_shared", renew_shared),
-    ("renew_late_enough", renew_late_enough),
-    ("renew_by_token", renew_by_token),
-    ("validate", validate),
-    ("keep_alive", keep_alive),
-    ("expiry", expiry),
-    ("expiry_by_driver", expiry_by_driver),
-    ("hand_over", hand_over),
-    ("large_pair", large_pair),
-    ("large_refused", large_refused),
-    ("large_renew_by_token", large_renew_by_token),
-    ("growth", growth),
+/// Repetitions for `.ci/instructions`: fewer of an operation that takes longer. Expiry needs a multiple of [`MANY`].
+const OFTEN: u64 = 20_000;
+const SOMETIMES: u64 = 2_000;
+const RARELY: u64 = 200;
+
+/// The operations, by their names in `benches/instructions.txt`, with their repetitions.
+const OPERATIONS: [(&str, Operation, u64); 28] = [
+    ("pair", pair, OFTEN),
+    ("pair_1k_keys", pair_1k_keys, OFTEN),
+    ("pair_beside", pair_beside, OFTEN),
+    ("pair_of_16_managers", pair_of_16_managers, OFTEN),
+    ("pair_shared", pair_shared, OFTEN),
+    ("pair_shared_of_4", pair_shared_of_4, OFTEN),
+    ("pair_permit_of_4", pair_permit_of_4, OFTEN),
+    ("pair_in_session", pair_in_session, OFTEN),
+    ("pair_upgraded", pair_upgraded, SOMETIMES),
+    ("pair_subscribed", pair_subscribed, SOMETIMES),
+    ("node_pair", node_pair, OFTEN),
+    ("node_pair_hashed", node_pair_hashed, OFTEN),
+    ("batch_16", batch_16, SOMETIMES),
+    ("refused", refused, OFTEN),
+    ("refused_by_sharer", refused_by_sharer, OFTEN),
+    ("renew", renew, OFTEN),
+    ("renew_shared", renew_shared, OFTEN),
+    ("renew_late_enough", renew_late_enough, OFTEN),
+    ("renew_by_token", renew_by_token, OFTEN),
+    ("validate", validate, OFTEN),
+    ("keep_alive", keep_alive, OFTEN),
+    ("expiry", expiry, OFTEN),
+    ("expiry_by_driver", expiry_by_driver, OFTEN),
+    ("hand_over", hand_over, SOMETIMES),
+    ("large_pair", large_pair, OFTEN),
+    ("large_refused", large_refused, OFTEN),
+    ("large_renew_by_token", large_renew_by_token, OFTEN),
+    ("growth", growth, OFTEN),
 ];
+
+/// The everyday calls of the benchmark `node`. Each is two operations: `call_NAME` on a manager, `shard_NAME` on a node.
+const CALLS: [(&str, Call, u64); 21] = [
+    ("integer", Call::TryAcquire, SOMETIMES),
+    ("text_12", Call::Text(12), SOMETIMES),
+    ("text_40", Call::Text(40), SOMETIMES),
+    ("text_120", Call::Text(120), SOMETIMES),
+    ("wait", Call::Wait, SOMETIMES),
+    ("wait_timeout", Call::WaitTimeout, SOMETIMES),
+    ("await", Call::Await, SOMETIMES),
+    ("lock_10", Call::Lock(10), RARELY),
+    ("try_lock_10", Call::TryLock(10), RARELY),
+    ("acquire_all_4", Call::AcquireAll, RARELY),
+    ("intention", Call::Intention, RARELY),
+    ("tuple", Call::Tuple, SOMETIMES),
+    ("slice_16", Call::Bytes, SOMETIMES),
+    ("array_16", Call::Array, SOMETIMES),
+    ("out_100", Call::Outstanding(100), SOMETIMES),
+    ("out_10k", Call::Outstanding(10_000), SOMETIMES),
+    ("limited", Call::Limited, SOMETIMES),
+    ("reentrant", Call::Reentrant, SOMETIMES),
+    ("auto_renew", Call::AutoRenew, SOMETIMES),
+    ("introspection", Call::Introspection, SOMETIMES),
+    ("session_10", Call::Session, RARELY),
+];
+
+/// An operation or an everyday call.
+struct Entry {
+    name: String,
+    repetitions: u64,
+    run: Box<dyn Fn(u64) -> Done>,
+}
+
+fn entries() -> impl Iterator<Item = Entry> {
+    let operations = OPERATIONS.map(|(name, operation, repetitions)| Entry {
+        name: name.to_owned(),
+        repetitions,
+        run: Box::new(operation),
+    });
+    let calls = |prefix: &str, run: fn(Call, u64) -> Done| {
+        CALLS.map(|(name, call, repetitions)| Entry {
+            name: format!("{prefix}_{name}"),
+            repetitions,
+            run: Box::new(move |times| run(call, times)),
+        })
+    };
+    operations
+        .into_iter()
+        .chain(calls("call", everyday::<LockManager>))
+        .chain(calls("shard", everyday::<Node>))
+}
 
 fn main() -> Done {
     let mut args = env::args().skip(1);
     let Some(name) = args.next() else {
-        for (name, _) in OPERATIONS {
-            println!("{name}");
+        for entry in entries() {
+            println!("{} {}", entry.name, entry.repetitions);
         }
         return Ok(());
     };
     let times: u64 = args.next().map_or(Ok(1_000_000), |arg| arg.parse())?;
-    let named = OPERATIONS.iter().find(|(known, _)| *known == name);
-    let (_, operation) = named.ok_or_else(|| format!("{name} is none of the operations"))?;
+    let entry = entries().find(|entry| entry.name == name);
+    let entry = entry.ok_or_else(|| format!("{name} is none of the operations"))?;
     let start = Instant::now();
-    operation(times)?;
+    (entry.run)(times)?;
     let nanos = start.elapsed().as_nanos();
     println!("{times} x {name}: {nanos} ns, set-up included");
     Ok(())
@@ -137,6 +202,32 @@ fn warmed(locks: LockManager) -> Result<LockManager, Box<dyn Error>> {
         locks.try_acquire(key, ME, TTL)?.release()?;
     }
     Ok(locks)
+}
+
+/// Repeats an everyday call so many times.
+struct Times(u64);
+
+impl Meter for Times {
+    /// Whether all calls succeeded.
+    type Reading = bool;
+
+    fn numbers(&self) -> Numbers {
+        Numbers::new(0, 1)
+    }
+
+    #[inline(always)]
+    fn repeat(self, mut operation: impl FnMut() -> bool) -> bool {
+        measured(move || (0..self.0).all(|_| operation()))
+    }
+}
+
+fn everyday<L: Locks>(call: Call, times: u64) -> Done {
+    let locks: L = call.build(LockManager::builder().hash_seed(SEED));
+    wake_clock(locks.manager());
+    let all_succeeded = call.repeat(&locks, Times(times));
+    all_succeeded
+        .then_some(())
+        .ok_or("a call has failed".into())
 }
 
 /// Acquires and releases so many times, one key after the other.
