@@ -60,9 +60,9 @@ type Done = Result<(), Box<dyn Error>>;
 type Operation = fn(u64) -> Done;
 
 /// Repetitions for `.ci/instructions`: fewer of an operation that takes longer. Expiry needs a multiple of [`MANY`].
-const OFTEN: u64 = 20_000;
-const SOMETIMES: u64 = 2_000;
-const RARELY: u64 = 200;
+const OFTEN: u64 = 100_000;
+const SOMETIMES: u64 = 10_000;
+const RARELY: u64 = 1_000;
 
 /// The operations, by their names in `benches/instructions.txt`, with their repetitions.
 const OPERATIONS: [(&str, Operation, u64); 28] = [
@@ -125,6 +125,8 @@ const CALLS: [(&str, Call, u64); 21] = [
 struct Entry {
     name: String,
     repetitions: u64,
+    /// The repetitions of a shorter run. Subtracting its count leaves out everything that happens only once.
+    baseline: u64,
     run: Box<dyn Fn(u64) -> Done>,
 }
 
@@ -132,12 +134,15 @@ fn entries() -> impl Iterator<Item = Entry> {
     let operations = OPERATIONS.map(|(name, operation, repetitions)| Entry {
         name: name.to_owned(),
         repetitions,
+        baseline: repetitions / 5,
         run: Box::new(operation),
     });
     let calls = |prefix: &str, run: fn(Call, u64) -> Done| {
         CALLS.map(|(name, call, repetitions)| Entry {
             name: format!("{prefix}_{name}"),
             repetitions,
+            // `Times` warms up by itself.
+            baseline: 0,
             run: Box::new(move |times| run(call, times)),
         })
     };
@@ -151,7 +156,7 @@ fn main() -> Done {
     let mut args = env::args().skip(1);
     let Some(name) = args.next() else {
         for entry in entries() {
-            println!("{} {}", entry.name, entry.repetitions);
+            println!("{} {} {}", entry.name, entry.repetitions, entry.baseline);
         }
         return Ok(());
     };
@@ -204,7 +209,7 @@ fn warmed(locks: LockManager) -> Result<LockManager, Box<dyn Error>> {
     Ok(locks)
 }
 
-/// Repeats an everyday call so many times.
+/// Repeats an everyday call so many times, after a fifth as many that are not counted.
 struct Times(u64);
 
 impl Meter for Times {
@@ -216,8 +221,20 @@ impl Meter for Times {
     }
 
     #[inline(always)]
-    fn repeat(self, mut operation: impl FnMut() -> bool) -> bool {
-        measured(move || (0..self.0).all(|_| operation()))
+    fn repeat(self, operation: impl FnMut() -> bool) -> bool {
+        /// Owns the operation meanwhile, so that its state can live in registers.
+        #[inline(never)]
+        fn run<F: FnMut() -> bool>(times: u64, operation: F) -> Option<F> {
+            let mut operation = operation;
+            for _ in 0..times {
+                if !operation() {
+                    return None;
+                }
+            }
+            Some(operation)
+        }
+        let warm = run(self.0 / 5, operation);
+        measured(move || run(self.0, warm?)).is_some()
     }
 }
 
