@@ -13,6 +13,7 @@
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss)]
 
+mod crowds;
 mod everyday;
 mod footprint;
 mod hand_over;
@@ -23,6 +24,7 @@ mod peer;
 mod plan;
 mod rounds;
 mod store;
+mod tpcc;
 
 use plan::Plan;
 
@@ -32,6 +34,8 @@ fn main() {
     footprint::run(&plan);
     everyday::run(&plan);
     hand_over::run(&plan);
+    crowds::run(&plan);
+    tpcc::run(&plan);
     pairs::run(&plan);
     moves::run(&plan);
     store::run(&plan);

@@ -74,6 +74,12 @@ impl<'p> Table<'p> {
         print_row(row, figures, target);
     }
 
+    /// Prints the reason for a row without figures. It misses its target.
+    pub(crate) fn print_failure(&mut self, row: &str, reason: &str, target: Target) {
+        self.begin();
+        println!("  {row:<50}{reason:>39}{}", target.verdict(f64::NAN));
+    }
+
     fn begin(&mut self) {
         if let Some(columns) = self.columns.take() {
             print_head(self.name, columns);
@@ -84,18 +90,18 @@ impl<'p> Table<'p> {
 /// Begins a table.
 pub(crate) fn print_head(table: &str, columns: [&str; 3]) {
     let [first, second, third] = columns;
-    println!("\n{table:<52}{first:>11}{second:>11}{third:>11}   target");
+    println!("\n{table:<52}{first:>13}{second:>13}{third:>13}   target");
 }
 
 /// Prints a row. Its figures stand in the last columns, and the target is that of the last one.
 pub(crate) fn print_row(name: &str, figures: &[f64], target: Target) {
     let cells: Vec<String> = figures
         .iter()
-        .map(|value| format!("{value:>11.2}"))
+        .map(|value| format!("{value:>13.2}"))
         .collect();
     let verdict = figures.last().map(|last| target.verdict(*last));
     println!(
-        "  {name:<50}{:>33}{}",
+        "  {name:<50}{:>39}{}",
         cells.concat(),
         verdict.unwrap_or_default()
     );

@@ -115,33 +115,33 @@ impl Outcome {
 }
 
 /// One contender: runs a slice of that length.
-pub struct Lane<'l> {
+pub struct Lane<'l, O = Outcome> {
     pub name: &'static str,
-    pub run: Box<dyn Fn(Duration) -> Outcome + 'l>,
+    pub run: Box<dyn Fn(Duration) -> O + 'l>,
 }
 
 /// The outcomes of a contender, by round.
 #[derive(Debug)]
-pub struct Track {
+pub struct Track<O = Outcome> {
     pub name: &'static str,
-    pub outcomes: Vec<Outcome>,
+    pub outcomes: Vec<O>,
 }
 
-impl Track {
+impl<O> Track<O> {
     /// The median over the rounds.
-    fn median(&self, of: impl Fn(&Outcome) -> f64) -> f64 {
+    pub fn median(&self, of: impl Fn(&O) -> f64) -> f64 {
         let values: Vec<f64> = self.outcomes.iter().map(of).collect();
         quantile(&values, 0.5)
     }
 }
 
 /// Lets the contenders take turns for that many rounds, each round starting with the next one.
-pub fn interleave(lanes: &[Lane<'_>], rounds: usize, slice: Duration) -> Vec<Track> {
-    let track = |lane: &Lane<'_>| Track {
+pub fn interleave<O>(lanes: &[Lane<'_, O>], rounds: usize, slice: Duration) -> Vec<Track<O>> {
+    let track = |lane: &Lane<'_, O>| Track {
         name: lane.name,
         outcomes: vec![],
     };
-    let mut tracks: Vec<Track> = lanes.iter().map(track).collect();
+    let mut tracks: Vec<_> = lanes.iter().map(track).collect();
     for round in 0..rounds {
         for turn in 0..lanes.len() {
             let lane = (turn + round) % lanes.len();
