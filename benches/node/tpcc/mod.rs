@@ -60,15 +60,16 @@ pub(crate) fn run(plan: &Plan) {
     }
 }
 
-/// Prints medians over the rounds. The first track is that of `tenure`.
+/// Prints medians over the rounds; of aborts the mean, since most rounds have none. The first track is that of `tenure`.
 fn print(table: &str, tracks: &[Track<Outcome>]) {
     let throughput = |track: &Track<Outcome>| track.median(|outcome| outcome.commits_a_second);
     print_head(table, ["commits/ms", "p99, us", "aborts/1k"]);
     for track in tracks {
+        let aborts = track.outcomes.iter().map(|outcome| outcome.aborts_a_commit);
         let figures = [
             throughput(track) / 1e3,
             track.median(|outcome| outcome.p99_nanos) / 1e3,
-            track.median(|outcome| outcome.aborts_a_commit) * 1e3,
+            aborts.sum::<f64>() / track.outcomes.len() as f64 * 1e3,
         ];
         print_row(track.name, &figures, Target::None);
     }
