@@ -118,8 +118,8 @@ pub enum AcquireError {
     TimedOut,
     /// Every handle of the manager was dropped, so no lease will be granted any more.
     Closed,
-    /// The [`Space`](crate::Space) was made by another manager, or by a [`Node`](crate::Node), or the
-    /// mode is a permit, which spaces do not have.
+    /// The [`Space`](crate::Space) was made by another manager, or the mode is a permit, which spaces do
+    /// not have. Or the key of a position or a range was passed where an ordinary key is locked.
     NotInSpace,
     /// The key's shard is not served by this [`Node`](crate::Node). A waiter gets this as soon as the shard
     /// is frozen or closed.
@@ -141,11 +141,58 @@ pub enum AcquireError {
         epoch: u64,
     },
     /// The shard of an earlier lock of the transaction is frozen, or has left this [`Node`](crate::Node). So it gets
-    /// no more. Release its [`tokens`](crate::Transaction::tokens) on the nodes that serve them, and begin again.
+    /// no more. Wait for the thaw, or pass the lock on with [`take_moved`](crate::Transaction::take_moved).
     Moved {
         /// The token of that lock.
         token: FencingToken,
     },
+    /// The transaction was aborted, and has lost all its locks.
+    Aborted {
+        /// The owner of the older transaction that has wounded it ([`WoundWait`](crate::Prevention::WoundWait)).
+        /// `None` if its [handle](crate::TransactionHandle::abort) has aborted it.
+        by: Option<OwnerId>,
+    },
+    /// The transaction would have to wait for an older one, which [`WaitDie`](crate::Prevention::WaitDie) forbids.
+    /// Its other locks stay until it is restarted.
+    TooYoung {
+        /// The owner of that transaction.
+        older: OwnerId,
+    },
+    /// The transaction is [prepared](crate::Transaction::prepare), so it takes no further lock.
+    Prepared,
+    /// The range lies in more than one shard of this [`Node`](crate::Node). Each shard has tokens of its own.
+    AcrossShards,
+}
+
+impl AcquireError {
+    /// Returns `true` if a transaction has to give way or has lost a lock, and may succeed after a
+    /// [`restart`](crate::Transaction::restart): for `Deadlock`, `TooYoung`, `Lapsed` and a wound.
+    #[must_use]
+    pub fn needs_restart(&self) -> bool {
+        matches!(
+            self,
+            Self::Deadlock { .. }
+                | Self::TooYoung { .. }
+                | Self::Lapsed { .. }
+                | Self::Aborted { by: Some(_) }
+        )
+    }
+}
+
+/// The error that a further lock of the transaction would get.
+impl From<TransactionError> for AcquireError {
+    #[cold]
+    fn from(error: TransactionError) -> Self {
+        match error {
+            TransactionError::Lost { token, .. } => Self::Lapsed { token },
+            TransactionError::Moved { token, .. } => Self::Moved { token },
+            TransactionError::AuthorityLost => Self::AuthorityLost,
+            TransactionError::OutOfMemory => Self::CapacityExceeded { capacity: 0 },
+            TransactionError::Aborted { by } => Self::Aborted { by },
+            TransactionError::Ended => Self::Aborted { by: None },
+            TransactionError::Closed => Self::Closed,
+        }
+    }
 }
 
 /// A deadlock: a cycle of owners that wait for each other.
@@ -156,6 +203,7 @@ pub enum AcquireError {
 #[non_exhaustive]
 pub struct Cycle {
     /// The owners, each with the key that it waits for. The acquisition of the first owner failed.
+    /// After [`fail_waiter`](crate::LockManager::fail_waiter), it is the only one.
     pub waits: Vec<(OwnerId, Key)>,
 }
 
@@ -209,6 +257,15 @@ pub enum TransactionError {
         /// The fencing token of the lock.
         token: FencingToken,
     },
+    /// The transaction was aborted, and has lost all its locks.
+    Aborted {
+        /// As in [`AcquireError::Aborted`].
+        by: Option<OwnerId>,
+    },
+    /// The transaction of this handle was committed or dropped.
+    Ended,
+    /// Every handle of the manager was dropped, so the locks no longer protect their keys.
+    Closed,
 }
 
 /// The reason why a renewal failed. The lease, if there is one, is as it was.
@@ -486,8 +543,8 @@ impl fmt::Display for AcquireError {
             ),
             Self::Closed => closed(f),
             Self::NotInSpace => f.write_str(
-                "a space grants no permits, and only in transactions of the manager that made it, \
-                 which is no node: choose another mode, or call `space` of this manager",
+                "a space grants no permits, and only by its own methods in transactions of the manager that made \
+                 it: choose another mode or method, or call `space` of this manager",
             ),
             &Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
             Self::ShardFull { limit } => write!(
@@ -503,10 +560,30 @@ impl fmt::Display for AcquireError {
             Self::Moved { token } => write!(
                 f,
                 "the shard of the lock of token {token} is frozen or has left this node, so its transaction \
-                 gets no more locks: release its `tokens` on the nodes that serve them, and begin again"
+                 gets no more locks: try again after a thaw, or pass the lock on with `take_moved`"
+            ),
+            &Self::Aborted { by } => aborted(f, by),
+            Self::TooYoung { older } => write!(
+                f,
+                "the transaction may not wait for the older one of owner {older}: restart it after a moment"
+            ),
+            Self::Prepared => f.write_str("the transaction is prepared, and takes no more locks: commit or restart it"),
+            Self::AcrossShards => f.write_str(
+                "the range lies in several shards: lock a part of it in each, by the spans that `route` returns",
             ),
         }
     }
+}
+
+fn aborted(f: &mut fmt::Formatter<'_>, by: Option<OwnerId>) -> fmt::Result {
+    match by {
+        Some(by) => write!(
+            f,
+            "the older transaction of owner {by} has taken this one's locks"
+        )?,
+        None => f.write_str("the transaction was aborted by its handle")?,
+    }
+    f.write_str(": undo what it has written, and drop or restart it")
 }
 
 impl fmt::Display for Cycle {
@@ -557,6 +634,11 @@ impl fmt::Display for TransactionError {
                 "the shard of key {key} is not open on this node: renew or release the lock of token {token} on \
                  the node that serves it next, which knows whether the lock is still in force"
             ),
+            &Self::Aborted { by } => aborted(f, by),
+            Self::Ended => {
+                f.write_str("the transaction was committed or dropped: stop keeping it alive")
+            }
+            Self::Closed => closed(f),
         }
     }
 }

@@ -40,13 +40,17 @@ pub use self::fence::{Fence, Fenced, StaleToken};
 #[cfg(feature = "retry")]
 pub use self::manager::Retry;
 pub use self::manager::{
-    Acquire, AcquireAll, Builder, Events, Lease, LockManager, Lost, MultiLease, Savepoint, Session,
-    Space, SpaceLock, Stats, Transaction, TransactionLock, Upgrade,
+    Acquire, AcquireAll, Builder, ByteRange, Events, Lease, LockManager, Lost, MultiLease,
+    Savepoint, Session, Space, SpaceLock, Stats, Transaction, TransactionHandle, TransactionLock,
+    Upgrade,
 };
 pub use self::node::{Node, Shard, ShardState};
-pub use self::snapshot::{Holder, HolderSnapshot, KeySnapshot, WaiterSnapshot};
+pub use self::snapshot::{
+    Holder, HolderSnapshot, KeySnapshot, SpaceRange, WaitEdge, WaiterSnapshot,
+};
 pub use self::types::{
-    FencingToken, HashSeed, Key, Loss, Mode, OwnerId, Timestamp, ToKey, TokenError, Victim,
+    FencingToken, HashSeed, Key, Loss, Mode, OwnerId, Prevention, Timestamp, ToKey, TokenError,
+    Victim,
 };
 
 /// Private parts for the fuzz targets.

@@ -1,10 +1,11 @@
 //! Holders and waiters of keys, as they are reported to the user.
 
 use std::fmt;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp};
+use crate::types::{FencingToken, Interval, Key, Mode, OwnerId, Timestamp};
 
 /// A live lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +35,8 @@ pub struct KeySnapshot {
     pub key: Key,
     /// The key's name, if the manager keeps names and the key has one.
     pub name: Option<Arc<str>>,
+    /// What the key stands for, if it names a position or a range of a [`Space`](crate::Space).
+    pub range: Option<SpaceRange>,
     /// The holders, in the order of their tokens.
     pub holders: Vec<HolderSnapshot>,
     /// The waiters, in the order in which they will be granted the key.
@@ -85,11 +88,80 @@ pub struct WaiterSnapshot {
     pub upgrades: bool,
 }
 
+/// A position or a range of a [`Space`](crate::Space): the byte strings from `start` on, and before `end`.
+///
+/// Prints as `rows[5]`, `rows[10..=19]` or `names["a".."m"]`.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct SpaceRange {
+    /// The name of the space, as a key.
+    pub space: Key,
+    /// The first string.
+    pub start: Vec<u8>,
+    /// The first string behind it, if there is one. That of a position is the position and a zero byte.
+    pub end: Option<Vec<u8>>,
+    /// The first and the last number, if it was locked by numbers and is not empty.
+    pub numbers: Option<RangeInclusive<u64>>,
+}
+
+impl SpaceRange {
+    pub(crate) fn new(space: Key, interval: &Interval, is_numeric: bool) -> Self {
+        let numbers = interval.as_numbers().filter(|_| is_numeric);
+        Self {
+            space,
+            start: interval.start.to_vec().unwrap_or_default(),
+            end: interval.end.to_vec(),
+            numbers: numbers.map(|(first, last)| first..=last),
+        }
+    }
+}
+
+impl fmt::Display for SpaceRange {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (space, start) = (self.space, self.start.escape_ascii());
+        match (&self.numbers, self.end.as_deref()) {
+            (Some(numbers), _) if numbers.start() == numbers.end() => {
+                write!(f, "{space}[{}]", numbers.start())
+            }
+            (Some(numbers), _) => write!(f, "{space}[{numbers:?}]"),
+            (None, Some([last @ .., 0])) if *last == self.start => {
+                write!(f, "{space}[\"{start}\"]")
+            }
+            (None, Some([last @ .., 0])) => {
+                write!(f, "{space}[\"{start}\"..=\"{}\"]", last.escape_ascii())
+            }
+            (None, Some(end)) => write!(f, "{space}[\"{start}\"..\"{}\"]", end.escape_ascii()),
+            (None, None) => write!(f, "{space}[\"{start}\"..]"),
+        }
+    }
+}
+
+/// One owner waits for another: an edge of the wait-for graph, as
+/// [`LockManager::waits_for`](crate::LockManager::waits_for) found it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct WaitEdge {
+    /// The owner that waits.
+    pub waiter: OwnerId,
+    /// The owner of a lease that excludes the waiter, or of the waiter right before it.
+    pub waits_for: OwnerId,
+    /// The key that it waits for.
+    pub key: Key,
+    /// The mode that it asks for. A waiter for a permit can go on once *any* holder has left.
+    pub mode: Mode,
+    /// Tells this wait from all others on the manager; see [`fail_waiter`](crate::LockManager::fail_waiter).
+    pub number: u64,
+    /// How long it has waited.
+    pub age: Duration,
+}
+
 impl fmt::Display for KeySnapshot {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let name = |f: &mut fmt::Formatter<'_>| match &self.name {
-            Some(name) => write!(f, "{name}"),
-            None => write!(f, "{}", self.key),
+        let name = |f: &mut fmt::Formatter<'_>| match (&self.range, &self.name) {
+            (Some(range), _) => write!(f, "{range}"),
+            (None, Some(name)) => write!(f, "{name}"),
+            (None, None) => write!(f, "{}", self.key),
         };
         for holder in &self.holders {
             name(f)?;

@@ -10,9 +10,11 @@
 //! The checksum detects torn writes and corruption. It is not a signature: a program that can write the
 //! bytes can write the checksum. So the content is checked as well.
 
+use std::fmt;
 use std::hash::Hasher;
 
-use serde::de::{Deserialize, Deserializer, Error};
+use serde::de::value::MapAccessDeserializer;
+use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
 use serde::ser::{Serialize, Serializer};
 use siphasher::sip::SipHasher24;
 
@@ -93,8 +95,8 @@ impl Checkpoint {
             return Err(RestoreError::Damaged);
         }
         let malformed = |reason: String| RestoreError::Malformed { reason };
-        let (content, rest) = postcard::take_from_bytes::<Content>(content)
-            .map_err(|error| malformed(error.to_string()))?;
+        let (Stored(content), rest) =
+            postcard::take_from_bytes(content).map_err(|error| malformed(error.to_string()))?;
         if !rest.is_empty() {
             return Err(malformed(format!("{} bytes too many", rest.len())));
         }
@@ -114,8 +116,62 @@ impl Serialize for Checkpoint {
 
 impl<'de> Deserialize<'de> for Checkpoint {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        let content = Content::deserialize(deserializer)?;
+        let Stored(content) = Stored::deserialize(deserializer)?;
         content.check().map_err(D::Error::custom)?;
         Ok(Self { content })
+    }
+}
+
+/// Content that is not checked yet. A format without field names can't say that the last field is absent, so the number
+/// of the checkpoint's format decides that.
+struct Stored(Content);
+
+impl<'de> Deserialize<'de> for Stored {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        const FIELDS: &[&str] = &[
+            "format", "seed", "tick", "now", "floor", "log", "leases", "kept", "ranges",
+        ];
+        deserializer
+            .deserialize_struct("Content", FIELDS, Fields)
+            .map(Self)
+    }
+}
+
+struct Fields;
+
+impl<'de> Visitor<'de> for Fields {
+    type Value = Content;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a checkpoint")
+    }
+
+    fn visit_map<A: MapAccess<'de>>(self, fields: A) -> Result<Content, A::Error> {
+        Content::deserialize(MapAccessDeserializer::new(fields))
+    }
+
+    fn visit_seq<A: SeqAccess<'de>>(self, mut fields: A) -> Result<Content, A::Error> {
+        fn next<'de, T: Deserialize<'de>, A: SeqAccess<'de>>(
+            fields: &mut A,
+        ) -> Result<T, A::Error> {
+            let field = fields.next_element()?;
+            field.ok_or_else(|| A::Error::custom("a field of the checkpoint is missing"))
+        }
+        let format = next(&mut fields)?;
+        Ok(Content {
+            format,
+            seed: next(&mut fields)?,
+            tick: next(&mut fields)?,
+            now: next(&mut fields)?,
+            floor: next(&mut fields)?,
+            log: next(&mut fields)?,
+            leases: next(&mut fields)?,
+            kept: next(&mut fields)?,
+            ranges: if format == FORMAT {
+                next(&mut fields)?
+            } else {
+                vec![]
+            },
+        })
     }
 }

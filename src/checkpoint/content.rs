@@ -8,13 +8,14 @@
 //! | 1 | the first format; a lease with several entries has one row, with the number of entries and the sum of their options |
 //! | 2 | a lease with several entries has a row for each entry, in their order; all else is as before |
 //! | 3 | leases in the intention modes |
+//! | 4 | a list of the locks of spaces, with their bounds (`ranges.rs`); earlier formats have no such field |
 //!
 //! A checkpoint is written in the oldest format that can represent it. So one without such leases has
 //! format 1, which every version reads.
 
 use std::time::Duration;
 
-use super::RestoreError;
+use super::{RestoreError, SavedRange};
 use crate::clock::limits::{LONGEST_TTL, MAX_TICK, MIN_TICK};
 use crate::table::{MOST_SHARERS, has_room_for};
 use crate::types::{FencingToken, HashSeed, KINDS, Key, MAX_PERMITS, Mode, are_compatible};
@@ -23,7 +24,7 @@ use crate::types::{FencingToken, HashSeed, KINDS, Key, MAX_PERMITS, Mode, are_co
 pub(crate) const FIRST_FORMAT: u32 = 1;
 
 /// The latest format.
-pub(crate) const FORMAT: u32 = 3;
+pub(crate) const FORMAT: u32 = 4;
 
 /// The highest floor that can be restored. It leaves 2^55 tokens above it.
 pub(crate) const MAX_FLOOR: u64 = FencingToken::MAX.get() - (1 << 55);
@@ -47,6 +48,12 @@ pub(crate) struct Content {
     pub(crate) leases: Vec<Saved>,
     /// Keys that are kept free for a while; sorted.
     pub(crate) kept: Vec<Kept>,
+    /// Sorted by key and token.
+    #[cfg_attr(
+        feature = "serde",
+        serde(default, skip_serializing_if = "Vec::is_empty")
+    )]
+    pub(crate) ranges: Vec<SavedRange>,
 }
 
 /// The part that only replicas have.
@@ -124,10 +131,10 @@ impl Saved {
 }
 
 impl Content {
-    /// Sorted leases and kept keys alone, as the export of a shard has them.
-    pub(crate) fn of_leases(leases: Vec<Saved>, kept: Vec<Kept>) -> Self {
+    /// Sorted leases, kept keys and ranges alone, as the export of a shard has them.
+    pub(crate) fn of_leases(leases: Vec<Saved>, kept: Vec<Kept>, ranges: Vec<SavedRange>) -> Self {
         Self {
-            format: Self::format_of(&leases),
+            format: Self::format_of(&leases, &ranges),
             seed: HashSeed::new(0),
             tick: MIN_TICK.as_nanos() as u64,
             now: 0,
@@ -135,14 +142,17 @@ impl Content {
             log: None,
             leases,
             kept,
+            ranges,
         }
     }
 
     /// Returns the first format that can represent these leases.
-    pub(crate) fn format_of(leases: &[Saved]) -> u32 {
+    pub(crate) fn format_of(leases: &[Saved], ranges: &[SavedRange]) -> u32 {
         let first = |mode| matches!(mode, Mode::Exclusive | Mode::Shared | Mode::Permit { .. });
-        if !leases.iter().all(|lease| first(lease.mode)) {
+        if !ranges.is_empty() {
             FORMAT
+        } else if !leases.iter().all(|lease| first(lease.mode)) {
+            3
         } else if leases.is_sorted_by(|one, next| one.place() < next.place()) {
             FIRST_FORMAT
         } else {
@@ -159,7 +169,7 @@ impl Content {
     pub(crate) fn len(&self) -> usize {
         match self.format {
             FIRST_FORMAT => self.leases.len(),
-            _ => self.by_lease().count(),
+            _ => self.by_lease().count() + self.ranges.len(),
         }
     }
 
@@ -193,7 +203,7 @@ impl Content {
                 return Err(RestoreError::Lease { key, reason });
             }
         }
-        if self.format != Self::format_of(&self.leases) {
+        if self.format != Self::format_of(&self.leases, &self.ranges) {
             let reason = "an earlier format would do".into();
             return Err(RestoreError::Malformed { reason });
         }
@@ -207,6 +217,16 @@ impl Content {
         }
         for &Kept { key, remaining } in &self.kept {
             check_length(key, remaining)?;
+        }
+        for range in &self.ranges {
+            range.check(self.floor)?;
+        }
+        if let Some(pair) = self
+            .ranges
+            .windows(2)
+            .find(|it| it[0].name() >= it[1].name())
+        {
+            return Err(RestoreError::Order { key: pair[1].key });
         }
         self.by_key().try_for_each(check_modes)?;
         self.log.map_or(Ok(()), |log| self.check_log(log))
@@ -253,6 +273,9 @@ impl Content {
         if self.len() + self.kept.len() > log.max_leases as usize {
             return bad("it has more leases than it may");
         }
+        if !self.ranges.is_empty() {
+            return bad("it has locks in spaces");
+        }
         let renewed = |lease: &&Saved| lease.terms.is_some_and(|terms| terms.max_hold.is_some());
         if self.leases.iter().any(|lease| renewed(&lease)) {
             return bad("it renews leases by itself");
@@ -261,7 +284,7 @@ impl Content {
     }
 }
 
-fn check_length(key: Key, nanos: u64) -> Result<(), RestoreError> {
+pub(super) fn check_length(key: Key, nanos: u64) -> Result<(), RestoreError> {
     let reason = if nanos == 0 {
         "has no time left"
     } else if Duration::from_nanos(nanos) > LONGEST_TTL {

@@ -7,13 +7,15 @@
 mod bytes;
 pub(crate) mod content;
 mod error;
+mod ranges;
 
 use std::fmt;
 use std::time::Duration;
 
 pub(crate) use self::content::{Content, Kept, Log, Renewal, Saved, Terms};
 pub use self::error::RestoreError;
-use crate::snapshot::Holder;
+pub(crate) use self::ranges::{Bounds, SavedRange};
+use crate::snapshot::{Holder, SpaceRange};
 use crate::types::{FencingToken, HashSeed, Key, OwnerId, Timestamp};
 
 /// A saved state of a manager: its live leases with their tokens and remaining times, the keys that
@@ -30,8 +32,8 @@ use crate::types::{FencingToken, HashSeed, Key, OwnerId, Timestamp};
 /// A checkpoint contains the manager's [`HashSeed`], since long keys are hashed with it. Keep it as
 /// secret as the seed.
 ///
-/// Checkpoints are stored in format 1, in format 2 if a lease has several entries, or in format 3 if
-/// one has an intention mode. All later versions read them.
+/// Checkpoints are stored in format 1, in format 2 if a lease has several entries, in format 3 if
+/// one has an intention mode, or in format 4 if a [`Space`](crate::Space) has a lock. All later versions read them.
 ///
 /// ```
 /// use std::time::Duration;
@@ -86,7 +88,7 @@ impl Checkpoint {
     /// ```
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.content.leases.is_empty()
+        self.content.leases.is_empty() && self.content.ranges.is_empty()
     }
 
     /// Returns the leases, sorted by key, and those of one key by token.
@@ -106,7 +108,8 @@ impl Checkpoint {
     /// # Ok::<(), tenure::AcquireError>(())
     /// ```
     pub fn leases(&self) -> impl Iterator<Item = Holder> + '_ {
-        self.content.by_lease().map(|entries| {
+        let mut ranges = self.ranges().map(|it| it.0).peekable();
+        let leases = self.content.by_lease().map(|entries| {
             let saved = &entries[0];
             let remaining = entries.iter().map(|entry| entry.remaining).max();
             let remaining = remaining.unwrap_or(0);
@@ -118,6 +121,41 @@ impl Checkpoint {
                 deadline: Timestamp::from_nanos(self.content.now.saturating_add(remaining)),
                 remaining: Duration::from_nanos(remaining),
             }
+        });
+        let mut leases = leases.peekable();
+        std::iter::from_fn(move || {
+            let next = leases.peek().map(|it| it.key);
+            let range = ranges.next_if(|range| next.is_none_or(|next| range.key < next));
+            range.or_else(|| leases.next())
+        })
+    }
+
+    /// Returns those of the [`leases`](Self::leases) that are locks in a [`Space`](crate::Space), each with its
+    /// bounds.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{LockManager, Mode};
+    ///
+    /// let locks = LockManager::new();
+    /// let mut scan = locks.transaction(7, Duration::from_secs(10));
+    /// scan.try_lock_range(&locks.space("rows"), 10..20, Mode::Shared)?;
+    /// let (lock, range) = locks.checkpoint().ranges().next().expect("one range");
+    /// assert_eq!((lock.mode, range.to_string()), (Mode::Shared, "rows[10..=19]".into()));
+    /// # Ok::<(), tenure::AcquireError>(())
+    /// ```
+    pub fn ranges(&self) -> impl Iterator<Item = (Holder, SpaceRange)> + '_ {
+        self.content.ranges.iter().map(|saved| {
+            let holder = Holder {
+                key: saved.key,
+                owner: OwnerId(saved.owner),
+                mode: saved.mode,
+                token: FencingToken::granted(saved.token),
+                deadline: Timestamp::from_nanos(self.content.now.saturating_add(saved.remaining)),
+                remaining: Duration::from_nanos(saved.remaining),
+            };
+            let range = SpaceRange::new(saved.space, &saved.bounds.interval(), saved.is_numeric);
+            (holder, range)
         })
     }
 

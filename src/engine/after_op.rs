@@ -79,7 +79,7 @@ fn follow_ends<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
     ScopeGuard::into_inner(rest);
 }
 
-/// Serves the queues and the sessions whose timers this operation has found due.
+/// Serves the owners of the timers that this operation has found due.
 fn follow_timers<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
     let mut dues = std::mem::take(&mut thread.due).into_iter();
     let mut rest = guard((thread, &mut dues), |(thread, dues)| {
@@ -91,6 +91,8 @@ fn follow_timers<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
         match *due {
             Due::KeyQueue { key, hash } => engine.queues().lock(thread, key, hash).timer_fired(),
             Due::Session(id) => engine.sessions().timer_fired(thread, id),
+            Due::Transaction { owner, id } => engine.transactions().timer_fired(thread, owner, id),
+            Due::Space(number) => engine.spaces().timer_fired(thread, number),
         }
         between_keys(engine, thread);
         dues.next();

@@ -11,7 +11,9 @@
 //! | `queued/` | `QueuedKeys` | `queues()`, `LockedKey` | everything under the lock of a key's queue |
 //! | `session/` | `Sessions` | `sessions()` | sessions, and the leases that last as long as one |
 //! | `capacity.rs` | `Capacity` | | the limit on the number of leases |
-//! | `deadlock.rs` | `Detector` | | the graph of waiting owners, and its cycles |
+//! | `transactions/` | `Transactions` | `transactions()` | what other threads see of transactions: renewal and abort |
+//! | `spaces/` | `Spaces` | `spaces()` | locks on positions and ranges |
+//! | `deadlock/` | `Detector` | `waits()` | cycles of waiters; wait-die and wound-wait |
 //! | `observe/` | `Observers`, `Metrics` | `events()`, `survey()` | events, snapshots and counts |
 //! | `authority/` | `Authority` | `authority()` | tokens and leases under a reservation |
 //! | `expiry/` | `Timers` | `expiry()` | the wheel, and the threads that turn it |
@@ -48,10 +50,12 @@ mod session;
 mod shards;
 #[cfg(all(test, tenure_shuttle))]
 mod shuttle_models;
+mod spaces;
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests;
 mod thread_state;
 pub(crate) mod ticks;
+mod transactions;
 
 use std::sync::Weak;
 
@@ -59,13 +63,14 @@ use crossbeam_utils::CachePadded;
 
 use self::authority::{Authority, AuthorityHandler};
 use self::capacity::Capacity;
-use self::deadlock::Detector;
+pub(crate) use self::deadlock::Policy;
+use self::deadlock::{Detector, WaitHandler};
 use self::expiry::{ExpiryHandler, Timers};
 pub(crate) use self::expiry::{block_on, driver};
 use self::grant::GrantHandler;
 pub(crate) use self::grant::{CHUNK, Denied, Located, MAX_AT_LEAST};
 use self::lease::LeaseHandler;
-pub(crate) use self::lease::{InterventionCounter, Interventions, KeyWatch, Seen, Unraised};
+pub(crate) use self::lease::{Interventions, KeyWatch, Seen, Unraised};
 pub(crate) use self::observe::metrics;
 use self::observe::metrics::Metrics;
 use self::observe::{EventHandler, Observers, Survey};
@@ -75,12 +80,16 @@ use self::registry::Registry;
 use self::session::{SessionHandler, Sessions};
 pub(crate) use self::shards::{Exported, NodeHandler, ShardCounts};
 use self::shards::{ShardHandler, Shards};
+pub(crate) use self::spaces::{Gone, SpaceCore, SpaceRequest};
+use self::spaces::{SpaceHandler, Spaces};
 use self::thread_state::{StateOwner, ThreadState};
 use self::ticks::Timeline;
+pub(crate) use self::transactions::Whereabouts;
+use self::transactions::{TransactionHandler, Transactions};
 use crate::routing::Routes;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Ordering, wake};
 use crate::table::{BY_TOKEN, Layout, Local, Name, Origin, Table, Wide};
-use crate::types::{HashSeed, Key, Victim};
+use crate::types::{HashSeed, Key};
 
 /// Everything behind a manager.
 #[derive(Debug)]
@@ -97,6 +106,8 @@ pub(crate) struct Engine<L: Layout = Wide> {
     pub(crate) capacity: Capacity,
     queues: QueuedKeys,
     sessions: Sessions,
+    transactions: Transactions,
+    spaces: Spaces,
     shards: Shards,
     pub(crate) detector: Detector,
     pub(crate) interventions: Interventions,
@@ -120,9 +131,7 @@ pub(crate) struct Options {
     pub(crate) max_leases: Option<usize>,
     pub(crate) max_waiters_per_key: usize,
     pub(crate) max_waiters: usize,
-    /// The longest chain of owners that deadlock detection follows; 0 for no detection.
-    pub(crate) deadlock_depth: usize,
-    pub(crate) deadlock_victim: Victim,
+    pub(crate) deadlocks: Policy,
     pub(crate) introspection: bool,
     pub(crate) keep_expired: bool,
     pub(crate) max_raise: u64,
@@ -144,8 +153,7 @@ impl Options {
             max_leases: None,
             max_waiters_per_key: usize::MAX,
             max_waiters: usize::MAX,
-            deadlock_depth: 0,
-            deadlock_victim: Victim::default(),
+            deadlocks: Policy::default(),
             introspection: false,
             keep_expired: false,
             max_raise: u64::MAX,
@@ -181,8 +189,10 @@ impl<L: Layout> Engine<L> {
             capacity: Capacity::new(options.max_leases, L::MAX_LEASES),
             queues: QueuedKeys::new(options.max_waiters_per_key, options.max_waiters),
             sessions: Sessions::new(),
+            transactions: Transactions::new(),
+            spaces: Spaces::new(),
             shards,
-            detector: Detector::new(options.deadlock_depth, options.deadlock_victim),
+            detector: Detector::new(options.deadlocks),
             interventions: Interventions::default(),
             metrics: CachePadded::default(),
             authority: Authority::default(),
@@ -211,6 +221,21 @@ impl<L: Layout> Engine<L> {
     #[inline(always)]
     pub(crate) fn sessions(&self) -> SessionHandler<'_, L> {
         SessionHandler::new(self)
+    }
+
+    #[inline(always)]
+    pub(crate) fn transactions(&self) -> TransactionHandler<'_, L> {
+        TransactionHandler::new(self)
+    }
+
+    #[inline(always)]
+    pub(crate) fn spaces(&self) -> SpaceHandler<'_, L> {
+        SpaceHandler::new(self)
+    }
+
+    #[inline(always)]
+    pub(crate) fn waits(&self) -> WaitHandler<'_, L> {
+        WaitHandler::new(self)
     }
 
     #[inline(always)]
@@ -369,6 +394,7 @@ impl<L: Layout> Engine<L> {
     fn trim(&self) {
         self.queues.trim();
         self.sessions.trim();
+        self.spaces.trim();
         self.detector.trim();
         self.observers.trim();
     }
@@ -379,12 +405,14 @@ impl<L: Layout> Engine<L> {
         self.timers.wake_driver();
         self.authority.wake();
         let mut wakes = self.queues.close();
+        wakes.extend(self.spaces().close());
         wakes.extend(self.observers.close());
         wakes.extend(self.sessions.close());
         thread_state::forget(self);
         wake::wake_all(wakes);
     }
 
+    #[inline]
     pub(crate) fn is_closed(&self) -> bool {
         self.closed.load(Ordering::Acquire)
     }

@@ -28,7 +28,7 @@ use crate::engine::{Engine, Entered};
 use crate::error::AcquireError;
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::{Lease, LockManager};
-use crate::queue::{Acquired, PlainRequest, Request, WaitPolicy, Waiter, Work};
+use crate::queue::{Acquired, PlainRequest, Request, WaitPolicy, Waiter};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::table::has_room_for;
@@ -174,7 +174,6 @@ pub struct Acquire<'m> {
     plain: PlainRequest,
     mode: Mode,
     waits: WaitPolicy,
-    work: Option<Work>,
     /// All other options, if there are any. Its copies of the fields above are out of date until
     /// [`request`](Self::request) is called.
     options: Option<Box<Request>>,
@@ -200,7 +199,6 @@ impl<'m> Acquire<'m> {
             plain,
             mode: Mode::Exclusive,
             waits: WaitPolicy::default(),
-            work: None,
             options,
             state: State::New,
         }
@@ -211,15 +209,6 @@ impl<'m> Acquire<'m> {
         let mut this = Self::new(engine, plain, Some(Box::new(request)));
         (this.mode, this.waits) = (mode, waits);
         this
-    }
-
-    /// Says which transaction asks, and the name of the key, if the manager keeps names.
-    pub(super) fn in_transaction(mut self, work: Work, name: Option<Arc<str>>) -> Self {
-        self.work = Some(work);
-        if name.is_some() {
-            self.options().name = name;
-        }
-        self
     }
 
     #[cold]
@@ -239,7 +228,6 @@ impl<'m> Acquire<'m> {
             plain: self.plain,
             mode: self.mode,
             waits: self.waits,
-            work: self.work,
             ..options
         }
     }
@@ -472,7 +460,6 @@ impl<'m> Acquire<'m> {
             plain: self.plain,
             mode: self.mode,
             waits: self.waits,
-            work: self.work,
             options: self.options.take(),
             state: std::mem::replace(&mut self.state, State::Done),
         }

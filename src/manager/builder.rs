@@ -11,14 +11,14 @@ use crate::clock::{Clock, CoarseClock, counting_suspend};
 use crate::engine::authority::{DEFAULT_TOKENS, Keeper, KeeperThread};
 use crate::engine::driver::Driver;
 use crate::engine::ticks::Timeline;
-use crate::engine::{Engine, Options};
+use crate::engine::{Engine, Options, Policy};
 use crate::error::BuildError;
 use crate::manager::LockManager;
 use crate::reservation::Reservation;
 use crate::routing::Routes;
 use crate::sync::Arc;
 use crate::table::{Layout, Origin, Wide};
-use crate::types::{HashSeed, Victim};
+use crate::types::{HashSeed, Prevention, Victim};
 
 pub(crate) const DEFAULT_TICK: Duration = Duration::from_millis(1);
 const DEFAULT_MAX_TTL: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -63,8 +63,7 @@ pub struct Builder {
     hash_seed: Option<HashSeed>,
     max_waiters_per_key: usize,
     max_waiters: usize,
-    deadlock_depth: usize,
-    deadlock_victim: Victim,
+    deadlocks: Policy,
     introspection: bool,
     keep_expired: bool,
     max_raise: u64,
@@ -93,8 +92,7 @@ impl Default for Builder {
             hash_seed: None,
             max_waiters_per_key: usize::MAX,
             max_waiters: usize::MAX,
-            deadlock_depth: 0,
-            deadlock_victim: Victim::default(),
+            deadlocks: Policy::default(),
             introspection: false,
             keep_expired: false,
             max_raise: 1 << 48,
@@ -162,10 +160,13 @@ impl Builder {
     /// a deadlock lasts until one of its leases expires.
     /// [Transactions](crate::Transaction) always look for deadlocks among themselves.
     ///
+    /// An owner then counts as one thread of control: a lease that no waiting transaction has is taken to
+    /// stay until all waits of its owner are over.
+    ///
     /// Costs each waiting acquisition a lock that all of them share, and a look at each key of the
     /// chain. An acquisition that does not wait pays nothing.
     pub fn deadlock_detection(mut self, max_depth: usize) -> Self {
-        self.deadlock_depth = max_depth;
+        self.deadlocks.max_depth = max_depth;
         self
     }
 
@@ -174,7 +175,18 @@ impl Builder {
     /// If two leases of one key wait for each other's end to be upgraded, the later upgrade fails,
     /// unless both belong to [transactions](crate::Transaction).
     pub fn deadlock_victim(mut self, victim: Victim) -> Self {
-        self.deadlock_victim = victim;
+        self.deadlocks.victim = victim;
+        self
+    }
+
+    /// Makes transactions that have an [age](crate::Transaction::with_age) follow wait-die or wound-wait.
+    /// Default: neither.
+    ///
+    /// A manager finds only the cycles among its own waiters. Set the same rule on all managers that a
+    /// transaction may span, and no cycle forms across them. Waits for transactions without an age, and for
+    /// other leases, are not checked.
+    pub fn deadlock_prevention(mut self, rule: Prevention) -> Self {
+        self.deadlocks.prevention = Some(rule);
         self
     }
 
@@ -471,8 +483,7 @@ impl Builder {
             max_leases: self.max_keys,
             max_waiters_per_key: self.max_waiters_per_key,
             max_waiters: self.max_waiters,
-            deadlock_depth: self.deadlock_depth,
-            deadlock_victim: self.deadlock_victim,
+            deadlocks: self.deadlocks,
             introspection: self.introspection,
             keep_expired: self.keep_expired,
             max_raise: self.max_raise,
@@ -508,8 +519,9 @@ impl fmt::Debug for Builder {
             .field("thread_name", &self.thread_name)
             .field("max_waiters_per_key", &self.max_waiters_per_key)
             .field("max_waiters", &self.max_waiters)
-            .field("deadlock_depth", &self.deadlock_depth)
-            .field("deadlock_victim", &self.deadlock_victim)
+            .field("deadlock_depth", &self.deadlocks.max_depth)
+            .field("deadlock_victim", &self.deadlocks.victim)
+            .field("deadlock_prevention", &self.deadlocks.prevention)
             .field("introspection", &self.introspection)
             .field("keep_expired", &self.keep_expired)
             .finish_non_exhaustive()

@@ -13,14 +13,14 @@
 //! | `events.rs` | [`Events`] |
 //! | `lease/mod.rs`, `lease/batch.rs` | [`Lease`]; its `release_many`, `release_many_into` |
 //! | `lost.rs` | [`Lost`] |
-//! | `query.rs` | `LockManager::holder`, `holders`, `iter`, `snapshot`, `events`, `lost`, `histograms`, `deadlocks`, `waiting` |
+//! | `query.rs` | `LockManager::holder`, `holders`, `iter`, `snapshot`, `events`, `lost`, `histograms`, `deadlocks`, `waits_for`, `fail_waiter`, `waiting` |
 //! | `reassign.rs` | `LockManager::set_ttl`, `renew_at_least`, `transfer`, `replace` |
 //! | `reservation.rs` | `LockManager::standing`, `wait_for_authority`, `resign`, `tend_reservation` |
 //! | `retry.rs` | [`Retry`] |
 //! | `session.rs` | `LockManager::session`; [`Session`] |
-//! | `space.rs` | `LockManager::space`, the locks of a [`Transaction`] on positions and ranges; [`Space`], [`SpaceLock`] |
+//! | `spaces.rs` | the calls by key and token, for the locks of a [`Space`] |
 //! | `stats.rs` | `LockManager::stats`, `trim`; [`Stats`] |
-//! | `transaction.rs` | `LockManager::transaction`; [`Transaction`], [`TransactionLock`], [`Savepoint`] |
+//! | `transaction/` | `LockManager::transaction`, `space`; [`Transaction`], [`TransactionLock`], [`TransactionHandle`], [`Savepoint`], [`Space`], [`SpaceLock`] |
 //!
 //! The algorithms are in `engine`. These files convert keys, owners and times, and pass on the
 //! answers.
@@ -41,7 +41,7 @@ mod reservation;
 #[cfg(feature = "retry")]
 mod retry;
 mod session;
-mod space;
+mod spaces;
 mod stats;
 mod transaction;
 mod upgrade;
@@ -59,9 +59,10 @@ pub use self::lost::Lost;
 #[cfg(feature = "retry")]
 pub use self::retry::Retry;
 pub use self::session::Session;
-pub use self::space::{Space, SpaceLock};
 pub use self::stats::Stats;
-pub use self::transaction::{Savepoint, Transaction, TransactionLock};
+pub use self::transaction::{
+    ByteRange, Savepoint, Space, SpaceLock, Transaction, TransactionHandle, TransactionLock,
+};
 pub use self::upgrade::Upgrade;
 use crate::engine::authority::{self, KeeperThread};
 use crate::engine::driver::Driver;
@@ -153,7 +154,6 @@ struct Life {
     // Dropping each ends its thread and waits for it.
     driver: OnceLock<Driver>,
     keeper: OnceLock<KeeperThread>,
-    spaces: space::Spaces,
 }
 
 impl Drop for Life {
@@ -216,7 +216,6 @@ impl LockManager {
             process: Process::this(),
             driver: OnceLock::new(),
             keeper: OnceLock::new(),
-            spaces: space::Spaces::default(),
         });
         Self { engine, life }
     }
@@ -394,6 +393,9 @@ impl LockManager {
         if let Some(deadline) = engine.renew_by_key_fast(&name, &wanted) {
             return Ok(engine.time.start_of(deadline));
         }
+        if let Some(lock) = self.in_space(name.key, token) {
+            return lock.renew(wanted.ticks().1);
+        }
         let _pin = engine.shards().pin_or_refuse(name.key, &key)?;
         self.renew_slow(&{ name }, wanted.ticks().1, now)
     }
@@ -427,6 +429,9 @@ impl LockManager {
         let now = engine.time.now();
         if engine.release_by_key_fast(&name, now) {
             return Ok(());
+        }
+        if let Some(lock) = self.in_space(name.key, token) {
+            return lock.release();
         }
         self.in_shard(name.key, &key, || {
             let released = engine.leases().release_by_key(&name, now);
@@ -465,6 +470,9 @@ impl LockManager {
         named: impl ToKey,
     ) -> Result<Holder, ValidateError> {
         let (engine, name) = (&*self.engine, &self.engine.name(key, token.get()));
+        if let Some(lock) = self.in_space(key, token) {
+            return lock.validate();
+        }
         self.in_shard(key, &named, || {
             let now = engine.time.now();
             match engine.leases().validate(name, now) {
@@ -502,6 +510,13 @@ impl LockManager {
     /// [`RevokeError::NotHeld`] if the key has no live lease.
     pub fn revoke(&self, key: impl ToKey) -> Result<Holder, RevokeError> {
         let raw = self.key(&key);
+        if let Some(space) = self.engine.spaces().of(raw) {
+            let (now, revoked) = (
+                self.engine.time.now(),
+                self.engine.spaces().revoke(&space, raw)?,
+            );
+            return Ok(self.holder_of(revoked.first().ok_or(RevokeError::NotHeld)?, now));
+        }
         self.in_shard(raw, &key, || {
             let now = self.engine.time.now();
             let revoked = self.engine.leases().revoke(raw, now);

@@ -8,8 +8,8 @@ use crate::engine::Seen;
 use crate::engine::metrics::Histograms;
 use crate::error::Cycle;
 use crate::manager::{Events, Lost};
-use crate::snapshot::{Holder, KeySnapshot};
-use crate::types::{FencingToken, ToKey};
+use crate::snapshot::{Holder, KeySnapshot, WaitEdge};
+use crate::types::{FencingToken, Key, ToKey};
 
 impl LockManager {
     /// Returns the live lease of `key`, if there is one. Of several leases, returns the one that
@@ -22,7 +22,10 @@ impl LockManager {
             let now = engine.time.now();
             let seen = match engine.live_fast(any.key, any.hash, now) {
                 Some(found) => Seen::plain(found),
-                None => engine.leases().live(any.key, now)?,
+                None => self
+                    .all_live(any.key)
+                    .into_iter()
+                    .max_by_key(|it| it.contents.deadline)?,
             };
             if let Some(holder) = self.still_live(&seen) {
                 return Some(holder);
@@ -35,7 +38,7 @@ impl LockManager {
     pub fn holders(&self, key: impl ToKey) -> Vec<Holder> {
         let key = key.to_key(&self.engine.seed);
         loop {
-            let seen = self.engine.leases().all_live(key, self.engine.time.now());
+            let seen = self.all_live(key);
             // If one is over, others may have come since.
             let live = seen.iter().map(|seen| self.still_live(seen));
             if let Some(live) = live.collect() {
@@ -52,6 +55,9 @@ impl LockManager {
     pub fn lost(&self, key: impl ToKey, token: FencingToken) -> Lost {
         let engine = &*self.engine;
         let name = engine.name(key.to_key(&engine.seed), token.get());
+        if let Some(lock) = self.in_space(name.key, token) {
+            return lock.lost();
+        }
         let _pin = engine.shards().pin(name.key, &key);
         Lost::new(engine.queues().signal(&name, u64::MAX)).of(engine)
     }
@@ -101,8 +107,11 @@ impl LockManager {
         let mut class = 0;
         let mut ready = VecDeque::new();
         std::iter::from_fn(move || {
-            while ready.is_empty() && class >> bits == 0 {
-                let found = self.engine.survey().collect(class, bits);
+            while ready.is_empty() && class <= 1 << bits {
+                let found = match class >> bits {
+                    0 => self.engine.survey().collect(class, bits),
+                    _ => self.engine.spaces().all_live(),
+                };
                 class += 1;
                 let now = self.engine.time.now();
                 ready.extend(found.iter().filter_map(|seen| self.live(seen, now)));
@@ -186,6 +195,56 @@ impl LockManager {
     #[must_use]
     pub fn deadlocks(&self) -> Vec<Cycle> {
         self.engine.detector.last()
+    }
+
+    /// Returns which owner waits for which: the edges of the wait-for graph, for a deadlock detector that
+    /// sees several managers.
+    ///
+    /// Each waiter has an edge to the owner of each lease that excludes it, and to the waiter right before
+    /// it. They come in the order in which the waiters arrived. The keys are read one after the other, so a
+    /// cycle is certain only if a second call has its edges again, with the same
+    /// [`number`](WaitEdge::number)s. Takes time in the number of edges.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{AcquireError, LockManager, Mode, OwnerId};
+    ///
+    /// let (locks, ttl) = (LockManager::new(), Duration::from_secs(10));
+    /// let _held = locks.try_acquire("row", 1, ttl)?;
+    /// std::thread::scope(|scope| {
+    ///     let waiter = scope.spawn(|| locks.transaction(2, ttl).lock("row", Mode::Shared).wait());
+    ///     let edge = std::iter::repeat_with(|| locks.waits_for().pop()).flatten().next().expect("it waits");
+    ///     assert_eq!((edge.waiter, edge.waits_for), (OwnerId(2), OwnerId(1)));
+    ///     // Say that another node has an edge from 1 to 2.
+    ///     assert!(locks.fail_waiter(edge.key, edge.number));
+    ///     assert!(matches!(waiter.join(), Ok(Err(AcquireError::Deadlock { .. }))));
+    /// });
+    /// # Ok::<(), AcquireError>(())
+    /// ```
+    #[must_use]
+    pub fn waits_for(&self) -> Vec<WaitEdge> {
+        self.engine.waits().edges()
+    }
+
+    /// Fails the wait of an [edge](Self::waits_for) with [`Deadlock`](crate::AcquireError::Deadlock), given
+    /// the edge's `key` and `number`.
+    ///
+    /// Returns `false` if that wait is over. So an old edge never fails a later wait of the same owner.
+    #[expect(clippy::must_use_candidate, reason = "it is called for its effect")]
+    pub fn fail_waiter(&self, key: Key, number: u64) -> bool {
+        self.engine.waits().fail_waiter(key, number)
+    }
+
+    /// The live leases of a key of any kind, in the order of their tokens.
+    #[inline(never)]
+    fn all_live(&self, key: Key) -> Vec<Seen> {
+        let engine = &*self.engine;
+        match engine.spaces().of(key) {
+            Some(space) => engine.spaces().holders(&space, key).unwrap_or_default(),
+            None => engine.leases().all_live(key, engine.time.now()),
+        }
     }
 
     /// Returns how many acquisitions wait at the moment.

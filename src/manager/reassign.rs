@@ -48,6 +48,9 @@ impl LockManager {
         let deadline = time.deadline(time.now(), ttl);
         let deadline = deadline.map_err(|bad| bad_ttl(ttl, bad))?;
         let name = self.engine.name(self.key(&key), token.get());
+        if let Some(lock) = self.in_space(name.key, token) {
+            return lock.set_deadline(deadline, ttl);
+        }
         self.in_shard(name.key, &key, || {
             let deadline = self.engine.leases().set_deadline(&name, deadline, ttl);
             deadline
@@ -90,6 +93,14 @@ impl LockManager {
     ) -> Result<Timestamp, RenewError> {
         let engine = &*self.engine;
         let name = engine.name(self.key(&key), token.get());
+        if self.in_space(name.key, token).is_some() {
+            // All locks of a space count on one counter, which is never raised.
+            let (wanted, most) = (at_least, 0);
+            (at_least <= token)
+                .then_some(())
+                .ok_or(RenewError::RaiseTooFar { wanted, most })?;
+            return self.renew(name.key, token, ttl);
+        }
         self.in_shard(name.key, &key, || {
             let raised = engine.leases().raise(&name, at_least.get());
             raised.map_err(|unraised| match unraised {
@@ -142,8 +153,8 @@ impl LockManager {
         owner: impl Into<OwnerId>,
     ) -> Result<(), RenewError> {
         let (name, owner) = (self.engine.name(self.key(&key), token.get()), owner.into());
-        if self.life.spaces.has_claim_key(name.key) {
-            return Err(RenewError::OfRange { token });
+        if let Some(lock) = self.in_space(name.key, token) {
+            return lock.transfer(owner);
         }
         self.in_shard(name.key, &key, || {
             let transferred = self.engine.queues().transfer(&name, owner.0);
@@ -190,6 +201,9 @@ impl LockManager {
             ttl,
             at_least: 0,
         };
+        if engine.spaces().of(plain.key).is_some() {
+            return Err(AcquireError::NotInSpace);
+        }
         let mut request = Request::plain(plain);
         request.name = engine.shards().name_of(plain.key, &key);
         let acquired = engine.queues().replace(&request)?;

@@ -10,7 +10,7 @@ use crate::engine::Entered;
 use crate::engine::block_on::block_on;
 use crate::error::AcquireError;
 use crate::manager::Lease;
-use crate::queue::{Acquired, PlainRequest, Request, Work};
+use crate::queue::{Acquired, PlainRequest, Request};
 use crate::types::Mode;
 
 /// A pending upgrade of a lease to a stronger mode, made by [`Lease::upgrade`] or
@@ -29,16 +29,15 @@ pub struct Upgrade<'a, 'm> {
 
 /// An upgrade without its lease, which each call gets.
 #[derive(Debug)]
-pub(super) struct Upgrading {
+struct Upgrading {
     mode: Mode,
     ttl: Duration,
-    work: Option<Work>,
     state: State,
 }
 
 impl<'a, 'm> Upgrade<'a, 'm> {
     pub(crate) fn new(lease: &'a mut Lease<'m>, mode: Mode, ttl: Duration) -> Self {
-        let upgrading = Upgrading::new(mode, ttl, None);
+        let upgrading = Upgrading::new(mode, ttl);
         Self { lease, upgrading }
     }
 
@@ -88,16 +87,15 @@ impl Drop for Upgrade<'_, '_> {
 }
 
 impl Upgrading {
-    pub(super) fn new(mode: Mode, ttl: Duration, work: Option<Work>) -> Self {
+    fn new(mode: Mode, ttl: Duration) -> Self {
         Self {
             mode,
             ttl,
-            work,
             state: State::New,
         }
     }
 
-    pub(super) fn poll(
+    fn poll(
         &mut self,
         lease: &mut Lease<'_>,
         context: &mut Context<'_>,
@@ -132,21 +130,6 @@ impl Upgrading {
         }
     }
 
-    /// Upgrades the lease now, or says which one is in the way. Never waits.
-    pub(super) fn try_now(&self, lease: &mut Lease<'_>) -> Result<(), AcquireError> {
-        if lease.covers(self.mode) {
-            return Ok(());
-        }
-        let request = self.request(lease)?;
-        let engine = lease.engine_ref().get();
-        let acquired = match engine.leases().upgrade_in_table(&request) {
-            Some(acquired) => acquired,
-            None => engine.queues().upgrade_now(&request)?,
-        };
-        lease.become_upgraded(&acquired);
-        Ok(())
-    }
-
     fn begin(&self, lease: &Lease<'_>) -> Result<Entered, AcquireError> {
         let request = self.request(lease)?;
         lease.engine_ref().get().queues().enter_upgrade(&request)
@@ -165,12 +148,11 @@ impl Upgrading {
         let mut request = Request::in_mode(plain, self.mode);
         request.upgrade = Some(lease.token().get());
         request.entry = lease.entry();
-        request.work = self.work;
         Ok(request)
     }
 
     /// Gives up. If the upgrade was granted at this very moment, the lease has its new mode.
-    pub(super) fn leave(&mut self, lease: &mut Lease<'_>) {
+    fn leave(&mut self, lease: &mut Lease<'_>) {
         let State::Waiting(waiter) = &self.state else {
             return;
         };

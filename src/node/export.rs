@@ -1,6 +1,6 @@
 //! The export of a shard, and its bytes.
 //!
-//! Format 1. Numbers are little-endian; times are nanoseconds from the export. A *string* is its length as a `u64`, and
+//! Format 2 if a space has a lock in the shard, and otherwise format 1. Numbers are little-endian; times are nanoseconds from the export. A *string* is its length as a `u64`, and
 //! its bytes. A *list* is its length as a `u64`, and its items. An *option* is a byte, 0 or 1, and then its value.
 //!
 //! | field | form |
@@ -14,6 +14,8 @@
 //! | (terms) | lock-delay `u64`, minimum hold `u64`, option of maximum hold `u64`, option of a renewal's TTL and next time, two `u64` |
 //! | keys that are kept free | list of: key `u128`, remaining `u64` |
 //! | names, by key | list of: key `u128`, string |
+//! | format 2 only: locks of spaces, by key and token | list of: space `u128`, key `u128`, owner `u64`, token `u64`, mode `u8` (plus 128 if it was transferred, 64 if its bounds are numbers), remaining `u64`, bounds, list of the bounds of its parts in the shard (none for all of it) |
+//! | (bounds) | the first string, option of the first string behind |
 //! | checksum | SipHash-2-4 of all before, under a key of zeros, `u64` |
 //!
 //! The checksum detects torn writes and corruption. It is no signature, so the content is checked as well.
@@ -23,15 +25,16 @@ use std::fmt;
 use siphasher::sip::SipHasher24;
 
 use super::{ShardError, Span};
-use crate::checkpoint::{Content, Kept, Renewal, Saved, Terms};
+use crate::checkpoint::{Bounds, Content, Kept, Renewal, Saved, SavedRange, Terms};
 use crate::engine::Exported;
 use crate::types::{Key, Mode};
 
 const MAGIC: &[u8; 8] = b"tenureSX";
-const FORMAT: u32 = 1;
+const FORMAT: u32 = 2;
 /// The length of an entry without terms.
 const PLAIN_BYTES: usize = 50;
 const TRANSFERRED: u8 = 128;
+const NUMERIC: u8 = 64;
 /// A mode is stored as its index here.
 const MODES: [Mode; 6] = [
     Mode::Exclusive,
@@ -84,7 +87,7 @@ impl Export {
     /// Returns `true` if it has no lease.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.shard.content.leases.is_empty()
+        self.shard.content.leases.is_empty() && self.shard.content.ranges.is_empty()
     }
 
     /// Returns the export as bytes.
@@ -99,7 +102,8 @@ impl Export {
         } = &self.shard;
         let mut out = Writer(Vec::with_capacity(256 + PLAIN_BYTES * content.leases.len()));
         out.put(*MAGIC);
-        out.put(FORMAT.to_le_bytes());
+        let format = if content.ranges.is_empty() { 1 } else { FORMAT };
+        out.put(format.to_le_bytes());
         out.put(self.fingerprint.to_le_bytes());
         if let Some(slots) = span.as_slots() {
             out.put([0]);
@@ -123,6 +127,9 @@ impl Export {
             out.key(*key);
             out.string(name);
         });
+        if format == FORMAT {
+            out.list(&content.ranges, Writer::range);
+        }
         out.put(checksum(&out.0));
         out.0
     }
@@ -138,7 +145,7 @@ impl Export {
         let (format, rest) = rest.split_first_chunk().ok_or(ShardError::Damaged)?;
         // This comes first, since a later format may have another checksum.
         let (found, known) = (u32::from_le_bytes(*format), FORMAT);
-        if found != known {
+        if !(1..=known).contains(&found) {
             return Err(ShardError::Format { found, known });
         }
         let (rest, sum) = rest.split_last_chunk().ok_or(ShardError::Damaged)?;
@@ -146,7 +153,7 @@ impl Export {
             return Err(ShardError::Damaged);
         }
         let mut reader = Reader(rest);
-        let export = reader.export().filter(|_| reader.0.is_empty());
+        let export = reader.export(found).filter(|_| reader.0.is_empty());
         let export =
             export.ok_or_else(|| ShardError::malformed("its fields do not fill its bytes"))?;
         let Exported { content, names, .. } = &export.shard;
@@ -172,6 +179,13 @@ impl fmt::Debug for Export {
 
 fn checksum(bytes: &[u8]) -> [u8; 8] {
     SipHasher24::new().hash(bytes).to_le_bytes()
+}
+
+fn index_of(mode: Mode) -> u8 {
+    MODES
+        .iter()
+        .take_while(|it| it.kind() != mode.kind())
+        .count() as u8
 }
 
 struct Writer(Vec<u8>);
@@ -208,12 +222,29 @@ impl Writer {
         }
     }
 
+    fn bounds(&mut self, bounds: &Bounds) {
+        self.string(&bounds.start);
+        self.option(bounds.end.as_deref(), Self::string);
+    }
+
+    fn range(&mut self, range: &SavedRange) {
+        self.key(range.space);
+        self.key(range.key);
+        self.number(range.owner);
+        self.number(range.token);
+        let flags =
+            u8::from(range.was_transferred) * TRANSFERRED + u8::from(range.is_numeric) * NUMERIC;
+        self.put([index_of(range.mode) + flags]);
+        self.number(range.remaining);
+        self.bounds(&range.bounds);
+        self.list(&range.parts, Self::bounds);
+    }
+
     fn entry(&mut self, entry: &Saved, was_transferred: bool) {
         self.key(entry.key);
         self.number(entry.owner);
         self.number(entry.token);
-        let index = MODES.iter().take_while(|it| it.kind() != entry.mode.kind());
-        self.put([index.count() as u8 + u8::from(was_transferred) * TRANSFERRED]);
+        self.put([index_of(entry.mode) + u8::from(was_transferred) * TRANSFERRED]);
         self.put(match entry.mode {
             Mode::Permit { of } => of.to_le_bytes(),
             _ => [0; 4],
@@ -273,7 +304,7 @@ impl<'b> Reader<'b> {
         }
     }
 
-    fn export(&mut self) -> Option<Export> {
+    fn export(&mut self, format: u32) -> Option<Export> {
         let fingerprint = u128::from_le_bytes(self.take()?);
         let span = match self.take()? {
             [0] => Span::slots(self.small()?..self.small()?),
@@ -300,7 +331,11 @@ impl<'b> Reader<'b> {
             Some(Kept { key, remaining })
         })?;
         let names = self.list(|it| Some((it.key()?, it.string()?.into())))?;
-        let content = Content::of_leases(leases, kept);
+        let ranges = match format {
+            FORMAT => self.list(Self::range).filter(|it| !it.is_empty())?,
+            _ => vec![],
+        };
+        let content = Content::of_leases(leases, kept, ranges);
         let shard = Exported {
             span,
             epochs,
@@ -330,6 +365,30 @@ impl<'b> Reader<'b> {
             terms: self.option(Self::terms)?,
         };
         Some((entry, index >= TRANSFERRED))
+    }
+
+    fn bounds(&mut self) -> Option<Bounds> {
+        Some(Bounds {
+            start: self.string()?.to_vec(),
+            end: self.option(Self::string)?.map(<[u8]>::to_vec),
+        })
+    }
+
+    fn range(&mut self) -> Option<SavedRange> {
+        let (space, key, owner, token) = (self.key()?, self.key()?, self.number()?, self.number()?);
+        let [index] = self.take()?;
+        Some(SavedRange {
+            space,
+            key,
+            owner,
+            token,
+            mode: *MODES.get(usize::from(index % NUMERIC))?,
+            is_numeric: index & NUMERIC != 0,
+            was_transferred: index & TRANSFERRED != 0,
+            remaining: self.number()?,
+            bounds: self.bounds()?,
+            parts: self.list(Self::bounds)?,
+        })
     }
 
     fn terms(&mut self) -> Option<Terms> {

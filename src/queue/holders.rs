@@ -500,6 +500,7 @@ pub(crate) fn delayed(entry: &Entry, end: u64, after: impl Fn(u64, Duration) -> 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct HolderDue {
     token: u64,
+    kind: usize,
     deadline: u64,
     renewal: Option<u64>,
 }
@@ -508,6 +509,7 @@ impl HolderDue {
     fn of(holder: &Holder) -> Self {
         Self {
             token: holder.token,
+            kind: holder.mode.kind() as usize,
             deadline: holder.deadline,
             renewal: holder.renewal(),
         }
@@ -519,21 +521,21 @@ impl HolderDue {
 struct HolderIndex {
     /// Owners and tokens.
     owners: BTreeSet<(u64, u64)>,
-    /// Deadlines and tokens.
-    deadlines: BTreeSet<(u64, u64)>,
+    /// Deadlines and tokens, for each kind of mode.
+    deadlines: [BTreeSet<(u64, u64)>; KINDS],
     /// Ticks of [`Holder::tend`], and tokens.
     renewals: BTreeSet<(u64, u64)>,
 }
 
 impl HolderIndex {
     fn add(&mut self, due: &HolderDue) {
-        self.deadlines.insert((due.deadline, due.token));
+        self.deadlines[due.kind].insert((due.deadline, due.token));
         self.renewals
             .extend(due.renewal.map(|next| (next, due.token)));
     }
 
     fn remove(&mut self, due: &HolderDue) {
-        self.deadlines.remove(&(due.deadline, due.token));
+        self.deadlines[due.kind].remove(&(due.deadline, due.token));
         if let Some(next) = due.renewal {
             self.renewals.remove(&(next, due.token));
         }
@@ -683,12 +685,20 @@ impl Holders {
 
     /// Whether another lease than that of the token keeps its holder from that mode.
     pub(crate) fn is_in_the_way(&self, token: u64, mode: Mode) -> bool {
-        let spared = |it: &Holder| it.token == token || mode.is_compatible(it.mode);
-        if mode == Mode::Exclusive {
-            self.len() > 1
-        } else {
-            self.last_but(spared).is_some()
-        }
+        let own = self.get(token).map(|it| it.mode.kind());
+        let others = |kind, count| count > usize::from(own == Some(kind));
+        let mut kinds = (0..).zip(self.kinds);
+        kinds.any(|(kind, count)| others(kind, count) && !are_compatible(mode.kind(), kind))
+    }
+
+    /// The leases in these kinds of modes, which are given as bits.
+    pub(crate) fn of_kinds(&self, kinds: u64) -> impl Iterator<Item = &Holder> {
+        let is_meant = move |kind: u64| kinds >> kind & 1 == 1;
+        let indexed = self.index.iter().flat_map(|it| (0..).zip(&it.deadlines));
+        let indexed = indexed.filter(move |it| is_meant(it.0)).flat_map(|it| it.1);
+        let all = self.iter().take_while(|_| self.index.is_none());
+        let few = all.filter(move |it| is_meant(it.mode.kind()));
+        few.chain(indexed.filter_map(|due| self.get(due.1)))
     }
 
     /// The lease that the request enters, if there is one. Takes time in the number of the owner's leases.
@@ -706,26 +716,28 @@ impl Holders {
 
     /// The leases that end first, in that order: so many of them.
     pub(crate) fn first(&self, count: usize) -> Vec<&Holder> {
-        if let Some(index) = &self.index {
-            let first = index.deadlines.iter().take(count);
-            return first.filter_map(|due| self.get(due.1)).collect();
-        }
-        let mut holders: Vec<&Holder> = self.iter().collect();
+        let mut holders: Vec<&Holder> = match &self.index {
+            Some(index) => {
+                let first = index.deadlines.iter().flat_map(|it| it.iter().take(count));
+                first.filter_map(|due| self.get(due.1)).collect()
+            }
+            None => self.iter().collect(),
+        };
         holders.sort_by_key(|holder| holder.until());
         holders.truncate(count);
         holders
     }
 
-    /// Of the leases that are not `spared`, the one that lasts longest, or nearly so.
-    pub(crate) fn last_but(&self, spared: impl Fn(&Holder) -> bool) -> Option<&Holder> {
-        if let Some(index) = &self.index {
-            let last = index.deadlines.iter().rev();
-            let mut last = last.filter_map(|due| self.get(due.1));
-            last.find(|holder| !spared(holder))
-        } else {
-            let others = self.iter().filter(|holder| !spared(holder));
-            others.max_by_key(|holder| holder.until())
-        }
+    /// Of the leases in these kinds of modes, the one that lasts longest, or nearly so. Never that of the token `but`.
+    pub(crate) fn last_of(&self, kinds: u64, but: u64) -> Option<&Holder> {
+        let Some(index) = &self.index else {
+            let others = self.of_kinds(kinds).filter(|holder| holder.token != but);
+            return others.max_by_key(|holder| holder.until());
+        };
+        let meant = (0..).zip(&index.deadlines);
+        let meant = meant.filter(|it| kinds >> it.0 & 1 == 1);
+        let last = meant.filter_map(|it| it.1.iter().rfind(|due| due.1 != but));
+        self.get(last.max()?.1)
     }
 
     /// The leases that are over at that tick. Takes time in their number, and in that of all leases if some
@@ -738,7 +750,12 @@ impl Holders {
         if self.in_sessions > 0 {
             return self.iter().filter_map(look).collect();
         }
-        let over = index.deadlines.range(..=(now, u64::MAX));
+        let of_kinds = index.deadlines.iter();
+        let mut over: Vec<_> = of_kinds
+            .flat_map(|it| it.range(..=(now, u64::MAX)))
+            .collect();
+        over.sort_unstable();
+        let over = over.into_iter();
         over.filter_map(|&(_, token)| look(self.get(token)?))
             .collect()
     }
@@ -757,7 +774,11 @@ impl Holders {
     pub(crate) fn next_due(&self) -> Option<u64> {
         let next = if let Some(index) = &self.index {
             let renewal = index.renewals.first();
-            let firsts = index.deadlines.first().into_iter().chain(renewal);
+            let firsts = index
+                .deadlines
+                .iter()
+                .filter_map(BTreeSet::first)
+                .chain(renewal);
             firsts.map(|&(tick, _)| tick).min()
         } else {
             let due = |holder: &Holder| holder.deadline.min(holder.renewal().unwrap_or(u64::MAX));
@@ -814,7 +835,7 @@ mod tests {
             let but = random.u64(token.saturating_sub(30)..=token);
             let others = holders.iter().filter(|holder| holder.token != but);
             let last = others.max_by_key(|holder| (holder.deadline, holder.token));
-            let told = holders.last_but(|holder| holder.token == but);
+            let told = holders.last_of(u64::MAX, but);
             let told = told.map(|holder| holder.token);
             assert_eq!(told, last.map(|holder| holder.token));
         }

@@ -1,67 +1,201 @@
 //! The waiters of one key, in the order of their numbers.
+//!
+//! Each waiter has a *class*: the kind of the mode that it wants, and for an upgrade also of the mode that it has. The
+//! same leases keep out all waiters of a class. So the first of a class stands for the others, and a long line is
+//! never scanned.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Bound, RangeBounds};
 
-use super::waiter::Waiter;
+use super::{Rank, Waiter};
 use crate::sync::Arc;
+use crate::types::Mode;
 
-/// More waiters than this are kept by number, so that one that leaves is found at once, however many wait.
+/// More waiters than this have an index.
 const FEW: usize = 16;
 
-/// See the head of this file. All waiters are in one of the two.
+/// See the head of this file.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Class(u8);
+
+impl Class {
+    pub(super) fn new(held: Option<Mode>, wanted: Mode) -> Self {
+        let held = held.map_or(0, |held| held.kind() + 1);
+        Self((held << 3 | wanted.kind()) as u8)
+    }
+}
+
+#[derive(Debug)]
+struct InLine {
+    number: u64,
+    class: Class,
+    waiter: Arc<Waiter>,
+}
+
+#[derive(Debug, Default)]
+struct Many {
+    by_number: BTreeMap<u64, InLine>,
+    by_class: BTreeSet<(Class, u64)>,
+    /// The tokens of the leases that are to be upgraded, and the numbers of their waiters.
+    upgrades: BTreeSet<(u64, u64)>,
+    /// The numbers of the waiters whose transactions have an age.
+    by_rank: BTreeSet<(Rank, u64)>,
+}
+
+impl Many {
+    fn insert(&mut self, new: InLine) {
+        self.by_class.insert((new.class, new.number));
+        let upgrade = new.waiter.request.upgrade;
+        self.upgrades
+            .extend(upgrade.map(|token| (token, new.number)));
+        let rank = new.waiter.request.rank();
+        self.by_rank.extend(rank.map(|rank| (rank, new.number)));
+        self.by_number.insert(new.number, new);
+    }
+
+    fn remove(&mut self, number: u64) -> Option<()> {
+        let old = self.by_number.remove(&number)?;
+        self.by_class.remove(&(old.class, number));
+        if let Some(token) = old.waiter.request.upgrade {
+            self.upgrades.remove(&(token, number));
+        }
+        if let Some(rank) = old.waiter.request.rank() {
+            self.by_rank.remove(&(rank, number));
+        }
+        Some(())
+    }
+
+    fn firsts(&self) -> impl Iterator<Item = &InLine> {
+        let next = |&&(class, _): &&(Class, u64)| self.by_class.range((class, u64::MAX)..).next();
+        let firsts = std::iter::successors(self.by_class.first(), next);
+        firsts.filter_map(|first| self.by_number.get(&first.1))
+    }
+}
+
+/// All waiters are in one of the two.
 #[derive(Debug, Default)]
 pub(super) struct Line {
-    few: Vec<(u64, Arc<Waiter>)>,
-    many: BTreeMap<u64, Arc<Waiter>>,
+    few: Vec<InLine>,
+    many: Option<Box<Many>>,
 }
 
 impl Line {
     pub(super) fn len(&self) -> usize {
-        self.few.len() + self.many.len()
+        self.few.len() + self.many.as_ref().map_or(0, |many| many.by_number.len())
     }
 
     pub(super) fn is_empty(&self) -> bool {
-        self.len() == 0
+        self.few.is_empty() && self.many.is_none()
+    }
+
+    pub(super) fn is_long(&self) -> bool {
+        self.many.is_some()
     }
 
     pub(super) fn first(&self) -> Option<&Arc<Waiter>> {
-        self.iter().next()
+        let first = match &self.many {
+            Some(many) => many.by_number.values().next(),
+            None => self.few.first(),
+        };
+        first.map(|it| &it.waiter)
     }
 
     pub(super) fn iter(&self) -> impl Iterator<Item = &Arc<Waiter>> {
-        let few = self.few.iter().map(|waiter| &waiter.1);
-        few.chain(self.many.values())
+        self.before(u64::MAX)
+    }
+
+    /// The waiters with a lower number.
+    pub(super) fn before(&self, number: u64) -> impl DoubleEndedIterator<Item = &Arc<Waiter>> {
+        let few = self.few.iter().filter(move |it| it.number < number);
+        let many = self.many.iter();
+        let many = many.flat_map(move |many| many.by_number.range(..number).map(|it| it.1));
+        few.chain(many).map(|it| &it.waiter)
+    }
+
+    /// The first waiter of each class, in no order.
+    pub(super) fn firsts(&self) -> impl Iterator<Item = &Arc<Waiter>> {
+        let mut seen = 0_u64;
+        let few = self.few.iter().filter(move |it| {
+            let bit = 1 << it.class.0;
+            let is_first = seen & bit == 0;
+            seen |= bit;
+            is_first
+        });
+        let many = self.many.iter().flat_map(|many| many.firsts());
+        few.chain(many).map(|it| &it.waiter)
+    }
+
+    /// The waiters whose transactions have a rank within these bounds, of which one is open and the other excluded.
+    pub(super) fn ranked(
+        &self,
+        ranks: (Bound<Rank>, Bound<Rank>),
+    ) -> impl Iterator<Item = &Arc<Waiter>> {
+        let is_meant = move |it: &&InLine| {
+            it.waiter
+                .request
+                .rank()
+                .is_some_and(|it| ranks.contains(&it))
+        };
+        let bounds = (ranks.0.map(|it| (it, u64::MAX)), ranks.1.map(|it| (it, 0)));
+        let many = self.many.iter().flat_map(move |many| {
+            many.by_rank
+                .range(bounds)
+                .filter_map(|it| many.by_number.get(&it.1))
+        });
+        self.few
+            .iter()
+            .filter(is_meant)
+            .chain(many)
+            .map(|it| &it.waiter)
+    }
+
+    /// Whether the line is long, and one of its waiters upgrades the lease with that token.
+    pub(super) fn hides_upgrade_of(&self, token: u64) -> bool {
+        let has = |many: &Many| {
+            let mut upgrades = many.upgrades.range((token, 0)..=(token, u64::MAX));
+            upgrades.next().is_some()
+        };
+        self.many.as_deref().is_some_and(has)
     }
 
     pub(super) fn get(&self, number: u64) -> Option<&Arc<Waiter>> {
-        match self.place(number) {
-            Some(at) => Some(&self.few[at].1),
-            None => self.many.get(&number),
-        }
+        let found = match &self.many {
+            Some(many) => many.by_number.get(&number),
+            None => self.few.iter().find(|it| it.number == number),
+        };
+        found.map(|it| &it.waiter)
     }
 
-    /// Adds a waiter with a number above all others.
-    pub(super) fn push(&mut self, number: u64, waiter: Arc<Waiter>) {
-        if self.many.is_empty() && self.few.len() < FEW {
-            self.few.push((number, waiter));
-        } else {
-            self.many.extend(self.few.drain(..));
-            self.many.insert(number, waiter);
+    /// Adds a waiter at the place of its number, which no other one has.
+    pub(super) fn insert(&mut self, class: Class, waiter: Arc<Waiter>) {
+        let number = waiter.number();
+        let new = InLine {
+            number,
+            class,
+            waiter,
+        };
+        if self.many.is_none() && self.few.len() < FEW {
+            let earlier = self.few.iter().rposition(|it| it.number < number);
+            self.few.insert(earlier.map_or(0, |at| at + 1), new);
+            return;
+        }
+        let many = self.many.get_or_insert_default();
+        for it in self.few.drain(..).chain([new]) {
+            many.insert(it);
         }
     }
 
     /// False if it was not there.
-    pub(super) fn remove(&mut self, number: u64) -> bool {
-        match self.place(number) {
-            Some(at) => {
-                self.few.remove(at);
-                true
-            }
-            None => self.many.remove(&number).is_some(),
+    pub(super) fn remove(&mut self, waiter: &Arc<Waiter>) -> bool {
+        let number = waiter.number();
+        if !self.get(number).is_some_and(|it| Arc::ptr_eq(it, waiter)) {
+            return false;
         }
-    }
-
-    fn place(&self, number: u64) -> Option<usize> {
-        self.few.iter().position(|waiter| waiter.0 == number)
+        match &mut self.many {
+            Some(many) if many.by_number.len() > 1 => _ = many.remove(number),
+            Some(_) => self.many = None,
+            None => self.few.retain(|it| it.number != number),
+        }
+        true
     }
 }

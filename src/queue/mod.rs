@@ -22,9 +22,11 @@
 //!
 //! Locks are taken in this order:
 //!
-//! 1. the graph of waiting owners (`engine/deadlock.rs`);
-//! 2. a stripe;
-//! 3. one of these:
+//! 1. the lock under which a deadlock is confirmed (`engine/deadlock`);
+//! 2. a space (`engine/spaces`);
+//! 3. a stripe;
+//! 4. one of these:
+//!    - the published part of a transaction ([`TransactionCore`]);
 //!    - a session's [`Book`](session_state::Book), and then the answer of a waiter or a signal;
 //!    - the list of event streams, and then a stream;
 //!    - the line of waiters for a place (`engine/capacity.rs`);
@@ -35,13 +37,16 @@
 mod entries;
 mod holders;
 mod line;
+mod ranges;
 mod request;
 mod session_places;
 mod session_state;
 mod signal;
+mod transaction;
 mod waiter;
 
 use std::collections::{BTreeSet, HashMap};
+use std::ops::Bound;
 use std::sync::Weak;
 use std::task::Waker;
 
@@ -50,11 +55,12 @@ use foldhash::fast::RandomState;
 
 pub(crate) use self::entries::{AutoRenewal, Entry};
 pub(crate) use self::holders::{Holder, Holders, LeaveOutcome, delayed};
-use self::line::Line;
-pub(crate) use self::request::{Acquired, PlainRequest, Request, Terms, WaitPolicy, Work};
-
+use self::line::{Class, Line};
+pub(crate) use self::ranges::{LockName, RangeAsk, RangeLock, RangeTable};
+pub(crate) use self::request::{Acquired, PlainRequest, Request, Terms, WaitPolicy};
 pub(crate) use self::session_state::SessionCore;
 pub(crate) use self::signal::Signal;
+pub(crate) use self::transaction::{Age, Phase, Published, Rank, TransactionCore, Work};
 pub(crate) use self::waiter::Waiter;
 use crate::error::AcquireError;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
@@ -115,7 +121,9 @@ pub(crate) struct KeyQueue {
     pub(crate) holders: Holders,
     waiters: Line,
     /// The holders that wait for a stronger mode, in order. They come before all other waiters.
-    pub(crate) upgraders: Vec<Arc<Waiter>>,
+    upgraders: Line,
+    /// The lease of one of many upgraders has ended, so all of them are tried when the queue is served.
+    has_lapsed_upgrader: bool,
     /// The tick until which the key is in quarantine: kept free after a lease. It counts as a lease then, for
     /// the limit on these.
     pub(crate) quarantine: Option<u64>,
@@ -155,14 +163,78 @@ impl KeyQueue {
 
     /// Whether that waiter still waits here.
     pub(crate) fn has(&self, waiter: &Arc<Waiter>) -> bool {
-        let same = |other: &Arc<Waiter>| Arc::ptr_eq(other, waiter);
-        self.waiters.get(waiter.number()).is_some_and(same) || self.upgraders.iter().any(same)
+        self.waiter(waiter.number())
+            .is_some_and(|it| Arc::ptr_eq(it, waiter))
+    }
+
+    pub(crate) fn has_upgraders(&self) -> bool {
+        !self.upgraders.is_empty()
+    }
+
+    /// The waiter with that number.
+    pub(crate) fn waiter(&self, number: u64) -> Option<&Arc<Waiter>> {
+        self.waiters
+            .get(number)
+            .or_else(|| self.upgraders.get(number))
+    }
+
+    /// The waiters whose transactions are older than a rank, or younger.
+    pub(crate) fn ranked(
+        &self,
+        ranks: (Bound<Rank>, Bound<Rank>),
+    ) -> impl Iterator<Item = &Arc<Waiter>> {
+        self.upgraders
+            .ranked(ranks)
+            .chain(self.waiters.ranked(ranks))
+    }
+
+    /// The upgraders that may have an answer, in order. Of many, these are the first of each class (`line.rs`).
+    pub(crate) fn upgraders_to_try(&mut self) -> Vec<Arc<Waiter>> {
+        if !self.upgraders.is_long() {
+            return self.upgraders.iter().cloned().collect();
+        }
+        let mut some: Vec<_> = self.upgraders.firsts().cloned().collect();
+        if self.has_lapsed_upgrader {
+            let is_lapsed = |it: &&Arc<Waiter>| self.upgraded_by(&it.request).is_none();
+            let lapsed = self.upgraders.iter().find(is_lapsed).cloned();
+            self.has_lapsed_upgrader = lapsed.is_some();
+            some.extend(lapsed);
+        }
+        some.sort_unstable_by_key(|it| it.number());
+        some
+    }
+
+    /// Notes that the lease with that token has ended.
+    pub(crate) fn note_end(&mut self, token: u64) {
+        self.has_lapsed_upgrader |= self.upgraders.hides_upgrade_of(token);
+    }
+
+    /// The lease that the request upgrades.
+    pub(crate) fn upgraded_by(&self, request: &Request) -> Option<&Holder> {
+        self.holders.get(request.upgrade?)
+    }
+
+    /// The waiter right before that one. The first waiter comes behind all upgraders, and those behind no other.
+    pub(crate) fn right_before(&self, waiter: &Waiter) -> impl Iterator<Item = &Arc<Waiter>> {
+        let is_behind = waiter.request.upgrade.is_none();
+        let last = self.waiters.before(waiter.number()).next_back();
+        let upgraders = self.upgraders.iter().take_while(move |_| last.is_none());
+        last.into_iter()
+            .chain(upgraders)
+            .take_while(move |_| is_behind)
+    }
+
+    /// Of all that come before that waiter, the first of each class (`line.rs`).
+    pub(crate) fn firsts_ahead_of(&self, waiter: &Waiter) -> impl Iterator<Item = &Arc<Waiter>> {
+        let (number, is_behind) = (waiter.number(), waiter.request.upgrade.is_none());
+        let earlier = self.waiters.firsts().filter(move |it| it.number() < number);
+        let ahead = self.upgraders.firsts().chain(earlier);
+        ahead.take_while(move |_| is_behind)
     }
 
     /// The first waiter, if its caller is gone: then the queue has the only reference to it.
     pub(crate) fn first_abandoned(&self) -> Option<Arc<Waiter>> {
-        let mut waiters = self.waiters();
-        let first = waiters.next()?;
+        let first = self.upgraders.first().or_else(|| self.waiters.first())?;
         (Arc::strong_count(first) == 1).then(|| Arc::clone(first))
     }
 
@@ -212,11 +284,13 @@ impl KeyQueue {
     /// turn.
     pub(crate) fn deadlocked_upgrader(&self, request: &Request) -> Option<&Arc<Waiter>> {
         let modes = |request: &Request| {
-            let held = self.holders.get(request.upgrade?)?.mode;
+            let held = self.upgraded_by(request)?.mode;
             Some((held, held.join(request.mode)))
         };
         let (held, wanted) = modes(request)?;
-        self.upgraders.iter().find(|other| {
+        let is_long = self.upgraders.is_long();
+        let all = self.upgraders.iter().take_while(|_| !is_long);
+        all.chain(self.upgraders.firsts()).find(|other| {
             modes(&other.request).is_some_and(|(theirs, they_want)| {
                 !wanted.is_compatible(theirs) && !they_want.is_compatible(held)
             })
@@ -353,22 +427,46 @@ impl Queues {
         self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Adds a waiter at the end, unless there are too many.
+    /// Counts a waiter, and gives it its number: a new one, or the one that its transaction had. `of_key` others wait for
+    /// the same key.
+    pub(crate) fn admit(&self, waiter: &Waiter, of_key: usize) -> Result<(), AcquireError> {
+        let full = |limit| Err(AcquireError::QueueFull { limit });
+        if of_key >= self.max_per_key {
+            return full(self.max_per_key);
+        }
+        let room = |waiting| (waiting < self.max).then_some(waiting + 1);
+        let counted = self
+            .waiting
+            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, room);
+        if counted.is_err() {
+            return full(self.max);
+        }
+        let place = waiter.request.work.as_ref().and_then(|work| work.place);
+        let number = place.unwrap_or_else(|| self.take_number());
+        waiter.number.store(number, Ordering::Relaxed);
+        Ok(())
+    }
+
+    /// Takes a waiter off the count.
+    pub(crate) fn uncount(&self) {
+        self.waiting.fetch_sub(1, Ordering::Relaxed);
+    }
+
+    /// Adds a waiter, unless there are too many.
     pub(crate) fn push(
         &self,
         stripe: &mut Stripe,
         waiter: &Arc<Waiter>,
     ) -> Result<(), AcquireError> {
-        let key = waiter.key();
-        let waiting = stripe.get(key).map_or(0, |queue| queue.waiters.len());
-        self.count(waiting)?;
-        let number = self.take_number();
-        waiter.number.store(number, Ordering::Relaxed);
+        let (key, request) = (waiter.key(), &waiter.request);
+        self.admit(waiter, stripe.get(key).map_or(0, |it| it.waiters.len()))?;
         let queue = stripe.get_or_insert(key);
-        if waiter.request.reentrant {
-            queue.reentrant.insert((waiter.request.plain.owner, number));
+        if request.reentrant {
+            let entry = (request.plain.owner, waiter.number());
+            queue.reentrant.insert(entry);
         }
-        queue.waiters.push(number, Arc::clone(waiter));
+        let class = Class::new(None, request.mode);
+        queue.waiters.insert(class, Arc::clone(waiter));
         Ok(())
     }
 
@@ -379,43 +477,27 @@ impl Queues {
         queue: &mut KeyQueue,
         waiter: &Arc<Waiter>,
     ) -> Result<(), AcquireError> {
-        self.count(queue.waiters.len())?;
-        waiter.number.store(self.take_number(), Ordering::Relaxed);
-        queue.upgraders.push(Arc::clone(waiter));
+        self.admit(waiter, queue.waiters.len())?;
+        let held = queue.upgraded_by(&waiter.request).map(|it| it.mode);
+        let class = Class::new(held, waiter.request.mode);
+        queue.upgraders.insert(class, Arc::clone(waiter));
         Ok(())
-    }
-
-    /// Counts one more waiter, for a key that has `of_key` of them.
-    fn count(&self, of_key: usize) -> Result<(), AcquireError> {
-        let full = |limit| Err(AcquireError::QueueFull { limit });
-        if of_key >= self.max_per_key {
-            return full(self.max_per_key);
-        }
-        let room = |waiting| (waiting < self.max).then_some(waiting + 1);
-        let counted = self
-            .waiting
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, room);
-        counted.map(drop).or_else(|_| full(self.max))
     }
 
     /// Takes a waiter out, wherever it stands. False if it was not there.
     pub(crate) fn remove(&self, queue: &mut KeyQueue, waiter: &Arc<Waiter>) -> bool {
-        let same = |other: &Arc<Waiter>| Arc::ptr_eq(other, waiter);
-        let number = waiter.number.load(Ordering::Relaxed);
-        let found = if let Some(at) = queue.upgraders.iter().position(same) {
-            queue.upgraders.remove(at);
-            true
-        } else if queue.waiters.get(number).is_some_and(same) {
-            if waiter.request.reentrant {
-                let entry = (waiter.request.plain.owner, number);
+        let request = &waiter.request;
+        let line = match request.upgrade {
+            Some(_) => &mut queue.upgraders,
+            None => &mut queue.waiters,
+        };
+        let found = line.remove(waiter);
+        if found {
+            if request.reentrant {
+                let entry = (request.plain.owner, waiter.number());
                 queue.reentrant.remove(&entry);
             }
-            queue.waiters.remove(number)
-        } else {
-            false
-        };
-        if found {
-            self.waiting.fetch_sub(1, Ordering::Relaxed);
+            self.uncount();
         }
         found
     }

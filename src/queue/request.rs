@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::queue::SessionCore;
+use crate::queue::{Rank, SessionCore, TransactionCore, Work};
 use crate::sync::Arc;
 use crate::table::{BY_TOKEN, Handle, has_room_for};
 use crate::types::{Key, Mode};
@@ -47,8 +47,8 @@ pub(crate) enum WaitPolicy {
     /// The same, also while another manager has the authority. For an acquisition that is a candidate in an
     /// election.
     Always,
-    /// For the authority, as `ForAll`, but not for a place. For an acquisition of several keys that are held
-    /// together: the leases that have the places may wait for one of its keys.
+    /// For the authority, as `ForAll`, but not for a place. For a caller that needs several keys together,
+    /// and has some already: the leases that have the places may be its own, or wait for one of its keys.
     ForNoPlace,
     /// For nothing else: the acquisition fails at once.
     ForKey,
@@ -78,15 +78,6 @@ pub(crate) struct Request {
     pub(crate) work: Option<Work>,
 }
 
-/// What deadlock detection has to know of a transaction.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Work {
-    /// When it has begun, among the numbers of the waiters.
-    pub(crate) begun: u64,
-    /// The number of its locks.
-    pub(crate) locks: usize,
-}
-
 impl Request {
     pub(crate) fn plain(plain: PlainRequest) -> Self {
         Self {
@@ -110,6 +101,19 @@ impl Request {
             mode,
             ..Self::plain(plain)
         }
+    }
+
+    /// The shared part of the transaction that asks, if it has one.
+    pub(crate) fn core(&self) -> Option<&Arc<TransactionCore>> {
+        self.work.as_ref()?.core.as_ref()
+    }
+
+    pub(crate) fn rank(&self) -> Option<Rank> {
+        Some((self.work.as_ref()?.age.given?, self.plain.owner))
+    }
+
+    pub(crate) fn is_in_space(&self) -> bool {
+        self.work.as_ref().is_some_and(|work| work.is_in_space)
     }
 
     /// Whether the table can hold such a lease. All others are held by the key's queue.

@@ -4,7 +4,7 @@ use std::task::{Context, Poll, Waker};
 
 use crate::error::AcquireError;
 use crate::queue::{Acquired, Request};
-use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
+use crate::sync::{Arc, AtomicU64, Mutex, Ordering, wake};
 use crate::types::Key;
 
 /// The answer to a waiting acquisition.
@@ -106,12 +106,35 @@ impl Waiter {
         }
     }
 
+    /// Takes the answer if it is an error.
+    pub(crate) fn take_error(&self) -> Option<AcquireError> {
+        let mut answer = self.answer.lock();
+        let Answer::Given(Err(error)) = &*answer else {
+            return None;
+        };
+        let error = error.clone();
+        *answer = Answer::Taken;
+        Some(error)
+    }
+
     /// Sets the answer. The caller wakes the returned waker, when it holds no lock.
     pub(crate) fn answer(&self, result: Result<Acquired, AcquireError>) -> Option<Waker> {
         let before = std::mem::replace(&mut *self.answer.lock(), Answer::Given(result));
         match before {
             Answer::Waiting(waker) => waker,
             Answer::Given(_) | Answer::Taken => None,
+        }
+    }
+}
+
+/// A search for a cycle may have the last reference to a waiter. Its waker is the user's code, which the search has
+/// postponed.
+impl Drop for Waiter {
+    fn drop(&mut self) {
+        if let Answer::Waiting(waker) = self.answer.get_mut()
+            && let Some(waker) = waker.take()
+        {
+            wake::drop_unless_postponed(waker);
         }
     }
 }

@@ -68,6 +68,12 @@ impl Drop for Postponed {
     }
 }
 
+/// Drops a waker now, or when the delay is over.
+pub(crate) fn drop_unless_postponed(waker: Waker) {
+    let keep = |later: &mut Later, waker| later.others.push(Box::new(move || drop(waker)));
+    drop(unless_postponed(waker, keep));
+}
+
 /// Whether this thread has postponed any code.
 pub(crate) fn has_postponed() -> bool {
     let any = POSTPONED.try_with(|postponed| {

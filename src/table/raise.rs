@@ -8,7 +8,7 @@
 
 use super::layout::Layout;
 use super::local::Local;
-use super::{BucketWord, MAX_TOKEN, Table};
+use super::{Ask, BucketWord, MAX_TOKEN, Refused, Table};
 
 /// Why a counter was not raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,6 +20,24 @@ pub(crate) enum Unraised {
 }
 
 impl<L: Layout> Table<L> {
+    /// Raises the counter of the key's bucket by one, and returns it: for a lock that has no cell.
+    pub(crate) fn next_counter(&self, local: &mut Local, ask: &Ask) -> Result<u64, Refused> {
+        loop {
+            let word = local.array.bucket(ask.hash).load::<L>();
+            if !word.is_normal() {
+                self.help_bucket(local, ask.hash);
+                continue;
+            }
+            // Publishes the counter, and decides against a grant as the CAS in `raise` does.
+            if let Some(version) = self.version_with_token(local, word, ask)?
+                && (local.array.bucket(ask.hash))
+                    .change(word, BucketWord::<L>::new(version, word.head()))
+            {
+                return Ok(local.array.base + version);
+            }
+        }
+    }
+
     /// Makes `to` the last token of the key's bucket, unless that is higher already. It may be higher by `most`.
     pub(crate) fn raise(
         &self,

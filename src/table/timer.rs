@@ -1,6 +1,6 @@
-//! Timers: cells in no bucket, by which the wheel tells a queue or a session that its time has come.
+//! Timers: cells in no bucket, by which the wheel tells a queue, a session, a transaction or a space that its time has come.
 //!
-//! A timer belongs to a queue or a session. The lock of its owner is held while it is set. When it is set to
+//! The lock of a timer's owner is held while it is set. When it is set to
 //! another deadline, it is registered like a lease that was renewed: the caller stores the state, then loads
 //! the wheel's word, and the wheel does the opposite (see `Cell::wheel_word`). A resize does not move timers.
 
@@ -18,11 +18,17 @@ pub(crate) enum Due {
     KeyQueue { key: Key, hash: u64 },
     /// The session of that number.
     Session(u64),
+    /// The transaction of that owner with that id.
+    Transaction { owner: u64, id: u64 },
+    /// The space of that number.
+    Space(u64),
 }
 
 /// The kind of a timer's owner, in the cell's word for the owner.
 const OF_QUEUE: u64 = 0;
 const OF_SESSION: u64 = 1;
+const OF_TRANSACTION: u64 = 2;
+const OF_SPACE: u64 = 3;
 
 impl<L: Layout> Table<L> {
     /// A new timer, and the wheel's word of it; `None` if there is no cell.
@@ -31,6 +37,11 @@ impl<L: Layout> Table<L> {
         let (key, kind) = match due {
             Due::KeyQueue { key, .. } => (key, OF_QUEUE),
             Due::Session(id) => (Key::from_raw(u128::from(id)), OF_SESSION),
+            Due::Transaction { owner, id } => {
+                let both = u128::from(owner) << 64 | u128::from(id);
+                (Key::from_raw(both), OF_TRANSACTION)
+            }
+            Due::Space(number) => (Key::from_raw(u128::from(number)), OF_SPACE),
         };
         let cell = self.cell(at);
         cell.prepare_timer::<L>(key, kind, deadline);
@@ -73,7 +84,12 @@ impl<L: Layout> Table<L> {
                     key,
                     hash: self.hash(key),
                 },
-                _ => Due::Session(key.as_raw() as u64),
+                OF_SESSION => Due::Session(key.as_raw() as u64),
+                OF_TRANSACTION => Due::Transaction {
+                    owner: (key.as_raw() >> 64) as u64,
+                    id: key.as_raw() as u64,
+                },
+                _ => Due::Space(key.as_raw() as u64),
             };
             local.add_due(due);
             return Some(Look::Nothing);

@@ -1,5 +1,6 @@
 //! The values that every layer speaks of.
 
+mod interval;
 mod key;
 mod loss;
 mod mode;
@@ -8,6 +9,7 @@ mod timestamp;
 mod token;
 mod victim;
 
+pub(crate) use self::interval::{Interval, Point};
 pub(crate) use self::key::{BucketHasher, MAX_SLOTS};
 pub use self::key::{HashSeed, Key, ToKey};
 pub use self::loss::Loss;
@@ -16,4 +18,4 @@ pub(crate) use self::mode::{KINDS, MAX_PERMITS, ModeBits, are_compatible};
 pub use self::owner::OwnerId;
 pub use self::timestamp::Timestamp;
 pub use self::token::{FencingToken, TokenError};
-pub use self::victim::Victim;
+pub use self::victim::{Prevention, Victim};

@@ -215,8 +215,9 @@ fn a_range_sees_what_has_passed_it() {
     assert!(locks.is_empty());
 }
 
+/// I7: the upgrade has arrived first.
 #[test]
-fn a_position_that_is_given_up_is_as_it_was() {
+fn an_upgrade_keeps_out_later_ranges_until_it_is_given_up() {
     let (locks, _) = manual();
     let space = locks.space("rows");
     let [mut reader, mut sharer, mut other] = [1, 2, 3].map(|owner| locks.transaction(owner, TTL));
@@ -225,12 +226,11 @@ fn a_position_that_is_given_up_is_as_it_was() {
     }
     let mut upgrade = sharer.lock_at(&space, 5, Mode::Exclusive);
     assert_eq!(poll(&mut upgrade), Poll::Pending);
-    reader
-        .try_lock_range(&space, 0..10, Mode::Shared)
-        .expect("shared");
-    // The lock gets its stronger mode at this moment, without a look at the ranges.
-    drop(other);
+    let mut scan = reader.lock_range(&space, 0..10, Mode::Shared);
+    assert_eq!(poll(&mut scan), Poll::Pending);
     drop(upgrade);
+    assert_eq!(poll(&mut scan), Poll::Ready(true));
+    drop((scan, other));
     assert!(sharer.try_lock_at(&space, 5, Mode::Exclusive).is_err());
     assert_eq!(reader.commit(), Ok(()));
     assert_eq!(sharer.commit(), Ok(()));
@@ -302,7 +302,7 @@ fn a_space_has_one_manager_and_no_permits() {
 }
 
 #[test]
-fn a_range_that_waits_for_too_long_has_lapsed() {
+fn a_range_that_waits_for_longer_than_its_ttl_keeps_its_place() {
     let (locks, clock) = manual();
     let space = locks.space("rows");
     let mut writer = locks.transaction(1, TTL);
@@ -314,11 +314,10 @@ fn a_range_that_waits_for_too_long_has_lapsed() {
     let mut waits = reader.lock_range(&space, 0..10, Mode::Shared);
     assert_eq!(poll(&mut waits), Poll::Pending);
     clock.advance(Duration::from_millis(11));
-    late.try_lock_at(&space, 6, Mode::Exclusive)
-        .expect("the range is over");
+    assert!(late.try_lock_at(&space, 6, Mode::Exclusive).is_err());
     assert_eq!(late.commit(), Ok(()));
     assert_eq!(writer.commit(), Ok(()));
-    assert_eq!(poll(&mut waits), Poll::Ready(false));
+    assert_eq!(poll(&mut waits), Poll::Ready(true));
 }
 
 #[test]

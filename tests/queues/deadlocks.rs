@@ -356,7 +356,7 @@ fn is_deadlock<T>(answer: Option<Result<T, AcquireError>>) -> bool {
 #[test]
 fn a_cycle_that_a_transfer_or_a_replacement_closes_is_found() {
     for replaces in [false, true] {
-        let (manager, _) = manual();
+        let manager = detecting(8);
         let token = manager.try_acquire("b", 3, ms(100)).expect("free").detach();
         let [mut one, mut two] = [1, 2].map(|owner| manager.transaction(owner, ms(100)));
         one.try_lock("a", Mode::Exclusive).expect("free");

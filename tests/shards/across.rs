@@ -200,14 +200,3 @@ fn an_unfinished_acquire_all_exports_nothing_and_fails() {
         Some(Err(AcquireError::NotServed { .. }))
     ));
 }
-
-#[test]
-fn a_node_has_no_spaces() {
-    let node = node(Routing::Hashed { slots: 1 }, &ManualClock::new());
-    node.open(0, 1).unwrap();
-    let (space, mut transaction) = (node.space("rows"), node.transaction(1, TTL));
-    let locked = transaction
-        .try_lock_range(&space, 1..5, Mode::Shared)
-        .map(drop);
-    assert_eq!(locked, Err(AcquireError::NotInSpace));
-}

@@ -172,7 +172,7 @@ fn every_flipped_bit_and_every_cut_is_refused() {
         let error = Export::from_bytes(&damaged).unwrap_err();
         match at {
             0..8 => assert_eq!(error, ShardError::NotAnExport),
-            8..12 => assert!(matches!(error, ShardError::Format { known: 1, .. })),
+            8..12 => assert!(matches!(error, ShardError::Format { known: 2, .. })),
             _ => assert_eq!(error, ShardError::Damaged),
         }
         assert!(Export::from_bytes(&bytes[..at]).is_err());

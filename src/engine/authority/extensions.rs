@@ -140,6 +140,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
         for session in self.engine.sessions.all() {
             self.renew_session(&session, 0);
         }
+        self.engine.spaces().extend_all();
         for shard in &self.engine.authority.extensions.0 {
             // A copy, because a renewal may run the user's code (I10).
             let leases: Vec<_> = shard.lock().keys().copied().collect();

@@ -226,6 +226,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         let _postponed = postpone();
         let unserved = guard(is_back, |it| it.store(true, Ordering::Release));
         self.engine.queues().serve_for_keeper();
+        self.engine.spaces().serve_for_keeper();
         ScopeGuard::into_inner(unserved);
     }
 
@@ -238,7 +239,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         // The counts may lag: a grant is counted after it is published. So if they say that there is no lease,
         // each place is checked. The table is shut, so no lease appears there, and an operation on a queue
         // holds the queue's lock.
-        self.engine.threads.totals().leases <= 0 && checkpoint::save(self.engine).leases.is_empty()
+        self.engine.threads.totals().leases <= 0 && checkpoint::save(self.engine).len() == 0
     }
 
     /// The state of the reservation, for the user.

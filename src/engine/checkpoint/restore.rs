@@ -63,6 +63,9 @@ fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<()
     };
     for leases in content.by_key() {
         let key = leases[0].key;
+        if !restorer.is_import {
+            restorer.engine.spaces().note_stray(key);
+        }
         match (leases, kept_free(key)) {
             (leases, None) if Saved::fit_table(leases) => {
                 for lease in leases {
@@ -77,6 +80,14 @@ fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<()
         if held(key).is_err() {
             restorer.restore_queue(key, &[], Some(remaining))?;
         }
+    }
+    for range in &content.ranges {
+        let deadline = restorer.resumed(range.key, range.remaining)?;
+        // As for a key, only an import has the time that a term has cut off made up for.
+        restorer
+            .engine
+            .spaces()
+            .restore(range, deadline, restorer.is_import);
     }
     Ok(())
 }

@@ -6,7 +6,7 @@
 //! above the tokens of all leases that were seen. The remaining time of each lease counts from the reading of
 //! the clock at the start, before which none of them was over.
 
-use crate::checkpoint::{Content, Kept, Renewal, Saved, Terms};
+use crate::checkpoint::{Content, Kept, Renewal, Saved, SavedRange, Terms};
 use crate::clock::limits::LONGEST_TTL;
 use crate::engine::Engine;
 use crate::engine::observe::Surveyed;
@@ -20,6 +20,7 @@ use crate::types::Key;
 pub(crate) fn save<L: Layout>(engine: &Engine<L>) -> Content {
     let mut saver = Saver::new(engine, false);
     engine.survey().all(|part, seen| saver.add(&part, seen));
+    saver.ranges = engine.spaces().save(saver.now);
     let newest = engine.shards().highest_token();
     Content {
         seed: engine.seed,
@@ -33,11 +34,13 @@ pub(crate) fn save<L: Layout>(engine: &Engine<L>) -> Content {
 /// Collects the content of a checkpoint, or of an export.
 pub(in crate::engine) struct Saver<'e, L: Layout> {
     engine: &'e Engine<L>,
-    now: u64,
+    pub(in crate::engine) now: u64,
     /// The holders are still there after a move. So what the manager would renew or extend for them is saved too.
     is_export: bool,
     leases: Vec<Saved>,
     kept: Vec<Kept>,
+    /// Sorted.
+    pub(in crate::engine) ranges: Vec<SavedRange>,
     /// The keys and tokens of the leases that were transferred. Only an export has them.
     pub(in crate::engine) transferred: Vec<(Key, u64)>,
 }
@@ -50,6 +53,7 @@ impl<'e, L: Layout> Saver<'e, L> {
             is_export,
             leases: vec![],
             kept: vec![],
+            ranges: vec![],
             transferred: vec![],
         }
     }
@@ -148,7 +152,7 @@ impl<'e, L: Layout> Saver<'e, L> {
         // A stable sort, which keeps the entries of a lease in their order.
         self.leases.sort_by_key(Saved::place);
         self.kept.sort_unstable_by_key(|kept| kept.key);
-        Content::of_leases(self.leases, self.kept)
+        Content::of_leases(self.leases, self.kept, self.ranges)
     }
 }
 

@@ -67,9 +67,9 @@ pub(crate) struct Intervention<'e> {
     watches: Vec<Arc<WatchedKeys>>,
 }
 
-/// Counts the interventions in some keys of one owner, until it is dropped.
-pub(crate) struct KeyWatch<'e> {
-    all: &'e Interventions,
+/// Counts the interventions in some keys of one owner, until [`Interventions::unwatch`].
+#[derive(Debug)]
+pub(crate) struct KeyWatch {
     owner: u64,
     watched: Arc<WatchedKeys>,
     /// The number of the transaction's first locks that it covers.
@@ -112,7 +112,7 @@ impl Interventions {
         })
     }
 
-    pub(crate) fn watch(&self, owner: u64) -> KeyWatch<'_> {
+    pub(crate) fn watch(&self, owner: u64) -> KeyWatch {
         let watched = Arc::new(WatchedKeys::default());
         self.watches
             .lock()
@@ -121,36 +121,32 @@ impl Interventions {
             .push(Arc::clone(&watched));
         self.slot(owner).watches.fetch_add(1, Ordering::SeqCst);
         KeyWatch {
-            all: self,
             owner,
             watched,
             covered: 0,
             validated: 0,
         }
     }
+
+    pub(crate) fn unwatch(&self, watch: &KeyWatch) {
+        self.slot(watch.owner)
+            .watches
+            .fetch_sub(1, Ordering::SeqCst);
+        let mut watches = self.watches.lock();
+        match watches.get_mut(&watch.owner) {
+            Some(own) if own.len() > 1 => own.retain(|it| !Arc::ptr_eq(it, &watch.watched)),
+            _ => _ = watches.remove(&watch.owner),
+        }
+    }
 }
 
-impl KeyWatch<'_> {
+impl KeyWatch {
     pub(crate) fn add(&self, keys: impl Iterator<Item = Key>) {
         self.watched.keys.lock().extend(keys);
     }
 
     pub(crate) fn counter(&self) -> &InterventionCounter {
         &self.watched.counter
-    }
-}
-
-impl Drop for KeyWatch<'_> {
-    fn drop(&mut self) {
-        self.all
-            .slot(self.owner)
-            .watches
-            .fetch_sub(1, Ordering::SeqCst);
-        let mut watches = self.all.watches.lock();
-        match watches.get_mut(&self.owner) {
-            Some(own) if own.len() > 1 => own.retain(|it| !Arc::ptr_eq(it, &self.watched)),
-            _ => _ = watches.remove(&self.owner),
-        }
     }
 }
 

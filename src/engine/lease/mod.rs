@@ -9,7 +9,7 @@ mod interventions;
 mod seen;
 
 pub(crate) use self::change::Unraised;
-pub(crate) use self::interventions::{InterventionCounter, Interventions, KeyWatch};
+pub(crate) use self::interventions::{Interventions, KeyWatch};
 pub(crate) use self::seen::Seen;
 pub(super) use self::seen::all_in_table;
 use super::thread_state::{self, ThreadState};

@@ -32,6 +32,19 @@ impl Change {
         }
     }
 
+    /// Of a lock in a space, which was `granted` at that time.
+    pub(in crate::engine) fn of_range(
+        kind: EventKind,
+        contents: Contents,
+        granted: Option<u64>,
+    ) -> Self {
+        Self {
+            granted,
+            plain: false,
+            ..Self::of_plain(kind, contents)
+        }
+    }
+
     pub(in crate::engine) fn of_plain(kind: EventKind, contents: Contents) -> Self {
         Self {
             kind,

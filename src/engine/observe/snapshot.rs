@@ -30,6 +30,7 @@ impl<L: Layout> Survey<'_, L> {
                 }
             }
         });
+        self.engine.spaces().snapshot(&mut keys);
         let mut keys: Vec<KeySnapshot> = keys.into_values().collect();
         keys.retain(|key| !key.is_empty());
         for key in &mut keys {
@@ -62,6 +63,7 @@ impl<L: Layout> Survey<'_, L> {
         KeySnapshot {
             key,
             name: self.engine.observers.name_of(key),
+            range: None,
             holders: holders.collect(),
             waiters: waiters.collect(),
             delayed: kept.map(|until| self.engine.time.until(until, now)),
@@ -82,6 +84,7 @@ impl<L: Layout> Survey<'_, L> {
         KeySnapshot {
             key,
             name: self.engine.observers.name_of(key),
+            range: None,
             holders: vec![HolderSnapshot {
                 owner: OwnerId(owner),
                 token: FencingToken::granted(token),

@@ -207,16 +207,15 @@ impl<L: Layout> LockedQueue<'_, L> {
         let (time, queue) = (&self.engine.time, &*self.queue);
         let (mut found, _) = self.engine.table.all_live(self.thread, self.key, self.hash);
         found.retain(|it| it.contents.token != but);
-        let rival = |spared: &dyn Fn(Mode) -> bool| {
-            let spares = |it: &Holder| it.token == but || spared(it.mode);
-            let queued = queue.holders.last_but(spares).map(Rival::Queued);
+        let rival = |kinds: u64| {
+            let queued = queue.holders.last_of(kinds, but).map(Rival::Queued);
             let others = found.iter().map(|it| &it.contents);
             let others = others
-                .filter(|it| !spared(it.mode.get()))
+                .filter(|it| kinds >> it.mode.kind() & 1 == 1)
                 .map(Rival::InTable);
             others.chain(queued).max_by_key(Rival::rank)
         };
-        let excludes = rival(&|held| mode.is_compatible(held));
+        let excludes = rival(mode.excluded_kinds());
         let rival = match (excludes, mode) {
             (None, Mode::Permit { of }) => {
                 let out = queue.holders.len() + found.len();
@@ -227,7 +226,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 all.sort_by_key(Rival::rank);
                 all.into_iter().nth(too_many)
             }
-            (None, _) => rival(&|_| false),
+            (None, _) => rival(u64::MAX),
             (excludes, _) => excludes,
         }?;
         Some(match rival {

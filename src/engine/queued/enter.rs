@@ -78,7 +78,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             entered => entered,
         };
         match entered {
-            Ok(Entered::Waiting(waiter)) => self.stay_unless_deadlocked(waiter),
+            Ok(Entered::Waiting(waiter)) => self.engine.waits().begin(waiter),
             entered => entered,
         }
     }
@@ -107,7 +107,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             }
             locked.join(request, now, false).transpose()
         })?;
-        Some(joined.and_then(|waiter| self.stay_unless_deadlocked(waiter)))
+        Some(joined.and_then(|waiter| self.engine.waits().begin(waiter)))
     }
 }
 
@@ -291,7 +291,9 @@ impl<L: Layout> LockedKey<'_, L> {
             let now = queued.refresh_now();
             queued.admit_reentrants(request.plain.owner, now);
         }
-        if wants || marked == Marked::Ended {
+        // With its old place, the waiter may be the first, and free to go on.
+        let is_back = request.work.as_ref().is_some_and(|it| it.place.is_some());
+        if wants || is_back || marked == Marked::Ended {
             self.serve();
         }
         Ok(Some(waiter))

@@ -112,7 +112,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 self.refuse_waiters(refusal, now);
                 return None;
             }
-            if !self.queue.upgraders.is_empty() {
+            if self.queue.has_upgraders() {
                 let (waiter, answer) = match self.serve_upgraders(now) {
                     Served::Answered(waiter, answer) => (waiter, answer),
                     Served::Wants(want) => return Some(want),

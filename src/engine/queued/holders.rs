@@ -120,6 +120,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         let Some(holder) = self.queue.holders.remove(token) else {
             return;
         };
+        self.queue.note_end(holder.token);
         let (engine, key, thread) = (self.engine, self.key, &mut *self.thread);
         thread.counters.add_end();
         engine.table.uncount(|| key);

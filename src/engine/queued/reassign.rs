@@ -50,7 +50,7 @@ impl<L: Layout> QueueHandler<'_, L> {
                 Ok(())
             })
         })?;
-        self.break_cycles_of(owner);
+        self.engine.waits().break_cycles_of(owner);
         Ok(())
     }
 
@@ -96,7 +96,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             }
             Ok::<_, AcquireError>(acquired)
         })?;
-        self.break_cycles_of(plain.owner);
+        self.engine.waits().break_cycles_of(plain.owner);
         Ok(acquired)
     }
 

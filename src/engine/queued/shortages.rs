@@ -94,7 +94,7 @@ impl<L: Layout> QueueHandler<'_, L> {
                 for (&key, queue) in &stripe.queues {
                     if queue.wants.is_some_and(Shortage::is_for_keeper) {
                         // Upgrades come first.
-                        let head = queue.head().filter(|_| queue.upgraders.is_empty());
+                        let head = queue.head().filter(|_| !queue.has_upgraders());
                         turns.push((head.map_or(0, |head| head.number()), key));
                     }
                 }

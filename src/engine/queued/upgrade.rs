@@ -70,11 +70,9 @@ impl<L: Layout> QueueHandler<'_, L> {
         let (key, hash) = (plain.key, engine.table.hash(plain.key));
         let mut request = request.clone();
         match self.with_key(key, hash, |locked| locked.enter_upgrade(&mut request))? {
-            Entered::Waiting(waiter) => Ok(self.stay_unless_deadlocked(waiter)?),
+            Entered::Waiting(waiter) => Ok(self.engine.waits().begin(waiter)?),
             granted @ Entered::Granted(_) => {
-                if engine.detector.is_on() {
-                    self.break_cycles_of(request.plain.owner);
-                }
+                engine.waits().break_cycles_of(request.plain.owner);
                 Ok(granted)
             }
         }
@@ -267,7 +265,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Answers the first of the waiting upgrades that can be answered now.
     pub(super) fn serve_upgraders(&mut self, now: u64) -> Served {
-        for waiter in self.queue.upgraders.clone() {
+        for waiter in self.queue.upgraders_to_try() {
             let Some(answer) = self.try_upgrade(&waiter.request, now) else {
                 continue;
             };

@@ -1,83 +1,153 @@
-//! The queues' side of deadlock detection (`engine/deadlock`): they tell the detector which owners a waiter waits for,
-//! and take the victim of a cycle out.
+//! What deadlock detection asks of the queues of keys (`engine/deadlock`).
 
-use super::{Entered, LockedQueue, QueueHandler};
+use std::ops::Bound;
+
+use super::{LockedQueue, QueueHandler};
 use crate::engine::Seen;
-use crate::engine::grant::Denied;
+use crate::engine::deadlock::{Ask, Blocker};
 use crate::engine::observe::metrics;
 use crate::error::{AcquireError, Cycle};
-use crate::queue::{PlainRequest, Waiter};
-use crate::sync::{Arc, wake};
-use crate::table::Layout;
-use crate::types::{Mode, OwnerId};
+use crate::queue::{KeyQueue, PlainRequest, Rank, Request, Waiter};
+use crate::sync::Arc;
+use crate::table::{Contents, Layout};
+use crate::types::{Key, Mode, OwnerId, Prevention};
+
+type Ranks = (Bound<Rank>, Bound<Rank>);
+
+/// The ranks that a transaction of that rank may not wait for, and how many of these have to be known: one is enough to
+/// fail it.
+fn forbidden_for(rule: Prevention, rank: Rank) -> (Ranks, usize) {
+    match rule {
+        Prevention::WaitDie => ((Bound::Unbounded, Bound::Excluded(rank)), 1),
+        Prevention::WoundWait => ((Bound::Excluded(rank), Bound::Unbounded), usize::MAX),
+    }
+}
+
+/// The same for the ranks that may not wait for it.
+fn forbidden_behind(rule: Prevention, rank: Rank) -> (Ranks, usize) {
+    match rule {
+        Prevention::WaitDie => forbidden_for(Prevention::WoundWait, rank),
+        Prevention::WoundWait => forbidden_for(Prevention::WaitDie, rank),
+    }
+}
+
+/// Whether the first waiter is served before the second.
+fn is_ahead(one: &Waiter, other: &Waiter) -> bool {
+    let is_earlier = one.request.upgrade.is_some() || one.number() < other.number();
+    is_earlier && other.request.upgrade.is_none()
+}
 
 impl<L: Layout> QueueHandler<'_, L> {
-    /// Takes a waiter out of its queue again if it would wait for ever.
-    pub(super) fn stay_unless_deadlocked(self, waiter: Arc<Waiter>) -> Result<Entered, Denied> {
-        let Some(cycle) = self.fail_other_victims(&waiter).map(Box::new) else {
-            return Ok(Entered::Waiting(waiter));
-        };
-        self.leave_queue(&waiter, None);
-        match waiter.take() {
-            // The holder has given way meanwhile.
-            Some(Ok(acquired)) => Ok(Entered::Granted(acquired)),
-            Some(Err(error)) => Err(Denied::Other(error)),
-            None => {
-                self.report(&cycle);
-                Err(Denied::Other(AcquireError::Deadlock { cycle }))
-            }
-        }
-    }
-
-    /// Breaks the cycles through an owner that has got a lease ahead of the key's waiters.
-    pub(super) fn break_cycles_of(self, owner: u64) {
-        if self.waiting() == 0 {
-            return;
-        }
-        let waiters = self.engine.detector.waiters_of(owner);
-        for waiter in &waiters {
-            if let Some(cycle) = self.fail_other_victims(waiter) {
-                self.fail_victim(waiter, &cycle);
-            }
-        }
-        wake::discard(waiters);
-    }
-
-    /// Breaks the cycles through a waiter, until there is none or the waiter is the victim. Returns that cycle.
-    fn fail_other_victims(self, waiter: &Arc<Waiter>) -> Option<Cycle> {
-        loop {
-            let deadlock = self.engine.detector.find(waiter, |it| self.blockers(it))?;
-            let Some(victim) = deadlock.other_victim() else {
-                return Some(deadlock.cycle());
-            };
-            self.fail_victim(victim, &deadlock.cycle());
-        }
-    }
-
-    /// Answers a waiter with `Deadlock`, unless it has left its queue meanwhile.
-    fn fail_victim(self, victim: &Arc<Waiter>, cycle: &Cycle) {
-        let error = AcquireError::Deadlock {
-            cycle: Box::new(cycle.clone()),
-        };
-        if self.leave_queue(victim, Some(error)) {
-            self.report(cycle);
-        }
-    }
-
-    fn report(self, cycle: &Cycle) {
-        self.engine.detector.keep(cycle);
-        metrics::tell(vec![self.engine.metrics.deadlock(cycle)]);
-    }
-
-    /// The owners that a waiter waits for. `None` if it has left its queue, because it was granted the key or
-    /// has given up.
-    pub(in crate::engine) fn blockers(self, waiter: &Arc<Waiter>) -> Option<Vec<u64>> {
-        if matches!(waiter.request.mode, Mode::Permit { .. }) {
-            return None;
-        }
-        self.with_key(waiter.key(), waiter.hash, |locked| {
-            locked.queue()?.blockers(waiter)
+    /// Runs `f` on the key's queue, if it has one. The caller has postponed wakers.
+    fn with_queue<R>(
+        self,
+        key: Key,
+        f: impl FnOnce(&mut LockedQueue<'_, L>) -> Option<R>,
+    ) -> Option<R> {
+        self.with_key(key, self.engine.table.hash(key), |locked| {
+            f(&mut locked.queue()?)
         })
+    }
+
+    /// The same for a caller that needs nothing of the table.
+    fn read_queue<R>(self, key: Key, read: impl FnOnce(&KeyQueue) -> R) -> Option<R> {
+        let mut stripe = self.engine.queues.0.lock(self.engine.table.hash(key));
+        stripe.get(key).map(|queue| read(queue))
+    }
+
+    /// What the waiter waits for, but not many more than `most`. `None` if it has left its queue.
+    pub(in crate::engine) fn blockers(
+        self,
+        waiter: &Arc<Waiter>,
+        what: Ask,
+        most: usize,
+    ) -> Option<Vec<Blocker>> {
+        self.with_queue(waiter.key(), |queued| queued.blockers(waiter, what, most))
+    }
+
+    /// Whether the key has another waiter than this one.
+    pub(in crate::engine) fn is_awaited(self, key: Key, own: &Arc<Waiter>) -> bool {
+        let has_other = |queue: &KeyQueue| queue.waiters().any(|it| !Arc::ptr_eq(it, own));
+        self.read_queue(key, has_other) == Some(true)
+    }
+
+    /// The waiters behind this one that the rule forbids to wait for it.
+    pub(in crate::engine) fn behind(
+        self,
+        waiter: &Waiter,
+        rule: Prevention,
+        rank: Rank,
+    ) -> Vec<Arc<Waiter>> {
+        let (ranks, most) = forbidden_behind(rule, rank);
+        let behind = self.read_queue(waiter.key(), |queue| {
+            let behind = queue.ranked(ranks).filter(|it| is_ahead(waiter, it));
+            behind.take(most).cloned().collect()
+        });
+        behind.unwrap_or_default()
+    }
+
+    /// The same for the waiters that a lease excludes.
+    pub(in crate::engine) fn kept_out_by(
+        self,
+        (key, token): (Key, u64),
+        rule: Prevention,
+        rank: Rank,
+    ) -> Vec<Arc<Waiter>> {
+        let (ranks, most) = forbidden_behind(rule, rank);
+        let kept_out = self.with_queue(key, |queued| {
+            queued.queue.ranked(ranks).next()?;
+            let in_table = queued.in_table().into_iter().find(|it| it.token == token);
+            let in_queue = queued.queue.holders.get(token).map(|it| it.mode);
+            let kind = in_queue.or(in_table.map(|it| it.mode.get()))?.kind();
+            let excludes =
+                |it: &&Arc<Waiter>| queued.excluded_by(&it.request, true).0 >> kind & 1 == 1;
+            Some(
+                queued
+                    .queue
+                    .ranked(ranks)
+                    .filter(excludes)
+                    .take(most)
+                    .cloned()
+                    .collect(),
+            )
+        });
+        kept_out.unwrap_or_default()
+    }
+
+    /// The key's waiter with that number.
+    pub(in crate::engine) fn waiter(self, key: Key, number: u64) -> Option<Arc<Waiter>> {
+        self.read_queue(key, |queue| queue.waiter(number).cloned())?
+    }
+
+    pub(in crate::engine) fn all_waiters(self, all: &mut Vec<Arc<Waiter>>) {
+        for stripe in self.engine.queues.0.stripes() {
+            all.extend(
+                stripe
+                    .lock()
+                    .queues
+                    .values()
+                    .flat_map(|it| it.waiters())
+                    .cloned(),
+            );
+        }
+    }
+
+    /// Counts a waiter of a space, and gives it its number. So many `others` wait for the same.
+    pub(in crate::engine) fn count_waiter(
+        self,
+        waiter: &Waiter,
+        others: usize,
+    ) -> Result<(), AcquireError> {
+        self.engine.queues.0.admit(waiter, others)
+    }
+
+    pub(in crate::engine) fn uncount_waiter(self) {
+        self.engine.queues.0.uncount();
+    }
+
+    /// The next number in the order of arrival, which is also the order of age.
+    pub(crate) fn take_number(self) -> u64 {
+        self.engine.queues.0.take_number()
     }
 
     /// Fails with a deadlock if the owner has a lease on the key. An `acquire_all` of another `caller` does not count:
@@ -109,19 +179,9 @@ impl<L: Layout> QueueHandler<'_, L> {
         let cycle = Box::new(Cycle {
             waits: vec![(OwnerId(plain.owner), plain.key)],
         });
-        self.report(&cycle);
+        engine.detector.keep(&cycle);
+        metrics::tell(vec![engine.metrics.deadlock(&cycle)]);
         Err(AcquireError::Deadlock { cycle })
-    }
-
-    /// The place of a new transaction in the order of age. Clock readings can be equal, so it is a number. The shared
-    /// counter is left alone if age does not matter.
-    #[inline]
-    pub(crate) fn transaction_number(self) -> u64 {
-        if self.engine.detector.goes_by_age() {
-            self.engine.queues.0.take_number()
-        } else {
-            0
-        }
     }
 }
 
@@ -139,35 +199,66 @@ impl<L: Layout> LockedQueue<'_, L> {
         AcquireError::Deadlock { cycle }
     }
 
-    fn blockers(&mut self, waiter: &Arc<Waiter>) -> Option<Vec<u64>> {
-        let (queue, request) = (&*self.queue, &waiter.request);
-        let position = queue
-            .waiters()
-            .position(|other| Arc::ptr_eq(other, waiter))?;
-        let upgraded = request.upgrade.map(|token| queue.holders.current(token));
-        let held = upgraded.and_then(|token| queue.holders.get(token));
-        let mode = held.map_or(request.mode, |held| request.mode.join(held.mode));
-        let blocks = |held: Mode| !mode.is_compatible(held) && !matches!(held, Mode::Permit { .. });
-        let holders = queue.holders.iter().filter(|holder| {
-            Some(holder.token) != upgraded
-                && holder.until() > self.thread.now
-                && blocks(holder.mode)
-        });
-        // The first upgrade that no holder keeps out is granted, whichever came first.
-        let ahead = queue
-            .waiters()
-            .take(if upgraded.is_some() { 0 } else { position });
-        let mut blockers: Vec<u64> = holders.map(|holder| holder.owner).collect();
-        blockers.extend(ahead.map(|other| other.request.plain.owner));
+    /// The key's live leases in the table.
+    fn in_table(&mut self) -> Vec<Contents> {
         let (found, _) = self.engine.table.all_of(self.thread, self.key, self.hash);
-        let in_table = found.iter().map(|found| &found.contents);
-        let in_table =
-            in_table.filter(|lease| lease.deadline > self.thread.now && blocks(lease.mode.get()));
-        blockers.extend(in_table.map(|lease| lease.owner));
-        if request.reentrant {
-            // It enters its owner's lease, or is told at once that it can't.
-            blockers.retain(|&owner| owner != request.plain.owner);
+        let leases = found.into_iter().map(|found| found.contents);
+        leases.filter(|it| it.deadline > self.thread.now).collect()
+    }
+
+    /// The kinds of the leases that keep the request out, as bits, and the token of the one that it upgrades, or 0. Other
+    /// permits count only `with_permits`.
+    fn excluded_by(&self, request: &Request, with_permits: bool) -> (u64, u64) {
+        let held = self.queue.upgraded_by(request);
+        let mode = held.map_or(request.mode, |held| request.mode.join(held.mode));
+        let has_rivals = with_permits && matches!(mode, Mode::Permit { .. });
+        let kinds = mode.excluded_kinds() | u64::from(has_rivals) << mode.kind();
+        (kinds, held.map_or(0, |held| held.token))
+    }
+
+    fn blockers(&mut self, waiter: &Arc<Waiter>, what: Ask, most: usize) -> Option<Vec<Blocker>> {
+        if !self.queue.has(waiter) {
+            return None;
         }
-        Some(blockers)
+        let (in_table, queue, key) = (self.in_table(), &*self.queue, self.key);
+        let (mut found, mut named) = (vec![], 0);
+        let follows = matches!(what, Ask::Cycles | Ask::Knots);
+        let ahead = queue.firsts_ahead_of(waiter).take_while(|_| follows);
+        for behind in [None].into_iter().chain(ahead.map(Some)) {
+            let request = &behind.unwrap_or(waiter).request;
+            let (kinds, own) = self.excluded_by(request, !matches!(what, Ask::Cycles));
+            let kinds = kinds & !named;
+            if kinds == 0 {
+                continue;
+            }
+            let queued = queue
+                .holders
+                .of_kinds(kinds)
+                .filter(|it| it.until() > self.thread.now);
+            let others = in_table
+                .iter()
+                .filter(|it| kinds >> it.mode.kind() & 1 == 1);
+            let leases = queued.map(|it| (it.owner, it.token));
+            let leases = leases.chain(others.map(|it| (it.owner, it.token)));
+            let leases = leases.filter(|lease| lease.1 != own).take(most);
+            found.extend(leases.map(|(owner, token)| Blocker::Lease {
+                owner,
+                key,
+                token,
+                behind: behind.cloned(),
+            }));
+            named |= if own == 0 { kinds } else { 0 };
+        }
+        let waiters: Vec<_> = match (what, waiter.request.rank()) {
+            (Ask::Edges, _) => queue.right_before(waiter).collect(),
+            (Ask::Rivals(rule), Some(rank)) => {
+                let (ranks, most) = forbidden_for(rule, rank);
+                let ahead = queue.ranked(ranks).filter(|it| is_ahead(it, waiter));
+                ahead.take(most).collect()
+            }
+            _ => vec![],
+        };
+        found.extend(waiters.into_iter().cloned().map(Blocker::Waiter));
+        Some(found)
     }
 }

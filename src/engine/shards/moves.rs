@@ -80,6 +80,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             let refusals: Vec<_> = spans.iter().map(shut).collect();
             let mut is_complete = true;
             for ((span, keys), refusal) in spans.iter().zip(self.sweep(&spans)?).zip(refusals) {
+                self.engine.spaces().freeze(span, refusal);
                 let frozen = all.entry(span.clone()).or_default();
                 (frozen.keys, frozen.has_all_keys) = (keys, true);
                 let mut has_all = true;
@@ -138,6 +139,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             for key in frozen.keys {
                 self.engine.authority().extend_key(key);
             }
+            self.extend_spaces();
             Ok(())
         })
     }
@@ -170,6 +172,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                         .map(|name| (key, name)),
                 );
             }
+            saver.ranges = self.engine.spaces().export(span, saver.now);
             Ok(Exported {
                 span: span.clone(),
                 epochs: (source, epoch),
@@ -203,6 +206,7 @@ impl<L: Layout> NodeHandler<'_, L> {
 
     fn drop_leases(self, all: &mut BTreeMap<Span, Frozen>, span: &Span) {
         let refusal = self.shut(span, ShardState::Closed);
+        self.engine.spaces().evict(span, refusal);
         let frozen = all.remove(span).unwrap_or_default();
         for (key, (session, token)) in frozen.in_sessions {
             // Also those that have ended since the freeze: the export may have them.
@@ -248,6 +252,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             let mark =
                 |&(key, token): &(Key, u64)| self.with_key(key, |it| it.mark_transferred(token));
             if import(engine, content).is_err() || !export.transferred.iter().all(mark) {
+                engine.spaces().evict(span, closed.refusal());
                 for key in export.keys() {
                     self.evict(key, closed.refusal());
                 }
@@ -261,8 +266,16 @@ impl<L: Layout> NodeHandler<'_, L> {
                 map.update(span, |it| (it.gate, it.is_imported) = (open, true));
             });
             self.extend_imported(content);
+            self.extend_spaces();
             Ok(())
         })
+    }
+
+    /// Extends the locks of spaces in a shard that has just opened.
+    fn extend_spaces(self) {
+        if self.engine.time.has_limit() {
+            self.engine.spaces().extend_all();
+        }
     }
 
     /// Gives the leases the time that the term has cut off, now or as it is extended. Their gate has to be open.
@@ -311,7 +324,8 @@ impl<L: Layout> NodeHandler<'_, L> {
         self.check_epoch(source, 0)?;
         self.check_epoch(epoch, source)?;
         let last = routes.last_token(source);
-        if export.content.leases.iter().any(|it| it.token > last) {
+        let (leases, ranges) = (&export.content.leases, &export.content.ranges);
+        if leases.iter().any(|it| it.token > last) || ranges.iter().any(|it| it.token > last) {
             return Err(ShardError::malformed("a token is of a later epoch"));
         }
         let is_named = |(key, name): &(Key, Arc<[u8]>)| {
@@ -340,11 +354,16 @@ impl<L: Layout> NodeHandler<'_, L> {
             let is_routed = agrees && name.is_some() == routes.needs_name(key);
             is_routed && routes.at(key, name, |it| export.span.has(it)) == Some(true)
         };
-        if !export.keys().all(is_inside) {
+        let fits = |range| self.engine.spaces().fits(&export.span, range);
+        if !export.keys().all(is_inside) || !ranges.iter().all(fits) {
             return Err(ShardError::malformed("a key is outside of the span"));
         }
         let time = &self.engine.time;
-        let longest = export.content.leases.iter().map(|it| it.remaining).max();
+        let longest = leases
+            .iter()
+            .map(|it| it.remaining)
+            .chain(ranges.iter().map(|it| it.remaining))
+            .max();
         let fits = time.resumed(time.now(), longest.unwrap_or(0)).map(drop);
         fits.ok_or_else(|| ShardError::malformed("a lease lasts longer than this node can count"))
     }

@@ -109,8 +109,9 @@ impl<L: Layout> NodeHandler<'_, L> {
 
     /// Counts the live leases and the waiters in each of these sorted spans.
     pub(crate) fn counts(self, spans: &[Span]) -> Vec<ShardCounts> {
-        let count = |keys: Vec<Key>| {
-            let mut counts = ShardCounts::default();
+        let count = |(keys, span): (Vec<Key>, &Span)| {
+            let (leases, waiters) = self.engine.spaces().count(span);
+            let mut counts = ShardCounts { leases, waiters };
             let mut look = |part: Surveyed<'_>, now| match part {
                 Surveyed::Lease(_) => counts.leases += 1,
                 Surveyed::Queue(_, queue) => {
@@ -126,6 +127,6 @@ impl<L: Layout> NodeHandler<'_, L> {
         };
         // Only a scan that stops grants can fail.
         let keys = self.change(|_| self.scan(spans, false)).unwrap_or_default();
-        keys.into_iter().map(count).collect()
+        keys.into_iter().zip(spans).map(count).collect()
     }
 }

@@ -1,4 +1,4 @@
-//! A lease as a lock of a transaction or of a leader. Unlike a guard of the user's, a lock is lost by a transfer.
+//! A lease as the lock of a leader or of an idempotent operation. Unlike a guard of the user's, a lock is lost by a transfer.
 
 use std::time::Duration;
 
@@ -33,21 +33,7 @@ impl Lease<'_> {
             .extend_lock(&self.name(), self.known_deadline(), ttl)
     }
 
-    /// Releases the lock at the clock reading `now`. False if it was lost. The guard that remains holds nothing.
-    #[inline(always)]
-    pub(crate) fn release_if_owned(&mut self, now: &mut u64) -> bool {
-        let (engine, place) = (self.engine.get(), (self.handle(), self.granted_in));
-        // A transfer changes the bucket, so the fast path fails after it.
-        let mut released = engine.release_fast(*now, place, self.known_deadline(), self.token);
-        if !released {
-            released = engine.leases().release_if_owned(&self.name(), false);
-            *now = engine.time.now();
-        }
-        self.token = 0;
-        released
-    }
-
-    /// The same for a single lock, which may be released already. `dropped` means that its guard is dropped.
+    /// Releases the lock unless it was transferred. It may be released already. `dropped` means that its guard is dropped.
     pub(crate) fn release_lock(&mut self, dropped: bool) -> Result<(), ReleaseError> {
         let name = self.name();
         if std::mem::take(&mut self.token) == 0 || self.engine.is_closed() {

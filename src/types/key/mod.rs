@@ -9,7 +9,7 @@
 //! | `0x00` | 0 to 63: the value; 64 to 119: zero | an integer from 0 to `u64::MAX` |
 //! | `0x01` | 0 to 63: two's complement; 64 to 119: zero | an integer below 0 |
 //! | `0x02` | 0 to 63: the position; 64 to 119: the space | a position in a `Space` |
-//! | `0x03` | 0 to 63: a number; 64 to 119: the space | a range that is locked |
+//! | `0x03` | 0 to 63: a hash of its bounds; 64 to 119: the space | a range, or a position that is no number |
 //! | `0x04` | 64 to 119: the space | the space itself |
 //! | `0x05` | a hash | a key of several parts |
 //! | `0x06` | 96 to 119: a slot; 88 to 95: the top byte of a key; 0 to 87: its rest, or a hash | that key in that slot of a node |
@@ -27,6 +27,7 @@ mod seed;
 #[cfg(feature = "serde")]
 mod serial;
 mod slots;
+mod spaces;
 mod to_key;
 
 use std::{fmt, str};
@@ -38,9 +39,6 @@ pub use to_key::ToKey;
 
 const TAG_SHIFT: u32 = 120;
 const TAG_NEGATIVE: u128 = 0x01 << TAG_SHIFT;
-const TAG_POSITION: u128 = 0x02 << TAG_SHIFT;
-const TAG_CLAIM: u128 = 0x03 << TAG_SHIFT;
-const TAG_SPACE: u128 = 0x04 << TAG_SHIFT;
 const TAG_PARTS: u128 = 0x05 << TAG_SHIFT;
 
 const TAG_BYTES: u128 = 0x40 << TAG_SHIFT;
@@ -118,43 +116,6 @@ impl Key {
         }
         let bytes = &bytes[..size_of_val(parts)];
         Self(TAG_PARTS | u128::from(seed.hash(bytes)) & ((1 << TAG_SHIFT) - 1))
-    }
-
-    /// The number of the space with that name: 56 bits of a hash.
-    pub(crate) fn space(name: Self, seed: &HashSeed) -> u64 {
-        (u128::from(seed.hash(&name.0.to_le_bytes())) as u64) >> 8
-    }
-
-    /// A position of a space.
-    #[inline]
-    pub(crate) const fn position(space: u64, position: u64) -> Self {
-        Self(TAG_POSITION | (space as u128) << 64 | position as u128)
-    }
-
-    /// The position, if the key is one of that space.
-    pub(crate) const fn position_in(self, space: u64) -> Option<u64> {
-        let position = self.0 as u64;
-        if self.0 == Self::position(space, position).0 {
-            Some(position)
-        } else {
-            None
-        }
-    }
-
-    /// What stands for a range of a space while that is locked.
-    pub(crate) const fn claim(space: u64, number: u64) -> Self {
-        Self(TAG_CLAIM | (space as u128) << 64 | number as u128)
-    }
-
-    /// The space, if the key has the form of a claim.
-    pub(crate) fn space_of_claim(self) -> Option<u64> {
-        let rest = self.0 ^ TAG_CLAIM;
-        (rest >> TAG_SHIFT == 0).then_some((rest >> 64) as u64)
-    }
-
-    /// The space itself.
-    pub(crate) const fn whole(space: u64) -> Self {
-        Self(TAG_SPACE | (space as u128) << 64)
     }
 
     /// What the key came from, if its form still tells.

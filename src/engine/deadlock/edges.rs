@@ -1,0 +1,50 @@
+//! The wait-for graph, for a detector that sees several managers.
+
+use std::time::Duration;
+
+use super::{Ask, WaitHandler, cycle_of};
+use crate::snapshot::WaitEdge;
+use crate::sync::wake::postpone;
+use crate::table::Layout;
+use crate::types::{Key, OwnerId};
+
+impl<L: Layout> WaitHandler<'_, L> {
+    /// The edges of all waiters, in the order of their arrival.
+    pub(crate) fn edges(self) -> Vec<WaitEdge> {
+        let (_postponed, mut waiters, mut edges) = (postpone(), vec![], vec![]);
+        self.engine.queues().all_waiters(&mut waiters);
+        self.engine.spaces().all_waiters(&mut waiters);
+        waiters.sort_unstable_by_key(|it| it.number());
+        let now = self.engine.time.now();
+        for waiter in &waiters {
+            let blockers = self.blockers(waiter, Ask::Edges, usize::MAX);
+            let mut owners: Vec<_> = blockers
+                .iter()
+                .flatten()
+                .map(super::Blocker::owner)
+                .collect();
+            owners.sort_unstable();
+            owners.dedup();
+            edges.extend(owners.into_iter().map(|owner| WaitEdge {
+                waiter: OwnerId(waiter.request.plain.owner),
+                waits_for: OwnerId(owner),
+                key: waiter.key(),
+                mode: waiter.request.mode,
+                number: waiter.number(),
+                age: Duration::from_nanos(now.saturating_sub(waiter.since)),
+            }));
+        }
+        edges
+    }
+
+    /// Answers the waiter of that key and number with `Deadlock`. False if it waits no more.
+    pub(crate) fn fail_waiter(self, key: Key, number: u64) -> bool {
+        let (engine, _postponed) = (self.engine, postpone());
+        let waiter = match engine.spaces().of(key) {
+            Some(space) => engine.spaces().waiter(&space, number),
+            None => engine.queues().waiter(key, number),
+        };
+        let waiter = waiter.filter(|it| it.key() == key);
+        waiter.is_some_and(|it| self.fail_victim(&it, &cycle_of(std::slice::from_ref(&it))))
+    }
+}

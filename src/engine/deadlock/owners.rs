@@ -1,0 +1,139 @@
+//! The waiters of each owner, for a manager on which every acquisition looks for cycles.
+
+use std::collections::{HashMap, HashSet};
+use std::sync::Weak;
+
+use foldhash::fast::RandomState;
+
+use crate::queue::Waiter;
+use crate::sync::Arc;
+use crate::sync::shrink::shrink;
+
+/// Waiters that have ended are not looked for among fewer owners.
+const FEW: usize = 16;
+
+/// The caller has postponed wakers: the last reference to a waiter may be dropped here.
+#[derive(Debug, Default)]
+pub(super) struct Owners {
+    /// Those that have ended are dropped now and then.
+    waiters: HashMap<u64, Vec<Weak<Waiter>>, RandomState>,
+    /// The number of owners after that was last done.
+    cleared: usize,
+    /// The owners that may have several waiters, of which one is outside of a transaction.
+    several: HashSet<u64, RandomState>,
+}
+
+impl Owners {
+    pub(super) fn add(&mut self, waiter: &Arc<Waiter>) {
+        if self.waiters.len() >= 2 * self.cleared + FEW {
+            self.clear();
+        }
+        let owner = waiter.request.plain.owner;
+        let waiters = self.waiters.entry(owner).or_default();
+        waiters.retain(|other| other.strong_count() > 0);
+        waiters.push(Arc::downgrade(waiter));
+        if waiters.len() > 1 {
+            self.several.insert(owner);
+        }
+    }
+
+    /// Drops the waiters that have ended.
+    fn clear(&mut self) {
+        self.waiters.retain(|_, waiters| {
+            waiters.retain(|waiter| waiter.strong_count() > 0);
+            !waiters.is_empty()
+        });
+        self.several
+            .retain(|it| self.waiters.get(it).is_some_and(|it| it.len() > 1));
+        self.cleared = self.waiters.len();
+    }
+
+    pub(super) fn trim(&mut self) {
+        self.clear();
+        shrink(&mut self.waiters);
+        self.several.shrink_to_fit();
+    }
+
+    /// Those that have no answer yet.
+    pub(super) fn of(&self, owner: u64) -> Vec<Arc<Waiter>> {
+        let waiters = self.waiters.get(&owner).into_iter().flatten();
+        let waiters = waiters.filter_map(Weak::upgrade);
+        waiters.filter(|it| !it.is_answered()).collect()
+    }
+
+    /// The other waiters of each owner that comes before this waiter in its key's queue, outside of a transaction.
+    pub(super) fn other_waits_ahead_of(&mut self, waiter: &Arc<Waiter>) -> Vec<Arc<Waiter>> {
+        let (request, mut others) = (&waiter.request, vec![]);
+        if request.upgrade.is_some() {
+            return others;
+        }
+        let is_ahead = |it: &Arc<Waiter>| {
+            let is_earlier = it.request.upgrade.is_some() || it.number() < waiter.number();
+            it.request.work.is_none() && it.key() == waiter.key() && is_earlier
+        };
+        let mut several = std::mem::take(&mut self.several);
+        several.retain(|&owner| {
+            let waiters = self.of(owner);
+            // A reentrant acquisition enters its owner's lease.
+            let enters = request.reentrant && request.plain.owner == owner;
+            if let Some(ahead) = waiters.iter().find(|it| !enters && is_ahead(it)) {
+                others.extend(waiters.iter().filter(|it| !Arc::ptr_eq(it, ahead)).cloned());
+            }
+            waiters.len() > 1 && waiters.iter().any(|it| it.request.work.is_none())
+        });
+        self.several = several;
+        others
+    }
+}
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::queue::{PlainRequest, Request};
+    use crate::types::Key;
+
+    fn waiter(owner: u64) -> Arc<Waiter> {
+        let plain = PlainRequest {
+            key: Key::from_raw(1),
+            owner,
+            ttl: Duration::from_secs(1),
+            at_least: 0,
+        };
+        Waiter::new(Request::plain(plain), 1, 0)
+    }
+
+    /// I9: waiters that have ended are dropped now and then, and only those.
+    #[test]
+    fn waits_that_have_ended_take_no_room_for_long() {
+        const MANY: u64 = 10_000;
+        let stay: Vec<_> = (0..20).map(waiter).collect();
+        let mut owners = Owners::default();
+        for it in &stay {
+            owners.add(it);
+        }
+        for owner in 0..MANY {
+            owners.add(&waiter(owner));
+            assert!(owners.waiters.len() <= 2 * stay.len() + FEW);
+            // The same for waiters of one owner.
+            owners.add(&waiter(0));
+            assert!(owners.waiters[&0].len() <= 2);
+        }
+        for it in &stay {
+            let of_owner = owners.of(it.request.plain.owner);
+            assert!(of_owner.len() == 1 && Arc::ptr_eq(&of_owner[0], it));
+        }
+        let many: Vec<_> = (0..MANY).map(waiter).collect();
+        for it in &many {
+            owners.add(it);
+        }
+        drop(many);
+        owners.trim();
+        assert_eq!(
+            (owners.waiters.len(), owners.several.len()),
+            (stay.len(), 0)
+        );
+        assert!(owners.waiters.capacity() < MANY as usize / 2);
+    }
+}

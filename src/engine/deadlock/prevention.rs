@@ -1,0 +1,97 @@
+//! Wait-die and wound-wait (Rosenkrantz, Stearns and Lewis, 1978), among the transactions that were given an age.
+//!
+//! Each rule allows waits in one direction of age only, so no cycle can form, across any number of managers. A wait
+//! begins in one of two ways, and the thread that causes it checks it:
+//!
+//! | the wait begins when | checked against |
+//! |---|---|
+//! | a transaction joins a queue | the holders that exclude it, and the waiters before it; the waiters behind it, if it is not the last |
+//! | a transaction is granted a lock, or resumes one | the waiters of that lock |
+//!
+//! The waiter joins, *then* looks for the holder's transaction. The holder publishes its lock, *then* looks for waiters.
+//! Each side writes and reads under the mutexes of the queue and of the transaction, so one of them sees the other.
+
+use super::{Ask, Blocker, WaitHandler};
+use crate::error::AcquireError;
+use crate::queue::{Rank, TransactionCore, Waiter};
+use crate::sync::Arc;
+use crate::sync::wake::postpone;
+use crate::table::Layout;
+use crate::types::{Key, OwnerId, Prevention};
+
+impl<L: Layout> WaitHandler<'_, L> {
+    /// Checks the waits that begin with a new waiter. The caller has postponed wakers.
+    pub(super) fn prevent(self, waiter: &Arc<Waiter>) {
+        let (request, rule) = (&waiter.request, self.engine.detector.policy.prevention);
+        let (Some(rule), Some(rank), Some(core)) = (rule, request.rank(), request.core()) else {
+            return;
+        };
+        for blocker in self
+            .blockers(waiter, Ask::Rivals(rule), usize::MAX)
+            .unwrap_or_default()
+        {
+            let other = match blocker {
+                Blocker::Lease {
+                    owner, key, token, ..
+                } => self.engine.transactions.holder_of(owner, key, token),
+                Blocker::Waiter(ahead) => ahead.request.core().cloned(),
+            };
+            if other.is_some_and(|other| !self.allow(rule, waiter, &other)) {
+                return;
+            }
+        }
+        let is_back = request.work.as_ref().is_some_and(|it| it.place.is_some());
+        if is_back || request.upgrade.is_some() {
+            let behind = if request.is_in_space() {
+                self.engine.spaces().behind(waiter)
+            } else {
+                self.engine.queues().behind(waiter, rule, rank)
+            };
+            self.allow_all(rule, &behind, core);
+        }
+    }
+
+    /// Checks the waits for a lock that the transaction has just published.
+    pub(crate) fn prevent_waits_for(
+        self,
+        core: &Arc<TransactionCore>,
+        rank: Rank,
+        lock: (Key, u64),
+    ) {
+        let Some(rule) = self.engine.detector.policy.prevention else {
+            return;
+        };
+        let _postponed = postpone();
+        let waiters = match self.engine.spaces().of(lock.0) {
+            Some(space) => self.engine.spaces().kept_out_by(&space, lock, usize::MAX),
+            None => self.engine.queues().kept_out_by(lock, rule, rank),
+        };
+        self.allow_all(rule, &waiters, core);
+    }
+
+    fn allow_all(self, rule: Prevention, waiters: &[Arc<Waiter>], other: &Arc<TransactionCore>) {
+        for waiter in waiters {
+            self.allow(rule, waiter, other);
+        }
+    }
+
+    /// Applies the rule to the wait of one transaction for another. False if the waiter has failed.
+    fn allow(self, rule: Prevention, waiter: &Arc<Waiter>, other: &Arc<TransactionCore>) -> bool {
+        let Some((own, others)) = waiter.request.rank().zip(other.rank()) else {
+            return true;
+        };
+        match rule {
+            Prevention::WaitDie if own > others => {
+                let older = OwnerId(other.owner);
+                self.fail(waiter, AcquireError::TooYoung { older });
+                return false;
+            }
+            Prevention::WoundWait if own < others && !waiter.is_answered() => {
+                let by = OwnerId(waiter.request.plain.owner);
+                self.engine.transactions().abort(other, Some(by));
+            }
+            _ => {}
+        }
+        true
+    }
+}

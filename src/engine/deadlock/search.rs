@@ -1,0 +1,186 @@
+//! The search for a cycle among waiters (Holt, 1972): breadth first from the new waiter, so it finds the shortest.
+//!
+//! A waiter leads to the leases that keep it out. A lease leads to the waiters that keep its holder from releasing it:
+//!
+//! | the lease | leads to |
+//! |---|---|
+//! | is a lock of a transaction that waits | that transaction's waiter |
+//! | any, with `deadlock_detection` | the waiters of its owner outside of transactions |
+//! | is not known as a transaction's, with `deadlock_detection` | all waiters of its owner |
+//!
+//! So a transaction has an identity of its own, and other acquisitions have that of their owner.
+//!
+//! A waiter also waits for all before it in its queue. Those lead only to the holders of the same key, so the queue names
+//! these at once, and its length does not count. But an earlier waiter outside of a transaction keeps the key until the
+//! other waits of its owner are over, so it leads to those too.
+
+use std::collections::HashSet;
+
+use foldhash::fast::RandomState;
+
+use super::{Ask, Blocker, WaitHandler};
+use crate::queue::Waiter;
+use crate::sync::Arc;
+use crate::table::Layout;
+
+#[derive(Debug)]
+pub(super) enum Found {
+    Nothing,
+    /// From the waiter that the search began with.
+    Cycle(Vec<Arc<Waiter>>),
+    /// There are more edges than the search was to follow.
+    TooFar,
+}
+
+/// A waiter that the search has come to.
+#[derive(Debug)]
+struct Step {
+    waiter: Arc<Waiter>,
+    from: Option<usize>,
+    /// The earlier waiter through which the step before has led here.
+    through: Option<Arc<Waiter>>,
+    /// The number of waiters from the first to this one.
+    depth: usize,
+}
+
+pub(super) struct Search<'e, L: Layout> {
+    waits: WaitHandler<'e, L>,
+    steps: Vec<Step>,
+    /// The numbers of the waiters in `steps`, but the first.
+    seen: HashSet<u64, RandomState>,
+}
+
+impl<'e, L: Layout> Search<'e, L> {
+    pub(super) fn new(waits: WaitHandler<'e, L>, start: &Arc<Waiter>) -> Self {
+        let first = Step {
+            waiter: Arc::clone(start),
+            from: None,
+            through: None,
+            depth: 1,
+        };
+        Self {
+            waits,
+            steps: vec![first],
+            seen: HashSet::default(),
+        }
+    }
+
+    /// Follows so many edges at most.
+    pub(super) fn find_cycle(mut self, mut edges: usize) -> Found {
+        let start = Arc::clone(&self.steps[0].waiter);
+        let max_depth = match start.request.work {
+            Some(_) => usize::MAX,
+            None => self.waits.engine.detector.policy.max_depth,
+        };
+        let mut at = 0;
+        while let Some(step) = self.steps.get(at) {
+            let (waiter, depth) = (Arc::clone(&step.waiter), step.depth);
+            let blockers = self
+                .blockers(&waiter, Ask::Cycles, edges)
+                .unwrap_or_default();
+            if blockers.len() >= edges {
+                return Found::TooFar;
+            }
+            edges -= blockers.len();
+            for blocker in blockers {
+                let (through, next) = self.follow(&waiter, blocker);
+                if through.as_ref().is_some_and(|it| Arc::ptr_eq(it, &start)) {
+                    return Found::Cycle(self.path(at));
+                }
+                let depth = depth + usize::from(through.is_some());
+                if depth <= max_depth && next.iter().any(|it| Arc::ptr_eq(it, &start)) {
+                    return Found::Cycle(self.path(at).into_iter().chain(through).collect());
+                }
+                if depth < max_depth {
+                    self.add(next, at, through.as_ref(), depth + 1);
+                }
+            }
+            at += 1;
+        }
+        Found::Nothing
+    }
+
+    /// All waiters that the first one leads to, if each of them waits for leases, and each of those has a holder that
+    /// waits. Then none of them can ever go on.
+    pub(super) fn find_knot(mut self) -> Option<Vec<Arc<Waiter>>> {
+        self.seen.insert(self.steps[0].waiter.number());
+        let mut at = 0;
+        while let Some(step) = self.steps.get(at) {
+            let waiter = Arc::clone(&step.waiter);
+            let blockers = self.blockers(&waiter, Ask::Knots, usize::MAX);
+            for blocker in blockers.filter(|it| !it.is_empty())? {
+                let (_, next) = self.follow(&waiter, blocker);
+                if next.is_empty() {
+                    return None;
+                }
+                self.add(next, at, None, 0);
+            }
+            at += 1;
+        }
+        Some(self.steps.into_iter().map(|step| step.waiter).collect())
+    }
+
+    fn add(
+        &mut self,
+        next: Vec<Arc<Waiter>>,
+        from: usize,
+        through: Option<&Arc<Waiter>>,
+        depth: usize,
+    ) {
+        let new = next.into_iter().filter(|it| self.seen.insert(it.number()));
+        self.steps.extend(new.map(|waiter| Step {
+            waiter,
+            from: Some(from),
+            through: through.cloned(),
+            depth,
+        }));
+    }
+
+    fn blockers(&self, waiter: &Arc<Waiter>, what: Ask, most: usize) -> Option<Vec<Blocker>> {
+        let (mut blockers, detector) = (
+            self.waits.blockers(waiter, what, most)?,
+            &self.waits.engine.detector,
+        );
+        if detector.is_on() && !waiter.request.is_in_space() {
+            let others = detector.owners.lock().other_waits_ahead_of(waiter);
+            blockers.extend(others.into_iter().map(Blocker::Waiter));
+        }
+        Some(blockers)
+    }
+
+    /// The waiters that a blocker of that waiter leads to, and the earlier waiter through which it does.
+    fn follow(&self, from: &Waiter, blocker: Blocker) -> (Option<Arc<Waiter>>, Vec<Arc<Waiter>>) {
+        let engine = self.waits.engine;
+        let (owner, key, token, behind) = match blocker {
+            Blocker::Waiter(waiter) => return (None, vec![waiter]),
+            Blocker::Lease {
+                owner,
+                key,
+                token,
+                behind,
+            } => (owner, key, token, behind),
+        };
+        let transaction = engine.transactions.holder_of(owner, key, token);
+        let mut next = vec![];
+        // A reentrant acquisition enters its owner's lease, or is told at once that it can't.
+        let enters = from.request.reentrant && from.request.plain.owner == owner;
+        if engine.detector.is_on() && !enters {
+            next = engine.detector.owners.lock().of(owner);
+            next.retain(|it| transaction.is_none() || it.request.work.is_none());
+        }
+        next.extend(transaction.and_then(|it| it.waiter()));
+        (behind, next)
+    }
+
+    /// The waiters that have led to a step, from the first.
+    fn path(&self, to: usize) -> Vec<Arc<Waiter>> {
+        let (mut path, mut at) = (vec![], Some(to));
+        while let Some(step) = at.map(|at| &self.steps[at]) {
+            path.push(Arc::clone(&step.waiter));
+            path.extend(step.through.clone());
+            at = step.from;
+        }
+        path.reverse();
+        path
+    }
+}

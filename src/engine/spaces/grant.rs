@@ -1,0 +1,216 @@
+//! A request for a position or a range is granted, refused or waits, and the next waiters are served.
+
+use super::{LockedSpace, SpaceCore, SpaceHandler};
+use crate::engine::ticks::{BadTtl, nanos};
+use crate::engine::{Denied, Entered};
+use crate::error::AcquireError;
+use crate::queue::{Acquired, LockName, RangeAsk, RangeLock, Request, Waiter};
+use crate::sync::Arc;
+use crate::table::{FIRST_ENTRY, Handle, Layout};
+use crate::types::{FencingToken, Key, Loss, Mode};
+
+/// After so many ticks, a waiter that lacked the authority or tokens is tried again. Usually the keeper does it first.
+const RETRY_TICKS: u64 = 16;
+
+/// A request of a transaction. If that has a lock with the same key, the request upgrades it.
+#[derive(Debug)]
+pub(crate) struct SpaceRequest {
+    pub(crate) request: Request,
+    pub(crate) ask: RangeAsk,
+    pub(crate) may_wait: bool,
+}
+
+impl<L: Layout> SpaceHandler<'_, L> {
+    /// Grants the request if that is possible. If not, adds a waiter, provided that it may wait. `own` has the names of
+    /// the transaction's locks.
+    pub(crate) fn enter(
+        self,
+        space: &SpaceCore,
+        asked: &SpaceRequest,
+        own: &(impl ExactSizeIterator<Item = LockName> + Clone),
+    ) -> Result<Entered, AcquireError> {
+        let enter = || self.with(space, |locked| locked.enter(asked, own.clone()));
+        let entered = match enter() {
+            // Expired leases take places until they are swept.
+            Err(AcquireError::CapacityExceeded { .. } | AcquireError::ShardFull { .. }) => {
+                self.engine.expiry().advance();
+                enter()
+            }
+            entered => entered,
+        };
+        match entered? {
+            Entered::Waiting(waiter) => Ok(self.engine.waits().begin(waiter)?),
+            granted @ Entered::Granted(_) => Ok(granted),
+        }
+    }
+
+    /// Takes a waiter out, and tells it that error, if there is one. False if it has its answer already.
+    pub(in crate::engine) fn leave(
+        self,
+        waiter: &Arc<Waiter>,
+        error: Option<AcquireError>,
+    ) -> bool {
+        let left = self.with_waiter(waiter, |locked, _| {
+            locked.engine.metrics.gave_up(locked.thread);
+            let wake = error.and_then(|error| waiter.answer(Err(error)));
+            locked.thread.wakes.extend(wake);
+            locked.remove_waiter(waiter, false);
+        });
+        left.is_some()
+    }
+
+    /// Runs `f` under the lock of the waiter's space, if it still waits.
+    pub(super) fn with_waiter<R>(
+        self,
+        waiter: &Arc<Waiter>,
+        f: impl FnOnce(&mut LockedSpace<'_, L>, &RangeAsk) -> R,
+    ) -> Option<R> {
+        self.with(&*self.of(waiter.key())?, |locked| {
+            let found = locked.state.table.waiter(waiter.number());
+            let ask = found.filter(|it| Arc::ptr_eq(&it.0, waiter))?.1.clone();
+            Some(f(locked, &ask))
+        })
+    }
+}
+
+impl<L: Layout> LockedSpace<'_, L> {
+    fn enter(
+        &mut self,
+        SpaceRequest {
+            request,
+            ask,
+            may_wait,
+        }: &SpaceRequest,
+        own: impl ExactSizeIterator<Item = LockName>,
+    ) -> Result<Entered, AcquireError> {
+        let (engine, plain) = (self.engine, &request.plain);
+        if engine.is_closed() {
+            return Err(AcquireError::Closed);
+        }
+        let waits_for_authority = *may_wait && engine.authority.is_awaited_by(request);
+        match engine.time.deadline(self.now, plain.ttl) {
+            Err(BadTtl::NoAuthority) if waits_for_authority => {}
+            Err(bad) => return Err(plain.refused(Some(bad))),
+            Ok(_) => {}
+        }
+        self.gate(&ask.interval, false)?;
+        let (table, mut ask) = (&self.state.table, ask.clone());
+        ask.passes = table.has_to_pass(&ask, own);
+        let place = request.work.as_ref().and_then(|work| work.place);
+        if table.admits(&ask, place.unwrap_or(u64::MAX)) {
+            match self.grant(request, &ask) {
+                Err(AcquireError::AuthorityLost) if waits_for_authority => self.stall(),
+                Err(AcquireError::TokensNotReserved { .. }) if *may_wait => self.stall(),
+                granted => return granted.map(Entered::Granted),
+            }
+        } else if !may_wait {
+            return Err(self.refusal_of(&ask));
+        }
+        let waiter = Waiter::new(request.clone(), 0, self.now);
+        let others = self.state.table.waiters_like(&ask);
+        engine.queues().count_waiter(&waiter, others)?;
+        let table = &mut self.state.table;
+        table.add_waiter(Arc::clone(&waiter), ask, place.is_some());
+        Ok(Entered::Waiting(waiter))
+    }
+
+    fn refusal_of(&self, ask: &RangeAsk) -> AcquireError {
+        let time = &self.engine.time;
+        let denied = match self.state.table.obstacle(ask) {
+            Some((name, lock)) => Denied::held(time, &super::contents(name, lock), self.now),
+            // An earlier waiter is next as soon as the manager can grant.
+            None => Denied::Delayed {
+                remaining: time.nanos_until(self.state.retry.unwrap_or(0), self.now),
+            },
+        };
+        denied.into()
+    }
+
+    fn stall(&mut self) {
+        self.state
+            .retry
+            .get_or_insert(self.thread.now + RETRY_TICKS);
+    }
+
+    /// Grants a request that no lock and no waiter is in the way of.
+    fn grant(&mut self, request: &Request, ask: &RangeAsk) -> Result<Acquired, AcquireError> {
+        let (engine, plain) = (self.engine, &request.plain);
+        let deadline = engine.time.deadline(self.now, plain.ttl);
+        let mut deadline = deadline.map_err(|bad| plain.refused(Some(bad)))?;
+        let gate = self.gate(&ask.interval, true)?;
+        if let Some(token) = request.upgrade {
+            let old = self.state.table.get((plain.key, token));
+            let old = old.filter(|it| !it.was_transferred && it.parts.is_none());
+            let token = FencingToken::granted(token);
+            deadline = deadline.max(old.ok_or(AcquireError::Lapsed { token })?.deadline);
+        } else if engine.capacity.is_limited() && !engine.capacity.take_for_new(self.thread) {
+            // Unlike a key, it waits for no place: see `WaitPolicy::ForNoPlace`.
+            let capacity = engine.capacity.max();
+            return Err(AcquireError::CapacityExceeded { capacity });
+        }
+        let hash = engine.table.hash(Key::whole(self.space.number));
+        let counter = engine
+            .table
+            .next_counter(self.thread, &plain.ask(hash, 0, Mode::Exclusive));
+        let counter = counter.map_err(|refused| Denied::refused(engine, refused, 0, self.now))?;
+        let token = match gate {
+            None => counter,
+            Some(gate) => gate.token(counter).ok_or_else(|| {
+                let epoch = gate.epoch();
+                AcquireError::EpochExhausted { epoch }
+            })?,
+        };
+        let lock = RangeLock {
+            transaction: ask.transaction,
+            wanted: self.wanted(nanos(plain.ttl)),
+            granted: Some(self.now),
+            is_numeric: ask.is_numeric,
+            ..RangeLock::new(plain.owner, ask.mode, ask.interval.clone(), deadline)
+        };
+        // First the new one, so that the key is in use throughout.
+        self.begin((plain.key, token), lock);
+        if let Some(old) = request.upgrade {
+            self.end((plain.key, old), Loss::Released);
+        }
+        Ok(Acquired {
+            handle: Handle::queued(ask.mode.code(), FIRST_ENTRY),
+            token,
+            deadline,
+        })
+    }
+
+    /// The deadline that a lock with so many nanoseconds left is extended to, if the authority has a term.
+    pub(super) fn wanted(&self, left: u64) -> u64 {
+        let time = &self.engine.time;
+        let wanted = time.has_limit().then(|| time.resumed(self.now, left));
+        wanted.flatten().unwrap_or(0)
+    }
+
+    /// Grants the locks of the waiters whose turn has come.
+    pub(super) fn serve(&mut self) {
+        while let Some((waiter, ask)) = self.state.table.next_turn() {
+            match self.grant(&waiter.request, &ask) {
+                Err(AcquireError::AuthorityLost) if self.engine.authority.campaigns() => {
+                    self.stall();
+                }
+                Err(AcquireError::TokensNotReserved { .. }) => self.stall(),
+                answer => self.answer(&waiter, answer),
+            }
+        }
+    }
+
+    pub(super) fn answer(&mut self, waiter: &Arc<Waiter>, answer: Result<Acquired, AcquireError>) {
+        let was_granted = answer.is_ok();
+        self.thread.wakes.extend(waiter.answer(answer));
+        self.remove_waiter(waiter, was_granted);
+        let time = self.now.saturating_sub(waiter.since);
+        self.engine.metrics.waited(self.thread, time);
+    }
+
+    fn remove_waiter(&mut self, waiter: &Waiter, was_granted: bool) {
+        let gone = self.state.table.remove_waiter(waiter.number(), was_granted);
+        // The last reference to a waiter may drop a waker, which must not happen under the lock.
+        self.thread.waiters.extend(gone);
+        self.engine.queues().uncount_waiter();
+    }
+}

@@ -1,0 +1,307 @@
+//! Operations on a lock of a space, by its key and token: for its transaction, and for any caller that has the token.
+
+use std::time::Duration;
+
+use super::{LockedSpace, SpaceCore, SpaceHandler, contents};
+use crate::engine::Seen;
+use crate::engine::ticks::nanos;
+use crate::events::EventKind;
+use crate::queue::{LockName, RangeLock, Signal, add_watch};
+use crate::routing::NotServed;
+use crate::sync::Arc;
+use crate::table::{Ended, Layout};
+use crate::types::{Interval, Key, Loss, Mode};
+
+/// Why an operation has not found a lock, or has left it alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Gone {
+    Ended(Ended),
+    NotServed(NotServed),
+}
+
+pub(super) const OVER: Gone = Gone::Ended(Ended::Expired);
+
+impl<L: Layout> SpaceHandler<'_, L> {
+    /// Runs `f` on a lock that is live, and whose shards here are open.
+    fn with_lock<R>(
+        self,
+        space: &SpaceCore,
+        name: LockName,
+        f: impl FnOnce(&mut LockedSpace<'_, L>, Seen) -> R,
+    ) -> Result<R, Gone> {
+        self.with(space, |locked| {
+            let seen = Seen::plain(contents(name, locked.served(name)?));
+            Ok(f(locked, seen))
+        })
+    }
+
+    pub(crate) fn validate(self, space: &SpaceCore, name: LockName) -> Result<Seen, Gone> {
+        self.with_lock(space, name, |_, seen| seen)
+    }
+
+    /// Returns the deadline. It is never shortened.
+    pub(crate) fn renew(
+        self,
+        space: &SpaceCore,
+        name: LockName,
+        deadline: u64,
+    ) -> Result<u64, Gone> {
+        self.with_lock(space, name, |locked, seen| {
+            locked.set_deadline(name, deadline.max(seen.contents.deadline))
+        })
+    }
+
+    pub(crate) fn set_deadline(
+        self,
+        space: &SpaceCore,
+        name: LockName,
+        (deadline, ttl): (u64, Duration),
+    ) -> Result<u64, Gone> {
+        self.with_lock(space, name, |locked, seen| {
+            let _intervention = self.engine.interventions.begin(seen.contents.owner, name.0);
+            let wanted = locked.wanted(nanos(ttl));
+            if let Some(lock) = locked.state.table.get_mut(name) {
+                lock.wanted = wanted;
+            }
+            locked.set_deadline(name, deadline)
+        })
+    }
+
+    pub(crate) fn release(self, space: &SpaceCore, name: LockName) -> Result<(), Gone> {
+        self.with_lock(space, name, |locked, seen| {
+            let _intervention = self.engine.interventions.begin(seen.contents.owner, name.0);
+            locked.end(name, Loss::Released);
+        })
+    }
+
+    /// Gives a position another owner. False for a range, which stays as it is.
+    pub(crate) fn transfer(
+        self,
+        space: &SpaceCore,
+        name: LockName,
+        owner: u64,
+    ) -> Result<bool, Gone> {
+        self.with_lock(space, name, |locked, seen| {
+            let is_position = locked
+                .state
+                .table
+                .get(name)
+                .is_some_and(|it| it.whole.is_position());
+            if is_position && seen.contents.owner != owner {
+                let _intervention = self.engine.interventions.begin(seen.contents.owner, name.0);
+                locked.state.table.change(name, |lock| {
+                    (lock.owner, lock.transaction, lock.wanted) = (owner, 0, 0);
+                    lock.was_transferred = true;
+                });
+                locked.set_deadline(name, seen.contents.deadline);
+            }
+            is_position
+        })
+    }
+
+    /// The live locks with that key, in the order of their tokens. Reads all locks of the space, unless the key is that
+    /// of a number.
+    pub(crate) fn holders(self, space: &SpaceCore, key: Key) -> Result<Vec<Seen>, NotServed> {
+        self.with(space, |locked| locked.holders(key))
+    }
+
+    /// Ends these, and returns them.
+    pub(crate) fn revoke(self, space: &SpaceCore, key: Key) -> Result<Vec<Seen>, NotServed> {
+        self.with(space, |locked| {
+            let holders = locked.holders(key)?;
+            for Seen { contents, .. } in &holders {
+                let _intervention = self.engine.interventions.begin(contents.owner, key);
+                locked.end((key, contents.token), Loss::Revoked);
+            }
+            Ok(holders)
+        })
+    }
+
+    /// Returns a signal that is set when the lock ends. It is set at once if the lock is over.
+    pub(crate) fn signal(self, space: &SpaceCore, name: LockName) -> Arc<Signal> {
+        let signal = Signal::new();
+        self.with(space, |locked| match locked.state.table.get_mut(name) {
+            _ if self.engine.is_closed() => _ = signal.set(Loss::Closed),
+            Some(lock) if lock.has_left() => _ = signal.set(Loss::Moved),
+            Some(lock) => add_watch(&mut lock.watches, Arc::downgrade(&signal), |it| it),
+            None => _ = signal.set(Loss::Revoked),
+        });
+        signal
+    }
+
+    /// The lock, if its transaction can rely on it. From now on it belongs to the transaction with that id.
+    pub(crate) fn owned(self, space: &SpaceCore, name: LockName, id: u64) -> Result<Seen, Gone> {
+        self.with(space, |locked| {
+            let lock = locked.owned(name, false)?;
+            let seen = Seen::plain(contents(name, lock));
+            if lock.transaction != id {
+                locked.state.table.change(name, |it| it.transaction = id);
+            }
+            Ok(seen)
+        })
+    }
+
+    /// Whether its transaction has nothing to learn about parts of the lock that have left.
+    pub(in crate::engine) fn is_whole_for_holder(self, space: &SpaceCore, name: LockName) -> bool {
+        self.with(space, |locked| locked.owned(name, false).is_ok())
+    }
+
+    /// Lets the transaction of that owner go on with the part of the lock that is on this node.
+    pub(crate) fn accept_part(
+        self,
+        space: &SpaceCore,
+        name: LockName,
+        owner: u64,
+    ) -> Result<Seen, Gone> {
+        self.with(space, |locked| {
+            let seen = Seen::plain(contents(name, locked.owned(name, true)?));
+            let own = locked
+                .state
+                .table
+                .get_mut(name)
+                .filter(|it| it.owner == owner);
+            own.ok_or(OVER)?.is_known_in_part = true;
+            Ok(seen)
+        })
+    }
+
+    /// Whether the lock has exactly these bounds, and is on this node as a whole. Also true if it is over.
+    pub(crate) fn has_bounds(self, space: &SpaceCore, name: LockName, interval: &Interval) -> bool {
+        let is_same = |lock: &RangeLock| lock.whole == *interval && lock.parts.is_none();
+        self.with(space, |locked| {
+            locked.state.table.get(name).is_none_or(is_same)
+        })
+    }
+
+    /// Renews the lock of a transaction to that deadline, and to `ttl` as the term is extended.
+    pub(in crate::engine) fn renew_owned(
+        self,
+        space: &SpaceCore,
+        name: LockName,
+        (deadline, ttl): (u64, Duration),
+    ) -> Result<u64, Gone> {
+        self.with(space, |locked| {
+            let (wanted, before) = (
+                locked.wanted(nanos(ttl)),
+                locked.owned(name, true)?.deadline,
+            );
+            if let Some(lock) = locked.state.table.get_mut(name) {
+                lock.wanted = lock.wanted.max(wanted);
+            }
+            // The limit may have risen since the caller has read it.
+            let allowed = wanted.min(self.engine.time.limit_tick());
+            let deadline = locked.set_deadline(name, deadline.max(before).max(allowed));
+            locked.owned(name, false).map(|_| deadline)
+        })
+    }
+
+    /// Releases the lock of a transaction, as far as it is here. Fails unless that could rely on it until now.
+    pub(in crate::engine) fn release_owned(
+        self,
+        space: &SpaceCore,
+        name: LockName,
+    ) -> Result<(), Gone> {
+        self.with(space, |locked| {
+            let owned = locked.owned(name, false).map(drop);
+            if locked
+                .state
+                .table
+                .get(name)
+                .is_some_and(|it| !it.was_transferred)
+            {
+                locked.end(name, Loss::Released);
+            }
+            owned
+        })
+    }
+
+    /// Gives the lock of a transaction a weaker mode. False if it is lost, or its shard is not open.
+    pub(in crate::engine) fn weaken(self, space: &SpaceCore, name: LockName, mode: Mode) -> bool {
+        self.with(space, |locked| {
+            let deadline = locked.owned(name, true).ok()?.deadline;
+            locked.state.table.change(name, |lock| lock.mode = mode);
+            Some(locked.set_deadline(name, deadline))
+        })
+        .is_some()
+    }
+
+    /// Called when the limit of the authority has risen (`authority/extensions.rs`).
+    pub(in crate::engine) fn extend_all(self) {
+        self.with_each(|locked| {
+            let limit = self.engine.time.limit_tick();
+            let all = locked.state.table.locks();
+            let cut = all.filter(|(_, lock)| lock.wanted.min(limit) > lock.deadline);
+            let cut: Vec<_> = cut
+                .map(|(name, lock)| (name, lock.wanted.min(limit)))
+                .collect();
+            for (name, deadline) in cut {
+                if locked.served(name).is_ok() {
+                    locked.set_deadline(name, deadline);
+                }
+            }
+        });
+    }
+}
+
+impl<L: Layout> LockedSpace<'_, L> {
+    /// The lock, if it is live and its shards here are open.
+    fn served(&mut self, name: LockName) -> Result<&RangeLock, Gone> {
+        let Some(lock) = self.state.table.get(name) else {
+            self.check_slot().map_err(Gone::NotServed)?;
+            let of_space = self.engine.name(Key::whole(self.space.number), name.1);
+            return Err(Gone::Ended(self.engine.table.over(self.thread, &of_space)));
+        };
+        self.check_served(lock)?;
+        Ok(lock)
+    }
+
+    /// The same if its transaction can rely on it: on the whole, or `in_part` on what this node should have.
+    fn owned(&self, name: LockName, in_part: bool) -> Result<&RangeLock, Gone> {
+        let Some(lock) = self.state.table.get(name) else {
+            return Err(self.check_slot().map_or_else(Gone::NotServed, |()| OVER));
+        };
+        self.check_served(lock)?;
+        if lock.was_transferred {
+            return Err(OVER);
+        }
+        match self.elsewhere(lock)? {
+            Some(refusal) if !in_part && !lock.is_known_in_part => Err(Gone::NotServed(refusal)),
+            _ => Ok(lock),
+        }
+    }
+
+    fn holders(&self, key: Key) -> Result<Vec<Seen>, NotServed> {
+        self.check_slot()?;
+        let table = &self.state.table;
+        let mut names = match key.as_position() {
+            Some(at) => table.overlapping(&Interval::of_position(at)),
+            None => table.locks().map(|it| it.0).collect(),
+        };
+        names.retain(|name| name.0 == key);
+        names.sort_unstable();
+        let mut holders = vec![];
+        for (name, lock) in names
+            .into_iter()
+            .filter_map(|it| Some((it, table.get(it)?)))
+        {
+            match self.check_served(lock) {
+                Ok(()) => holders.push(Seen::plain(contents(name, lock))),
+                Err(Gone::NotServed(refusal)) => return Err(refusal),
+                Err(Gone::Ended(_)) => {}
+            }
+        }
+        Ok(holders)
+    }
+
+    /// Sets the deadline, emits the event of a renewal, and returns the deadline.
+    fn set_deadline(&mut self, name: LockName, deadline: u64) -> u64 {
+        self.state.table.set_deadline(name, deadline);
+        if self.thread.observed
+            && let Some(lock) = self.state.table.get(name)
+        {
+            let renewed = contents(name, lock);
+            self.emit(EventKind::Renewed, renewed, None);
+        }
+        deadline
+    }
+}

@@ -1,0 +1,208 @@
+//! The locks of spaces in snapshots, checkpoints and exports.
+//!
+//! # Checkpoints of formats 1 to 3
+//!
+//! These have a position or a range as a lease of its key, and not the bounds of a range. A raw key of the user's may
+//! have the same form. So such a lease is restored into the table, and noted as a *stray*. It moves into its space when
+//! that is first named. A range then covers the whole space, so that it excludes all that it did.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::shards::positions_of;
+use super::{LockedSpace, SpaceHandler, contents};
+use crate::checkpoint::{Bounds, SavedRange};
+use crate::clock::limits::LONGEST_TTL;
+use crate::engine::Seen;
+use crate::engine::ticks::nanos;
+use crate::queue::{LockName, RangeLock};
+use crate::routing::Span;
+use crate::snapshot::{HolderSnapshot, KeySnapshot, SpaceRange, WaiterSnapshot};
+use crate::table::Layout;
+use crate::types::{FencingToken, Interval, Key, OwnerId};
+
+impl<L: Layout> SpaceHandler<'_, L> {
+    /// All live locks. Each space is read at one moment.
+    pub(crate) fn all_live(self) -> Vec<Seen> {
+        let mut all = vec![];
+        self.with_each(|locked| {
+            let here = locked.state.table.locks().filter(|it| !it.1.has_left());
+            all.extend(here.map(|(name, lock)| Seen::plain(contents(name, lock))));
+        });
+        all
+    }
+
+    /// Adds a snapshot of each position and range that is locked or waited for.
+    pub(in crate::engine) fn snapshot(self, keys: &mut BTreeMap<Key, KeySnapshot>) {
+        self.with_each(|locked| locked.snapshot(keys));
+    }
+
+    /// The locks for a checkpoint, sorted. Their times count from the clock reading `now`.
+    pub(in crate::engine) fn save(self, now: u64) -> Vec<SavedRange> {
+        let mut saved = vec![];
+        self.with_each(|locked| {
+            let here = locked.state.table.locks().filter(|it| !it.1.has_left());
+            saved.extend(here.map(|(name, lock)| locked.save(name, lock, lock.deadline, now)));
+        });
+        saved.sort_unstable_by_key(SavedRange::name);
+        saved
+    }
+
+    /// The same for the export of a frozen shard, with the part of each lock that is in the shard.
+    pub(in crate::engine) fn export(self, span: &Span, now: u64) -> Vec<SavedRange> {
+        let (mut saved, positions) = (vec![], positions_of(span));
+        self.in_span(span, |locked, names| {
+            let locks = names.into_iter();
+            for (name, lock) in locks.filter_map(|it| Some((it, locked.state.table.get(it)?))) {
+                let mut range = locked.save(name, lock, lock.deadline.max(lock.wanted), now);
+                let parts = lock
+                    .intervals()
+                    .iter()
+                    .filter_map(|it| it.within(&positions));
+                let parts: Vec<_> = parts.filter(|it| *it != lock.whole).collect();
+                range.parts = parts.iter().map(Bounds::of).collect();
+                saved.push(range);
+            }
+        });
+        saved.sort_unstable_by_key(SavedRange::name);
+        saved
+    }
+
+    /// Whether a shard with that span could have had the lock.
+    pub(in crate::engine) fn fits(self, span: &Span, saved: &SavedRange) -> bool {
+        let number = Key::space(saved.space, &self.engine.seed);
+        let is_inside =
+            if let Some((slots, node)) = span.as_slots().zip(self.engine.shards().node()) {
+                saved.parts.is_empty() && slots.contains(&node.routes.routing.slot(saved.space))
+            } else {
+                let is_inside = |it: &Interval| it.within(&positions_of(span)).as_ref() == Some(it);
+                saved.intervals().iter().all(is_inside)
+            };
+        is_inside && saved.key.space_of_lock() == Some(number)
+    }
+
+    /// Adds a saved lock with that deadline. If this node has another part of it, the two become one lock.
+    pub(in crate::engine) fn restore(self, saved: &SavedRange, deadline: u64, is_extended: bool) {
+        self.with(&self.open(saved.space), |locked| {
+            let mut lock = RangeLock {
+                wanted: if is_extended {
+                    locked.wanted(saved.remaining)
+                } else {
+                    0
+                },
+                is_numeric: saved.is_numeric,
+                parts: (!saved.parts.is_empty()).then(|| saved.intervals()),
+                was_transferred: saved.was_transferred,
+                ..RangeLock::new(saved.owner, saved.mode, saved.bounds.interval(), deadline)
+            };
+            match locked.state.table.remove(saved.name()) {
+                Some(mut other) if !other.has_left() => {
+                    join(&mut other, &lock);
+                    locked.state.table.insert(saved.name(), other);
+                }
+                left => {
+                    lock.transaction = left.map_or(0, |it| it.transaction);
+                    locked.begin(saved.name(), lock);
+                }
+            }
+        });
+    }
+
+    /// Notes a restored lease, if it may be the lock of a space; see the head of this file.
+    pub(in crate::engine) fn note_stray(self, key: Key) {
+        if let Some(number) = key.space_of_lock() {
+            let mut stripe = self.engine.spaces.stripe(number);
+            stripe.strays.entry(number).or_default().push(key);
+        }
+    }
+}
+
+/// Adds another part of the same lock. Its holder was promised the deadline and the mode of each.
+fn join(lock: &mut RangeLock, other: &RangeLock) {
+    let mut parts = [lock.intervals(), other.intervals()].concat();
+    parts.sort_unstable();
+    lock.parts = Some(parts);
+    if lock.missing().is_empty() && lock.whole == other.whole {
+        lock.parts = None;
+    }
+    lock.mode = lock.mode.join(other.mode);
+    lock.deadline = lock.deadline.max(other.deadline);
+    lock.wanted = lock.wanted.max(other.wanted);
+    lock.was_transferred |= other.was_transferred;
+}
+
+impl<L: Layout> LockedSpace<'_, L> {
+    fn save(
+        &self,
+        (key, token): LockName,
+        lock: &RangeLock,
+        deadline: u64,
+        now: u64,
+    ) -> SavedRange {
+        let remaining = self.engine.time.nanos_until(deadline, now);
+        SavedRange {
+            space: self.space.name,
+            key,
+            owner: lock.owner,
+            token,
+            mode: lock.mode,
+            remaining: remaining.min(nanos(LONGEST_TTL)),
+            is_numeric: lock.is_numeric,
+            was_transferred: lock.was_transferred,
+            bounds: Bounds::of(&lock.whole),
+            parts: lock.parts.iter().flatten().map(Bounds::of).collect(),
+        }
+    }
+
+    fn snapshot(&self, keys: &mut BTreeMap<Key, KeySnapshot>) {
+        let age = |since: u64| Duration::from_nanos(self.now.saturating_sub(since));
+        let new = |key, interval: &Interval, is_numeric| KeySnapshot {
+            key,
+            name: None,
+            range: Some(SpaceRange::new(self.space.name, interval, is_numeric)),
+            holders: vec![],
+            waiters: vec![],
+            delayed: None,
+        };
+        for ((key, token), lock) in self.state.table.locks().filter(|it| !it.1.has_left()) {
+            let found = keys.entry(key);
+            let found = found.or_insert_with(|| new(key, &lock.whole, lock.is_numeric));
+            found.holders.push(HolderSnapshot {
+                owner: OwnerId(lock.owner),
+                token: FencingToken::granted(token),
+                mode: lock.mode,
+                entries: 1,
+                age: lock.granted.map(age),
+                remaining: self.engine.time.until(lock.deadline, self.now),
+                in_session: false,
+            });
+        }
+        let mut waiters: Vec<_> = self.state.table.waiters().collect();
+        waiters.sort_unstable_by_key(|(waiter, ask)| (!ask.passes, waiter.number()));
+        for (waiter, ask) in waiters {
+            let found = keys.entry(waiter.key());
+            let found = found.or_insert_with(|| new(waiter.key(), &ask.interval, ask.is_numeric));
+            found.waiters.push(WaiterSnapshot {
+                owner: OwnerId(waiter.request.plain.owner),
+                mode: ask.mode,
+                age: age(waiter.since),
+                upgrades: waiter.request.upgrade.is_some(),
+            });
+        }
+    }
+
+    /// Moves the space's strays here; see the head of this file. The caller has postponed wakers.
+    pub(super) fn adopt_strays(&mut self) {
+        for key in std::mem::take(&mut self.state.strays) {
+            let leases = self.engine.leases().revoke(key, self.now);
+            let interval = key
+                .as_position()
+                .map_or_else(Interval::all, Interval::of_position);
+            for Seen { contents, mode, .. } in leases {
+                let lock =
+                    RangeLock::new(contents.owner, mode, interval.clone(), contents.deadline);
+                self.begin((key, contents.token), lock);
+            }
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! What deadlock detection asks of spaces (`engine/deadlock`).
+
+use super::{SpaceCore, SpaceHandler};
+use crate::engine::deadlock::{Ask, Blocker};
+use crate::queue::{LockName, Waiter};
+use crate::sync::Arc;
+use crate::table::Layout;
+
+impl<L: Layout> SpaceHandler<'_, L> {
+    /// What the waiter waits for, but no more than `most` leases. `None` if it has its answer.
+    pub(in crate::engine) fn blockers(
+        self,
+        waiter: &Arc<Waiter>,
+        what: Ask,
+        most: usize,
+    ) -> Option<Vec<Blocker>> {
+        self.with_waiter(waiter, |locked, ask| {
+            let (table, number, mut found) = (&locked.state.table, waiter.number(), vec![]);
+            table.find_conflict(ask, |(key, token), lock| {
+                found.push(Blocker::lease(lock.owner, key, token));
+                (found.len() >= most).then_some(())
+            });
+            let ahead: Vec<&Arc<Waiter>> = match what {
+                Ask::Rivals(_) if ask.passes => vec![],
+                Ask::Rivals(_) => {
+                    let against = table.waiters_against(&ask.interval, ask.mode);
+                    against
+                        .map(|it| &it.0)
+                        .filter(|it| it.number() < number)
+                        .collect()
+                }
+                _ => {
+                    let nearest = table.nearest_ahead(ask, number).into_iter();
+                    // One that asks for the same waits for nothing else.
+                    let is_needed = |it: &(_, bool)| !it.1 || matches!(what, Ask::Edges);
+                    nearest.filter(is_needed).map(|it| it.0).collect()
+                }
+            };
+            found.extend(ahead.into_iter().cloned().map(Blocker::Waiter));
+            found
+        })
+    }
+
+    /// The later waiters that this one keeps out.
+    pub(in crate::engine) fn behind(self, waiter: &Arc<Waiter>) -> Vec<Arc<Waiter>> {
+        let behind = self.with_waiter(waiter, |locked, ask| {
+            let against = locked.state.table.waiters_against(&ask.interval, ask.mode);
+            let later = against.filter(|it| !it.1.passes && it.0.number() > waiter.number());
+            later.map(|it| Arc::clone(&it.0)).collect()
+        });
+        behind.unwrap_or_default()
+    }
+
+    /// Waiters of other transactions that the lock keeps out, but no more than `most`.
+    pub(in crate::engine) fn kept_out_by(
+        self,
+        space: &SpaceCore,
+        name: LockName,
+        most: usize,
+    ) -> Vec<Arc<Waiter>> {
+        self.with(space, |locked| {
+            let table = &locked.state.table;
+            let Some(lock) = table.get(name) else {
+                return vec![];
+            };
+            let against = lock
+                .intervals()
+                .iter()
+                .flat_map(|it| table.waiters_against(it, lock.mode));
+            let others = against.filter(|(_, ask)| ask.transaction != lock.transaction);
+            others.take(most).map(|it| Arc::clone(&it.0)).collect()
+        })
+    }
+
+    pub(in crate::engine) fn waiter(self, space: &SpaceCore, number: u64) -> Option<Arc<Waiter>> {
+        self.with(space, |locked| {
+            Some(Arc::clone(&locked.state.table.waiter(number)?.0))
+        })
+    }
+
+    pub(in crate::engine) fn all_waiters(self, all: &mut Vec<Arc<Waiter>>) {
+        self.with_each(|locked| {
+            all.extend(locked.state.table.waiters().map(|it| Arc::clone(&it.0)));
+        });
+    }
+}

@@ -1,0 +1,170 @@
+//! Keeps the locks of a transaction alive: while it waits, and throughout if it has asked for that.
+//!
+//! Its timer is due each time that a third of the TTL has passed. Most transactions end before, so they pay for the timer
+//! and for no renewal. A timer that finds the transaction running is given back, and the next wait takes a new one.
+//!
+//! Each renewal is an operation of its own. So the timer leaves a waker, which runs them when its own operation is over.
+
+use std::sync::Weak;
+use std::task::{Wake, Waker};
+use std::time::Duration;
+
+use super::TransactionHandler;
+use crate::engine::Engine;
+use crate::engine::thread_state::ThreadState;
+use crate::error::{AcquireError, TransactionError};
+use crate::queue::{Phase, TransactionCore, Waiter};
+use crate::sync::Arc;
+use crate::table::{Due, Layout};
+
+/// See the head of this file.
+struct Renewal<L: Layout> {
+    engine: Weak<Engine<L>>,
+    core: Arc<TransactionCore>,
+}
+
+impl<L: Layout> Wake for Renewal<L> {
+    fn wake(self: Arc<Self>) {
+        if let Some(engine) = self.engine.upgrade().filter(|it| !it.is_closed()) {
+            engine.transactions().tend(&self.core);
+        }
+    }
+}
+
+impl<L: Layout> TransactionHandler<'_, L> {
+    /// Publishes the waiter of a transaction, whose locks last from now on until it has its answer.
+    pub(in crate::engine) fn begin_wait(
+        self,
+        core: &TransactionCore,
+        waiter: &Arc<Waiter>,
+    ) -> Result<(), AcquireError> {
+        let mut state = core.state.lock();
+        if let Phase::Aborted(by) = state.phase {
+            return Err(AcquireError::Aborted { by });
+        }
+        state.waiter = Arc::downgrade(waiter);
+        let needs_timer = state.timer.is_none() && !state.locks.is_empty();
+        let is_due = self.engine.time.tick_of(waiter.since) >= state.renew_at;
+        drop(state);
+        if needs_timer && is_due {
+            self.tend(core);
+        } else if needs_timer {
+            self.set_timer(core);
+        }
+        Ok(())
+    }
+
+    /// Renews the published locks while the transaction goes on, and returns the first deadline.
+    pub(crate) fn keep_alive(
+        self,
+        core: &TransactionCore,
+        ttl: Duration,
+    ) -> Result<Option<u64>, TransactionError> {
+        if self.engine.is_closed() {
+            return Err(TransactionError::Closed);
+        }
+        // The transaction takes a lock out before it releases it, and says so before it upgrades one.
+        let is_meant = |(key, token)| {
+            let state = core.state.lock();
+            state.upgrading != Some(key) && state.locks.get(&key) == Some(&token)
+        };
+        let renewed = self.renew_all(core.locks(), ttl, is_meant);
+        match core.state.lock().phase {
+            Phase::Aborted(by) => Err(TransactionError::Aborted { by }),
+            Phase::Ended => Err(TransactionError::Ended),
+            Phase::Active | Phase::Prepared => renewed,
+        }
+    }
+
+    /// Has the manager renew the transaction's locks for `max_hold` from now.
+    pub(crate) fn renew_for(self, core: &TransactionCore, max_hold: Duration) {
+        let time = &self.engine.time;
+        let until = time.after(time.tick_of(time.now()) + 1, max_hold);
+        core.state.lock().renew_until = until;
+        self.tend(core);
+    }
+
+    pub(in crate::engine) fn timer_fired(self, thread: &mut ThreadState, owner: u64, id: u64) {
+        let found = self
+            .engine
+            .transactions
+            .stripe(owner)
+            .cores
+            .get(&(owner, id))
+            .cloned();
+        thread.wakes.extend(found.map(|core| {
+            let engine = self.engine.weak_share();
+            Waker::from(Arc::new(Renewal { engine, core }))
+        }));
+    }
+
+    /// Renews the locks if that is due, and sets the timer for the next time.
+    fn tend(self, core: &TransactionCore) {
+        let time = &self.engine.time;
+        let now = time.now();
+        let tick = time.tick_of(now);
+        let mut state = core.state.lock();
+        // Read under the lock: a wait that begins later finds no timer, and takes one.
+        let newest = state.waiter.upgrade();
+        let waiter = newest.as_ref().filter(|it| !it.is_answered());
+        let is_running = matches!(state.phase, Phase::Active | Phase::Prepared);
+        if !is_running || waiter.is_none() && tick >= state.renew_until {
+            let timer = state.timer.take();
+            drop(state);
+            return self.stop_timer(timer);
+        }
+        let (is_due, has_permit) = (tick >= state.renew_at, state.has_permit);
+        if is_due {
+            state.renew_at = time.part(tick, core.ttl, 3);
+        }
+        let ttl = match waiter {
+            Some(_) => core.ttl,
+            None => time.until(state.renew_until, now).min(core.ttl),
+        };
+        drop(state);
+        self.set_timer(core);
+        if !is_due {
+            return;
+        }
+        let lost = match self.keep_alive(core, ttl) {
+            Err(TransactionError::Lost { token, .. }) => Some(AcquireError::Lapsed { token }),
+            Err(TransactionError::Moved { token, .. }) => Some(AcquireError::Moved { token }),
+            // The authority may be back in time.
+            _ => None,
+        };
+        match (waiter, lost) {
+            (Some(waiter), Some(error)) => _ = self.engine.waits().fail(waiter, error),
+            (Some(waiter), None) if has_permit => self.engine.waits().break_knot(waiter),
+            _ => {}
+        }
+    }
+
+    /// Sets the timer, unless the transaction has ended. Without a cell for it, the locks end at their deadlines.
+    fn set_timer(self, core: &TransactionCore) {
+        let (engine, owner, id) = (self.engine, core.owner, core.id);
+        engine.with(engine.time.now(), |thread| {
+            let mut state = core.state.lock();
+            let due = state.renew_at;
+            let set = match state.timer {
+                _ if state.phase == Phase::Ended => None,
+                Some(cell) => Some((cell, engine.table.set_timer(cell, due))),
+                None => engine
+                    .table
+                    .timer(thread, Due::Transaction { owner, id }, due),
+            };
+            if let Some((cell, word)) = set {
+                state.timer = Some(cell);
+                engine.schedule(cell, word, due);
+            }
+        });
+    }
+
+    pub(super) fn stop_timer(self, timer: Option<u32>) {
+        let engine = self.engine;
+        if let Some(cell) = timer.filter(|_| !engine.is_closed()) {
+            engine.with(engine.time.now(), |thread| {
+                engine.table.stop_timer(thread, cell);
+            });
+        }
+    }
+}

@@ -1,0 +1,107 @@
+//! The calls by key and token, for a key that names a position or a range of a space.
+
+use std::time::Duration;
+
+use super::lease::{release_error, renew_error};
+use super::{LockManager, Lost};
+use crate::engine::{Engine, Gone, SpaceCore};
+use crate::error::{ReleaseError, RenewError, ValidateError};
+use crate::snapshot::Holder;
+use crate::sync::Arc;
+use crate::table::{Ended, Unrenewed};
+use crate::types::{FencingToken, Key, OwnerId, Timestamp};
+
+/// The name of a lock in a space.
+pub(super) struct InSpace<'m> {
+    engine: &'m Engine,
+    space: Arc<SpaceCore>,
+    key: Key,
+    token: FencingToken,
+}
+
+impl LockManager {
+    /// `None` if the key is of no space.
+    #[inline]
+    pub(super) fn in_space(&self, key: Key, token: FencingToken) -> Option<InSpace<'_>> {
+        Some(InSpace {
+            engine: &self.engine,
+            space: self.engine.spaces().of(key)?,
+            key,
+            token,
+        })
+    }
+}
+
+impl InSpace<'_> {
+    fn name(&self) -> (Key, u64) {
+        (self.key, self.token.get())
+    }
+
+    fn unrenewed(&self, gone: Gone) -> RenewError {
+        match gone {
+            Gone::Ended(ended) => renew_error(Unrenewed::Ended(ended), self.token),
+            Gone::NotServed(refusal) => refusal.into(),
+        }
+    }
+
+    #[cold]
+    pub(super) fn renew(self, deadline: u64) -> Result<Timestamp, RenewError> {
+        let renewed = self
+            .engine
+            .spaces()
+            .renew(&self.space, self.name(), deadline);
+        Ok(self
+            .engine
+            .time
+            .start_of(renewed.map_err(|it| self.unrenewed(it))?))
+    }
+
+    pub(super) fn set_deadline(
+        self,
+        deadline: u64,
+        ttl: Duration,
+    ) -> Result<Timestamp, RenewError> {
+        let set = self
+            .engine
+            .spaces()
+            .set_deadline(&self.space, self.name(), (deadline, ttl));
+        Ok(self
+            .engine
+            .time
+            .start_of(set.map_err(|it| self.unrenewed(it))?))
+    }
+
+    pub(super) fn transfer(self, owner: OwnerId) -> Result<(), RenewError> {
+        let transferred = self
+            .engine
+            .spaces()
+            .transfer(&self.space, self.name(), owner.0);
+        let is_position = transferred.map_err(|it| self.unrenewed(it))?;
+        is_position
+            .then_some(())
+            .ok_or(RenewError::OfRange { token: self.token })
+    }
+
+    #[cold]
+    pub(super) fn release(self) -> Result<(), ReleaseError> {
+        let released = self.engine.spaces().release(&self.space, self.name());
+        released.map_err(|gone| match gone {
+            Gone::Ended(ended) => release_error(ended, self.token),
+            Gone::NotServed(refusal) => refusal.into(),
+        })
+    }
+
+    pub(super) fn validate(self) -> Result<Holder, ValidateError> {
+        let (token, now) = (self.token, self.engine.time.now());
+        match self.engine.spaces().validate(&self.space, self.name()) {
+            Ok(seen) => Ok(Holder::of(self.engine, &seen, now)),
+            Err(Gone::Ended(Ended::NeverGranted)) => Err(ValidateError::NeverGranted { token }),
+            Err(Gone::Ended(_)) => Err(ValidateError::Expired { token }),
+            Err(Gone::NotServed(refusal)) => Err(refusal.into()),
+        }
+    }
+
+    pub(super) fn lost(self) -> Lost {
+        Lost::new(self.engine.spaces().signal(&self.space, self.name())).of(self.engine)
+    }
+}

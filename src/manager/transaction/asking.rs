@@ -1,0 +1,394 @@
+//! One request of a transaction, from its first attempt to its answer: the state machine behind each kind of lock.
+//!
+//! | step | a poll finds | next step |
+//! |---|---|---|
+//! | `New` | the lock granted, or an error | `Done` |
+//! | `New` | it has to wait | `Waiting` |
+//! | `Waiting` | no answer | `Waiting` |
+//! | `Waiting` | a grant or an error | `Done` |
+//! | `Waiting` | the transaction's only lock, which is over by now | `New`, within the same poll |
+
+use std::fmt;
+use std::task::{Context, Poll};
+
+use super::list::Lock;
+use super::state::State;
+use crate::engine::{Engine, Entered, SpaceCore, SpaceRequest};
+use crate::error::AcquireError;
+use crate::queue::{Acquired, PlainRequest, RangeAsk, Request, WaitPolicy, Waiter, Work};
+use crate::sync::Arc;
+use crate::table::{FIRST_ENTRY, has_room_for};
+use crate::types::{FencingToken, Interval, Key, Mode};
+
+pub(super) type Answer = Result<FencingToken, AcquireError>;
+
+/// What a request has besides its key and mode.
+#[derive(Debug)]
+pub(super) enum Target {
+    /// The name of the key, for a manager that keeps names.
+    Named(Arc<str>),
+    InSpace(Box<InSpace>),
+}
+
+#[derive(Debug)]
+pub(super) struct InSpace {
+    pub(super) space: Arc<SpaceCore>,
+    pub(super) interval: Interval,
+    pub(super) is_numeric: bool,
+    pub(super) is_range: bool,
+}
+
+#[derive(Debug)]
+enum Step {
+    New,
+    Waiting(Arc<Waiter>),
+    Done,
+}
+
+/// See the head of this file. Dropping it gives up the wait.
+pub(super) struct Asking<'t> {
+    pub(super) engine: &'t Engine,
+    state: &'t mut State,
+    key: Key,
+    mode: Mode,
+    target: Option<Target>,
+    step: Step,
+}
+
+impl State {
+    #[inline(always)]
+    fn plain(&self, key: Key) -> PlainRequest {
+        PlainRequest {
+            key,
+            owner: self.owner,
+            ttl: self.ttl,
+            at_least: 0,
+        }
+    }
+
+    /// Locks a key that is new to the transaction, if the manager grants it at once. `Err` without an error if the case is
+    /// not that simple.
+    #[inline]
+    fn lock_fast(
+        &mut self,
+        engine: &Engine,
+        key: Key,
+        mode: Mode,
+    ) -> Result<Answer, Option<AcquireError>> {
+        let is_new = !self.locks.may_have(key) || self.locks.place_of(key).is_none();
+        if !is_new || !has_room_for(mode) {
+            return Err(None);
+        }
+        let (acquired, _) = engine.grant_in_mode(self.plain(key), mode).map_err(Some)?;
+        Ok(self.take_new(engine, Lock::new(key, mode, &acquired), acquired.deadline))
+    }
+
+    #[inline(always)]
+    fn take_new(&mut self, engine: &Engine, lock: Lock, deadline: u64) -> Answer {
+        self.add(engine, lock, deadline)?;
+        Ok(FencingToken::granted(lock.token))
+    }
+}
+
+impl<'t> Asking<'t> {
+    #[inline(always)]
+    pub(super) fn new(
+        (engine, state): (&'t Engine, &'t mut State),
+        key: Key,
+        mode: Mode,
+        target: Option<Target>,
+    ) -> Self {
+        Self {
+            engine,
+            state,
+            key,
+            mode,
+            target,
+            step: Step::New,
+        }
+    }
+
+    #[inline(always)]
+    fn is_simple(&self) -> bool {
+        matches!(self.step, Step::New) && self.target.is_none() && !self.state.is_prepared()
+    }
+
+    /// The answer, if the lock needs no wait and no more than the table.
+    #[inline(always)]
+    pub(super) fn answer_fast(&mut self) -> Option<Answer> {
+        if !self.is_simple() {
+            return None;
+        }
+        let answer = self
+            .state
+            .lock_fast(self.engine, self.key, self.mode)
+            .ok()?;
+        self.step = Step::Done;
+        Some(answer)
+    }
+
+    /// The answer without a wait.
+    #[inline(always)]
+    pub(super) fn answer_now(mut self) -> Answer {
+        let tried = if self.is_simple() {
+            self.state.lock_fast(self.engine, self.key, self.mode)
+        } else {
+            Err(None)
+        };
+        tried.unwrap_or_else(|refusal| self.answer_now_slow(refusal))
+    }
+
+    #[inline(never)]
+    fn answer_now_slow(&mut self, refusal: Option<AcquireError>) -> Answer {
+        let refusal = match refusal.map_or_else(|| self.begin(false), Err) {
+            Ok(Some(token)) => return Ok(token),
+            Ok(None) => AcquireError::TimedOut,
+            Err(refusal) => refusal,
+        };
+        self.state.check(self.engine)?;
+        Err(refusal)
+    }
+
+    /// Does not panic: after the answer, it stays pending.
+    pub(super) fn poll(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        loop {
+            if let Step::New = self.step {
+                self.step = Step::Done;
+                if let Some(answer) = self.begin(true).transpose() {
+                    return Poll::Ready(answer);
+                }
+            }
+            let Step::Waiting(waiter) = &self.step else {
+                return Poll::Pending;
+            };
+            let answer = std::task::ready!(waiter.poll(context));
+            let is_upgrade = waiter.request.upgrade.is_some();
+            self.step = Step::Done;
+            let time = &self.engine.time;
+            match answer {
+                // Nothing was done under it, and the transaction has nothing else to lose.
+                Ok(late)
+                    if self.state.locks.len() == 0
+                        && !time.is_before(time.now(), late.deadline) =>
+                {
+                    self.step = Step::New;
+                }
+                Ok(acquired) => return Poll::Ready(self.take(&acquired)),
+                Err(error) => {
+                    if is_upgrade {
+                        self.state.announce_upgrade(None);
+                    }
+                    return Poll::Ready(Err(error));
+                }
+            }
+        }
+    }
+
+    /// Asks the engine. `None` if the request waits from now on.
+    fn begin(&mut self, may_wait: bool) -> Result<Option<FencingToken>, AcquireError> {
+        let engine = self.engine;
+        self.state.check(engine)?;
+        let own = self.own_lock()?;
+        if let Some(lock) = own
+            .map(|at| *self.state.locks.at(at))
+            .filter(|it| self.is_met_by(it))
+        {
+            return Ok(Some(FencingToken::granted(lock.token)));
+        }
+        if self.state.is_prepared() {
+            return Err(AcquireError::Prepared);
+        }
+        let request = self.request(own, may_wait)?;
+        if own.is_some() {
+            self.state.announce_upgrade(own);
+        }
+        match self.enter(request, may_wait) {
+            Ok(Entered::Granted(acquired)) => self.take(&acquired).map(Some),
+            Ok(Entered::Waiting(waiter)) => {
+                self.step = Step::Waiting(waiter);
+                Ok(None)
+            }
+            Err(error) => {
+                if own.is_some() {
+                    self.state.announce_upgrade(None);
+                }
+                Err(error)
+            }
+        }
+    }
+
+    /// The place of the lock that the transaction has on the same key, position or range.
+    fn own_lock(&mut self) -> Result<Option<usize>, AcquireError> {
+        let (engine, locks) = (self.engine, &self.state.locks);
+        let Some(Target::InSpace(asked)) = &self.target else {
+            return match locks.place_of(self.key) {
+                Some(_) if engine.spaces().of(self.key).is_some() => Err(AcquireError::NotInSpace),
+                place => Ok(place),
+            };
+        };
+        if asked.space.engine != engine.id || matches!(self.mode, Mode::Permit { .. }) {
+            return Err(AcquireError::NotInSpace);
+        }
+        while let Some(place) = locks.place_of(self.key) {
+            // Its key may be that of another range, or of one that has left in part.
+            let name = locks.places()[place].name();
+            if engine
+                .spaces()
+                .has_bounds(&asked.space, name, &asked.interval)
+            {
+                return Ok(Some(place));
+            }
+            self.key = self.key.next_range();
+        }
+        Ok(None)
+    }
+
+    /// Whether that lock of the transaction is the answer already.
+    fn is_met_by(&self, lock: &Lock) -> bool {
+        // The token has to be above those of the transaction's other locks there, or a resource would reject it.
+        let is_newest = match &self.target {
+            Some(Target::InSpace(asked)) => !asked.is_range && lock.ranges == self.ranges(),
+            _ => true,
+        };
+        is_newest && lock.mode().covers(self.mode)
+    }
+
+    fn ranges(&self) -> u32 {
+        self.state.rare.as_ref().map_or(0, |rare| rare.ranges)
+    }
+
+    fn request(&mut self, own: Option<usize>, may_wait: bool) -> Result<Request, AcquireError> {
+        let (engine, state, key) = (self.engine, &mut *self.state, self.key);
+        let mut request = Request::in_mode(state.plain(key), self.mode);
+        let (locks, is_in_space) = (
+            state.locks.len(),
+            matches!(self.target, Some(Target::InSpace(_))),
+        );
+        if locks > 0 {
+            request.waits = WaitPolicy::ForNoPlace;
+            if may_wait {
+                state.publish(engine)?;
+            }
+        }
+        if let Some(lock) = own.map(|at| *state.locks.at(at)) {
+            (request.upgrade, request.entry) = (Some(lock.token), FIRST_ENTRY);
+            request.mode = lock.mode().join(self.mode);
+        }
+        if let Some(Target::Named(name)) = &self.target {
+            request.name = Some(Arc::clone(name));
+        }
+        let given_up = state
+            .rare
+            .as_mut()
+            .filter(|_| may_wait)
+            .and_then(|it| it.given_up.take());
+        request.work = Some(Work {
+            core: if is_in_space {
+                Some(Arc::clone(state.core(engine)))
+            } else {
+                state.core.clone()
+            },
+            age: state.rare.as_ref().map(|rare| rare.age).unwrap_or_default(),
+            locks,
+            place: given_up.filter(|it| it.0 == key).map(|it| it.1),
+            is_in_space,
+        });
+        Ok(request)
+    }
+
+    fn enter(&self, request: Request, may_wait: bool) -> Result<Entered, AcquireError> {
+        let (engine, queues) = (self.engine, self.engine.queues());
+        if let Some(Target::InSpace(asked)) = &self.target {
+            let ask = RangeAsk {
+                interval: asked.interval.clone(),
+                is_numeric: asked.is_numeric,
+                mode: request.mode,
+                transaction: request.core().map_or(0, |core| core.id),
+                passes: false,
+            };
+            let own = self.state.locks.places().iter().map(Lock::name);
+            return engine.spaces().enter(
+                &asked.space,
+                &SpaceRequest {
+                    request,
+                    ask,
+                    may_wait,
+                },
+                &own,
+            );
+        }
+        Ok(match (request.upgrade, may_wait) {
+            (None, true) => queues.enter(&request, true)?,
+            (None, false) => Entered::Granted(queues.enter_now(&request)?),
+            (Some(_), true) => queues.enter_upgrade(&request)?,
+            (Some(_), false) => {
+                Entered::Granted(match engine.leases().upgrade_in_table(&request) {
+                    Some(acquired) => acquired,
+                    None => queues.upgrade_now(&request)?,
+                })
+            }
+        })
+    }
+
+    /// Makes a grant a lock of the transaction.
+    fn take(&mut self, acquired: &Acquired) -> Answer {
+        if let Some(Target::InSpace(asked)) = &self.target
+            && asked.is_range
+        {
+            self.state.rare().ranges = self.ranges().wrapping_add(1);
+        }
+        let (engine, ranges) = (self.engine, self.ranges());
+        let Some(place) = self.state.locks.place_of(self.key) else {
+            let mut lock = Lock::new(self.key, self.mode, acquired);
+            lock.ranges = ranges;
+            return self.state.take_new(engine, lock, acquired.deadline);
+        };
+        let upgraded = self.state.upgrade(engine, (place, self.mode), acquired);
+        self.state.locks.at(place).ranges = ranges;
+        upgraded?;
+        Ok(FencingToken::granted(acquired.token))
+    }
+
+    pub(super) fn describe(&self, f: &mut fmt::Formatter<'_>, name: &str) -> fmt::Result {
+        f.debug_struct(name)
+            .field("key", &self.key)
+            .field("mode", &self.mode)
+            .field("owner", &self.state.owner)
+            .field("waiting", &matches!(self.step, Step::Waiting(_)))
+            .finish_non_exhaustive()
+    }
+
+    /// Leaves the queue. A lock that was granted at this moment passes on, but an upgrade stays.
+    #[cold]
+    fn give_up(&mut self) {
+        let engine = self.engine;
+        let Step::Waiting(waiter) = std::mem::replace(&mut self.step, Step::Done) else {
+            return;
+        };
+        self.state.rare().given_up = Some((self.key, waiter.number()));
+        if engine.is_closed() {
+            return;
+        }
+        if waiter.request.upgrade.is_none() && !waiter.request.is_in_space() {
+            return engine.queues().leave(&waiter);
+        }
+        engine.waits().leave(&waiter, None);
+        // The next call finds any error again.
+        match (waiter.take(), waiter.request.upgrade) {
+            (Some(Ok(acquired)), Some(_)) => _ = self.take(&acquired),
+            (Some(Ok(acquired)), None) => {
+                _ = engine.transactions().release(self.key, acquired.token);
+            }
+            _ => self.state.announce_upgrade(None),
+        }
+    }
+}
+
+impl Drop for Asking<'_> {
+    #[inline(always)]
+    fn drop(&mut self) {
+        if let Step::Waiting(_) = self.step {
+            self.give_up();
+        }
+    }
+}

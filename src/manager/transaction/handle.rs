@@ -1,0 +1,89 @@
+//! The handle by which other threads and tasks reach a transaction.
+
+use std::fmt;
+
+use super::Transaction;
+use crate::engine::Engine;
+use crate::error::TransactionError;
+use crate::queue::TransactionCore;
+use crate::sync::Arc;
+use crate::types::{OwnerId, Timestamp};
+
+impl Transaction<'_> {
+    /// Returns a handle by which another thread or task keeps the transaction alive, or aborts it.
+    ///
+    /// From then on each lock takes the transaction's mutex for a moment.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{LockManager, Mode, TransactionError};
+    ///
+    /// let locks = LockManager::new();
+    /// let mut query = locks.transaction(1, Duration::from_secs(10));
+    /// let handle = query.handle();
+    /// query.lock("row", Mode::Exclusive).wait()?;
+    /// // The client has disconnected.
+    /// std::thread::spawn(move || handle.abort()).join().expect("no panic");
+    /// assert!(locks.is_empty());
+    /// assert_eq!(query.commit(), Err(TransactionError::Aborted { by: None }));
+    /// # Ok::<(), tenure::AcquireError>(())
+    /// ```
+    #[must_use]
+    pub fn handle(&mut self) -> TransactionHandle {
+        let engine = self.engine.get();
+        TransactionHandle {
+            core: self.state.share(engine),
+            engine: engine.share(),
+        }
+    }
+}
+
+/// A [`Transaction`] as other threads and tasks see it, made by [`Transaction::handle`].
+///
+/// It works while the transaction waits, and after a [`restart`](Transaction::restart). It keeps neither
+/// the transaction nor the manager running.
+#[derive(Clone)]
+pub struct TransactionHandle {
+    engine: Arc<Engine>,
+    core: Arc<TransactionCore>,
+}
+
+impl TransactionHandle {
+    /// Returns the owner of the transaction.
+    #[must_use]
+    pub fn owner(&self) -> OwnerId {
+        OwnerId(self.core.owner)
+    }
+
+    /// Like [`Transaction::keep_alive`].
+    ///
+    /// # Errors
+    ///
+    /// Those of that method, and [`TransactionError::Ended`] once the transaction was committed or dropped.
+    pub fn keep_alive(&self) -> Result<Option<Timestamp>, TransactionError> {
+        let first = self
+            .engine
+            .transactions()
+            .keep_alive(&self.core, self.core.ttl)?;
+        Ok(first.map(|tick| self.engine.time.start_of(tick)))
+    }
+
+    /// Releases the transaction's locks, and fails its wait and all its later calls with `Aborted`.
+    ///
+    /// Returns `false` if it was aborted or had ended before: a commit that has begun succeeds. The
+    /// transaction's thread may still be at work, so the resource has to check tokens.
+    #[expect(clippy::must_use_candidate, reason = "it is called for its effect")]
+    pub fn abort(&self) -> bool {
+        !self.engine.is_closed() && self.engine.transactions().abort(&self.core, None)
+    }
+}
+
+impl fmt::Debug for TransactionHandle {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("TransactionHandle")
+            .field("owner", &self.core.owner)
+            .finish_non_exhaustive()
+    }
+}

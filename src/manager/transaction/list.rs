@@ -1,0 +1,205 @@
+//! The locks of a transaction, in the order in which they were taken.
+
+use std::collections::HashMap;
+
+use foldhash::fast::RandomState;
+
+use crate::queue::Acquired;
+use crate::table::Handle;
+use crate::types::{Key, Mode};
+
+/// More locks than this have an index. Fewer are searched one by one, if a key may be among them.
+pub(super) const FEW: usize = 128;
+/// Room for so many locks is made at first. Common allocators keep blocks of up to 1 KiB at hand.
+const FIRST: usize = 1_024 / size_of::<Lock>();
+// As documented.
+const _: () = assert!(size_of::<Lock>() == 48);
+
+/// One key, position or range.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Lock {
+    pub(super) key: Key,
+    /// 0 if the lock was released early, and only its place is left.
+    pub(super) token: u64,
+    /// Where the lease was granted. If it has changed since, its release takes longer.
+    pub(super) handle: Handle,
+    mode: u32,
+    /// Of a position: the number of ranges that the transaction had locked at its grant.
+    pub(super) ranges: u32,
+}
+
+impl Lock {
+    #[inline(always)]
+    pub(super) fn new(key: Key, mode: Mode, acquired: &Acquired) -> Self {
+        Self {
+            key,
+            token: acquired.token,
+            handle: acquired.handle,
+            mode: mode.code() as u32,
+            ranges: 0,
+        }
+    }
+
+    pub(super) fn mode(&self) -> Mode {
+        Mode::from_code(self.mode.into())
+    }
+
+    pub(super) fn is_permit(&self) -> bool {
+        matches!(self.mode(), Mode::Permit { .. })
+    }
+
+    pub(super) fn set_mode(&mut self, mode: Mode) {
+        self.mode = mode.code() as u32;
+    }
+
+    pub(super) fn name(&self) -> (Key, u64) {
+        (self.key, self.token)
+    }
+}
+
+/// A set of keys that errs on one side: it has all that were added, and some others. Most keys of a transaction are
+/// locked once, and need not be searched for among the others.
+#[derive(Debug, Default)]
+struct KeyFilter([u64; 8]);
+
+impl KeyFilter {
+    #[inline(always)]
+    fn place(key: Key) -> (usize, u64) {
+        let raw = key.as_raw();
+        let mixed = (raw as u64 ^ (raw >> 64) as u64).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 55;
+        ((mixed >> 6) as usize, 1 << (mixed & 63))
+    }
+}
+
+/// See the head of this file. A lock keeps its *place*, its index in the list, until the list is compacted.
+#[derive(Debug, Default)]
+pub(super) struct LockList {
+    places: Vec<Lock>,
+    /// The keys of the locks, and maybe others.
+    seen: KeyFilter,
+    /// The number of places without a lock.
+    holes: usize,
+    /// The places of the keys, if there are many.
+    #[expect(clippy::box_collection, reason = "most transactions have none")]
+    index: Option<Box<HashMap<Key, usize, RandomState>>>,
+}
+
+impl LockList {
+    pub(super) fn len(&self) -> usize {
+        self.places.len() - self.holes
+    }
+
+    /// With the holes.
+    #[inline(always)]
+    pub(super) fn places(&self) -> &[Lock] {
+        &self.places
+    }
+
+    /// The locks from that place on.
+    pub(super) fn from(&self, first: usize) -> impl Iterator<Item = &Lock> {
+        self.places[first..].iter().filter(|lock| lock.token != 0)
+    }
+
+    /// For changes of anything but the key.
+    pub(super) fn at(&mut self, place: usize) -> &mut Lock {
+        &mut self.places[place]
+    }
+
+    #[inline(always)]
+    pub(super) fn may_have(&self, key: Key) -> bool {
+        let (word, bit) = KeyFilter::place(key);
+        self.seen.0[word] & bit != 0
+    }
+
+    pub(super) fn place_of(&self, key: Key) -> Option<usize> {
+        match &self.index {
+            _ if !self.may_have(key) => None,
+            Some(index) => index.get(&key).copied(),
+            None => self
+                .places
+                .iter()
+                .position(|it| it.key == key && it.token != 0),
+        }
+    }
+
+    /// Adds a lock whose key is new.
+    #[inline(always)]
+    pub(super) fn push(&mut self, lock: Lock) {
+        let (word, bit) = KeyFilter::place(lock.key);
+        self.seen.0[word] |= bit;
+        if self.places.len() < self.places.capacity().min(FEW) && self.index.is_none() {
+            self.places.push(lock);
+        } else {
+            self.push_slow(lock);
+        }
+    }
+
+    #[inline(never)]
+    fn push_slow(&mut self, lock: Lock) {
+        if self.places.capacity() == 0 {
+            self.places = Vec::with_capacity(FIRST);
+        }
+        self.places.push(lock);
+        match &mut self.index {
+            Some(index) => _ = index.insert(lock.key, self.places.len() - 1),
+            None if self.places.len() > FEW => self.make_index(),
+            None => {}
+        }
+    }
+
+    fn make_index(&mut self) {
+        let locks = self.places.iter().enumerate().filter(|it| it.1.token != 0);
+        self.index = Some(Box::new(locks.map(|(at, it)| (it.key, at)).collect()));
+    }
+
+    /// Takes out the lock at that place, and leaves a hole.
+    pub(super) fn remove(&mut self, place: usize) {
+        let lock = &mut self.places[place];
+        lock.token = 0;
+        self.holes += 1;
+        if let Some(index) = &mut self.index {
+            index.remove(&lock.key);
+        }
+    }
+
+    /// Takes out the locks from that place on.
+    pub(super) fn truncate(&mut self, first: usize) {
+        for lock in self.places.drain(first..) {
+            match &mut self.index {
+                _ if lock.token == 0 => self.holes -= 1,
+                Some(index) => _ = index.remove(&lock.key),
+                None => {}
+            }
+        }
+        if first == 0 {
+            (self.seen, self.index) = Default::default();
+        }
+    }
+
+    /// Takes out all locks of a transaction that has ended.
+    #[inline(always)]
+    pub(super) fn clear(&mut self) {
+        self.places.clear();
+    }
+
+    /// Closes the holes if they are the greater part, and returns whether it has. `marks` are rising places, which move
+    /// with their locks.
+    pub(super) fn compact<'m>(&mut self, marks: impl Iterator<Item = &'m mut usize>) -> bool {
+        if self.holes <= self.len() + FIRST {
+            return false;
+        }
+        let (mut old, mut new) = (0, 0);
+        for mark in marks {
+            new += self.places[old..*mark]
+                .iter()
+                .filter(|it| it.token != 0)
+                .count();
+            old = std::mem::replace(mark, new);
+        }
+        let locks = std::mem::take(self);
+        for lock in locks.from(0) {
+            self.push(*lock);
+        }
+        true
+    }
+}

@@ -1,0 +1,362 @@
+//! Transactions: locks that are taken one by one, and released together.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod.rs` | [`Transaction`]: begin, options, keep-alive, restart, prepare and commit |
+//! | `keys.rs`, `space.rs` | its locks on keys, and on positions and ranges |
+//! | `savepoint.rs`, `handle.rs`, `resume.rs` | savepoints; other threads; restores and moves |
+//! | `asking.rs` | the state machine of one request |
+//! | `state.rs`, `list.rs` | how a lock is added, checked and released; the list of locks |
+
+mod asking;
+mod handle;
+mod keys;
+mod list;
+mod resume;
+mod savepoint;
+mod space;
+mod state;
+
+use std::fmt;
+use std::time::Duration;
+
+pub use self::handle::TransactionHandle;
+pub use self::keys::TransactionLock;
+use self::list::Lock;
+pub use self::savepoint::Savepoint;
+pub use self::space::{ByteRange, Space, SpaceLock};
+use self::state::State;
+use crate::error::TransactionError;
+use crate::manager::LockManager;
+use crate::manager::engine_ref::EngineRef;
+use crate::queue::Phase;
+use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
+
+impl LockManager {
+    /// Begins a transaction of `owner`: locks that are taken one by one, and released together.
+    ///
+    /// Each lock lasts for `ttl` from its grant, unless the transaction waits for another one or is
+    /// [kept alive](Transaction::keep_alive).
+    ///
+    /// A transaction has an identity of its own: two of one owner exclude each other and wait for each
+    /// other like any two. Still, give each its own owner id if you can. Errors, snapshots and
+    /// [`waits_for`](Self::waits_for) name only the owner, and a wait takes time in the number of the
+    /// holder's transactions that have waited.
+    ///
+    /// A lock that closes a cycle of transactions fails with
+    /// [`Deadlock`](crate::AcquireError::Deadlock), however long the cycle is.
+    /// [`deadlock_victim`](crate::Builder::deadlock_victim) sets which of them gives way. A cycle through
+    /// a wait for a permit is found within a third of the TTL.
+    /// [`deadlock_detection`](crate::Builder::deadlock_detection) also finds cycles with acquisitions
+    /// outside of transactions.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{LockManager, Mode};
+    ///
+    /// let locks = LockManager::new();
+    /// let mut transfer = locks.transaction(1, Duration::from_secs(10));
+    /// transfer.lock("accounts", Mode::IntentionExclusive).wait()?;
+    /// let from = transfer.lock("accounts/alice", Mode::Exclusive).wait()?;
+    /// let to = transfer.lock("accounts/bob", Mode::Exclusive).wait()?;
+    /// // ... write both rows, each with its token ...
+    /// # let _ = (from, to);
+    /// transfer.commit()?;
+    /// assert!(locks.is_empty());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[inline(always)]
+    pub fn transaction(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Transaction<'_> {
+        Transaction {
+            engine: EngineRef::Borrowed(&self.engine),
+            state: State::new(&self.engine, owner.into().0, ttl),
+        }
+    }
+}
+
+/// Locks that are taken one by one and released together, made by
+/// [`LockManager::transaction`](crate::LockManager::transaction).
+///
+/// This is two-phase locking: take a lock on whatever the transaction reads or writes, and release
+/// all of them at the end, with [`commit`](Self::commit) or by a drop. A key that is locked again
+/// gets the weakest [mode](crate::Mode) that covers both requests.
+///
+/// Each lock has a fencing token. Pass it along with every write to that key, to a resource that
+/// rejects old tokens ([`Fenced`](crate::Fenced)): the transaction may have been paused for longer
+/// than its TTL.
+///
+/// A lock is *lost* if it expires, or is revoked, replaced, transferred or released by its token.
+/// Every further lock then fails with [`Lapsed`](crate::AcquireError::Lapsed), and `keep_alive` and `commit`
+/// with [`Lost`](TransactionError::Lost). [`restart`](Self::restart), or [roll back](Self::rollback_to) to a
+/// savepoint from before that lock was taken.
+///
+/// On a [`Node`](crate::Node), these calls fail with `Moved` while the shard of a lock is frozen or has left. They work
+/// again if it thaws. Otherwise pass the locks on with [`take_moved`](Self::take_moved) and [`resume`](Self::resume).
+///
+/// # Cost
+///
+/// A lock on a key costs as much as a lease, so it takes no mutex while the key is free or can be shared.
+/// The transaction keeps 48 bytes for each, and finds a key among more than 128 by an index.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+/// use tenure::{AcquireError, LockManager, Mode};
+///
+/// let locks = LockManager::new();
+/// let ttl = Duration::from_secs(10);
+/// let mut one = locks.transaction(1, ttl);
+/// let read = one.try_lock("a", Mode::Shared)?;
+/// let mut two = locks.transaction(2, ttl);
+/// two.try_lock("a", Mode::Shared)?;
+/// assert!(matches!(one.try_lock("a", Mode::Exclusive), Err(AcquireError::Held { .. })));
+/// drop(two);
+/// assert!(one.try_lock("a", Mode::Exclusive)? > read);
+/// # Ok::<(), AcquireError>(())
+/// ```
+#[must_use = "dropping a transaction releases its locks"]
+pub struct Transaction<'m> {
+    engine: EngineRef<'m>,
+    state: State,
+}
+
+impl Transaction<'_> {
+    #[inline(always)]
+    pub(crate) fn in_slot(mut self, slot: Option<u32>) -> Self {
+        self.state.slot = slot;
+        self
+    }
+
+    /// The key of a lock that the transaction may have, of any kind.
+    fn key_of(&self, named: &impl ToKey) -> Key {
+        let seed = &self.engine.get().seed;
+        match named.to_key(seed) {
+            key if named.is_key_identity() && key.space_of_lock().is_some() => key,
+            _ => Key::of_name(named, self.state.slot, seed),
+        }
+    }
+
+    /// Returns the same transaction without the borrow of the manager, so that it can be stored or sent to
+    /// another thread or task.
+    ///
+    /// An owned transaction does not keep the manager running. When the last
+    /// [`LockManager`](crate::LockManager) handle is dropped, its calls fail with `Closed`.
+    pub fn into_owned(mut self) -> Transaction<'static> {
+        Transaction {
+            engine: self.engine.to_owned_ref(),
+            state: self.state.take(self.engine.get()),
+        }
+    }
+
+    /// Gives the transaction an age, such as the time at which it began: a lower number is older.
+    ///
+    /// Call it before the first lock. Give the same age and owner to all parts of a transaction that spans
+    /// several managers, and to each retry. Of equal ages, the lower owner id is the older.
+    ///
+    /// In a cycle on this manager, the transaction then gives way to older ones only. With
+    /// [`deadlock_prevention`](crate::Builder::deadlock_prevention), no cycle of such transactions can form
+    /// at all, across any number of managers. Each lock then takes the mutex of its key for a moment.
+    pub fn with_age(mut self, age: u64) -> Self {
+        let engine = self.engine.get();
+        self.state.rare().age.given = Some(age);
+        if engine.detector.prevents() {
+            self.state.share(engine).state.lock().age = Some(age);
+        }
+        self
+    }
+
+    /// Makes the manager keep the transaction alive, for `max_hold` from now at most.
+    ///
+    /// The driver thread, or the caller of [`advance`](crate::LockManager::advance), renews all locks each
+    /// time that a third of the TTL has passed. No such renewal reaches beyond `max_hold`, so the locks of a
+    /// transaction that hangs still end.
+    pub fn auto_renew(mut self, max_hold: Duration) -> Self {
+        let engine = self.engine.get();
+        engine
+            .transactions()
+            .renew_for(&self.state.share(engine), max_hold);
+        self
+    }
+
+    /// Returns the owner of the transaction and of its locks.
+    #[must_use]
+    pub fn owner(&self) -> OwnerId {
+        OwnerId(self.state.owner)
+    }
+
+    /// Returns the number of its locks: one for each key, position and range.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        self.state.locks.len()
+    }
+
+    /// Returns `true` if the transaction has no lock.
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Returns the fencing token of the lock on `key`, if the transaction has one.
+    ///
+    /// A lock that gets a stronger mode gets a new token, too.
+    #[must_use]
+    pub fn token(&self, key: impl ToKey) -> Option<FencingToken> {
+        let place = self.state.locks.place_of(self.key_of(&key))?;
+        Some(FencingToken::granted(
+            self.state.locks.places()[place].token,
+        ))
+    }
+
+    /// Returns the key and the fencing token of each lock, in the order in which they were taken.
+    ///
+    /// On a node they are followed by the locks that a rollback could not release, because their shards had left.
+    pub fn tokens(&self) -> impl Iterator<Item = (Key, FencingToken)> {
+        let held = self.state.locks.from(0);
+        let held = held.map(|it| (it.key, FencingToken::granted(it.token)));
+        held.chain(
+            self.state
+                .rare
+                .iter()
+                .flat_map(|it| it.moved.iter().copied()),
+        )
+    }
+
+    /// Makes every lock last for the TTL from now at least, and returns the time at which the first
+    /// of them ends.
+    ///
+    /// Call it about three times in a TTL. Costs one compare-and-swap for each lock on a key.
+    ///
+    /// No deadline is beyond the term of a [reservation](crate::reservation). The manager then extends
+    /// the locks with each renewal of the term, until the TTL is reached. Each such lock takes a mutex.
+    ///
+    /// # Errors
+    ///
+    /// [`TransactionError::Lost`] if a lock is over. The others stay until the transaction is
+    /// dropped, but their writes may rest on what another owner has changed since: begin again.
+    /// [`TransactionError::AuthorityLost`] and [`TransactionError::OutOfMemory`] if a lock can't be
+    /// prolonged at the moment. It then lasts until its deadline. The other errors are those of
+    /// [`commit`](Self::commit).
+    pub fn keep_alive(&self) -> Result<Option<Timestamp>, TransactionError> {
+        let (engine, state) = (self.engine.get(), &self.state);
+        state.check_running(engine)?;
+        state.note_renewal(engine);
+        let first =
+            engine
+                .transactions()
+                .renew_all(state.locks.from(0).map(Lock::name), state.ttl, |_| true);
+        let first = first.map_err(|lost| state.explain(engine, lost))?;
+        Ok(first.map(|tick| engine.time.start_of(tick)))
+    }
+
+    /// Returns the time at which the first lock ends, unless the transaction is
+    /// [kept alive](Self::keep_alive). `None` if it has none.
+    ///
+    /// If a lock is no longer there, that time is not in the future.
+    #[must_use]
+    pub fn deadline(&self) -> Option<Timestamp> {
+        let engine = self.engine.get();
+        let of = |lock: &Lock| engine.transactions().deadline(lock.key, lock.token);
+        let now = || engine.time.tick_of(engine.time.now());
+        let ticks = self
+            .state
+            .locks
+            .from(0)
+            .map(|it| of(it).unwrap_or_else(now));
+        ticks.min().map(|tick| engine.time.start_of(tick))
+    }
+
+    /// Releases all locks, and begins the transaction again with the age that it had.
+    ///
+    /// Call it after an error that [`needs_restart`](crate::AcquireError::needs_restart). From then on the
+    /// transaction gives way only to older ones in a deadlock, so a large one gets through among small ones.
+    /// Its handles and options stay, and its savepoints end.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{AcquireError, LockManager, Mode, Transaction};
+    ///
+    /// fn lock_both(transfer: &mut Transaction<'_>) -> Result<(), AcquireError> {
+    ///     transfer.lock("alice", Mode::Exclusive).wait()?;
+    ///     transfer.lock("bob", Mode::Exclusive).wait()?;
+    ///     Ok(())
+    /// }
+    ///
+    /// let locks = LockManager::new();
+    /// let mut transfer = locks.transaction(1, Duration::from_secs(10));
+    /// while let Err(error) = lock_both(&mut transfer) {
+    ///     if !error.needs_restart() {
+    ///         return Err(error.into());
+    ///     }
+    ///     transfer.restart();
+    /// }
+    /// transfer.commit()?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn restart(&mut self) {
+        self.state.restart(self.engine.get());
+    }
+
+    /// Checks that all locks are in force, and ends the time in which the transaction takes locks.
+    ///
+    /// From then on no older transaction can wound it ([`WoundWait`](crate::Prevention::WoundWait)): those wait.
+    /// So prepare all parts of a transaction, then write, then commit them. Its locks still expire, and
+    /// its handle can still abort it.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`commit`](Self::commit). Nothing changes then.
+    pub fn prepare(&mut self) -> Result<(), TransactionError> {
+        let (engine, state) = (self.engine.get(), &mut self.state);
+        state.check(engine)?;
+        if let Some(core) = &state.core {
+            let mut published = core.state.lock();
+            if let Phase::Aborted(by) = published.phase {
+                return Err(TransactionError::Aborted { by });
+            }
+            published.phase = Phase::Prepared;
+        }
+        state.set_prepared();
+        Ok(())
+    }
+
+    /// Releases all locks, and returns whether each of them was in force until now.
+    ///
+    /// Dropping the transaction releases them too, but does not return that.
+    ///
+    /// # Errors
+    ///
+    /// [`TransactionError::Lost`] if a lock was over before, and [`TransactionError::Aborted`]. What was read
+    /// or written under it may be out of date: undo it, and begin again. A fenced resource has rejected such
+    /// writes if another owner was faster. On a node, [`TransactionError::Moved`] if no lock is known to be lost, but
+    /// the shard of one is not open. The error names only one such lock: copy [`tokens`](Self::tokens) before the
+    /// call. [`TransactionError::Closed`] if every handle of the manager was dropped.
+    #[inline(always)]
+    pub fn commit(mut self) -> Result<(), TransactionError> {
+        self.state.end(self.engine.get())
+    }
+}
+
+impl Drop for Transaction<'_> {
+    #[inline(always)]
+    fn drop(&mut self) {
+        if !self.state.has_ended() {
+            // The caller does not ask whether the locks were in force.
+            let _ = self.state.end(self.engine.get());
+        }
+    }
+}
+
+impl fmt::Debug for Transaction<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Transaction")
+            .field("owner", &self.owner())
+            .field("ttl", &self.state.ttl)
+            .field("locks", &self.len())
+            .finish_non_exhaustive()
+    }
+}

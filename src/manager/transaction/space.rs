@@ -1,0 +1,373 @@
+//! Spaces: ordered positions that a transaction locks one by one or in ranges. `engine/spaces` has the algorithm.
+
+#![expect(
+    clippy::needless_pass_by_value,
+    reason = "callers write a range in place"
+)]
+
+use std::fmt;
+use std::future::Future;
+use std::ops::{
+    Bound, Range, RangeBounds, RangeFrom, RangeFull, RangeInclusive, RangeTo, RangeToInclusive,
+};
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Duration;
+
+use super::Transaction;
+use super::asking::{Asking, InSpace, Target};
+use crate::engine::SpaceCore;
+use crate::error::AcquireError;
+use crate::manager::LockManager;
+use crate::sync::Arc;
+use crate::types::{FencingToken, HashSeed, Interval, Key, Mode, ToKey};
+
+/// Ordered positions that [transactions](Transaction) lock one by one or in ranges, made by
+/// [`LockManager::space`]: the keys of an index or of a table.
+///
+/// A position is a number or a byte string; a number counts as its 8 bytes, big-endian. Positions have
+/// nothing to do with keys that are leased by other methods. A space grants no permits, and works only in
+/// transactions of the manager that made it.
+///
+/// - **One order of arrival.** No lock passes an earlier one that waits and that it excludes, be they
+///   positions or ranges. Only a transaction that such a waiter waits for goes ahead, as an upgrade does.
+/// - **One order of tokens.** Each lock has a greater token than all earlier ones that overlap it. Write
+///   to a position with the newest token of the transaction that covers it.
+/// - **Like other leases**, its locks are in [snapshots](LockManager::snapshot), events,
+///   [checkpoints](LockManager::checkpoint) and exports, and count for
+///   [`max_keys`](crate::Builder::max_keys). The calls by key and token take their [`key`](Self::key).
+///
+/// # On a node
+///
+/// With slots, a space is in the shard of its name, and moves with it. Under
+/// [`Routing::Ranges`](crate::node::Routing::Ranges), each position is in the shard of its bytes, and a
+/// range has to be within one shard when it is asked for. A later split divides it: each part moves with
+/// its shard, under the same key and token.
+///
+/// # Cost
+///
+/// A space has one mutex. A lock takes time in the logarithm of the number of the space's locks and
+/// waiters, and in the number of those that exclude it.
+#[derive(Clone)]
+pub struct Space {
+    core: Arc<SpaceCore>,
+    seed: HashSeed,
+}
+
+impl LockManager {
+    /// Returns the space of that name: ordered positions that transactions lock one by one or in
+    /// ranges.
+    ///
+    /// Every call with one name returns the same space.
+    ///
+    /// # Examples
+    ///
+    /// A transaction counts the orders of a day, and no other one can add one meanwhile.
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{AcquireError, LockManager, Mode};
+    ///
+    /// let locks = LockManager::new();
+    /// let orders = locks.space("orders by time");
+    /// let ttl = Duration::from_secs(10);
+    /// let mut report = locks.transaction(1, ttl);
+    /// report.lock_range(&orders, 1_000..2_000, Mode::Shared).wait()?;
+    /// let mut writer = locks.transaction(2, ttl);
+    /// let new = writer.try_lock_at(&orders, 1_500, Mode::Exclusive);
+    /// assert!(matches!(new, Err(AcquireError::Held { .. })));
+    /// writer.try_lock_at(&orders, 2_000, Mode::Exclusive)?;
+    /// # Ok::<(), AcquireError>(())
+    /// ```
+    #[must_use]
+    pub fn space(&self, name: impl ToKey) -> Space {
+        Space {
+            core: self.engine.spaces().open(self.key(name)),
+            seed: self.engine.seed,
+        }
+    }
+}
+
+impl Space {
+    /// Returns the key that names the locks on a range of numbers. That of the position 5 is the one of
+    /// `5..=5`.
+    ///
+    /// Pass it to [`Transaction::unlock`] or [`Transaction::token`], or to the manager's calls by key such
+    /// as [`revoke`](LockManager::revoke). Acquiring it as an ordinary key locks nothing in the space.
+    #[must_use]
+    pub fn key(&self, range: impl RangeBounds<u64>) -> Key {
+        self.key_of(&numbers(&range))
+    }
+
+    /// Returns the key that names the locks on a range of byte strings; see [`key`](Self::key).
+    #[must_use]
+    pub fn byte_key(&self, range: impl ByteRange) -> Key {
+        self.key_of(&bytes(&range))
+    }
+
+    fn key_of(&self, interval: &Interval) -> Key {
+        match interval.as_numbers() {
+            Some((first, last)) if first == last => Key::position(self.core.number, first),
+            _ => Key::range(self.core.number, interval, &self.seed),
+        }
+    }
+}
+
+impl fmt::Debug for Space {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Space")
+            .field("name", &self.core.name)
+            .finish_non_exhaustive()
+    }
+}
+
+/// A range of byte strings, in the order of their bytes: `"a".."m"`, `from..=to`, `..`, or a pair of [`Bound`]s, of
+/// anything that is `AsRef<[u8]>`.
+pub trait ByteRange {
+    /// Returns the lower and the upper bound.
+    fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>);
+}
+
+macro_rules! byte_ranges {
+    ($($range:ty),*) => { $(
+        impl<K: AsRef<[u8]>> ByteRange for $range {
+            fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
+                (self.start_bound().map(K::as_ref), self.end_bound().map(K::as_ref))
+            }
+        }
+    )* };
+}
+byte_ranges!(
+    Range<K>,
+    RangeFrom<K>,
+    RangeInclusive<K>,
+    RangeTo<K>,
+    RangeToInclusive<K>,
+    (Bound<K>, Bound<K>)
+);
+
+impl ByteRange for RangeFull {
+    fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>) {
+        (Bound::Unbounded, Bound::Unbounded)
+    }
+}
+
+fn numbers(range: &impl RangeBounds<u64>) -> Interval {
+    Interval::of_numbers(range.start_bound().cloned(), range.end_bound().cloned())
+}
+
+fn bytes(range: &impl ByteRange) -> Interval {
+    let (start, end) = range.bounds();
+    Interval::of_bytes(start, end)
+}
+
+/// What is asked for.
+enum Shape {
+    Number(u64),
+    Numbers(Interval),
+    String(Interval),
+    Strings(Interval),
+}
+
+impl Shape {
+    fn string(position: &[u8]) -> Self {
+        Self::String(bytes(&(position..=position)))
+    }
+}
+
+impl Transaction<'_> {
+    fn ask_in(&mut self, space: &Space, shape: Shape, mode: Mode) -> Asking<'_> {
+        let (interval, is_numeric, is_range) = match shape {
+            Shape::Number(position) => (Interval::of_position(position), true, false),
+            Shape::Numbers(interval) => (interval, true, true),
+            Shape::String(interval) => (interval, false, false),
+            Shape::Strings(interval) => (interval, false, true),
+        };
+        let key = space.key_of(&interval);
+        let target = Target::InSpace(Box::new(InSpace {
+            space: Arc::clone(&space.core),
+            interval,
+            is_numeric,
+            is_range,
+        }));
+        Asking::new(
+            (self.engine.get(), &mut self.state),
+            key,
+            mode,
+            Some(target),
+        )
+    }
+
+    /// Locks a position of a space now, or returns why that is not possible. Never waits.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`try_lock_range`](Self::try_lock_range).
+    pub fn try_lock_at(
+        &mut self,
+        space: &Space,
+        position: u64,
+        mode: Mode,
+    ) -> Result<FencingToken, AcquireError> {
+        self.ask_in(space, Shape::Number(position), mode)
+            .answer_now()
+    }
+
+    /// Waits until a position of a space can be locked in that mode, and locks it.
+    ///
+    /// Like [`lock`](Self::lock). A position that is locked again keeps its token, unless it gets a stronger
+    /// mode or the transaction has locked a range since.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`lock_range`](Self::lock_range).
+    pub fn lock_at<'t>(&'t mut self, space: &Space, position: u64, mode: Mode) -> SpaceLock<'t> {
+        SpaceLock(self.ask_in(space, Shape::Number(position), mode))
+    }
+
+    /// Locks a range of positions now, or returns why that is not possible. Never waits.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`try_lock`](Self::try_lock), [`NotInSpace`](AcquireError::NotInSpace) and
+    /// [`AcrossShards`](AcquireError::AcrossShards). The lease in the way may be a position or a range.
+    pub fn try_lock_range(
+        &mut self,
+        space: &Space,
+        range: impl RangeBounds<u64>,
+        mode: Mode,
+    ) -> Result<FencingToken, AcquireError> {
+        self.ask_in(space, Shape::Numbers(numbers(&range)), mode)
+            .answer_now()
+    }
+
+    /// Waits until a range of positions can be locked in that mode, and locks it: against other ranges
+    /// that overlap, and against all positions in it, whether they are in use or not.
+    ///
+    /// Returns a [`SpaceLock`]: `.await` it, or block with [`SpaceLock::wait`]. It resolves to a new
+    /// fencing token. The transaction itself still locks positions and ranges in it as it likes.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`lock`](Self::lock), [`NotInSpace`](AcquireError::NotInSpace) and
+    /// [`AcrossShards`](AcquireError::AcrossShards). No lock of a space waits for a place within
+    /// [`max_keys`](crate::Builder::max_keys).
+    pub fn lock_range<'t>(
+        &'t mut self,
+        space: &Space,
+        range: impl RangeBounds<u64>,
+        mode: Mode,
+    ) -> SpaceLock<'t> {
+        SpaceLock(self.ask_in(space, Shape::Numbers(numbers(&range)), mode))
+    }
+
+    /// Like [`try_lock_at`](Self::try_lock_at), for a byte string.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn try_lock_bytes(
+        &mut self,
+        space: &Space,
+        position: impl AsRef<[u8]>,
+        mode: Mode,
+    ) -> Result<FencingToken, AcquireError> {
+        self.ask_in(space, Shape::string(position.as_ref()), mode)
+            .answer_now()
+    }
+
+    /// Like [`lock_at`](Self::lock_at), for a byte string.
+    pub fn lock_bytes<'t>(
+        &'t mut self,
+        space: &Space,
+        position: impl AsRef<[u8]>,
+        mode: Mode,
+    ) -> SpaceLock<'t> {
+        SpaceLock(self.ask_in(space, Shape::string(position.as_ref()), mode))
+    }
+
+    /// Like [`try_lock_range`](Self::try_lock_range), for byte strings.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn try_lock_byte_range(
+        &mut self,
+        space: &Space,
+        range: impl ByteRange,
+        mode: Mode,
+    ) -> Result<FencingToken, AcquireError> {
+        self.ask_in(space, Shape::Strings(bytes(&range)), mode)
+            .answer_now()
+    }
+
+    /// Like [`lock_range`](Self::lock_range), for byte strings.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{LockManager, Mode};
+    ///
+    /// let locks = LockManager::new();
+    /// let (names, ttl) = (locks.space("users by name"), Duration::from_secs(10));
+    /// let mut scan = locks.transaction(1, ttl);
+    /// scan.lock_byte_range(&names, "a".."m", Mode::Shared).wait()?;
+    /// let mut insert = locks.transaction(2, ttl);
+    /// assert!(insert.try_lock_bytes(&names, "linus", Mode::Exclusive).is_err());
+    /// insert.try_lock_bytes(&names, "m", Mode::Exclusive)?;
+    /// # Ok::<(), tenure::AcquireError>(())
+    /// ```
+    pub fn lock_byte_range<'t>(
+        &'t mut self,
+        space: &Space,
+        range: impl ByteRange,
+        mode: Mode,
+    ) -> SpaceLock<'t> {
+        SpaceLock(self.ask_in(space, Shape::Strings(bytes(&range)), mode))
+    }
+}
+
+/// A pending lock in a [`Space`], made by [`Transaction::lock_at`], [`Transaction::lock_range`] or their
+/// forms for byte strings: a future that resolves to the lock's fencing token.
+///
+/// # Cancel safety
+///
+/// That of a [`TransactionLock`](crate::TransactionLock).
+#[must_use = "a lock does nothing until it is awaited or waited for"]
+pub struct SpaceLock<'t>(Asking<'t>);
+
+impl SpaceLock<'_> {
+    /// Blocks the thread until the lock is granted.
+    ///
+    /// # Errors
+    ///
+    /// See [`Transaction::lock_range`].
+    pub fn wait(self) -> Result<FencingToken, AcquireError> {
+        self.0.wait(None)
+    }
+
+    /// Blocks the thread until the lock is granted, for `timeout` of real time at most.
+    ///
+    /// # Errors
+    ///
+    /// See [`Transaction::lock_range`], and [`AcquireError::TimedOut`].
+    pub fn wait_timeout(self, timeout: Duration) -> Result<FencingToken, AcquireError> {
+        self.0.wait(Some(timeout))
+    }
+}
+
+impl Future for SpaceLock<'_> {
+    type Output = Result<FencingToken, AcquireError>;
+
+    /// Polls the lock. Does not panic: after it has resolved, it stays pending.
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.poll(context)
+    }
+}
+
+impl fmt::Debug for SpaceLock<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.describe(f, "SpaceLock")
+    }
+}

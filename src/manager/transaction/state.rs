@@ -1,0 +1,499 @@
+//! A transaction without its reference to the engine: how a lock is added, checked and released.
+//!
+//! A transaction is a list of keys and tokens. Each lock on a key is a lease of its own, which the table grants as it
+//! grants any other. So a lock costs what a lease costs.
+//!
+//! After each grant the transaction checks that it has lost no lock. Otherwise it could write, with a new token, what
+//! it has read under a lock that another owner has had since. The check takes constant time, unless the earliest known
+//! deadline has passed or there was an intervention (`engine/lease/interventions.rs`).
+//!
+//! Other threads see only the locks that it has *published* (`queue/transaction.rs`). It publishes them before a wait, and
+//! each at its grant once it is *shared*: once other threads may renew or abort it at any time.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use super::list::{FEW, Lock, LockList};
+use super::savepoint::Mark;
+use crate::engine::{Engine, KeyWatch};
+use crate::error::TransactionError;
+use crate::queue::{Acquired, Age, Phase, TransactionCore};
+use crate::sync::{Arc, MODELLED};
+use crate::types::{FencingToken, Key, Mode};
+
+/// Up to so many locks are validated without a [`KeyWatch`].
+const UNWATCHED: usize = if MODELLED { 1 } else { FEW };
+
+/// See the head of this file.
+#[derive(Debug)]
+pub(super) struct State {
+    pub(super) owner: u64,
+    pub(super) ttl: Duration,
+    pub(super) locks: LockList,
+    /// The slot of its names, on a node whose callers route them.
+    pub(super) slot: Option<u32>,
+    /// A new lock needs nothing but the check: it is not shared or prepared, and the authority has no term.
+    is_plain: bool,
+    /// The manager may have records of its locks (`engine/authority/extensions.rs`).
+    is_extended: AtomicBool,
+    /// The version of its owner's interventions before all locks were last found in force.
+    validated: u64,
+    /// No lock expires before this tick.
+    valid_until: u64,
+    /// No lock was granted before this reading of the clock.
+    begun: u64,
+    pub(super) core: Option<Arc<TransactionCore>>,
+    /// The locks before this place are published.
+    published: usize,
+    pub(super) rare: Option<Box<Rare>>,
+}
+
+/// What most transactions never need.
+#[derive(Debug, Default)]
+pub(super) struct Rare {
+    pub(super) age: Age,
+    is_shared: bool,
+    pub(super) is_prepared: bool,
+    watch: Option<KeyWatch>,
+    /// Those to which it can still return, from the first.
+    pub(super) savepoints: Vec<Mark>,
+    /// The keys of locks that were given a stronger mode since the first of these, and the modes before.
+    pub(super) strengthened: Vec<(Key, Mode)>,
+    /// The locks that it could not release, because their shards were not open.
+    pub(super) moved: Vec<(Key, FencingToken)>,
+    /// The key and the number of the last wait that it has given up.
+    pub(super) given_up: Option<(Key, u64)>,
+    /// The number of ranges that it has locked. It may wrap.
+    pub(super) ranges: u32,
+}
+
+impl State {
+    #[inline(always)]
+    pub(super) fn new(engine: &Engine, owner: u64, ttl: Duration) -> Self {
+        let mut state = Self {
+            owner,
+            ttl,
+            locks: LockList::default(),
+            slot: None,
+            is_plain: !engine.time.has_limit(),
+            is_extended: AtomicBool::new(false),
+            validated: engine.interventions.counter(owner).version(),
+            valid_until: u64::MAX,
+            begun: engine.time.now(),
+            core: None,
+            published: 0,
+            rare: None,
+        };
+        if engine.detector.goes_by_age() {
+            state.rare().age.number = Some(engine.queues().take_number());
+        }
+        state
+    }
+
+    /// Leaves a state that has nothing to release.
+    pub(super) fn take(&mut self, engine: &Engine) -> Self {
+        std::mem::replace(self, Self::new(engine, self.owner, self.ttl))
+    }
+
+    pub(super) fn rare(&mut self) -> &mut Rare {
+        self.rare.get_or_insert_default()
+    }
+
+    fn is_shared(&self) -> bool {
+        self.rare.as_ref().is_some_and(|rare| rare.is_shared)
+    }
+
+    pub(super) fn is_prepared(&self) -> bool {
+        self.rare.as_ref().is_some_and(|rare| rare.is_prepared)
+    }
+
+    pub(super) fn set_prepared(&mut self) {
+        (self.rare().is_prepared, self.is_plain) = (true, false);
+    }
+
+    /// The part that other threads see.
+    pub(super) fn core(&mut self, engine: &Engine) -> &Arc<TransactionCore> {
+        let register = || {
+            engine
+                .transactions()
+                .register(self.owner, self.ttl, self.begun)
+        };
+        self.core.get_or_insert_with(register)
+    }
+
+    /// The same, with all locks published from now on.
+    pub(super) fn share(&mut self, engine: &Engine) -> Arc<TransactionCore> {
+        (self.rare().is_shared, self.is_plain) = (true, false);
+        // The next call finds an abort again.
+        let _ = self.publish(engine);
+        Arc::clone(self.core(engine))
+    }
+
+    /// Publishes the locks that are new, unless the transaction was aborted.
+    pub(super) fn publish(&mut self, engine: &Engine) -> Result<(), TransactionError> {
+        let core = Arc::clone(self.core(engine));
+        let mut state = core.state.lock();
+        if let Phase::Aborted(by) = state.phase {
+            return Err(TransactionError::Aborted { by });
+        }
+        for lock in self.locks.from(self.published) {
+            state.locks.insert(lock.key, lock.token);
+            state.has_permit |= lock.is_permit();
+        }
+        self.published = self.locks.places().len();
+        Ok(())
+    }
+
+    /// Takes a lock from those that other threads see, before it is released.
+    fn unpublish(&self, place: usize) {
+        if let Some(core) = self.core.as_ref().filter(|_| place < self.published) {
+            core.state
+                .lock()
+                .locks
+                .remove(&self.locks.places()[place].key);
+        }
+    }
+
+    /// Tells other threads that the lock at that place may get another token at any moment, or with `None` that it has its
+    /// last one.
+    pub(super) fn announce_upgrade(&self, place: Option<usize>) {
+        if let Some(core) = self.core.as_ref().filter(|_| self.is_shared()) {
+            core.state.lock().upgrading = place.map(|at| self.locks.places()[at].key);
+        }
+    }
+
+    /// Whether all locks are known to be in force.
+    #[inline(always)]
+    fn is_valid(&self, engine: &Engine) -> bool {
+        engine
+            .interventions
+            .counter(self.owner)
+            .is_still(self.validated)
+            && engine
+                .time
+                .is_before(engine.time.now_for(self.valid_until), self.valid_until)
+            && !engine.is_closed()
+    }
+
+    /// Fails if a lock is lost, or the transaction was aborted.
+    pub(super) fn check(&mut self, engine: &Engine) -> Result<(), TransactionError> {
+        if self.is_shared() {
+            self.publish(engine)?;
+        }
+        if self.is_valid(engine) {
+            return Ok(());
+        }
+        self.validate(engine)
+            .map_err(|lost| self.explain(engine, lost))
+    }
+
+    /// Fails if the transaction was aborted, or the manager is closed.
+    pub(super) fn check_running(&self, engine: &Engine) -> Result<(), TransactionError> {
+        match self.core.as_ref().map(|core| core.state.lock().phase) {
+            _ if engine.is_closed() => Err(TransactionError::Closed),
+            Some(Phase::Aborted(by)) => Err(TransactionError::Aborted { by }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Names the cause of a lock's loss, if it is not the lock's own.
+    pub(super) fn explain(&self, engine: &Engine, lost: TransactionError) -> TransactionError {
+        self.check_running(engine).err().unwrap_or(lost)
+    }
+
+    #[cold]
+    fn validate(&mut self, engine: &Engine) -> Result<(), TransactionError> {
+        if engine.is_closed() {
+            return Err(TransactionError::Closed);
+        }
+        let (owner, id) = (self.owner, self.core.as_ref().map_or(0, |core| core.id));
+        if self.locks.len() > UNWATCHED {
+            let watch = &mut self.rare().watch;
+            watch.get_or_insert_with(|| engine.interventions.watch(owner));
+        }
+        let watch = self.rare.as_mut().and_then(|rare| rare.watch.as_mut());
+        if let Some(watch) = &watch {
+            watch.add(self.locks.from(watch.covered).map(|lock| lock.key));
+        }
+        let counter = engine.interventions.counter(owner);
+        let version = counter.version();
+        let is_idle = counter.is_still(version);
+        let of_watch = watch.as_ref().map_or(0, |watch| watch.counter().version());
+        let is_in_time = engine.time.is_before(engine.time.now(), self.valid_until);
+        let (trusted, mut until) = match &watch {
+            Some(watch) if watch.counter().is_still(watch.validated) && is_in_time => {
+                (watch.covered, self.valid_until)
+            }
+            _ => (0, u64::MAX),
+        };
+        for lock in self.locks.from(trusted) {
+            until = until.min(
+                engine
+                    .transactions()
+                    .owned_until(lock.key, lock.token, id)?,
+            );
+        }
+        (self.validated, self.valid_until) = (version, until);
+        if let Some(watch) = watch {
+            watch.validated = of_watch;
+            if is_idle {
+                watch.covered = self.locks.places().len();
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a lock that was just granted, or releases it if the transaction may not go on.
+    #[inline(always)]
+    pub(super) fn add(
+        &mut self,
+        engine: &Engine,
+        lock: Lock,
+        deadline: u64,
+    ) -> Result<(), TransactionError> {
+        self.push(lock, deadline);
+        if self.is_plain && self.is_valid(engine) {
+            return Ok(());
+        }
+        self.add_slow(engine, deadline)
+    }
+
+    #[inline(always)]
+    pub(super) fn push(&mut self, lock: Lock, deadline: u64) {
+        self.locks.push(lock);
+        self.valid_until = self.valid_until.min(deadline);
+    }
+
+    #[inline(never)]
+    fn add_slow(&mut self, engine: &Engine, deadline: u64) -> Result<(), TransactionError> {
+        let place = self.locks.places().len() - 1;
+        let added = self.settle(engine, place, deadline);
+        if added.is_err() {
+            // The caller is told why.
+            let _ = self.release_from(engine, place);
+        }
+        added
+    }
+
+    /// Takes notice of an upgrade of the lock at that place. The lock stays, whatever the result.
+    pub(super) fn upgrade(
+        &mut self,
+        engine: &Engine,
+        (place, mode): (usize, Mode),
+        acquired: &Acquired,
+    ) -> Result<(), TransactionError> {
+        let old = *self.locks.at(place);
+        self.cancel_extension(engine, old.name());
+        *self.locks.at(place) = Lock::new(old.key, old.mode().join(mode), acquired);
+        if let Some(rare) = self.rare.as_mut().filter(|it| !it.savepoints.is_empty()) {
+            rare.strengthened.push((old.key, old.mode()));
+        }
+        if let Some(core) = self.core.as_ref().filter(|_| place < self.published) {
+            let mut state = core.state.lock();
+            state
+                .locks
+                .entry(old.key)
+                .and_modify(|it| *it = acquired.token);
+        }
+        self.announce_upgrade(None);
+        self.settle(engine, place, acquired.deadline)
+    }
+
+    /// What follows a grant, if the transaction is not plain.
+    fn settle(
+        &mut self,
+        engine: &Engine,
+        place: usize,
+        deadline: u64,
+    ) -> Result<(), TransactionError> {
+        let (key, token) = self.locks.at(place).name();
+        if engine.time.has_limit()
+            && engine.spaces().of(key).is_none()
+            && engine.authority().extend_lock(
+                &engine.transactions().name(key, token),
+                deadline,
+                self.ttl,
+            )
+        {
+            self.is_extended.store(true, Ordering::Relaxed);
+        }
+        self.check(engine)?;
+        self.prevent_waits_for(engine, (key, token))
+    }
+
+    /// Applies wait-die or wound-wait to the waiters of a lock that is published.
+    pub(super) fn prevent_waits_for(
+        &mut self,
+        engine: &Engine,
+        lock: (Key, u64),
+    ) -> Result<(), TransactionError> {
+        let age = self.rare.as_ref().and_then(|rare| rare.age.given);
+        match (age, &self.core) {
+            (Some(age), Some(core)) if engine.detector.prevents() => {
+                engine
+                    .waits()
+                    .prevent_waits_for(core, (age, self.owner), lock);
+                self.publish(engine)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Called with each renewal, which may leave records.
+    pub(super) fn note_renewal(&self, engine: &Engine) {
+        if engine.time.has_limit() {
+            self.is_extended.store(true, Ordering::Relaxed);
+        }
+    }
+
+    #[inline]
+    fn cancel_extension(&self, engine: &Engine, (key, token): (Key, u64)) {
+        if self.is_extended.load(Ordering::Relaxed) {
+            engine
+                .authority()
+                .cancel_extension(&engine.name(key, token));
+        }
+    }
+
+    /// Releases a lock at the clock reading `now`. Fails unless it was in force.
+    #[inline(always)]
+    fn release(&self, engine: &Engine, lock: &Lock, now: &mut u64) -> Result<(), TransactionError> {
+        // A transfer changes the bucket, so the fast path fails after it.
+        if engine.release_fast(*now, (lock.handle, None), self.valid_until, lock.token) {
+            return Ok(());
+        }
+        let released = engine.transactions().release(lock.key, lock.token);
+        *now = engine.time.now();
+        released
+    }
+
+    /// Releases the lock at that place. One that was not in force stays in the list, so that the transaction fails.
+    pub(super) fn unlock(&mut self, engine: &Engine, place: usize) -> Result<(), TransactionError> {
+        let lock = *self.locks.at(place);
+        self.unpublish(place);
+        self.cancel_extension(engine, lock.name());
+        if let Err(lost) = self.release(engine, &lock, &mut engine.time.now()) {
+            self.valid_until = 0;
+            return Err(self.explain(engine, lost));
+        }
+        self.forget(place);
+        Ok(())
+    }
+
+    /// Takes the lock at that place out of the list. The others may move.
+    pub(super) fn forget(&mut self, place: usize) {
+        self.unpublish(place);
+        self.locks.remove(place);
+        let savepoints = self.rare.iter_mut().flat_map(|rare| &mut rare.savepoints);
+        let marks = savepoints.map(|mark| &mut mark.locks);
+        if self.locks.compact(marks) {
+            self.rewind(0);
+            // Their places are no longer known, so they are published anew.
+            if let Some(core) = &self.core {
+                let mut state = core.state.lock();
+                state.locks = self.locks.from(0).map(Lock::name).collect();
+                state.has_permit |= self.locks.from(0).any(Lock::is_permit);
+                self.published = self.locks.places().len();
+            }
+        }
+    }
+
+    /// Releases the locks from that place on. Fails if one is lost; those that have moved are noted.
+    pub(super) fn release_from(
+        &mut self,
+        engine: &Engine,
+        first: usize,
+    ) -> Result<(), TransactionError> {
+        for place in first..self.published {
+            if self.locks.at(place).token != 0 {
+                self.unpublish(place);
+            }
+        }
+        let released = self.release_places(engine, first);
+        self.locks.truncate(first);
+        self.rewind(first);
+        released
+    }
+
+    /// Notes that the locks from that place on are neither published nor watched.
+    fn rewind(&mut self, first: usize) {
+        self.published = self.published.min(first);
+        if let Some(watch) = self.rare.as_mut().and_then(|rare| rare.watch.as_mut()) {
+            watch.covered = watch.covered.min(first);
+        }
+    }
+
+    #[inline(always)]
+    fn release_places(&mut self, engine: &Engine, first: usize) -> Result<(), TransactionError> {
+        if engine.is_closed() {
+            return Err(TransactionError::Closed);
+        }
+        let (mut now, mut released, mut moved) = (engine.time.now(), Ok(()), vec![]);
+        for lock in self.locks.from(first) {
+            match self.release(engine, lock, &mut now) {
+                Ok(()) => {}
+                Err(TransactionError::Moved { key, token }) => moved.push((key, token)),
+                Err(lost) => released = released.and(Err(lost)),
+            }
+            self.cancel_extension(engine, lock.name());
+        }
+        if !moved.is_empty() {
+            self.rare().moved.append(&mut moved);
+        }
+        released
+    }
+
+    /// Whether [`end`](Self::end) has nothing to do.
+    #[inline(always)]
+    pub(super) fn has_ended(&self) -> bool {
+        self.locks.places().is_empty() && self.core.is_none() && self.rare.is_none()
+    }
+
+    /// Ends the transaction, and releases all locks. Fails unless each was in force until now.
+    #[inline(never)]
+    pub(super) fn end(&mut self, engine: &Engine) -> Result<(), TransactionError> {
+        let phase = self
+            .core
+            .take()
+            .map(|core| engine.transactions().end(&core));
+        let released = self.release_places(engine, 0);
+        self.locks.clear();
+        let Some(rare) = self.rare.take() else {
+            return released;
+        };
+        if let Some(watch) = &rare.watch {
+            engine.interventions.unwatch(watch);
+        }
+        match (phase, rare.moved.first()) {
+            (Some(Phase::Aborted(by)), _) => Err(TransactionError::Aborted { by }),
+            (_, Some(&(key, token))) => released.and(Err(TransactionError::Moved { key, token })),
+            _ => released,
+        }
+    }
+
+    /// Releases all locks, and leaves the transaction as new but for its age and its options.
+    pub(super) fn restart(&mut self, engine: &Engine) {
+        // The caller gives up the work under these locks, in force or not.
+        let _ = self.release_from(engine, 0);
+        if let Some(core) = &self.core {
+            core.state.lock().phase = Phase::Active;
+        }
+        let old = std::mem::take(self.rare());
+        let number = old
+            .age
+            .number
+            .or_else(|| Some(engine.queues().take_number()));
+        *self.rare() = Rare {
+            age: Age {
+                number,
+                was_restarted: true,
+                ..old.age
+            },
+            is_shared: old.is_shared,
+            watch: old.watch,
+            ..Rare::default()
+        };
+        self.valid_until = u64::MAX;
+        self.is_plain = !old.is_shared && !engine.time.has_limit();
+    }
+}

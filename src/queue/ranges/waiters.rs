@@ -1,0 +1,306 @@
+//! The waiters of a space, and whose turn it is.
+//!
+//! A request is granted if no lock of another transaction excludes it, and no earlier waiter does (I7). Positions and
+//! ranges have one order of arrival.
+//!
+//! There is one exception, as for the upgrade of a key. A waiter in the way of a request may itself wait for a lock of
+//! the same transaction, directly or behind other waiters. Then each would wait for the other. So such a request
+//! *passes* all waiters. That is decided when it arrives: a transaction gets no lock while it waits.
+//!
+//! Waiters for the same interval in the same mode form a *group*, in which only the first can be next. So the end of a
+//! lock takes time in the number of groups that it has kept out, however long these are. A waiter that passes is a
+//! group by itself. So is one that has come back to its old place, since one behind it may hold the lock in its way.
+
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
+
+use foldhash::fast::RandomState;
+
+use super::index::Index;
+use super::{LockName, RangeLock, RangeTable};
+use crate::queue::Waiter;
+use crate::sync::Arc;
+use crate::sync::shrink::shrink;
+use crate::types::{Interval, Mode};
+
+/// What a transaction asks of a space.
+#[derive(Clone, Debug)]
+pub(crate) struct RangeAsk {
+    pub(crate) interval: Interval,
+    pub(crate) is_numeric: bool,
+    pub(crate) mode: Mode,
+    /// The id of the transaction.
+    pub(crate) transaction: u64,
+    /// It waits for locks only, and not for earlier waiters.
+    pub(crate) passes: bool,
+}
+
+#[derive(Debug)]
+struct Group {
+    interval: Interval,
+    mode: Mode,
+    passes: bool,
+    /// By their numbers. Never empty.
+    members: BTreeMap<u64, (Arc<Waiter>, RangeAsk)>,
+}
+
+impl Group {
+    fn first(&self) -> u64 {
+        self.members.first_key_value().map_or(u64::MAX, |it| *it.0)
+    }
+
+    fn last(&self) -> u64 {
+        self.members.last_key_value().map_or(0, |it| *it.0)
+    }
+
+    fn excludes(&self, ask: &RangeAsk) -> bool {
+        !self.mode.is_compatible(ask.mode) && self.interval.within(&ask.interval).is_some()
+    }
+
+    fn is_of(&self, ask: &RangeAsk) -> bool {
+        self.mode == ask.mode && self.interval == ask.interval
+    }
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Waiters {
+    /// By a serial number.
+    groups: HashMap<u64, Group, RandomState>,
+    index: Index<u64>,
+    /// The groups that further waiters may join.
+    open: HashMap<(Interval, Mode), u64, RandomState>,
+    /// The group of each waiter, by its number.
+    by_number: HashMap<u64, u64, RandomState>,
+    /// The groups whose first waiters may be next, in the order in which they are tried.
+    candidates: BTreeSet<(u64, u64)>,
+    serial: u64,
+}
+
+impl Waiters {
+    pub(super) fn is_empty(&self) -> bool {
+        self.groups.is_empty()
+    }
+
+    /// Shows the groups that exclude that interval and mode, until `look` returns something.
+    fn find<'w, R>(
+        &'w self,
+        (interval, mode): (&Interval, Mode),
+        mut look: impl FnMut(u64, &'w Group) -> Option<R>,
+    ) -> Option<R> {
+        if self.is_empty() {
+            return None;
+        }
+        let look = |id| look(id, self.groups.get(&id)?);
+        self.index.find(mode.excluded_kinds(), interval, look)
+    }
+
+    fn excluding(&self, what: (&Interval, Mode)) -> Vec<(u64, &Group)> {
+        let mut groups = vec![];
+        self.find(what, |id, group| {
+            groups.push((id, group));
+            None::<()>
+        });
+        groups
+    }
+
+    /// Notes that a lock or a waiter has gone.
+    pub(super) fn note_free(&mut self, interval: &Interval, mode: Mode) {
+        let groups = self.excluding((interval, mode)).into_iter();
+        let turns: Vec<_> = groups.map(|(id, group)| turn(id, group)).collect();
+        self.candidates.extend(turns);
+    }
+}
+
+/// The place of a group among the candidates.
+fn turn(id: u64, group: &Group) -> (u64, u64) {
+    (if group.passes { 0 } else { group.first() }, id)
+}
+
+impl RangeTable {
+    /// The waiter that keeps the request out, if it has that number.
+    fn earlier(&self, ask: &RangeAsk, number: u64) -> Option<(u64, &RangeAsk)> {
+        if ask.passes {
+            return None;
+        }
+        self.waiters.find((&ask.interval, ask.mode), |_, group| {
+            let (&first, (_, ask)) = group.members.first_key_value()?;
+            (first < number).then_some((first, ask))
+        })
+    }
+
+    /// Whether the request may be granted now, if it has that number among the waiters.
+    pub(crate) fn admits(&self, ask: &RangeAsk, number: u64) -> bool {
+        self.find_conflict(ask, |_, _| Some(())).is_none() && self.earlier(ask, number).is_none()
+    }
+
+    /// The lock that a refusal names: one that excludes the request, or a waiter in its way.
+    pub(crate) fn obstacle<'t>(&'t self, ask: &'t RangeAsk) -> Option<(LockName, &'t RangeLock)> {
+        let earlier = |&(number, ask): &(u64, &'t RangeAsk)| self.earlier(ask, number);
+        let mut asks = std::iter::successors(Some((u64::MAX, ask)), earlier);
+        asks.find_map(|(_, ask)| self.find_conflict(ask, |name, lock| Some((name, lock))))
+    }
+
+    /// Whether the request has to pass the waiters; see the head of this file. `own` has the names of the
+    /// transaction's locks, of all kinds.
+    pub(crate) fn has_to_pass(
+        &self,
+        ask: &RangeAsk,
+        own: impl ExactSizeIterator<Item = LockName>,
+    ) -> bool {
+        let waiters = &self.waiters;
+        if waiters.is_empty() {
+            return false;
+        }
+        let meets = waiters
+            .find((&ask.interval, ask.mode), |_, _| Some(()))
+            .is_some();
+        if !meets && !waiters.open.contains_key(&(ask.interval.clone(), ask.mode)) {
+            return false;
+        }
+        let mut next = self.waiting_for(ask.transaction, own);
+        let mut seen: HashSet<u64, RandomState> = next.iter().map(|it| it.0).collect();
+        while let Some((_, group)) = next.pop() {
+            if group.excludes(ask) || group.is_of(ask) {
+                return true;
+            }
+            let others = waiters.excluding((&group.interval, group.mode)).into_iter();
+            let is_behind = |other: &Group| !other.passes && other.last() > group.first();
+            next.extend(others.filter(|(id, other)| is_behind(other) && seen.insert(*id)));
+        }
+        false
+    }
+
+    /// The groups that a lock of the transaction keeps out. Starts from its locks or from the groups, whichever are fewer.
+    fn waiting_for(
+        &self,
+        transaction: u64,
+        own: impl ExactSizeIterator<Item = LockName>,
+    ) -> Vec<(u64, &Group)> {
+        let groups = &self.waiters.groups;
+        if own.len() <= groups.len() {
+            let own = own.filter_map(|name| self.get(name));
+            let own = own.flat_map(|lock| lock.intervals().iter().map(|it| (it, lock.mode)));
+            return own.flat_map(|it| self.waiters.excluding(it)).collect();
+        }
+        let is_kept_out = |group: &Group| {
+            let is_own = |name| self.get(name).filter(|it| it.transaction == transaction);
+            let kinds = group.mode.excluded_kinds();
+            self.held.find(kinds, &group.interval, is_own).is_some()
+        };
+        let all = groups.iter().map(|(&id, group)| (id, group));
+        all.filter(|it| is_kept_out(it.1)).collect()
+    }
+
+    /// The number of waiters for the same interval in the same mode.
+    pub(crate) fn waiters_like(&self, ask: &RangeAsk) -> usize {
+        let open = self.waiters.open.get(&(ask.interval.clone(), ask.mode));
+        let group = open.and_then(|id| self.waiters.groups.get(id));
+        group.map_or(0, |group| group.members.len())
+    }
+
+    /// Adds a waiter, which has its number. It `is_back` if that is an old one.
+    pub(crate) fn add_waiter(&mut self, waiter: Arc<Waiter>, ask: RangeAsk, is_back: bool) {
+        let waiters = &mut self.waiters;
+        waiters.serial += 1;
+        let id = if ask.passes || is_back {
+            waiters.serial
+        } else {
+            let like = waiters.open.entry((ask.interval.clone(), ask.mode));
+            *like.or_insert(waiters.serial)
+        };
+        let group = waiters.groups.entry(id).or_insert_with(|| {
+            waiters.index.insert(ask.mode, &ask.interval, id, id);
+            Group {
+                interval: ask.interval.clone(),
+                mode: ask.mode,
+                passes: ask.passes,
+                members: BTreeMap::new(),
+            }
+        });
+        waiters.by_number.insert(waiter.number(), id);
+        group.members.insert(waiter.number(), (waiter, ask));
+    }
+
+    /// The waiter with that number, and its request.
+    pub(crate) fn waiter(&self, number: u64) -> Option<&(Arc<Waiter>, RangeAsk)> {
+        let id = self.waiters.by_number.get(&number)?;
+        self.waiters.groups.get(id)?.members.get(&number)
+    }
+
+    /// Takes a waiter out. Unless it `was_granted`, the waiters behind it may be next.
+    pub(crate) fn remove_waiter(&mut self, number: u64, was_granted: bool) -> Option<Arc<Waiter>> {
+        let waiters = &mut self.waiters;
+        let id = waiters.by_number.remove(&number)?;
+        let group = waiters.groups.get_mut(&id)?;
+        let was_first = group.first() == number;
+        let (waiter, ask) = group.members.remove(&number)?;
+        if group.members.is_empty() {
+            waiters.groups.remove(&id);
+            waiters.index.remove(ask.mode, &ask.interval, id);
+            let like = (ask.interval.clone(), ask.mode);
+            if waiters.open.get(&like) == Some(&id) {
+                waiters.open.remove(&like);
+            }
+            shrink(&mut waiters.groups);
+            shrink(&mut waiters.open);
+        } else if was_first {
+            waiters.candidates.insert(turn(id, group));
+        }
+        shrink(&mut waiters.by_number);
+        if was_first && !was_granted {
+            waiters.note_free(&ask.interval, ask.mode);
+        }
+        Some(waiter)
+    }
+
+    /// A waiter that may be granted now. The caller takes it out, or calls [`retry_all`](Self::retry_all) later.
+    pub(crate) fn next_turn(&mut self) -> Option<(Arc<Waiter>, RangeAsk)> {
+        while let Some((_, id)) = self.waiters.candidates.pop_first() {
+            let group = self.waiters.groups.get(&id);
+            if let Some((&number, first)) = group.and_then(|it| it.members.first_key_value())
+                && self.admits(&first.1, number)
+            {
+                return Some(first.clone());
+            }
+        }
+        None
+    }
+
+    /// Has [`next_turn`](Self::next_turn) look at all waiters.
+    pub(crate) fn retry_all(&mut self) {
+        let Waiters {
+            groups, candidates, ..
+        } = &mut self.waiters;
+        candidates.extend(groups.iter().map(|(&id, group)| turn(id, group)));
+    }
+
+    /// In no order.
+    pub(crate) fn waiters(&self) -> impl Iterator<Item = &(Arc<Waiter>, RangeAsk)> {
+        let groups = self.waiters.groups.values();
+        groups.flat_map(|group| group.members.values())
+    }
+
+    /// The waiters that this interval and mode exclude.
+    pub(crate) fn waiters_against(
+        &self,
+        interval: &Interval,
+        mode: Mode,
+    ) -> impl Iterator<Item = &(Arc<Waiter>, RangeAsk)> + use<'_> {
+        let groups = self.waiters.excluding((interval, mode)).into_iter();
+        groups.flat_map(|(_, group)| group.members.values())
+    }
+
+    /// Of each group that keeps that waiter out, the last one before it. That one waits for all that the earlier ones
+    /// do. With each comes whether it asks for the same as the waiter.
+    pub(crate) fn nearest_ahead(&self, ask: &RangeAsk, number: u64) -> Vec<(&Arc<Waiter>, bool)> {
+        if ask.passes {
+            return vec![];
+        }
+        let own = self.waiters.by_number.get(&number);
+        let groups = self.waiters.excluding((&ask.interval, ask.mode));
+        let nearest = groups.into_iter().filter_map(|(id, group)| {
+            let (_, (waiter, _)) = group.members.range(..number).next_back()?;
+            Some((waiter, Some(&id) == own))
+        });
+        nearest.collect()
+    }
+}

@@ -1,0 +1,121 @@
+//! The part of a transaction that other threads see.
+//!
+//! A transaction that never waits has none, and costs only its leases. It gets one when it waits while it has a lock,
+//! locks in a space, or is given a handle, an age or an automatic renewal.
+//!
+//! | phase | further locks | abort by its handle | wound | becomes |
+//! |---|---|---|---|---|
+//! | active | yes | yes | yes | prepared, aborted, ended |
+//! | prepared | no | yes | no | aborted, ended; active by a restart |
+//! | aborted | no | no | no | ended; active by a restart |
+//! | ended | no | no | no | |
+//!
+//! One mutex guards all of it, and no other lock is taken inside but that of a waiter's answer. So it decides each race:
+//!
+//! - *A grant* against *an abort*. The transaction is granted a lock, *then* publishes it here. If that comes first,
+//!   the abort releases the lock. If the abort comes first, the transaction sees it, and releases the lock itself.
+//! - *A wait* against *an abort*. The transaction joins a queue, *then* publishes its waiter. In the same way, one of
+//!   the two takes the waiter out.
+//! - *A commit* against *an abort*. The commit ends the transaction here before it releases a lock.
+
+use std::collections::HashMap;
+use std::sync::Weak;
+use std::time::Duration;
+
+use foldhash::fast::RandomState;
+
+use super::Waiter;
+use crate::sync::{Arc, Mutex};
+use crate::types::{Key, OwnerId};
+
+/// See the head of this file.
+#[derive(Debug)]
+pub(crate) struct TransactionCore {
+    /// No other transaction of the manager ever has it. Never 0.
+    pub(crate) id: u64,
+    pub(crate) owner: u64,
+    pub(crate) ttl: Duration,
+    pub(crate) state: Mutex<Published>,
+}
+
+/// See the head of this file.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Phase {
+    #[default]
+    Active,
+    Prepared,
+    /// By the older transaction of that owner, or else by a handle.
+    Aborted(Option<OwnerId>),
+    Ended,
+}
+
+/// What a transaction has published.
+#[derive(Debug, Default)]
+pub(crate) struct Published {
+    pub(crate) phase: Phase,
+    /// The tokens of its locks. All are here while it waits, and always if other threads may keep it alive or abort it.
+    pub(crate) locks: HashMap<Key, u64, RandomState>,
+    /// The key of a lock that may have another token by now.
+    pub(crate) upgrading: Option<Key>,
+    /// One of these is or was a permit.
+    pub(crate) has_permit: bool,
+    /// The age that its caller has given it.
+    pub(crate) age: Option<u64>,
+    /// Its last wait. The last reference to a waiter drops a waker, so upgrade it only to use it after this lock.
+    pub(crate) waiter: Weak<Waiter>,
+    /// The tick at which a third of the TTL has passed since it began or was last renewed by the manager.
+    pub(crate) renew_at: u64,
+    /// The tick up to which the manager renews its locks even if it does not wait; 0 if it does not.
+    pub(crate) renew_until: u64,
+    /// The cell of its timer, which is set to `renew_at` or earlier.
+    pub(crate) timer: Option<u32>,
+}
+
+impl TransactionCore {
+    pub(crate) fn holds(&self, key: Key, token: u64) -> bool {
+        let own = self.state.lock().locks.get(&key).copied();
+        own == Some(token)
+    }
+
+    /// Its waiter, if that has no answer yet.
+    pub(crate) fn waiter(&self) -> Option<Arc<Waiter>> {
+        let last = self.state.lock().waiter.upgrade();
+        last.filter(|waiter| !waiter.is_answered())
+    }
+
+    pub(crate) fn rank(&self) -> Option<Rank> {
+        Some((self.state.lock().age?, self.owner))
+    }
+
+    /// The keys and tokens of its locks.
+    pub(crate) fn locks(&self) -> Vec<(Key, u64)> {
+        let state = self.state.lock();
+        state.locks.iter().map(|(&key, &it)| (key, it)).collect()
+    }
+}
+
+/// The age that a transaction was given, and its owner. Lower is older.
+pub(crate) type Rank = (u64, u64);
+
+/// How a transaction ranks when one of several has to give way.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Age {
+    /// By its caller. Lower is older.
+    pub(crate) given: Option<u64>,
+    /// When it began, among the numbers of the waiters. Taken only if it matters.
+    pub(crate) number: Option<u64>,
+    pub(crate) was_restarted: bool,
+}
+
+/// What the engine has to know of the transaction that asks for a lock.
+#[derive(Clone, Debug)]
+pub(crate) struct Work {
+    pub(crate) core: Option<Arc<TransactionCore>>,
+    pub(crate) age: Age,
+    /// The number of its locks.
+    pub(crate) locks: usize,
+    /// The number of its last waiter, if it has given up that wait for the same lock. The new one gets that place.
+    pub(crate) place: Option<u64>,
+    /// The lock is a position or a range of a space.
+    pub(crate) is_in_space: bool,
+}

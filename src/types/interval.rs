@@ -1,0 +1,206 @@
+//! Intervals of byte strings: what a lock of a space covers.
+//!
+//! Every interval is half-open. The string right behind `b` is `b` with a zero byte added, so each kind of bound has an
+//! exact form, and two intervals overlap only if a string is in both. A number counts as its 8 bytes, big-endian.
+
+use std::ops::Bound;
+use std::sync::Arc;
+
+/// Strings up to this length need no memory of their own.
+const SHORT: usize = 15;
+
+/// A byte string, or the end behind all of them. Ordered as the strings are.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Point {
+    /// The first 15 bytes, filled up with zeros, and then the length; 16 for all that are longer.
+    head: (u64, u64),
+    /// All bytes, if there are more.
+    long: Option<Arc<[u8]>>,
+}
+
+impl Point {
+    pub(crate) const END: Self = Self {
+        head: (u64::MAX, u64::MAX),
+        long: None,
+    };
+
+    pub(crate) fn new(bytes: &[u8]) -> Self {
+        let (mut head, length) = ([0; 16], bytes.len().min(SHORT));
+        head[..length].copy_from_slice(&bytes[..length]);
+        head[SHORT] = bytes.len().min(SHORT + 1) as u8;
+        let head = u128::from_be_bytes(head);
+        Self {
+            head: ((head >> 64) as u64, head as u64),
+            long: (bytes.len() > SHORT).then(|| bytes.into()),
+        }
+    }
+
+    /// The string right behind that one.
+    fn behind(bytes: &[u8]) -> Self {
+        if bytes.len() >= SHORT {
+            return Self::new(&[bytes, &[0]].concat());
+        }
+        let mut point = Self::new(bytes);
+        point.head.1 += 1;
+        point
+    }
+
+    /// `None` for the end.
+    pub(crate) fn bytes<'a>(&'a self, buffer: &'a mut [u8; 16]) -> Option<&'a [u8]> {
+        *buffer = (u128::from(self.head.0) << 64 | u128::from(self.head.1)).to_be_bytes();
+        match &self.long {
+            Some(long) => Some(long),
+            None => buffer.get(..usize::from(buffer[SHORT])),
+        }
+    }
+
+    pub(crate) fn to_vec(&self) -> Option<Vec<u8>> {
+        self.bytes(&mut [0; 16]).map(<[u8]>::to_vec)
+    }
+}
+
+/// The strings from `start` on and before `end`.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub(crate) struct Interval {
+    pub(crate) start: Point,
+    pub(crate) end: Point,
+}
+
+impl Interval {
+    pub(crate) fn all() -> Self {
+        Self::of_bytes(Bound::Unbounded, Bound::Unbounded)
+    }
+
+    pub(crate) fn of_bytes(start: Bound<&[u8]>, end: Bound<&[u8]>) -> Self {
+        let start = match start {
+            Bound::Included(start) => Point::new(start),
+            Bound::Excluded(before) => Point::behind(before),
+            Bound::Unbounded => Point::new(&[]),
+        };
+        let end = match end {
+            Bound::Included(last) => Point::behind(last),
+            Bound::Excluded(end) => Point::new(end),
+            Bound::Unbounded => Point::END,
+        };
+        // One form for all that are empty at that place.
+        let end = if end < start { start.clone() } else { end };
+        Self { start, end }
+    }
+
+    /// From the first number to the last one. So `..6` and `Excluded(5)..` do not meet, although there are strings between
+    /// 5 and 6.
+    pub(crate) fn of_numbers(start: Bound<u64>, end: Bound<u64>) -> Self {
+        let first = match start {
+            Bound::Included(first) => Some(first),
+            Bound::Excluded(before) => before.checked_add(1),
+            Bound::Unbounded => Some(0),
+        };
+        let last = match end {
+            Bound::Included(last) => Some(last),
+            Bound::Excluded(behind) => behind.checked_sub(1),
+            Bound::Unbounded => Some(u64::MAX),
+        };
+        let point = |number, length| Point {
+            head: (number, length),
+            long: None,
+        };
+        let start = point(first.unwrap_or(u64::MAX), 8);
+        let end = match first.zip(last) {
+            Some((first, last)) if first <= last => point(last, 9),
+            _ => start.clone(),
+        };
+        Self { start, end }
+    }
+
+    pub(crate) fn of_position(position: u64) -> Self {
+        Self::of_numbers(Bound::Included(position), Bound::Included(position))
+    }
+
+    /// Its first and last number, if it begins and ends as an interval of numbers does.
+    pub(crate) fn as_numbers(&self) -> Option<(u64, u64)> {
+        let (start, end) = (self.start.head, self.end.head);
+        (start.1 == 8 && end.1 == 9).then_some((start.0, end.0))
+    }
+
+    /// Whether it has exactly one string.
+    pub(crate) fn is_position(&self) -> bool {
+        let (mut one, mut other) = ([0; 16], [0; 16]);
+        let bounds = self.start.bytes(&mut one).zip(self.end.bytes(&mut other));
+        bounds.is_some_and(|(start, end)| end.strip_prefix(start) == Some(&[0]))
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.end <= self.start
+    }
+
+    /// The strings that are in both, if there are any.
+    pub(crate) fn within(&self, other: &Self) -> Option<Self> {
+        let (start, end) = ((&self.start).max(&other.start), (&self.end).min(&other.end));
+        (start < end).then(|| Self {
+            start: start.clone(),
+            end: end.clone(),
+        })
+    }
+
+    /// The parts before and behind the other one, as far as there are any.
+    pub(crate) fn without(&self, other: &Self) -> impl Iterator<Item = Self> + use<> {
+        let before = Self {
+            start: self.start.clone(),
+            end: (&self.end).min(&other.start).clone(),
+        };
+        let behind = Self {
+            start: (&self.start).max(&other.end).clone(),
+            end: self.end.clone(),
+        };
+        [before, behind].into_iter().filter(|it| !it.is_empty())
+    }
+
+    /// Whether it begins within the other one. An empty interval has a place too.
+    pub(crate) fn starts_in(&self, other: &Self) -> bool {
+        other.start <= self.start && self.start < other.end
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    /// Few letters, and lengths around that of the head.
+    fn strings() -> impl Strategy<Value = Vec<u8>> {
+        let letters = || prop::sample::select(vec![0_u8, 1, 255]);
+        let ends = prop::collection::vec(letters(), 0..5);
+        (prop::sample::select(vec![0, 6, 13]), letters(), ends)
+            .prop_map(|(length, letter, end)| [vec![letter; length], end].concat())
+    }
+
+    fn bounds() -> impl Strategy<Value = Bound<Vec<u8>>> {
+        prop_oneof![
+            strings().prop_map(Bound::Included),
+            strings().prop_map(Bound::Excluded),
+            Just(Bound::Unbounded),
+        ]
+    }
+
+    proptest! {
+        #[test]
+        fn points_have_the_order_and_the_bytes_of_their_strings(one in strings(), other in strings()) {
+            prop_assert_eq!(Point::new(&one).cmp(&Point::new(&other)), one.cmp(&other));
+            prop_assert_eq!(Point::behind(&one), Point::new(&[&one[..], &[0]].concat()));
+            prop_assert!(Point::new(&one) < Point::END);
+            prop_assert_eq!(Point::new(&one).to_vec(), Some(one));
+        }
+
+        #[test]
+        fn an_interval_has_the_strings_of_its_bounds(start in bounds(), end in bounds(), at in strings()) {
+            use std::ops::RangeBounds;
+            let (start, end) = (start.as_ref().map(|it| &it[..]), end.as_ref().map(|it| &it[..]));
+            let position = Interval::of_bytes(Bound::Included(&at), Bound::Included(&at));
+            let (interval, has) = (Interval::of_bytes(start, end), RangeBounds::<[u8]>::contains(&(start, end), &at[..]));
+            prop_assert!(position.is_position());
+            prop_assert_eq!(interval.within(&position).is_some(), has);
+            let rest: Vec<_> = Interval::all().without(&interval).collect();
+            prop_assert_eq!(rest.iter().any(|it| position.starts_in(it)), !has);
+        }
+    }
+}
