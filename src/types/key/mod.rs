@@ -26,6 +26,7 @@
 mod seed;
 #[cfg(feature = "serde")]
 mod serial;
+mod sip;
 mod slots;
 mod spaces;
 mod to_key;
@@ -104,11 +105,12 @@ impl Key {
         if bytes.len() <= SHORT {
             Self(TAG_BYTES + ((bytes.len() as u128) << TAG_SHIFT) + load_short(bytes))
         } else {
-            Self(TAG_HASH | u128::from(seed.hash(bytes)))
+            Self(TAG_HASH | u128::from(seed.hash_long(bytes)))
         }
     }
 
     /// A key of several parts.
+    #[inline(always)]
     fn parts(parts: &[Self], seed: &HashSeed) -> Self {
         let mut bytes = [0; 3 * size_of::<Self>()];
         for (room, part) in bytes.chunks_exact_mut(size_of::<Self>()).zip(parts) {

@@ -5,9 +5,9 @@ use std::hash::{BuildHasher, Hasher, RandomState};
 
 use foldhash::SharedSeed;
 use foldhash::quality::FoldHasher;
-use siphasher::sip128::{Hash128, SipHasher13};
 
 use super::Key;
+use super::sip::{self, Hash128};
 
 /// The 128-bit secret of one manager: it keys the hash of long names and of the table.
 ///
@@ -67,8 +67,15 @@ impl HashSeed {
     }
 
     /// `SipHash-1-3` with this seed as its key.
+    #[inline(always)]
     pub(super) fn hash(self, bytes: &[u8]) -> Hash128 {
-        SipHasher13::new_with_keys(self.0 as u64, (self.0 >> 64) as u64).hash(bytes)
+        sip::hash(self.0, bytes)
+    }
+
+    /// The same as one call, so that the path of short strings beside it stays small enough to be inlined.
+    #[inline(never)]
+    pub(super) fn hash_long(self, bytes: &[u8]) -> Hash128 {
+        self.hash(bytes)
     }
 }
 
@@ -95,8 +102,8 @@ impl BucketHasher {
         // seed of zeros would multiply by zero. No key is made from so short a message.
         let own = seed.hash(b"tenure: buckets");
         Self {
-            shared: SharedSeed::from_u64(own.h2),
-            own: own.h1,
+            shared: SharedSeed::from_u64(own.1),
+            own: own.0,
         }
     }
 

@@ -205,6 +205,7 @@ text_to_key!(str String);
 macro_rules! parts_to_key {
     ($($part:ident $at:tt),*) => {
         impl<$($part: ToKey),*> ToKey for ($($part,)*) {
+            #[inline]
             fn to_key(&self, seed: &HashSeed) -> Key {
                 Key::parts(&[$(self.$at.to_key(seed)),*], seed)
             }
@@ -226,6 +227,7 @@ mod tests {
     use super::super::{SHORT, TAG_SHIFT};
     use super::*;
     use proptest::prelude::*;
+    use siphasher::sip128::SipHasher13;
 
     const SEED: HashSeed = HashSeed::new(0x0123_4567_89ab_cdef_0011_2233_4455_6677);
 
@@ -338,6 +340,18 @@ mod tests {
     }
 
     proptest! {
+        #[test]
+        fn a_tuple_is_the_published_hash_of_its_parts(table in any::<u32>(), row in any::<u64>()) {
+            let expected = |parts: &[u128]| {
+                let bytes: Vec<u8> = parts.iter().flat_map(|part| part.to_le_bytes()).collect();
+                let hash = SipHasher13::new_with_key(&SEED.get().to_le_bytes()).hash(&bytes);
+                0x05 << TAG_SHIFT | u128::from(hash) << 8 >> 8
+            };
+            let parts = [table.into(), row.into(), key("name").0];
+            prop_assert_eq!(key((table, row)).0, expected(&parts[..2]));
+            prop_assert_eq!(key((table, row, "name")).0, expected(&parts));
+        }
+
         #[test]
         fn different_integers_are_different_keys(a in any::<i64>(), b in any::<u64>()) {
             prop_assert_eq!(key(a) == key(b), i128::from(a) == i128::from(b));

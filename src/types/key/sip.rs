@@ -1,0 +1,141 @@
+//! `SipHash-1-3` with 128 bits of output (Aumasson and Bernstein, 2012).
+//!
+//! Checkpoints and exports store its results, so they may never change. The tests compare them with those of the crate
+//! `siphasher`. That crate buffers its input for streaming; a key is there at once, and often has a fixed length.
+
+/// The two halves of a hash. As a `u128`, the first is the lower.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Hash128(pub(super) u64, pub(super) u64);
+
+impl From<Hash128> for u128 {
+    #[inline(always)]
+    fn from(hash: Hash128) -> Self {
+        Self::from(hash.0) | Self::from(hash.1) << 64
+    }
+}
+
+/// The hash of `bytes` under `secret`.
+///
+/// An identity has 16 bytes, and a pair of them 32. These are passed in registers, to functions without a loop.
+#[inline(always)]
+pub(super) fn hash(secret: u128, bytes: &[u8]) -> Hash128 {
+    match bytes.as_chunks() {
+        (&[only], []) => hash_16(secret, u128::from_le_bytes(only)),
+        (&[first, second], []) => hash_32(
+            secret,
+            u128::from_le_bytes(first),
+            u128::from_le_bytes(second),
+        ),
+        _ => hash_any(secret, bytes),
+    }
+}
+
+#[inline(never)]
+fn hash_16(secret: u128, only: u128) -> Hash128 {
+    State::new(secret).absorb_both(only).finish(16, 0)
+}
+
+#[inline(never)]
+fn hash_32(secret: u128, first: u128, second: u128) -> Hash128 {
+    State::new(secret)
+        .absorb_both(first)
+        .absorb_both(second)
+        .finish(32, 0)
+}
+
+#[inline(never)]
+fn hash_any(secret: u128, bytes: &[u8]) -> Hash128 {
+    let (words, rest) = bytes.as_chunks();
+    let rest = match bytes.last_chunk() {
+        // One load that overlaps the last word. Two shifts, because all 64 bits may have to go.
+        Some(&last) => u64::from_le_bytes(last) >> 8 >> (56 - 8 * rest.len()),
+        None => rest
+            .iter()
+            .rfold(0, |word, &byte| word << 8 | u64::from(byte)),
+    };
+    let absorb = |state: State, &word| state.absorb(u64::from_le_bytes(word));
+    words
+        .iter()
+        .fold(State::new(secret), absorb)
+        .finish(bytes.len(), rest)
+}
+
+/// The words `v0` to `v3` of the paper.
+#[derive(Clone, Copy)]
+struct State([u64; 4]);
+
+impl State {
+    #[inline(always)]
+    fn new(secret: u128) -> Self {
+        let (k0, k1) = (secret as u64, (secret >> 64) as u64);
+        Self([
+            k0 ^ u64::from_be_bytes(*b"somepseu"),
+            k1 ^ u64::from_be_bytes(*b"dorandom") ^ 0xee,
+            k0 ^ u64::from_be_bytes(*b"lygenera"),
+            k1 ^ u64::from_be_bytes(*b"tedbytes"),
+        ])
+    }
+
+    #[inline(always)]
+    fn round(self) -> Self {
+        let [mut v0, mut v1, mut v2, mut v3] = self.0;
+        v0 = v0.wrapping_add(v1);
+        v2 = v2.wrapping_add(v3);
+        v1 = v1.rotate_left(13) ^ v0;
+        v3 = v3.rotate_left(16) ^ v2;
+        v0 = v0.rotate_left(32).wrapping_add(v3);
+        v2 = v2.wrapping_add(v1);
+        v1 = v1.rotate_left(17) ^ v2;
+        v3 = v3.rotate_left(21) ^ v0;
+        Self([v0, v1, v2.rotate_left(32), v3])
+    }
+
+    #[inline(always)]
+    fn xor(mut self, index: usize, value: u64) -> Self {
+        self.0[index] ^= value;
+        self
+    }
+
+    #[inline(always)]
+    fn absorb(self, word: u64) -> Self {
+        self.xor(3, word).round().xor(0, word)
+    }
+
+    #[inline(always)]
+    fn absorb_both(self, words: u128) -> Self {
+        self.absorb(words as u64).absorb((words >> 64) as u64)
+    }
+
+    /// `rest` has the bytes after the last whole word.
+    #[inline(always)]
+    fn finish(self, length: usize, rest: u64) -> Hash128 {
+        let state = self.absorb((length as u64) << 56 | rest);
+        let first = state.xor(2, 0xee).round().round().round();
+        let second = first.xor(1, 0xdd).round().round().round();
+        let output = |Self([v0, v1, v2, v3])| v0 ^ v1 ^ v2 ^ v3;
+        Hash128(output(first), output(second))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use siphasher::sip128::SipHasher13;
+
+    proptest! {
+        #[test]
+        fn every_length_has_the_hash_of_the_published_algorithm(
+            secret in any::<u128>(),
+            bytes in prop::collection::vec(any::<u8>(), 300),
+        ) {
+            let oracle = SipHasher13::new_with_key(&secret.to_le_bytes());
+            // Only the lowest byte of the length is hashed.
+            for length in (0..=72).chain(254..=258) {
+                let (bytes, expected) = (&bytes[..length], oracle.hash(&bytes[..length]));
+                prop_assert_eq!(hash(secret, bytes), Hash128(expected.h1, expected.h2));
+                prop_assert_eq!(u128::from(hash(secret, bytes)), u128::from(expected));
+            }
+        }
+    }
+}
