@@ -97,7 +97,7 @@ const OPERATIONS: [(&str, Operation, u64); 28] = [
 ];
 
 /// The everyday calls of the benchmark `node`. Each is two operations: `call_NAME` on a manager, `shard_NAME` on a node.
-const CALLS: [(&str, Call, u64); 21] = [
+const CALLS: [(&str, Call, u64); 22] = [
     ("integer", Call::TryAcquire, SOMETIMES),
     ("text_12", Call::Text(12), SOMETIMES),
     ("text_40", Call::Text(40), SOMETIMES),
@@ -110,6 +110,7 @@ const CALLS: [(&str, Call, u64); 21] = [
     ("acquire_all_4", Call::AcquireAll, RARELY),
     ("intention", Call::Intention, RARELY),
     ("tuple", Call::Tuple, SOMETIMES),
+    ("row", Call::Row, SOMETIMES),
     ("slice_16", Call::Bytes, SOMETIMES),
     ("array_16", Call::Array, SOMETIMES),
     ("out_100", Call::Outstanding(100), SOMETIMES),

@@ -49,8 +49,8 @@ pub use self::snapshot::{
     Holder, HolderSnapshot, KeySnapshot, SpaceRange, WaitEdge, WaiterSnapshot,
 };
 pub use self::types::{
-    FencingToken, HashSeed, Key, Loss, Mode, OwnerId, Prevention, Timestamp, ToKey, TokenError,
-    Victim,
+    FencingToken, HashSeed, Key, Loss, Mode, OwnerId, Prevention, RowKey, Timestamp, ToKey,
+    TokenError, Victim,
 };
 
 /// Private parts for the fuzz targets.

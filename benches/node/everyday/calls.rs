@@ -53,6 +53,8 @@ pub(crate) enum Call {
     Intention,
     /// `try_acquire` of a `(u32, u64)`.
     Tuple,
+    /// `try_acquire` of the same numbers as a `RowKey`.
+    Row,
     /// `try_acquire` of a slice of 16 bytes.
     Bytes,
     /// `try_acquire` of a `[u8; 16]`, which is a raw identity.
@@ -171,6 +173,7 @@ impl Call {
             Self::Tuple => each_number(meter, move |at| {
                 released(locks.try_acquire_at(at, tuple_of(at)))
             }),
+            Self::Row => rows(locks, meter),
             Self::Bytes => each_number(meter, move |at| {
                 released(locks.try_acquire_at(at, bytes_of(at).as_slice()))
             }),
@@ -214,6 +217,13 @@ impl Call {
 pub(crate) fn each_number<M: Meter>(meter: M, operation: impl Fn(u64) -> bool) -> M::Reading {
     let mut numbers = meter.numbers();
     meter.repeat(move || operation(numbers.draw()))
+}
+
+fn rows<M: Meter>(locks: &impl Locks, meter: M) -> M::Reading {
+    each_number(meter, move |at| {
+        let (table, row) = tuple_of(at);
+        released(locks.try_acquire_at(at, tenure::RowKey::new(table, row)))
+    })
 }
 
 fn transactions<M: Meter>(

@@ -36,7 +36,7 @@ const HEADLINE: [Row; 18] = [
         Call::Intention,
         AtLeast(0.7),
     ),
-    ("key (u32, u64)", Call::Tuple, AtLeast(1.2)),
+    ("key (u32, u64), a tuple", Call::Tuple, AtLeast(1.2)),
     ("key of 16 bytes, a slice", Call::Bytes, AtLeast(1.2)),
     ("100 leases out", Call::Outstanding(100), AtLeast(1.1)),
     ("10,000 leases out", Call::Outstanding(10_000), AtLeast(1.1)),
@@ -58,9 +58,10 @@ const HEADLINE: [Row; 18] = [
 const MEAN: Target = AtLeast(1.2);
 
 /// Other forms of the calls above. They don't count for the mean.
-const VARIANTS: [Row; 3] = [
+const VARIANTS: [Row; 4] = [
     ("acquire().await", Call::Await, AtLeast(1.3)),
     ("acquire().wait_timeout()", Call::WaitTimeout, AtLeast(1.3)),
+    ("key (u32, u64) as a RowKey", Call::Row, AtLeast(1.2)),
     ("key of 16 bytes, an array", Call::Array, AtLeast(1.2)),
 ];
 

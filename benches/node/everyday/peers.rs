@@ -32,7 +32,7 @@ pub(super) fn lane<const SHARDED: bool>(call: Call) -> Lane<'static> {
         | Call::Introspection => pairs::<SHARDED, _>(UNLIMITED, |number| number),
         Call::Limited if SHARDED => pairs::<SHARDED, _>(MAX_LEASES_PER_SHARD, |number| number),
         Call::Limited => pairs::<SHARDED, _>(MAX_KEYS / STRIPES as usize, |number| number),
-        Call::Tuple => pairs::<SHARDED, _>(UNLIMITED, tuple_of),
+        Call::Tuple | Call::Row => pairs::<SHARDED, _>(UNLIMITED, tuple_of),
         Call::Bytes | Call::Array => pairs::<SHARDED, _>(UNLIMITED, bytes_of),
         Call::Text(length) => with_peer::<SHARDED, str>(UNLIMITED, move |peer, seat| {
             let texts = &Texts::new(length);

@@ -14,15 +14,17 @@
 //! | `0x05` | a hash | a key of several parts |
 //! | `0x06` | 96 to 119: a slot; 88 to 95: the top byte of a key; 0 to 87: its rest, or a hash | that key in that slot of a node |
 //! | `0x07` | zero | on a node: a key outside of the shard that was asked |
+//! | `0x08` | 0 to 63: the row; 64 to 95: the table; 96 to 119: zero | a [`RowKey`] |
 //! | `0x40 + n` | the bytes, first byte lowest, rest zero | a byte string of n ≤ 15 bytes |
 //! | `0x80` to `0xff` | with the lower 7 bits of the top byte: a hash | a longer byte string |
 //!
-//! So integers and short byte strings are exact: two of them are equal only if they are the same. Longer ones
+//! So integers, rows and short byte strings are exact: two of them are equal only if they are the same. Longer ones
 //! are kept as a 127-bit keyed hash, `SipHash-1-3` (Aumasson and Bernstein, 2012) under the manager's seed.
 //! Among a billion long names at once, the chance that any two coincide is below 10⁻²⁰, and without the seed
 //! such a pair can't be searched for. If two names did coincide they would share one lock; a key never has
 //! two holders.
 
+mod row;
 mod seed;
 #[cfg(feature = "serde")]
 mod serial;
@@ -33,6 +35,7 @@ mod to_key;
 
 use std::{fmt, str};
 
+pub use row::RowKey;
 pub(crate) use seed::BucketHasher;
 pub use seed::HashSeed;
 pub(crate) use slots::MAX_SLOTS;
@@ -49,8 +52,8 @@ const SHORT: usize = 15;
 
 /// The 128-bit identity of what is leased, made by [`ToKey`].
 ///
-/// Integers and byte strings of up to 15 bytes are stored exactly; of longer byte strings, a
-/// 127-bit hash under the manager's [`HashSeed`]. It prints as the integer or the text it came
+/// Integers, rows and byte strings of up to 15 bytes are stored exactly; of longer byte strings, a
+/// 127-bit hash under the manager's [`HashSeed`]. It prints as the numbers or the text it came
 /// from, or in hexadecimal if that can't be told any more. The order of keys is of no meaning.
 ///
 /// ```
@@ -131,6 +134,9 @@ impl Key {
         if self == Self::signed(low.cast_signed()) {
             return Decoded::Integer(i128::from(low.cast_signed()));
         }
+        if let Some(row) = RowKey::of(self) {
+            return Decoded::Row(row);
+        }
         if (0x40..0x50).contains(&tag) {
             let (bytes, rest) = bytes.split_at(usize::from(tag - 0x40));
             if let Ok(text) = str::from_utf8(bytes)
@@ -157,28 +163,31 @@ impl Key {
 enum Decoded<'b> {
     Integer(i128),
     Text(&'b str),
+    Row(RowKey),
     InSlot(Key, u32),
     Opaque(u128),
 }
 
-/// `Key(17)`, `Key("orders/17")`, or `Key(0x…)` with 32 digits.
+/// `Key(17)`, `Key("orders/17")`, `Key(table 3, row 17)`, or `Key(0x…)` with 32 digits.
 impl fmt::Debug for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.decode(&mut [0; 16]) {
             Decoded::Integer(value) => write!(f, "Key({value})"),
             Decoded::Text(text) => write!(f, "Key({text:?})"),
+            Decoded::Row(RowKey { table, row }) => write!(f, "Key(table {table}, row {row})"),
             Decoded::InSlot(key, slot) => write!(f, "{key:?} in slot {slot}"),
             Decoded::Opaque(raw) => write!(f, "Key({raw:#034x})"),
         }
     }
 }
 
-/// `17`, `orders/17`, or `0x…` with 32 digits.
+/// `17`, `orders/17`, `table 3, row 17`, or `0x…` with 32 digits.
 impl fmt::Display for Key {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.decode(&mut [0; 16]) {
             Decoded::Integer(value) => f.pad(&value.to_string()),
             Decoded::Text(text) => f.pad(text),
+            Decoded::Row(RowKey { table, row }) => f.pad(&format!("table {table}, row {row}")),
             Decoded::InSlot(key, slot) => f.pad(&format!("{key} in slot {slot}")),
             Decoded::Opaque(raw) => f.pad(&format!("{raw:#034x}")),
         }

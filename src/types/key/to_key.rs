@@ -15,6 +15,7 @@ use super::{HashSeed, Key};
 ///
 /// - **Tuples** of two or three names are keys of several parts, such as `("orders", 17)`. They are
 ///   never equal to a key of one part. Each is a hash of its parts under the manager's seed.
+/// - **[`RowKey`](super::RowKey)** is the number of a table and that of a row. It needs no hash.
 ///
 /// A raw identity may equal the key of an integer, of a short or of a long name. Chosen at random,
 /// as UUIDs are, it practically never does; if clients choose it, don't mix raw identities with

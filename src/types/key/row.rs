@@ -1,0 +1,112 @@
+//! The key of a row in a table, which needs no hash.
+
+use super::{HashSeed, Key, TAG_SHIFT, ToKey};
+
+const TAG_ROW: u128 = 0x08 << TAG_SHIFT;
+
+/// The name of a row: the number of its table, and its number there.
+///
+/// It is stored exactly, so it costs as little as an integer, and its [`Key`] is the same under
+/// every seed. The tuple `(table, row)` is another key, and is hashed.
+///
+/// On a node with [`Routing::Caller`](crate::node::Routing::Caller), tables from 2²⁴ on are hashed.
+/// [`Routing::Ranges`](crate::node::Routing::Ranges) can't route it: there, use the big-endian
+/// bytes of both numbers as the name.
+///
+/// ```
+/// use std::time::Duration;
+/// use tenure::{LockManager, RowKey};
+///
+/// const ORDERS: u32 = 3;
+/// let locks = LockManager::new();
+/// let lease = locks.try_acquire(RowKey::new(ORDERS, 42), 1, Duration::from_secs(10))?;
+/// assert_eq!(lease.key().to_string(), "table 3, row 42");
+/// # Ok::<(), tenure::AcquireError>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct RowKey {
+    /// The number of the table.
+    pub table: u32,
+    /// The number of the row in that table.
+    pub row: u64,
+}
+
+impl RowKey {
+    /// That row of that table.
+    ///
+    /// ```
+    /// assert_eq!(tenure::RowKey::new(3, 42).row, 42);
+    /// ```
+    #[inline]
+    #[must_use]
+    pub const fn new(table: u32, row: u64) -> Self {
+        Self { table, row }
+    }
+
+    #[inline]
+    const fn key(self) -> Key {
+        Key(TAG_ROW | (self.table as u128) << 64 | self.row as u128)
+    }
+
+    /// The row, if the key has the form of one.
+    pub(super) fn of(key: Key) -> Option<Self> {
+        let row = Self::new((key.0 >> 64) as u32, key.0 as u64);
+        (row.key() == key).then_some(row)
+    }
+}
+
+impl ToKey for RowKey {
+    #[inline]
+    fn to_key(&self, _: &HashSeed) -> Key {
+        self.key()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+
+    const SEED: HashSeed = HashSeed::new(1);
+
+    fn key(table: u32, row: u64) -> Key {
+        RowKey::new(table, row).to_key(&SEED)
+    }
+
+    #[test]
+    fn a_row_has_the_same_identity_in_every_version() {
+        let key = key(0x0012_3456, 0x0123_4567_89ab_cdef);
+        assert_eq!(key.0, 0x0800_0000_0012_3456_0123_4567_89ab_cdef);
+        assert_eq!(
+            key.in_slot(7, &SEED).0,
+            0x0600_0007_0812_3456_0123_4567_89ab_cdef
+        );
+    }
+
+    #[test]
+    fn a_row_prints_as_its_numbers() {
+        assert_eq!(format!("{:?}", key(3, 42)), "Key(table 3, row 42)");
+        assert_eq!(
+            key(3, 42).in_slot(7, &SEED).to_string(),
+            "table 3, row 42 in slot 7"
+        );
+        let stray_bit = Key(key(3, 42).0 | 1 << 96);
+        assert!(stray_bit.to_string().starts_with("0x"));
+    }
+
+    #[test]
+    fn rows_of_tables_that_do_not_fit_a_slot_stay_apart() {
+        let in_slot = |table| key(table, 42).in_slot(7, &SEED);
+        assert_ne!(in_slot(1 << 24), in_slot(0));
+        assert_ne!(in_slot(1 << 24), in_slot(1 << 25));
+    }
+
+    proptest! {
+        #[test]
+        fn a_key_keeps_both_numbers(table in any::<u32>(), row in any::<u64>()) {
+            prop_assert_eq!(RowKey::of(key(table, row)), Some(RowKey::new(table, row)));
+            prop_assert_eq!(RowKey::of(row.to_key(&SEED)), None);
+            prop_assert_eq!(RowKey::of((table, row).to_key(&SEED)), None);
+        }
+    }
+}
