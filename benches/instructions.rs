@@ -15,6 +15,11 @@
 
 #[path = "node/everyday/calls.rs"]
 mod calls;
+#[path = "node/crowds/cases.rs"]
+mod cases;
+#[path = "node/crowds/crowd.rs"]
+#[allow(dead_code)]
+mod crowd;
 #[path = "node/nodes.rs"]
 #[allow(dead_code)]
 mod nodes;
@@ -122,6 +127,24 @@ const CALLS: [(&str, Call, u64); 22] = [
     ("session_10", Call::Session, RARELY),
 ];
 
+/// The rows "one more among…" of the benchmark `node`, in their order. Each is an operation `crowd_NAME`.
+const CROWDS: [&str; cases::CASES.len()] = [
+    "range",
+    "position",
+    "over_positions",
+    "beside_leases",
+    "key_waiter",
+    "space_waiter",
+    "new_upgrade",
+    "any_upgrade",
+];
+
+/// The size of their crowds.
+const CROWD: u64 = 10_000;
+
+/// A count does not depend on the time that it takes.
+const PATIENCE: Duration = Duration::MAX;
+
 /// An operation or an everyday call.
 struct Entry {
     name: String,
@@ -147,10 +170,20 @@ fn entries() -> impl Iterator<Item = Entry> {
             run: Box::new(move |times| run(call, times)),
         })
     };
+    let crowds = CROWDS
+        .iter()
+        .zip(cases::CASES)
+        .map(|(name, (_, case))| Entry {
+            name: format!("crowd_{name}"),
+            repetitions: RARELY,
+            baseline: 0,
+            run: Box::new(move |times| in_crowd(case, times)),
+        });
     operations
         .into_iter()
         .chain(calls("call", everyday::<LockManager>))
         .chain(calls("shard", everyday::<Node>))
+        .chain(crowds)
 }
 
 fn main() -> Done {
@@ -208,6 +241,18 @@ fn warmed(locks: LockManager) -> Result<LockManager, Box<dyn Error>> {
         locks.try_acquire(key, ME, TTL)?.release()?;
     }
     Ok(locks)
+}
+
+/// Under a clock that stands still, so that no member of the crowd is renewed meanwhile.
+fn in_crowd(case: cases::Case, times: u64) -> Done {
+    let builder = LockManager::builder().hash_seed(SEED).driver(false);
+    let locks = builder.clock(ManualClock::new()).build()?;
+    let mut operation = case(&locks, CROWD).map_err(|it| it.to_string())?;
+    let mut repeat = |times| (0..times).all(|it| operation(cases::scattered(it, CROWD)));
+    let succeeded = repeat(times / 5) && measured(|| repeat(times));
+    // Ending a crowd takes longer than all the rest.
+    std::mem::forget(operation);
+    Ok(succeeded.then_some(()).ok_or("the operation has failed")?)
 }
 
 /// Repeats an everyday call so many times, after a fifth as many that are not counted.

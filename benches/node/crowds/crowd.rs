@@ -25,7 +25,7 @@ impl fmt::Display for TooSlow {
 pub(super) struct Limit(Instant);
 
 impl Limit {
-    pub(super) const LENGTH: Duration = Duration::from_secs(3);
+    pub(super) const LENGTH: Duration = super::PATIENCE;
 
     pub(super) fn start() -> Self {
         Self(Instant::now())

@@ -19,6 +19,7 @@ use cases::{CASES, Case};
 use crowd::{Limit, TooSlow};
 
 const LEVEL: Target = Target::AtMost(3.0);
+const PATIENCE: Duration = Duration::from_secs(3);
 
 pub(crate) fn run(plan: &Plan) {
     let columns = ["1,000, ns", "100,000, ns", "multiple"];
