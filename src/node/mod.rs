@@ -273,12 +273,16 @@ impl Node {
     /// Returns what `read` has found while the key's shard was open throughout.
     fn read<T>(&self, named: &impl ToKey, read: impl Fn() -> T) -> Result<T, NotServed> {
         let (shards, key) = (self.locks.engine().shards(), self.key(named));
-        let _pin = shards.pin(key, named);
+        let (_pin, spaces) = (shards.pin(key, named), self.locks.engine().spaces());
+        let check = || match spaces.of(key) {
+            Some(space) => spaces.holders(&space, key).map(drop),
+            None => shards.check(key),
+        };
         loop {
             let before = self.handler().routes.openings();
-            shards.check(key)?;
+            check()?;
             let found = read();
-            shards.check(key)?;
+            check()?;
             if self.handler().routes.openings() == before {
                 return Ok(found);
             }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Node, NotServed, Routing, ShardInfo, ShardStats, Span};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
-use crate::manager::{Acquire, AcquireAll, Lease, Lost, Session, Transaction};
+use crate::manager::{Acquire, AcquireAll, Lease, Lost, Session, Space, Transaction};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
@@ -46,6 +46,10 @@ impl<K: ToKey> ToKey for InShard<'_, K> {
     #[inline(always)]
     fn to_key(&self, seed: &HashSeed) -> Key {
         let (node, key) = (self.shard.node, self.named.to_key(seed));
+        // The lock of a space finds its shards by itself.
+        if self.named.is_key_identity() && node.locks.engine().spaces().of(key).is_some() {
+            return key;
+        }
         let is_inside = match (node.routing, self.shard.span.as_slots()) {
             (Routing::Caller { .. }, _) if !key.is_in_slot(&self.named) => {
                 return self
@@ -105,6 +109,18 @@ impl<'n> Shard<'n> {
             .routes
             .at(key, bytes, |it| self.span.has(it))
             == Some(true)
+    }
+
+    /// Returns the space of that name, like [`LockManager::space`](crate::LockManager::space).
+    ///
+    /// Under [`Routing::Caller`] it is a space of this slot. Under [`Routing::Ranges`] it is the node's: each position is
+    /// in the shard of its bytes.
+    #[must_use]
+    pub fn space(&self, name: impl ToKey) -> Space {
+        match self.node.routing {
+            Routing::Ranges => self.node.space(name),
+            _ => self.node.space(self.key(name)),
+        }
     }
 
     /// Returns the span of the handle.
