@@ -1,6 +1,9 @@
 //! A bank on three nodes. Tellers transfer money between accounts in SQLite, while the shards of the accounts split and
 //! move, and a node dies. At the end, the total has to be what it was.
 //!
+//! A transfer locks its accounts in any order, also on two nodes. No node could see such a deadlock, so wait-die
+//! prevents it: a transfer waits only for younger ones, and otherwise begins again.
+//!
 //! The nodes run in one process, so a call of another node stands for a request over the network. For several
 //! machines, replace the `Memory` store by `Etcd` or `Postgres`.
 
@@ -15,9 +18,12 @@ use rusqlite::Connection;
 use tenure::node::cluster::{Cluster, Memory};
 use tenure::node::{Node, Routing, Span};
 use tenure::resources::{ResourceError, sqlite};
-use tenure::{AcquireError, FencingToken, ReleaseError};
+use tenure::{
+    AcquireError, FencingToken, Key, LockManager, Mode, Prevention, ReleaseError, ToKey,
+    Transaction, TransactionError,
+};
 use tokio::task::{JoinSet, block_in_place};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 type Failure = Box<dyn Error + Send + Sync>;
 
@@ -37,69 +43,140 @@ struct Bank {
     database: Mutex<Connection>,
     is_open: AtomicBool,
     transfers: AtomicU64,
+    /// Gives each transfer its age. On several machines, take the time of day.
+    begun: AtomicU64,
+    restarts: AtomicU64,
     /// Locks that were granted by one node, and released on another.
     moved_locks: AtomicU64,
 }
 
-/// A lock as a remote holder knows it.
-struct Lock {
-    account: String,
-    token: FencingToken,
-    granted_by: String,
+/// An account, and the token of its lock.
+type Lock = (String, FencingToken);
+
+/// The locks of one transfer: a transaction on each node that has some, all with one owner and age.
+struct Locks<'b> {
+    bank: &'b Bank,
+    teller: u64,
+    age: u64,
+    parts: BTreeMap<String, Transaction<'static>>,
+    /// Locks that have left their node, and are not resumed on the next one yet.
+    moved: Vec<(Key, FencingToken)>,
+}
+
+impl Locks<'_> {
+    async fn part_for(&mut self, account: impl ToKey) -> &mut Transaction<'static> {
+        let (address, node) = self.bank.node_of(account).await;
+        let begin = || {
+            node.transaction(self.teller, TTL)
+                .with_age(self.age)
+                .into_owned()
+        };
+        self.parts.entry(address).or_insert_with(begin)
+    }
+
+    /// Locks both accounts. Each retry keeps the age, so the transfer is the oldest one in the end.
+    async fn lock_both(&mut self, from: u32, to: u32) -> Result<[Lock; 2], AcquireError> {
+        loop {
+            match async { Ok::<_, AcquireError>([self.lock(from).await?, self.lock(to).await?]) }
+                .await
+            {
+                Err(error) if error.needs_restart() => {
+                    self.bank.restarts.fetch_add(1, Relaxed);
+                    self.release().await;
+                    sleep(STEP).await;
+                }
+                locked => return locked,
+            }
+        }
+    }
+
+    async fn lock(&mut self, number: u32) -> Result<Lock, AcquireError> {
+        let account = account(number);
+        loop {
+            self.follow_moves().await?;
+            let part = self.part_for(&account).await;
+            // A wait in slices keeps its place.
+            match timeout(10 * STEP, part.lock(&account, Mode::Exclusive)).await {
+                Err(_) => {}
+                Ok(Err(
+                    AcquireError::NotServed { .. }
+                    | AcquireError::Moved { .. }
+                    | AcquireError::AuthorityLost,
+                )) => {
+                    sleep(STEP).await;
+                }
+                Ok(locked) => return Ok((account, locked?)),
+            }
+        }
+    }
+
+    /// Resumes the locks whose shards have moved. Only then does their new node know their age.
+    async fn follow_moves(&mut self) -> Result<(), TransactionError> {
+        loop {
+            self.moved
+                .extend(self.parts.values_mut().flat_map(Transaction::take_moved));
+            let Some(&lock) = self.moved.last() else {
+                return Ok(());
+            };
+            match self.part_for(lock.0).await.resume([lock]) {
+                Ok(()) => _ = self.moved.pop(),
+                Err(TransactionError::Moved { .. } | TransactionError::AuthorityLost) => {
+                    sleep(STEP).await
+                }
+                Err(lost) => return Err(lost),
+            }
+        }
+    }
+
+    /// Commits each part. What that can't reach is released by its token, wherever it is by now.
+    async fn release(&mut self) {
+        while let Some((_, part)) = self.parts.pop_first() {
+            let locks: Vec<_> = part.tokens().collect();
+            if part.commit().is_err() {
+                self.moved.extend(locks);
+            }
+        }
+        while let Some(&(key, token)) = self.moved.last() {
+            match self.bank.node_of(key).await.1.release(key, token) {
+                Err(ReleaseError::NotServed { .. }) => sleep(STEP).await,
+                // An error says that it was released before, or lost with its node.
+                released => {
+                    self.bank
+                        .moved_locks
+                        .fetch_add(released.is_ok().into(), Relaxed);
+                    self.moved.pop();
+                }
+            }
+        }
+    }
 }
 
 impl Bank {
+    fn begin(&self, teller: u64) -> Locks<'_> {
+        Locks {
+            bank: self,
+            teller,
+            age: self.begun.fetch_add(1, Relaxed),
+            parts: BTreeMap::new(),
+            moved: vec![],
+        }
+    }
+
     /// The address and the node that serve the account, as soon as there are any.
-    async fn node_of(&self, account: &str) -> (String, Node) {
+    async fn node_of(&self, account: impl ToKey) -> (String, Node) {
         loop {
-            if let Some(found) = self.route(account) {
+            if let Some(found) = self.route(&account) {
                 return found;
             }
             sleep(STEP).await;
         }
     }
 
-    fn route(&self, account: &str) -> Option<(String, Node)> {
+    fn route(&self, account: impl ToKey) -> Option<(String, Node)> {
         let members = self.members.lock();
         let address = members.values().next()?.owner_of(account)?.address?;
         let node = members.get(&address)?.node().clone();
         Some((address, node))
-    }
-
-    async fn lock(&self, account: String, teller: u64) -> Result<Lock, Failure> {
-        loop {
-            let (granted_by, node) = self.node_of(&account).await;
-            match node.acquire(&account, teller, TTL).await {
-                // The guard can't leave its node, but the token can.
-                Ok(lease) => {
-                    let token = lease.detach();
-                    return Ok(Lock {
-                        account,
-                        token,
-                        granted_by,
-                    });
-                }
-                Err(AcquireError::NotServed { .. } | AcquireError::AuthorityLost) => {
-                    sleep(STEP).await;
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-    }
-
-    async fn unlock(&self, lock: Lock) {
-        loop {
-            let (address, node) = self.node_of(&lock.account).await;
-            match node.release(&lock.account, lock.token) {
-                Err(ReleaseError::NotServed { .. }) => sleep(STEP).await,
-                Ok(()) if address != lock.granted_by => {
-                    self.moved_locks.fetch_add(1, Relaxed);
-                    return;
-                }
-                // Released, or lost with its node.
-                _ => return,
-            }
-        }
     }
 
     /// Reads both balances, waits for `work`, and writes both. False if the database has refused a stale token.
@@ -109,18 +186,15 @@ impl Bank {
         (from, to): (u32, u32),
         work: impl Future,
     ) -> Result<bool, Failure> {
-        // All tellers lock in one order: no node could see a deadlock that spans nodes.
-        let low = self.lock(account(from.min(to)), teller).await?;
-        let high = self.lock(account(from.max(to)), teller).await?;
-        let amount = if from < to { 10 } else { -10 };
+        let mut locks = self.begin(teller);
+        let [from, to] = locks.lock_both(from, to).await?;
         let written = async {
-            let balances = (self.read(&low)?, self.read(&high)?);
+            let balances = (self.read(&from)?, self.read(&to)?);
             work.await;
-            self.write([(&low, balances.0 - amount), (&high, balances.1 + amount)])
+            self.write([(&from, balances.0 - 10), (&to, balances.1 + 10)])
         }
         .await;
-        self.unlock(high).await;
-        self.unlock(low).await;
+        locks.release().await;
         match written {
             Err(error) if error.stale().is_none() => Err(error.into()),
             written => Ok(written.is_ok()),
@@ -128,9 +202,8 @@ impl Bank {
     }
 
     /// From now on the database refuses lower tokens for this account.
-    fn read(&self, lock: &Lock) -> Result<i64, ResourceError<rusqlite::Error>> {
-        let balance =
-            block_in_place(|| sqlite::read(&self.database.lock(), &lock.account, lock.token))?;
+    fn read(&self, (account, token): &Lock) -> Result<i64, ResourceError<rusqlite::Error>> {
+        let balance = block_in_place(|| sqlite::read(&self.database.lock(), account, *token))?;
         Ok(balance.unwrap_or(BALANCE))
     }
 
@@ -139,8 +212,8 @@ impl Bank {
         block_in_place(|| {
             let mut database = self.database.lock();
             let both = database.transaction().map_err(ResourceError::Failed)?;
-            for (lock, balance) in balances {
-                sqlite::write(&both, &lock.account, lock.token, &balance)?;
+            for ((account, token), balance) in balances {
+                sqlite::write(&both, account, *token, &balance)?;
             }
             both.commit().map_err(ResourceError::Failed)
         })
@@ -216,7 +289,8 @@ async fn run() -> Result<(), Failure> {
     let stores = [stores.connect(), stores.connect(), stores.connect()];
     let mut members = BTreeMap::new();
     for (address, store) in ["a", "b", "c"].into_iter().zip(&stores) {
-        let node = Node::builder("bank", Routing::Ranges);
+        let locks = LockManager::builder().deadlock_prevention(Prevention::WaitDie);
+        let node = Node::builder("bank", Routing::Ranges).locks(locks);
         let member = Cluster::builder(node, store.clone(), address)
             .term(TERM)
             .join();
@@ -229,6 +303,8 @@ async fn run() -> Result<(), Failure> {
         database: Mutex::new(database),
         is_open: AtomicBool::new(true),
         transfers: AtomicU64::new(0),
+        begun: AtomicU64::new(0),
+        restarts: AtomicU64::new(0),
         moved_locks: AtomicU64::new(0),
     });
 
@@ -242,12 +318,15 @@ async fn run() -> Result<(), Failure> {
         ended??;
     }
 
-    let mut total = 0;
+    let (mut total, mut audit) = (0, bank.begin(0));
     for number in 0..ACCOUNTS {
-        let lock = bank.lock(account(number), 0).await?;
-        total += bank.read(&lock)?;
-        bank.unlock(lock).await;
+        total += bank.read(&audit.lock(number).await?)?;
     }
+    audit.release().await;
+    println!(
+        "{} transfers gave way to older ones, and began again",
+        bank.restarts.load(Relaxed)
+    );
     let (expected, moved) = (
         i64::from(ACCOUNTS) * BALANCE,
         bank.moved_locks.load(Relaxed),
