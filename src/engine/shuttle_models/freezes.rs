@@ -11,22 +11,10 @@ use crate::table::Wide;
 impl World {
     /// A node with one shard, which is open. Its clock stands at zero.
     fn node() -> Arc<Self> {
-        let clock = ManualClock::new();
-        let (tick, shortest) = (TICK.as_nanos() as u64, Duration::from_nanos(1));
-        let time = Timeline::new(Arc::new(clock.clone()), tick, shortest, LONG);
-        let options = Options {
-            routes: Routes::new(Routing::Hashed { slots: 1 }, 20, None),
-            ..Options::plain(time, either(4, 1))
-        };
-        let engine = Engine::new(options).expect("memory");
-        let world = Self {
-            locks: LockManager::assemble(Arc::clone(&engine)),
-            engine,
-            clock,
-            visits: Arc::default(),
-        };
+        let routes = Routes::new(Routing::Hashed { slots: 1 }, 20, None);
+        let world = Self::of(|plain| Options { routes, ..plain });
         assert_eq!(world.shards().open(&Span::from(0), 1), Ok(()));
-        Arc::new(world)
+        world
     }
 
     fn shards(&self) -> NodeHandler<'_, Wide> {
@@ -210,5 +198,28 @@ fn shuttle_a_lease_is_never_told_to_be_over_while_its_shard_thaws() {
             matches!(renewed, Ok(_) | Err(RenewError::NotServed { .. })),
             "I3: {renewed:?}"
         );
+    });
+}
+
+#[test]
+fn shuttle_a_range_is_refused_or_exported() {
+    check(|| {
+        let world = World::node();
+        let scanner = world.spawn(|world| {
+            let mut scan = world.locks.transaction(1, LONG).into_owned();
+            let locked = scan.try_lock_range(&world.locks.space(KEY), 0..9, Mode::Shared);
+            (locked.ok(), scan)
+        });
+        assert_eq!(world.shards().freeze(&[Span::from(0)]), Ok(()));
+        let export = world.shards().export(&Span::from(0), 2).expect("frozen");
+        let exported = export.content.ranges.first().map(|it| it.token);
+        let (granted, mut scan) = join(scanner);
+        assert!(
+            granted.is_none_or(|it| Some(it.get()) == exported),
+            "I1: {granted:?} is left behind"
+        );
+        assert!(granted.is_none() || scan.prepare().is_err());
+        drop(scan);
+        world.close_shard();
     });
 }

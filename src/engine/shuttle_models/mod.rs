@@ -234,6 +234,20 @@ impl World {
         })
     }
 
+    /// Without a driver, and with these options. Its clock stands at zero.
+    fn of(options: impl FnOnce(Options) -> Options) -> Arc<Self> {
+        let clock = ManualClock::new();
+        let (tick, shortest) = (TICK.as_nanos() as u64, Duration::from_nanos(1));
+        let time = Timeline::new(Arc::new(clock.clone()), tick, shortest, LONG);
+        let engine = Engine::new(options(Options::plain(time, either(4, 1)))).expect("memory");
+        Arc::new(Self {
+            locks: LockManager::assemble(Arc::clone(&engine)),
+            engine,
+            clock,
+            visits: Arc::default(),
+        })
+    }
+
     /// A lease of the free key. At random, a lease of another key stands before it in its bucket: then the
     /// release can't unlink it at once, but has to kill it first.
     fn hold(&self, ttl: Duration) -> (Lease<'static>, Option<Lease<'static>>) {

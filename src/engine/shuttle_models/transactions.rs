@@ -1,7 +1,110 @@
-//! Transactions and sessions against other threads that take a lock away, or renew the authority.
+//! Transactions and sessions against other threads that take a lock away, abort them, wait for them, or renew the
+//! authority.
 
 use super::*;
-use crate::Mode;
+use crate::engine::Policy;
+use crate::{Mode, Prevention, Transaction, TransactionError};
+
+/// Locks a key, or the position of that number, exclusively.
+fn lock(
+    world: &World,
+    work: &mut Transaction<'_>,
+    (at, in_space): (u64, bool),
+) -> Result<FencingToken, AcquireError> {
+    match in_space {
+        true => work
+            .lock_at(&world.locks.space(KEY), at, Mode::Exclusive)
+            .wait(),
+        false => work.lock(at, Mode::Exclusive).wait(),
+    }
+}
+
+/// An abort against a grant, a wait and a commit (`queue/transaction.rs`). The second lock is never free, or comes free.
+#[test]
+fn shuttle_an_abort_leaves_no_lock_and_no_waiter() {
+    check(|| {
+        let (world, second) = (World::new(), (KEY, toss()));
+        let mut holder = world.locks.transaction(2, LONG).into_owned();
+        lock(&world, &mut holder, second).expect("free");
+        let mut work = world.locks.transaction(1, LONG).into_owned();
+        let (handle, stays) = (work.handle(), toss());
+        let worker = world.spawn(move |world| {
+            let locked = [(OTHER, false), second].map(|it| lock(world, &mut work, it).is_ok());
+            match locked == [true; 2] && toss() {
+                true => Err(work.commit()),
+                false => Ok(work),
+            }
+        });
+        let releaser = world.spawn(move |_| stays.then_some(holder));
+        let was_aborted = handle.abort();
+        let (worked, holder) = (join(worker), join(releaser));
+        match &worked {
+            Err(committed) => assert_eq!(committed.is_err(), was_aborted, "{committed:?}"),
+            Ok(work) => assert_eq!(
+                work.keep_alive(),
+                Err(TransactionError::Aborted { by: None })
+            ),
+        }
+        drop(holder);
+        // The transaction may still exist.
+        world.settle();
+    });
+}
+
+/// Two transactions close a cycle at the same time (`engine/deadlock`).
+#[test]
+fn shuttle_a_cycle_has_exactly_one_victim() {
+    check(|| {
+        let (world, both) = (World::new(), [(KEY, toss()), (OTHER, toss())]);
+        let ready = [0, 1].map(|at| {
+            let mut work = world.locks.transaction(1, LONG).into_owned();
+            lock(&world, &mut work, both[at]).expect("free");
+            (work, both[1 - at])
+        });
+        let threads = ready
+            .map(|(mut work, next)| world.spawn(move |world| lock(world, &mut work, next).is_ok()));
+        let [one, other] = threads.map(join);
+        assert!(one != other, "{one} and {other}");
+        world.settle();
+    });
+}
+
+/// A waiter against the transaction that is granted the lock at that moment (`engine/deadlock/prevention.rs`). That one
+/// never ends by itself, so a wait that the rule has missed lasts for ever.
+#[test]
+fn shuttle_no_wait_escapes_wait_die_or_wound_wait() {
+    check(|| {
+        let rule = either(Prevention::WaitDie, Prevention::WoundWait);
+        let deadlocks = Policy {
+            prevention: Some(rule),
+            ..Policy::default()
+        };
+        let (world, wanted) = (
+            World::of(|plain| Options { deadlocks, ..plain }),
+            (KEY, toss()),
+        );
+        let ages = if rule == Prevention::WaitDie {
+            [1, 2]
+        } else {
+            [2, 1]
+        };
+        let [keeps, asks] = ages.map(|age| {
+            world.spawn(move |world| {
+                let mut work = world
+                    .locks
+                    .transaction(age, LONG)
+                    .with_age(age)
+                    .into_owned();
+                let locked = lock(world, &mut work, wanted);
+                assert!(age == 2 || locked.is_ok(), "the older one gives way");
+                (age == ages[0]).then_some(work)
+            })
+        });
+        join(asks);
+        drop(join(keeps));
+        world.settle();
+    });
+}
 
 /// No lock is granted once another has been seen to be lost (`engine/lease/interventions.rs`).
 #[test]
