@@ -116,3 +116,22 @@ fn leases_in_intention_modes_admit_only_compatible_ones() {
         assert_eq!(modes.map(admits), admitted, "{key}");
     }
 }
+
+/// Format 3 has a position and a range as leases of their keys, and not the bounds of the range.
+#[test]
+fn a_position_and_a_range_of_format_3_are_locks_of_their_space() {
+    let (locks, _) = restored("manager-3");
+    let space = locks.space("index");
+    let admits = |at, mode| {
+        locks
+            .transaction(99, SECOND)
+            .try_lock_at(&space, at, mode)
+            .is_ok()
+    };
+    assert!(!admits(15, Mode::Exclusive));
+    assert_eq!(rows(locks.checkpoint().leases()), old_rows("manager-3"));
+    let (range, bounds) = locks.checkpoint().ranges().last().unwrap();
+    assert_eq!((bounds.start, bounds.end), (vec![], None));
+    locks.release(range.key, range.token).unwrap();
+    assert!(!admits(5, Mode::Shared) && admits(15, Mode::Exclusive));
+}

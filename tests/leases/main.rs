@@ -1,4 +1,4 @@
-//! Plain leases: acquire, renew, release and expire; tokens and TTLs; batches; transactions and ranges; memory; what the manager shows of all
+//! Plain leases: acquire, renew, release and expire; tokens and TTLs; batches; memory; what the manager shows of all
 //! this.
 
 mod batches;
@@ -6,10 +6,8 @@ mod cells;
 mod errors;
 mod events;
 mod expiry;
-mod lost_locks;
 mod memory;
 mod options;
-mod ranges;
 mod reassign;
 mod renew_and_release;
 #[path = "../common/setup.rs"]
@@ -17,7 +15,6 @@ mod setup;
 mod snapshots;
 #[path = "../common/task.rs"]
 mod task;
-mod transactions;
 mod ttl;
 mod values;
 

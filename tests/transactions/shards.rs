@@ -1,0 +1,187 @@
+//! Spaces and transactions on nodes whose shards move, split and merge.
+
+use tenure::node::{Export, Node, Routing, Span};
+use tenure::{ManualClock, ShardState, Transaction};
+
+use super::*;
+
+fn nodes(routing: Routing) -> [Node; 2] {
+    let clock = ManualClock::new();
+    [(); 2].map(|()| {
+        Node::builder("test", routing)
+            .locks(on(&clock))
+            .build()
+            .unwrap()
+    })
+}
+
+/// The first has all keys, in one shard.
+fn nodes_by_range() -> [Node; 2] {
+    let nodes = nodes(Routing::Ranges);
+    nodes[0].open(Span::keys("", ""), 1).unwrap();
+    nodes
+}
+
+fn halves() -> (Span, Span) {
+    (Span::keys("", "m"), Span::keys("m", ""))
+}
+
+/// Moves a shard by way of its bytes, and returns them.
+fn move_shard(from: &Node, to: &Node, span: &Span, epoch: u64) -> Vec<u8> {
+    from.freeze(span).unwrap();
+    let bytes = from.export(span, epoch).unwrap().to_bytes();
+    to.import(&Export::from_bytes(&bytes).unwrap(), epoch)
+        .unwrap();
+    from.close(span).unwrap();
+    bytes
+}
+
+fn insert(node: &Node, name: &str) -> Result<FencingToken, AcquireError> {
+    node.transaction(9, HOUR)
+        .try_lock_bytes(&node.space("names"), name, Exclusive)
+}
+
+fn is_held(node: &Node, name: &str) -> bool {
+    matches!(insert(node, name), Err(AcquireError::Held { .. }))
+}
+
+fn scan(node: &Node) -> (Transaction<'_>, FencingToken) {
+    let mut scan = node.transaction(1, HOUR);
+    let token = scan.try_lock_byte_range(&node.space("names"), "c".."t", Shared);
+    (scan, token.unwrap())
+}
+
+#[test]
+fn a_space_moves_with_the_shard_of_its_name() {
+    let [here, there] = nodes(Routing::Caller { slots: 4 });
+    here.open(Span::slots(0..1), 1).unwrap();
+    here.open(Span::slots(1..2), 1).unwrap();
+    let space = |node: &Node, slot: u32| node.shard(slot).space("rows");
+    let (mut work, mut writer) = (here.transaction(1, HOUR), here.transaction(2, HOUR));
+    let token = work
+        .try_lock_range(&space(&here, 0), 0..10, Shared)
+        .unwrap();
+    work.try_lock(here.shard(0).key("row"), Exclusive).unwrap();
+    work.try_lock_range(&space(&here, 1), 0..10, Shared)
+        .unwrap();
+    let mut waits = Task::pending(writer.lock_at(&space(&here, 0), 5, Exclusive));
+    let stats = here.shard(0).stats();
+    assert_eq!((stats.leases, stats.waiters), (2, 1));
+
+    move_shard(&here, &there, &Span::from(0), 2);
+    let refusal = AcquireError::NotServed {
+        state: ShardState::Frozen,
+        epoch: 1,
+    };
+    assert_eq!(waits.poll(), Some(Err(refusal)));
+    assert!(matches!(
+        work.keep_alive(),
+        Err(TransactionError::Moved { .. })
+    ));
+    let mut part = there.transaction(1, HOUR);
+    part.resume(work.take_moved()).unwrap();
+    assert_eq!((work.len(), part.len()), (1, 2));
+    let write = || {
+        there
+            .transaction(2, HOUR)
+            .try_lock_at(&space(&there, 0), 5, Exclusive)
+    };
+    assert!(matches!(write(), Err(AcquireError::Held { .. })));
+    assert_eq!([work.commit(), part.commit()], [Ok(()); 2]);
+    assert!(write().unwrap() > token, "I2");
+    assert!(here.is_empty() && there.is_empty());
+}
+
+#[test]
+fn a_split_divides_a_range_and_each_part_moves_with_its_shard() {
+    let ([here, there], (low, high)) = (nodes_by_range(), halves());
+    let (mut work, token) = scan(&here);
+    here.split(&low, &high, 2).unwrap();
+    assert!(work.keep_alive().is_ok());
+    move_shard(&here, &there, &high, 3);
+    assert_eq!(
+        ["b", "c", "l"].map(|it| is_held(&here, it)),
+        [false, true, true]
+    );
+    assert_eq!(
+        ["m", "s", "t"].map(|it| is_held(&there, it)),
+        [true, true, false]
+    );
+
+    assert!(matches!(
+        work.keep_alive(),
+        Err(TransactionError::Moved { .. })
+    ));
+    let mut part = there.transaction(1, HOUR);
+    part.resume(work.take_moved()).unwrap();
+    assert_eq!(work.commit(), Ok(()));
+    assert!(insert(&here, "c").unwrap() > token && is_held(&there, "m"));
+    assert_eq!(part.commit(), Ok(()));
+    assert!(insert(&there, "m").unwrap() > token, "I2");
+    assert!(here.is_empty() && there.is_empty());
+}
+
+#[test]
+fn the_parts_of_a_range_are_one_again_when_a_shard_returns() {
+    let ([here, there], (low, high)) = (nodes_by_range(), halves());
+    let (work, _) = scan(&here);
+    here.split(&low, &high, 2).unwrap();
+    move_shard(&here, &there, &high, 3);
+    move_shard(&there, &here, &high, 4);
+    here.merge(&low, &high, 5).unwrap();
+    assert!(is_held(&here, "s") && here.len() == 1 && there.is_empty());
+    assert_eq!(work.commit(), Ok(()));
+    assert!(here.is_empty());
+}
+
+/// I1: another transaction may have written there.
+#[test]
+fn a_range_is_lost_if_a_part_has_ended_elsewhere() {
+    let ([here, there], (low, high)) = (nodes_by_range(), halves());
+    let (work, token) = scan(&here);
+    let key = here.space("names").byte_key("c".."t");
+    here.split(&low, &high, 2).unwrap();
+    move_shard(&here, &there, &high, 3);
+    there.release(key, token).unwrap();
+    move_shard(&there, &here, &high, 4);
+    assert_eq!(work.commit(), Err(TransactionError::Lost { key, token }));
+}
+
+#[test]
+fn a_range_is_asked_for_within_one_open_shard() {
+    let ([node, _], (low, high)) = (nodes_by_range(), halves());
+    node.split(&low, &high, 2).unwrap();
+    let (mut work, space) = (node.transaction(1, HOUR), node.space("names"));
+    assert_eq!(
+        work.try_lock_byte_range(&space, "c".."t", Shared),
+        Err(AcquireError::AcrossShards)
+    );
+    node.freeze(&high).unwrap();
+    work.try_lock_byte_range(&space, "c".."m", Shared).unwrap();
+    let refusal = AcquireError::NotServed {
+        state: ShardState::Frozen,
+        epoch: 2,
+    };
+    assert_eq!(
+        work.try_lock_byte_range(&space, "m".."t", Shared),
+        Err(refusal)
+    );
+    node.thaw(&high, 2).unwrap();
+    work.try_lock_byte_range(&space, "m".."t", Shared).unwrap();
+    let holders = node.shard(&high).holders(space.byte_key("m".."t"));
+    assert_eq!(holders.map(|it| it.len()), Ok(1));
+    assert_eq!(work.commit(), Ok(()));
+}
+
+/// The file has the upper part of `scan`.
+#[test]
+fn an_export_of_format_2_is_read() {
+    let bytes = include_bytes!("format-2.export");
+    let (export, [node, _]) = (Export::from_bytes(bytes).unwrap(), nodes(Routing::Ranges));
+    assert_eq!((export.to_bytes(), bytes[8]), (bytes.to_vec(), 2));
+    node.import(&export, 3).unwrap();
+    assert_eq!(
+        ["m", "s", "t"].map(|it| is_held(&node, it)),
+        [true, true, false]
+    );
+}
