@@ -102,6 +102,7 @@ pub mod manual {
     #[cfg(any(feature = "serve", not(doctest)))]
     page!(server, "../docs/server.md");
     page!(shards, "../docs/shards.md");
+    page!(transactions, "../docs/transactions.md");
     page!(verification, "../docs/verification.md");
 }
 
