@@ -67,6 +67,8 @@ pub(crate) struct Published {
     pub(crate) renew_at: u64,
     /// The tick up to which the manager renews its locks even if it does not wait; 0 if it does not.
     pub(crate) renew_until: u64,
+    /// The last renewal ended at `renew_until`, so the locks may end before `renew_at`.
+    pub(crate) was_cut_short: bool,
     /// The cell of its timer, which is set to `renew_at` or earlier.
     pub(crate) timer: Option<u32>,
 }

@@ -3,6 +3,7 @@
 mod across;
 mod crowds;
 mod cycles;
+mod edges;
 mod keys;
 mod life;
 mod lost_locks;

@@ -45,8 +45,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         state.waiter = Arc::downgrade(waiter);
         let needs_timer = state.timer.is_none() && !state.locks.is_empty();
         let is_due = self.engine.time.tick_of(waiter.since) >= state.renew_at;
+        let was_cut_short = state.was_cut_short;
         drop(state);
-        if needs_timer && is_due {
+        if needs_timer && is_due || was_cut_short {
             self.tend(core);
         } else if needs_timer {
             self.set_timer(core);
@@ -84,6 +85,17 @@ impl<L: Layout> TransactionHandler<'_, L> {
         self.tend(core);
     }
 
+    /// Makes the transaction active again. Its automatic renewal may have stopped while it was aborted.
+    pub(crate) fn restart(self, core: &TransactionCore) {
+        let mut state = core.state.lock();
+        state.phase = Phase::Active;
+        let needs_timer = state.timer.is_none() && state.renew_until > 0;
+        drop(state);
+        if needs_timer {
+            self.tend(core);
+        }
+    }
+
     pub(in crate::engine) fn timer_fired(self, thread: &mut ThreadState, owner: u64, id: u64) {
         let found = self
             .engine
@@ -113,14 +125,16 @@ impl<L: Layout> TransactionHandler<'_, L> {
             drop(state);
             return self.stop_timer(timer);
         }
-        let (is_due, has_permit) = (tick >= state.renew_at, state.has_permit);
-        if is_due {
-            state.renew_at = time.part(tick, core.ttl, 3);
-        }
+        let is_due = tick >= state.renew_at || waiter.is_some() && state.was_cut_short;
+        let has_permit = state.has_permit;
         let ttl = match waiter {
             Some(_) => core.ttl,
             None => time.until(state.renew_until, now).min(core.ttl),
         };
+        if is_due {
+            state.renew_at = time.part(tick, core.ttl, 3);
+            state.was_cut_short = ttl < core.ttl;
+        }
         drop(state);
         self.set_timer(core);
         if !is_due {

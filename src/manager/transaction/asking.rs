@@ -202,7 +202,11 @@ impl<'t> Asking<'t> {
         if own.is_some() {
             self.state.announce_upgrade(own);
         }
-        match self.enter(request, may_wait) {
+        let entered = self.enter(request, may_wait);
+        if may_wait && !matches!(entered, Ok(Entered::Granted(_))) {
+            self.state.rare.iter_mut().for_each(|it| it.given_up = None);
+        }
+        match entered {
             Ok(Entered::Granted(acquired)) => self.take(&acquired).map(Some),
             Ok(Entered::Waiting(waiter)) => {
                 self.step = Step::Waiting(waiter);
@@ -277,11 +281,8 @@ impl<'t> Asking<'t> {
         if let Some(Target::Named(name)) = &self.target {
             request.name = Some(Arc::clone(name));
         }
-        let given_up = state
-            .rare
-            .as_mut()
-            .filter(|_| may_wait)
-            .and_then(|it| it.given_up.take());
+        let rare = state.rare.as_ref().filter(|_| may_wait);
+        let given_up = rare.and_then(|it| it.given_up);
         request.work = Some(Work {
             core: if is_in_space {
                 Some(Arc::clone(state.core(engine)))
@@ -365,7 +366,7 @@ impl<'t> Asking<'t> {
         let Step::Waiting(waiter) = std::mem::replace(&mut self.step, Step::Done) else {
             return;
         };
-        self.state.rare().given_up = Some((self.key, waiter.number()));
+        self.state.set_given_up(self.key, waiter.number());
         if engine.is_closed() {
             return;
         }

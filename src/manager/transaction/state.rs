@@ -32,7 +32,8 @@ pub(super) struct State {
     pub(super) locks: LockList,
     /// The slot of its names, on a node whose callers route them.
     pub(super) slot: Option<u32>,
-    /// A new lock needs nothing but the check: it is not shared or prepared, and the authority has no term.
+    /// A new lock needs nothing but the check: it is not shared or prepared, has given up no wait, and the authority has
+    /// no term.
     is_plain: bool,
     /// The manager may have records of its locks (`engine/authority/extensions.rs`).
     is_extended: AtomicBool,
@@ -61,7 +62,7 @@ pub(super) struct Rare {
     pub(super) strengthened: Vec<(Key, Mode)>,
     /// The locks that it could not release, because their shards were not open.
     pub(super) moved: Vec<(Key, FencingToken)>,
-    /// The key and the number of the last wait that it has given up.
+    /// The key and the number of the wait that it has given up, until it waits again or gets that key.
     pub(super) given_up: Option<(Key, u64)>,
     /// The number of ranges that it has locked. It may wrap.
     pub(super) ranges: u32,
@@ -109,6 +110,10 @@ impl State {
 
     pub(super) fn set_prepared(&mut self) {
         (self.rare().is_prepared, self.is_plain) = (true, false);
+    }
+
+    pub(super) fn set_given_up(&mut self, key: Key, number: u64) {
+        (self.rare().given_up, self.is_plain) = (Some((key, number)), false);
     }
 
     /// The part that other threads see.
@@ -307,6 +312,9 @@ impl State {
         deadline: u64,
     ) -> Result<(), TransactionError> {
         let (key, token) = self.locks.at(place).name();
+        if let Some(rare) = &mut self.rare {
+            rare.given_up.take_if(|it| it.0 == key);
+        }
         if engine.time.has_limit()
             && engine.spaces().of(key).is_none()
             && engine.authority().extend_lock(
@@ -374,6 +382,10 @@ impl State {
         self.cancel_extension(engine, lock.name());
         if let Err(lost) = self.release(engine, &lock, &mut engine.time.now()) {
             self.valid_until = 0;
+            // Its handle has to find it lost, too.
+            if let Some(core) = self.core.as_ref().filter(|_| place < self.published) {
+                core.state.lock().locks.insert(lock.key, lock.token);
+            }
             return Err(self.explain(engine, lost));
         }
         self.forget(place);
@@ -476,7 +488,7 @@ impl State {
         // The caller gives up the work under these locks, in force or not.
         let _ = self.release_from(engine, 0);
         if let Some(core) = &self.core {
-            core.state.lock().phase = Phase::Active;
+            engine.transactions().restart(core);
         }
         let old = std::mem::take(self.rare());
         let number = old
