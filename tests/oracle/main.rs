@@ -5,3 +5,4 @@ mod modes;
 #[path = "mod.rs"]
 mod oracle;
 mod plain;
+mod transactions;
