@@ -10,6 +10,7 @@
 //! All of them have leases that expire, renewals, releases by guard and by token, look-ups, revocations,
 //! sessions, lock-delays, minimum holds, and a queue (`spec.rs`). Snapshots and checkpoints of the whole manager are
 //! taken meanwhile: what one says of a key is an operation on that key too.
+//! Transactions over positions and ranges have a specification of their own (`ranges.rs`).
 //!
 //! `TENURE_HISTORIES=50 cargo test --release --test histories -- --nocapture` checks fifty times as many. A
 //! workload goes on until enough of what it is about has happened, however long that takes, and prints what
@@ -103,6 +104,7 @@ mod history;
 #[path = "../common/lock_modes.rs"]
 mod lock_modes;
 mod process;
+mod ranges;
 mod run;
 mod spec;
 mod teeth;
