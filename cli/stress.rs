@@ -28,6 +28,7 @@
 //! waiting.rs      one wait, with a waker that counts
 //! waiters.rs      the list of waiters
 //! watchdog.rs     cancels many waits at once, and finds lost wake-ups
+//! ranges.rs       transactions over keys, positions and ranges, also with `--shards`
 //! queue.rs        tickets, which tell the order of arrival
 //! lock_modes.rs   which modes go together, written out by hand
 //! occupancy.rs    which leases of a key were live at the same time
@@ -51,6 +52,7 @@ mod modes;
 mod occupancy;
 mod progress;
 mod queue;
+mod ranges;
 mod remote;
 pub(crate) mod report;
 mod resource;

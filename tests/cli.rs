@@ -131,7 +131,8 @@ mod all_commands {
         run(longest)
     }
 
-    const VIOLATIONS: [&str; 11] = [
+    const VIOLATIONS: [&str; 12] = [
+        "phantoms",
         "exclusion_violations",
         "token_regressions",
         "early_expiries",
@@ -298,8 +299,61 @@ mod all_commands {
     #[test]
     fn transactions_see_nothing_wrong_and_no_deadlock_stays() {
         let report = short_run("transactions", &[]);
-        for field in ["commits", "aborts", "deadlocks", "accepted_writes"] {
+        for field in [
+            "commits",
+            "aborts",
+            "deadlocks",
+            "accepted_writes",
+            "range_locks",
+        ] {
             assert!(number(&report, field) > 0.0, "{field} in {report}");
+        }
+    }
+
+    /// Runs transactions until each of these counts, and each of their own, is above zero.
+    fn run_transactions(options: &[&str], counts: &[&str]) {
+        let own = [
+            "range_locks",
+            "position_locks",
+            "early_unlocks",
+            "aborts_by_handle",
+            "restarts",
+        ];
+        let run = |seconds: &str| {
+            let arguments = [
+                "--mode",
+                "transactions",
+                "--threads",
+                "2",
+                "--seconds",
+                seconds,
+            ];
+            stress(&[&arguments, options].concat(), 0)
+        };
+        let is_enough =
+            |report: &Value| own.iter().chain(counts).all(|it| number(report, it) > 0.0);
+        let report = until_enough(&["1", "4", "16"], run, is_enough);
+        assert!(is_enough(&report), "{report}");
+        assert_eq!(report["passed"], true);
+    }
+
+    #[test]
+    fn transactions_over_ranges_see_nothing_wrong_on_one_manager() {
+        // This seed chooses wound-wait.
+        run_transactions(&["--keys", "12", "--seed", "4"], &["deadlocks"]);
+    }
+
+    #[test]
+    fn transactions_follow_their_locks_across_nodes_under_wait_die_and_wound_wait() {
+        for seed in ["0", "1"] {
+            let counts = [
+                "confirmed_after_a_move",
+                "deadlocks",
+                "splits",
+                "merges",
+                "crashes",
+            ];
+            run_transactions(&["--shards", "4", "--keys", "24", "--seed", seed], &counts);
         }
     }
 

@@ -38,7 +38,8 @@ const MAX_LEASES: u32 = 1 << 24;
 /// waits are cancelled: at a random moment, or half of them at once. Checked besides: leases of one
 /// key coexist only if their modes allow it; keys are granted in FIFO order; no wake-up is
 /// lost or repeated; and a cancelled wait leaves no lease behind. With --mode transactions, workers lock
-/// several keys and often deadlock, which the manager must detect.
+/// several keys, positions and ranges, and often deadlock, which the manager must detect or prevent.
+/// They also unlock early, restart and abort each other. No row may change under a lock on its range.
 ///
 /// With --soak, all modes run at once for a long time, on threads and on both runtimes, beside waves of
 /// plain leases on keys that never come back. Memory and latencies are sampled each second. With
@@ -46,7 +47,8 @@ const MAX_LEASES: u32 = 1 << 24;
 /// each stage.
 ///
 /// With --shards, workers use leases on three nodes in this process, while shards move between the nodes
-/// with their leases, split and merge, and nodes crash.
+/// with their leases, split and merge, and nodes crash. With --mode transactions as well, transactions span
+/// the nodes and follow their locks, under wait-die (even seeds) or wound-wait (odd seeds).
 ///
 /// Throughput and latency figures need a release build (cargo run --release).
 ///
@@ -142,7 +144,7 @@ pub(crate) struct Args {
         long,
         value_parser = clap::value_parser!(u32).range(1..=1_000_000),
         conflicts_with_all = [
-            "mode", "asynchronous", "soak", "plot", "spike", "introspection", "resource", "unfenced", "server"
+            "asynchronous", "soak", "plot", "spike", "introspection", "resource", "unfenced", "server"
         ]
     )]
     pub(super) shards: Option<u32>,
@@ -171,7 +173,7 @@ pub(super) enum Scenario {
     Multi,
     /// All of these at once, each on its own keys, and all modes together on some keys
     Mixed,
-    /// Locks of several keys in all modes, with savepoints and deadlocks
+    /// Locks of several keys, positions and ranges in all modes, with savepoints and deadlocks
     Transactions,
 }
 
@@ -214,6 +216,9 @@ impl Args {
                 "--keys: {} to {MAX_LEASES} with --spike, which holds them all at once",
                 10 * SPIKE_REST
             ));
+        }
+        if self.shards.is_some() && self.mode.is_some_and(|it| it != Scenario::Transactions) {
+            return Some("--mode: only transactions with --shards".to_owned());
         }
         if self.shards.is_some() && self.fills() {
             return Some(format!(

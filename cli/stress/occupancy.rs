@@ -40,12 +40,21 @@ struct Interval {
     end: u64,
     mode: Mode,
     token: FencingToken,
+    /// The owner, if its locks don't exclude each other.
+    owner: Option<u64>,
 }
 
 /// The interval of a lease that has begun and not ended.
 #[derive(Debug)]
 #[must_use = "an interval that never ends makes the log grow"]
 pub(super) struct OpenInterval(Interval);
+
+impl OpenInterval {
+    /// The lease was found live after that stamp was taken.
+    pub(super) fn reach(&mut self, stamp: u64) {
+        self.0.end = stamp;
+    }
+}
 
 /// The other leases that were live during a finished interval.
 #[derive(Debug, PartialEq, Eq)]
@@ -59,7 +68,7 @@ pub(super) enum Overlap {
 }
 
 impl Occupancy {
-    fn stamp(&self) -> u64 {
+    pub(super) fn stamp(&self) -> u64 {
         self.stamps.fetch_add(1, SeqCst) + 1
     }
 
@@ -74,7 +83,15 @@ impl Occupancy {
             end: 0,
             mode,
             token,
+            owner: None,
         })
+    }
+
+    /// The same for a lock that may overlap others of its owner.
+    pub(super) fn enter_for(&self, owner: u64, mode: Mode, token: FencingToken) -> OpenInterval {
+        let mut interval = self.enter(mode, token);
+        interval.0.owner = Some(owner);
+        interval
     }
 
     /// Asks whether the lease is live; if so, its interval reaches up to the question.
@@ -86,7 +103,7 @@ impl Occupancy {
         let stamp = self.stamp();
         let live = is_live();
         if live {
-            interval.0.end = stamp;
+            interval.reach(stamp);
         }
         live
     }
@@ -114,7 +131,8 @@ impl Occupancy {
 
 impl Interval {
     fn overlaps(&self, other: &Self) -> bool {
-        self.begin < other.end && other.begin < self.end
+        let is_own = self.owner.is_some() && self.owner == other.owner;
+        self.begin < other.end && other.begin < self.end && !is_own
     }
 
     fn overlap(&self, past: &[Self]) -> Overlap {

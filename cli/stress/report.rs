@@ -256,8 +256,9 @@ impl Report {
         if self.mode == Some(Scenario::Transactions) {
             row("transactions committed", self.counts.commits.to_string());
             row("  aborted", self.counts.aborts.to_string());
-            row("deadlocks broken", self.counts.deadlocks.to_string());
-            row("locks lost", self.counts.lost_locks.to_string());
+            for (name, count) in self.counts.of_transactions() {
+                row(&name.replace('_', " "), count.to_string());
+            }
         }
         row("writes accepted", self.counts.accepted_writes.to_string());
         row(
@@ -298,6 +299,9 @@ impl Report {
             row("extra wake-up", self.counts.extra_wakes);
             row("orphaned lease or waiter", self.counts.ghosts);
         }
+        if self.mode == Some(Scenario::Transactions) {
+            row("phantom", self.counts.phantoms);
+        }
         row("unexpected error", self.counts.unexpected_errors);
         table.add_row([
             "expiry lag, max".to_owned(),
@@ -335,7 +339,7 @@ impl Report {
 }
 
 /// Whether enough has happened for the run to prove anything.
-fn shows_something(mode: Option<Scenario>, counts: &Counts) -> bool {
+pub(super) fn shows_something(mode: Option<Scenario>, counts: &Counts) -> bool {
     counts.grants > 0 && (mode != Some(Scenario::Transactions) || counts.commits > 0)
 }
 
@@ -463,6 +467,7 @@ mod tests {
             Violation::LostWakeup,
             Violation::ExtraWake,
             Violation::Ghost,
+            Violation::Phantom,
             Violation::UnexpectedError,
         ] {
             let mut tally = one_lease();

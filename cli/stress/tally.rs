@@ -24,6 +24,8 @@ pub(super) enum Violation {
     ExtraWake,
     /// A lease or a waiter that is still there though its owner has given it up.
     Ghost,
+    /// A row that was written under the lock of another transaction.
+    Phantom,
     /// An error that nothing in the run accounts for.
     UnexpectedError,
 }
@@ -93,10 +95,25 @@ pub(super) struct Counts {
     pub(super) commits: u64,
     /// Transactions that were given up, or had lost a lock.
     pub(super) aborts: u64,
-    /// Locks that were refused since the wait for them would have closed a cycle.
+    /// Locks that were refused to break a deadlock, or to prevent one.
     pub(super) deadlocks: u64,
     /// Locks that were over before their transaction had ended.
     pub(super) lost_locks: u64,
+    /// Rows that were written while another transaction had a lock on them, or on a range around them.
+    pub(super) phantoms: u64,
+    /// Locks on positions that were granted.
+    pub(super) position_locks: u64,
+    /// Locks on ranges that were granted.
+    pub(super) range_locks: u64,
+    /// Locks that were released before the end of their transaction.
+    pub(super) early_unlocks: u64,
+    /// Transactions that another thread aborted.
+    pub(super) aborts_by_handle: u64,
+    /// Transactions that began again with their age.
+    pub(super) restarts: u64,
+    /// Locks that a transaction resumed after a move of their shard.
+    #[serde(skip)]
+    pub(super) resumed_locks: u64,
     /// The most leases that may have been granted and ended unseen, because their worker gave up at that moment.
     #[serde(skip)]
     pub(super) unseen: u64,
@@ -106,6 +123,19 @@ pub(super) struct Counts {
 }
 
 impl Counts {
+    /// The counts that only transactions have, by their keys in the JSON report.
+    pub(super) fn of_transactions(&self) -> [(&'static str, u64); 7] {
+        [
+            ("deadlocks", self.deadlocks),
+            ("lost_locks", self.lost_locks),
+            ("position_locks", self.position_locks),
+            ("range_locks", self.range_locks),
+            ("early_unlocks", self.early_unlocks),
+            ("aborts_by_handle", self.aborts_by_handle),
+            ("restarts", self.restarts),
+        ]
+    }
+
     /// Adds another worker's counts. The pattern names each field, so the compiler reports a count that is missing.
     fn merge(&mut self, other: Self) {
         let Self {
@@ -137,6 +167,13 @@ impl Counts {
             aborts,
             deadlocks,
             lost_locks,
+            phantoms,
+            position_locks,
+            range_locks,
+            early_unlocks,
+            aborts_by_handle,
+            restarts,
+            resumed_locks,
             unseen,
             closed,
         } = other;
@@ -168,6 +205,13 @@ impl Counts {
         self.aborts += aborts;
         self.deadlocks += deadlocks;
         self.lost_locks += lost_locks;
+        self.phantoms += phantoms;
+        self.position_locks += position_locks;
+        self.range_locks += range_locks;
+        self.early_unlocks += early_unlocks;
+        self.aborts_by_handle += aborts_by_handle;
+        self.restarts += restarts;
+        self.resumed_locks += resumed_locks;
         self.unseen += unseen;
         self.closed += closed;
     }
@@ -220,6 +264,7 @@ impl Tally {
             Violation::LostWakeup => counts.lost_wakeups += 1,
             Violation::ExtraWake => counts.extra_wakes += 1,
             Violation::Ghost => counts.ghosts += 1,
+            Violation::Phantom => counts.phantoms += 1,
             Violation::UnexpectedError => counts.unexpected_errors += 1,
         }
         if self.details.len() < DESCRIBED {
@@ -243,6 +288,7 @@ impl Tally {
             + counts.lost_wakeups
             + counts.extra_wakes
             + counts.ghosts
+            + counts.phantoms
             + counts.unexpected_errors
     }
 

@@ -29,7 +29,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use rand::Rng;
-use tenure::{LockManager, Victim};
+use tenure::{LockManager, Prevention, Victim};
 
 use self::mingled::MAX_DELAY;
 use self::worker::{Part, WaitingWorker};
@@ -39,6 +39,7 @@ use super::key::KeyCheck;
 use super::latencies::Latencies;
 use super::memory::Memory;
 use super::progress::{progress_bar, rate};
+use super::ranges::Table;
 use super::report::{Measured, Report};
 use super::resource;
 use super::run::{judge_keys, settle, watch};
@@ -77,6 +78,10 @@ pub(super) fn run(args: &Args, scenario: Scenario, soak: Option<Soak<'_>>) -> io
         builder = builder
             .deadlock_detection(args.waiting_workers() as usize)
             .deadlock_victim(victims[(seed % 3) as usize]);
+        let rules = [Prevention::WaitDie, Prevention::WoundWait];
+        if let Some(&rule) = rules.get((seed / 3 % 3) as usize) {
+            builder = builder.deadlock_prevention(rule);
+        }
     }
     let manager = builder.build().map_err(io::Error::other)?;
     let checked = resource::make(args.resource, args.unfenced, args.keys())?
@@ -206,6 +211,10 @@ fn run_workers(
             let (load, latencies) = (soak.load, Arc::clone(&soak.latencies));
             scope.spawn(move || load(state, &latencies, seed))
         });
+        let ranges = (args.mode == Some(Scenario::Transactions)).then(|| {
+            scope
+                .spawn(|| Table::new(args, &state.setup.manager).run(seed, &|| state.is_stopping()))
+        });
         let (setup, time) = (&state.setup, Duration::from_secs(args.seconds()));
         let sample = || {
             if let Some(soak) = &mut soak {
@@ -217,7 +226,7 @@ fn run_workers(
         measured.churn = begin.elapsed();
         bar.set_message("serving the last waiters");
         let endings = workers.join();
-        if let Some(load) = load {
+        for load in load.into_iter().chain(ranges) {
             tally.merge(load.join().unwrap_or_else(|_| Tally::panicked()));
         }
         done.store(true, Relaxed);

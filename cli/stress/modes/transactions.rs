@@ -40,6 +40,8 @@ struct Work<'w> {
     ttl: Duration,
     transaction: Transaction<'w>,
     locks: BTreeMap<u32, Lock<'w>>,
+    /// The key of its last wait, if it has given that up.
+    given_up: Option<u32>,
     /// The mode of each lock at each savepoint.
     saved: Vec<(Savepoint, BTreeMap<u32, Mode>)>,
 }
@@ -70,6 +72,7 @@ impl<'w> Work<'w> {
             ttl,
             transaction: state.setup.manager.transaction(owner, ttl),
             locks: BTreeMap::new(),
+            given_up: None,
             saved: vec![],
         }
     }
@@ -154,13 +157,18 @@ impl<'w> Work<'w> {
         } else {
             let ask = Ask {
                 key: Some(key),
-                // A transaction that has locked the key already comes before the others.
-                in_order: !self.locks.contains_key(&key),
+                // A transaction that has locked the key already comes before the others, and one that has given
+                // up a wait for it gets its old place back.
+                in_order: !self.locks.contains_key(&key) && self.given_up != Some(key),
                 // It may have other locks.
                 owner: None,
                 set: &[],
             };
-            worker.wait(ask, self.transaction.lock(key, mode)).await
+            let waited = worker.wait(ask, self.transaction.lock(key, mode)).await;
+            if let Waited::GivenUp = waited {
+                self.given_up = Some(key);
+            }
+            waited
         };
         let tally = &mut worker.tally;
         self.note(key, mode, asked, tally);

@@ -6,10 +6,11 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
 use arc_swap::ArcSwap;
-use tenure::node::Routing;
-use tenure::{BuildError, LockManager, Node};
+use tenure::node::{Routing, Span};
+use tenure::{BuildError, LockManager, Node, Prevention};
 
-use crate::stress::args::TICK;
+use crate::stress::args::{Args, TICK};
+use crate::stress::ranges::Managers;
 
 pub(super) const NODES: usize = 3;
 /// The slots of a shard at the start.
@@ -21,19 +22,45 @@ const EPOCH_BITS: u32 = 24;
 #[derive(Debug)]
 pub(super) struct Cluster {
     nodes: Vec<ArcSwap<Node>>,
-    /// For each slot, the number of its node.
+    /// For each slot, the number of its node, plus a multiple of [`NODES`] that rises with each move.
     directory: Vec<AtomicUsize>,
+    /// With transactions, shards are ranges of keys, and a slot stands for so many keys.
+    width: Option<u32>,
+    prevention: Prevention,
 }
 
 impl Cluster {
     /// Nodes that have no shards yet.
-    pub(super) fn new(shards: u32) -> Result<Self, BuildError> {
+    pub(super) fn new(args: &Args, shards: u32, seed: u64) -> Result<Self, BuildError> {
         let slots = shards * SLOTS_PER_SHARD;
-        let nodes = (0..NODES).map(|_| start(slots).map(ArcSwap::from_pointee));
-        Ok(Self {
-            nodes: nodes.collect::<Result<_, _>>()?,
+        let mut cluster = Self {
+            nodes: vec![],
             directory: (0..slots).map(|_| AtomicUsize::new(0)).collect(),
-        })
+            width: args.mode.map(|_| args.keys().div_ceil(slots).max(2)),
+            prevention: [Prevention::WaitDie, Prevention::WoundWait][(seed % 2) as usize],
+        };
+        for _ in 0..NODES {
+            cluster.nodes.push(ArcSwap::from_pointee(cluster.start()?));
+        }
+        Ok(cluster)
+    }
+
+    fn start(&self) -> Result<Node, BuildError> {
+        let (locks, slots) = (LockManager::builder().tick(TICK), self.slots());
+        let (routing, locks) = match self.width {
+            Some(_) => (Routing::Ranges, locks.deadlock_prevention(self.prevention)),
+            None => (Routing::Hashed { slots }, locks),
+        };
+        let builder = Node::builder("stress", routing).locks(locks);
+        builder.epoch_bits(EPOCH_BITS).with_term().build()
+    }
+
+    pub(super) fn span(&self, slots: &Range<u32>) -> Span {
+        let key = |slot, width| (u64::from(slot) * u64::from(width)).to_be_bytes();
+        match self.width {
+            Some(width) => Span::keys(key(slots.start, width), key(slots.end, width)),
+            None => Span::slots(slots.clone()),
+        }
     }
 
     pub(super) fn slots(&self) -> u32 {
@@ -45,32 +72,38 @@ impl Cluster {
     }
 
     pub(super) fn slot_of(&self, key: u32) -> u32 {
-        let slot = self.nodes[0].load().slot_of(key);
+        let slot = self.width.map(|width| key / width);
+        let slot = slot.or_else(|| self.nodes[0].load().slot_of(key));
         slot.expect("hashed routing has a slot for every key")
     }
 
     /// The number of the node that the directory has for a key.
     pub(super) fn home_of(&self, key: u32) -> usize {
-        self.directory[self.slot_of(key) as usize].load(SeqCst)
+        self.route(key).0
     }
 
     pub(super) fn publish(&self, slots: Range<u32>, node: usize) {
         for slot in slots {
-            self.directory[slot as usize].store(node, SeqCst);
+            let entry = &self.directory[slot as usize];
+            let old = entry.load(SeqCst);
+            entry.store(old + (NODES + node - old % NODES) % NODES, SeqCst);
         }
     }
 
     /// Replaces a node by one that knows nothing. Workers may still be calling the old one.
     pub(super) fn restart(&self, number: usize) -> Result<(), BuildError> {
-        self.nodes[number].store(Arc::new(start(self.slots())?));
+        self.nodes[number].store(Arc::new(self.start()?));
         Ok(())
     }
 }
 
-fn start(slots: u32) -> Result<Node, BuildError> {
-    Node::builder("stress", Routing::Hashed { slots })
-        .locks(LockManager::builder().tick(TICK))
-        .epoch_bits(EPOCH_BITS)
-        .with_term()
-        .build()
+impl Managers for Cluster {
+    fn route(&self, row: u32) -> (usize, usize) {
+        let entry = self.directory[self.slot_of(row) as usize].load(SeqCst);
+        (entry % NODES, entry)
+    }
+
+    fn manager(&self, number: usize) -> LockManager {
+        LockManager::clone(&self.node(number))
+    }
 }

@@ -7,6 +7,8 @@
 //! report.rs    the figures at the end
 //! ```
 //!
+//! With `--mode transactions`, the workers are those of `../ranges.rs`, and shards are ranges of keys.
+//!
 //! Each node has a term of authority, and the shards of a crashed node are opened again only after its term. No deadline
 //! is beyond the term, so a crash excuses nothing: every check holds across it.
 
@@ -27,6 +29,7 @@ use self::placer::Placer;
 use self::report::Report;
 use super::args::Args;
 use super::progress::progress_bar;
+use super::ranges::Table;
 use super::tally::Tally;
 
 /// Runs the test and prints its report; `Ok(true)` if nothing was violated.
@@ -36,7 +39,7 @@ use super::tally::Tally;
 /// The errors of writing to `out`, and of building a node.
 pub(super) fn run(args: &Args, shards: u32, out: &mut impl Write) -> io::Result<bool> {
     let seed = args.seed.unwrap_or_else(rand::random);
-    let cluster = Cluster::new(shards).map_err(io::Error::other)?;
+    let cluster = Cluster::new(args, shards, seed).map_err(io::Error::other)?;
     let keys: Vec<_> = (0..args.keys()).map(|_| KeyChecks::default()).collect();
     let mut placer = Placer::new(&cluster, args.keys(), seed);
     let (mut tally, mut carried) = (Tally::new(), 0);
@@ -48,7 +51,16 @@ pub(super) fn run(args: &Args, shards: u32, out: &mut impl Write) -> io::Result<
             let client = Client::new(args, &cluster, &keys, index, seed);
             scope.spawn(|| client.work(&stop))
         };
-        let workers: Vec<_> = (0..args.threads).map(spawn).collect();
+        let transactions = || {
+            (
+                Table::new(args, &cluster).run(seed, &|| stop.load(SeqCst)),
+                0,
+            )
+        };
+        let workers: Vec<_> = match args.mode {
+            Some(_) => vec![scope.spawn(transactions)],
+            None => (0..args.threads).map(spawn).collect(),
+        };
         let outcome = {
             // Also after a panic, or the scope would wait for ever.
             let _stop = scopeguard::guard((), |()| stop.store(true, SeqCst));

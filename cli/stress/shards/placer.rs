@@ -66,12 +66,6 @@ struct Placed {
     node: usize,
 }
 
-impl Placed {
-    fn span(&self) -> Span {
-        Span::slots(self.slots.clone())
-    }
-}
-
 #[derive(Debug)]
 pub(super) struct Placer<'c> {
     cluster: &'c Cluster,
@@ -151,6 +145,10 @@ impl<'c> Placer<'c> {
         self.changes
     }
 
+    fn span(&self, shard: &Placed) -> Span {
+        self.cluster.span(&shard.slots)
+    }
+
     fn extend_term(&mut self, number: usize) {
         if self.crashed != Some(number) {
             let node = self.cluster.node(number);
@@ -181,7 +179,7 @@ impl<'c> Placer<'c> {
 
     fn open(&mut self, slots: Range<u32>, epoch: u64, node: usize) -> Outcome {
         let shard = Placed { slots, epoch, node };
-        self.cluster.node(node).open(shard.span(), epoch)?;
+        self.cluster.node(node).open(self.span(&shard), epoch)?;
         self.record(shard);
         Ok(())
     }
@@ -240,8 +238,8 @@ impl<'c> Placer<'c> {
         }
         let (source, target) = (self.cluster.node(shard.node), self.cluster.node(to));
         let epoch = shard.epoch + 1;
-        source.freeze(shard.span())?;
-        let mut bytes = source.export(shard.span(), epoch)?.to_bytes();
+        source.freeze(self.span(&shard))?;
+        let mut bytes = source.export(self.span(&shard), epoch)?.to_bytes();
         if self.rng.random_ratio(1, 4) {
             // The bytes are on their way, and the workers call the frozen shard.
             thread::sleep(REST);
@@ -250,7 +248,7 @@ impl<'c> Placer<'c> {
         self.with_authority(to, || target.import(&export, epoch))?;
         (shard.node, shard.epoch) = (to, epoch);
         self.record(shard.clone());
-        source.close(shard.span())?;
+        source.close(self.span(&shard))?;
         self.changes.moves += 1;
         self.changes.moved_leases += export.len() as u64;
         if self.rng.random_ratio(1, 8) {
@@ -265,13 +263,13 @@ impl<'c> Placer<'c> {
     /// Freezes a shard and thaws it. Half of the time an export is made in between, and gets lost.
     fn call_off(&mut self, mut shard: Placed) -> Outcome {
         let node = self.cluster.node(shard.node);
-        node.freeze(shard.span())?;
+        node.freeze(self.span(&shard))?;
         let mut lost = None;
         if self.rng.random() {
-            lost = Some(node.export(shard.span(), shard.epoch + 1)?);
+            lost = Some(node.export(self.span(&shard), shard.epoch + 1)?);
             shard.epoch += 2;
         }
-        node.thaw(shard.span(), shard.epoch)?;
+        node.thaw(self.span(&shard), shard.epoch)?;
         if let Some(export) = lost {
             self.expect_refusal("stale", &node.import(&export, export.epoch()))?;
         }
@@ -291,7 +289,7 @@ impl<'c> Placer<'c> {
     fn raise_epoch(&mut self, mut shard: Placed) -> Outcome {
         shard.epoch += 1;
         let node = self.cluster.node(shard.node);
-        node.raise_epoch(shard.span(), shard.epoch)?;
+        node.raise_epoch(self.span(&shard), shard.epoch)?;
         self.record(shard);
         self.changes.raised_epochs += 1;
         Ok(())
@@ -306,7 +304,7 @@ impl<'c> Placer<'c> {
         left.slots.end = self.rng.random_range(left.slots.start + 1..left.slots.end);
         right.slots.start = left.slots.end;
         let node = self.cluster.node(left.node);
-        node.split(left.span(), right.span(), left.epoch)?;
+        node.split(self.span(&left), self.span(&right), left.epoch)?;
         self.record(left);
         self.record(right);
         self.changes.splits += 1;
@@ -321,7 +319,7 @@ impl<'c> Placer<'c> {
         let right = self.move_to(right, left.node)?;
         let epoch = left.epoch.max(right.epoch) + 1;
         let node = self.cluster.node(left.node);
-        node.merge(left.span(), right.span(), epoch)?;
+        node.merge(self.span(left), self.span(&right), epoch)?;
         self.shards.remove(&right.slots.start);
         self.record(Placed {
             slots: left.slots.start..right.slots.end,

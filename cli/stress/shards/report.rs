@@ -1,18 +1,20 @@
 //! The figures at the end of a run with shards, as a table or as JSON.
 
+use std::collections::BTreeMap;
 use std::io::{self, Write};
 
 use serde::Serialize;
 
 use super::cluster::NODES;
 use super::placer::Changes;
-use crate::stress::args::Args;
-use crate::stress::report::{BAD, GOOD, millis, table};
+use crate::stress::args::{Args, Scenario};
+use crate::stress::report::{BAD, GOOD, millis, shows_something, table};
 use crate::stress::tally::Tally;
 
 /// `--json` prints all fields, by these names.
 #[derive(Debug, Serialize)]
 pub(super) struct Report {
+    mode: Option<Scenario>,
     shards: Option<u32>,
     nodes: usize,
     threads: u32,
@@ -36,6 +38,9 @@ pub(super) struct Report {
     pauses: u64,
     commits: u64,
     aborts: u64,
+    /// The further counts of `--mode transactions`.
+    #[serde(flatten)]
+    of_transactions: BTreeMap<&'static str, u64>,
 }
 
 impl Report {
@@ -49,6 +54,7 @@ impl Report {
     ) -> Self {
         let (counts, violations) = (tally.counts, tally.violations());
         Self {
+            mode: args.mode,
             shards: args.shards,
             nodes: NODES,
             threads: args.threads,
@@ -57,11 +63,11 @@ impl Report {
             seed,
             ttl_ms: millis(args.ttl),
             pause_ms: millis(args.pause()),
-            passed: violations == 0 && counts.grants > 0,
+            passed: violations == 0 && shows_something(args.mode, &counts),
             violations,
             details: tally.details,
             changes,
-            confirmed_after_a_move,
+            confirmed_after_a_move: confirmed_after_a_move + counts.resumed_locks,
             grants: counts.grants,
             refusals: counts.refusals,
             renewals: counts.renewals,
@@ -70,6 +76,11 @@ impl Report {
             pauses: counts.pauses,
             commits: counts.commits,
             aborts: counts.aborts,
+            of_transactions: args
+                .mode
+                .iter()
+                .flat_map(|_| counts.of_transactions())
+                .collect(),
         }
     }
 
@@ -84,7 +95,7 @@ impl Report {
             self.seed
         )?;
         let mut figures = table(&["", "count"]);
-        for (name, count) in [
+        let rows = [
             ("moves", self.changes.moves),
             ("leases that moved", self.changes.moved_leases),
             ("confirmed after a move", self.confirmed_after_a_move),
@@ -102,9 +113,10 @@ impl Report {
             ("pauses", self.pauses),
             ("commits", self.commits),
             ("aborts", self.aborts),
-            ("violations", self.violations),
-        ] {
-            figures.add_row([name.to_owned(), count.to_string()]);
+        ];
+        let rows = rows.into_iter().chain(self.of_transactions.clone());
+        for (name, count) in rows.chain([("violations", self.violations)]) {
+            figures.add_row([name.replace('_', " "), count.to_string()]);
         }
         writeln!(out, "{figures}")?;
         for detail in &self.details {
@@ -112,7 +124,10 @@ impl Report {
         }
         let (style, verdict) = match (self.passed, self.violations) {
             (true, _) => (GOOD, "Nothing was violated."),
-            (false, 0) => (BAD, "No lease was granted, so the run shows nothing."),
+            (false, 0) => (
+                BAD,
+                "Nothing was granted or committed, so the run shows nothing.",
+            ),
             (false, _) => (BAD, "VIOLATED: see above."),
         };
         writeln!(out, "{style}{verdict}{style:#}")
