@@ -10,6 +10,7 @@
 //! | `leases.rs` | grants, waiters and guards |
 //! | `remote.rs` | calls by token and by key |
 //! | `groups.rs` | sessions, transactions and `acquire_all` |
+//! | `ranges.rs` | a simulation of its own: ranges that splits divide, and transactions that resume them |
 //!
 //! # What a crash excuses
 //!
@@ -35,6 +36,7 @@ mod leases;
 #[path = "../common/lock_modes.rs"]
 mod lock_modes;
 mod oracle;
+mod ranges;
 mod remote;
 #[expect(dead_code, reason = "shared with other tests")]
 #[path = "../common/task.rs"]
