@@ -1,6 +1,9 @@
 //! Acquisitions that wait for their turn: one state machine, polled by a task or by a blocked
 //! thread.
 //!
+//! Each way to wait begins with `grant_fast`, which is inlined and grants a key that is not in use. The request, the waiter
+//! and the waker of a thread are made only if that fails.
+//!
 //! The TTL of a lease counts from its grant, and a waiter may be polled long after that. So a poll
 //! checks the granted lease again when it takes it. If the lease is over by then, the acquisition
 //! joins the queue again. A lease that is granted within the poll itself needs no second check, so
@@ -19,6 +22,7 @@
 
 use std::fmt;
 use std::future::Future;
+use std::mem::ManuallyDrop;
 use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -28,7 +32,7 @@ use crate::engine::{Engine, Entered};
 use crate::error::AcquireError;
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::{Lease, LockManager};
-use crate::queue::{Acquired, PlainRequest, Request, WaitPolicy, Waiter};
+use crate::queue::{Acquired, PlainRequest, Request, Terms, WaitPolicy, Waiter};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::table::has_room_for;
@@ -174,8 +178,10 @@ pub struct Acquire<'m> {
     plain: PlainRequest,
     mode: Mode,
     waits: WaitPolicy,
+    reentrant: bool,
+    terms: Option<Terms>,
     /// All other options, if there are any. Its copies of the fields above are out of date until
-    /// [`request`](Self::request) is called.
+    /// [`with_request`](Self::with_request) is called.
     options: Option<Box<Request>>,
     state: State,
 }
@@ -199,43 +205,88 @@ impl<'m> Acquire<'m> {
             plain,
             mode: Mode::Exclusive,
             waits: WaitPolicy::default(),
+            reentrant: false,
+            terms: None,
             options,
             state: State::New,
         }
     }
 
+    #[inline]
     pub(crate) fn of_request(engine: EngineRef<'m>, request: Request) -> Self {
-        let (plain, mode, waits) = (request.plain, request.mode, request.waits);
-        let mut this = Self::new(engine, plain, Some(Box::new(request)));
-        (this.mode, this.waits) = (mode, waits);
-        this
-    }
-
-    #[cold]
-    fn options(&mut self) -> &mut Request {
-        let plain = self.plain;
-        self.options
-            .get_or_insert_with(|| Box::new(Request::plain(plain)))
-    }
-
-    /// Returns the whole request.
-    fn request(&self) -> Request {
-        let options = match &self.options {
-            Some(options) => Request::clone(options),
-            None => Request::plain(self.plain),
-        };
-        Request {
-            plain: self.plain,
-            mode: self.mode,
-            waits: self.waits,
-            ..options
+        Self {
+            engine,
+            plain: request.plain,
+            mode: request.mode,
+            waits: request.waits,
+            reentrant: request.reentrant,
+            terms: Some(request.terms).filter(|terms| *terms != Terms::default()),
+            options: Some(Box::new(request)),
+            state: State::New,
         }
     }
 
-    /// Returns `true` if the table can grant the request without a look at the key's queue.
     #[inline(always)]
-    fn is_simple(&self) -> bool {
-        self.options.is_none() && has_room_for(self.mode)
+    fn terms(&mut self) -> &mut Terms {
+        self.terms.get_or_insert_default()
+    }
+
+    /// Runs `f` on the whole request.
+    #[inline(always)]
+    fn with_request<R>(&mut self, f: impl FnOnce(&Engine, &Request) -> R) -> R {
+        let mut plain;
+        let request = if let Some(options) = &mut self.options {
+            options.plain = self.plain;
+            &mut **options
+        } else {
+            plain = Request::plain(self.plain);
+            &mut plain
+        };
+        (request.mode, request.waits) = (self.mode, self.waits);
+        (request.reentrant, request.terms) = (self.reentrant, self.terms.unwrap_or_default());
+        f(self.engine.get(), request)
+    }
+
+    /// Returns the engine if the acquisition has not begun and has nothing to drop.
+    #[inline(always)]
+    fn borrowed_if_bare(&self) -> Option<&'m Engine> {
+        match (&self.engine, &self.options, &self.state) {
+            (EngineRef::Borrowed(engine), None, State::New) => Some(engine),
+            _ => None,
+        }
+    }
+
+    /// Grants the lease if its key is not in use. Then the acquisition has nothing to drop.
+    #[inline(always)]
+    fn grant_fast(&self) -> Option<Lease<'m>> {
+        let (engine, plain, mode) = (self.borrowed_if_bare()?, self.plain, self.mode);
+        let (key, owner) = (plain.key, OwnerId(plain.owner));
+        if let Some(terms) = self.terms {
+            // Copies: the originals stay in registers.
+            let acquired = engine
+                .sessions()
+                .grant_with_terms(&{ plain }, mode, &{ terms })?;
+            let engine = EngineRef::Borrowed(engine);
+            return Some(Lease::with_engine(engine, key, owner, &acquired));
+        }
+        if !has_room_for(mode) {
+            return None;
+        }
+        let located = engine.grant_if_idle(plain, mode)?;
+        Some(Lease::new(engine, key, owner, &located))
+    }
+
+    /// Answers by [`grant_fast`](Self::grant_fast), or else by `slow`.
+    #[inline(always)]
+    fn grant_or(
+        self,
+        slow: impl FnOnce(Self) -> Result<Lease<'m>, AcquireError>,
+    ) -> Result<Lease<'m>, AcquireError> {
+        let this = ManuallyDrop::new(self);
+        match this.grant_fast() {
+            Some(lease) => Ok(lease),
+            None => slow(ManuallyDrop::into_inner(this)),
+        }
     }
 
     /// Acquires a shared lease instead of an exclusive one.
@@ -354,13 +405,15 @@ impl<'m> Acquire<'m> {
     /// assert!(outer.is_live());
     /// # Ok::<(), AcquireError>(())
     /// ```
+    #[inline(always)]
     pub fn reentrant(mut self) -> Self {
-        self.options().reentrant = true;
+        self.reentrant = true;
         self
     }
 
     /// Requires a fencing token of at least `token`; see
     /// [`try_acquire_at_least`](crate::LockManager::try_acquire_at_least).
+    #[inline(always)]
     pub fn at_least(mut self, token: FencingToken) -> Self {
         self.plain.at_least = token.get();
         self
@@ -375,8 +428,9 @@ impl<'m> Acquire<'m> {
     ///
     /// [`LockManager::lift_delay`](crate::LockManager::lift_delay) ends the delay. This is the
     /// lock-delay of Chubby and Consul.
+    #[inline(always)]
     pub fn lock_delay(mut self, delay: Duration) -> Self {
-        self.options().terms.lock_delay = delay;
+        self.terms().lock_delay = delay;
         self
     }
 
@@ -386,8 +440,9 @@ impl<'m> Acquire<'m> {
     /// For jobs that must not run twice on machines with different clocks. The owner itself is
     /// refused too. [`LockManager::lift_delay`](crate::LockManager::lift_delay) ends the minimum
     /// hold. This is the `lockAtLeastFor` of ShedLock.
+    #[inline(always)]
     pub fn min_hold(mut self, length: Duration) -> Self {
-        self.options().terms.min_hold = length;
+        self.terms().min_hold = length;
         self
     }
 
@@ -400,8 +455,9 @@ impl<'m> Acquire<'m> {
     /// such leases; no thread is added. If it is delayed for longer than the TTL, the lease expires
     /// like any other. Such a lease lasts for at least three ticks. In a session, which has to be
     /// kept alive anyway, only the limit `max_hold` applies.
+    #[inline(always)]
     pub fn auto_renew(mut self, max_hold: Duration) -> Self {
-        self.options().terms.max_hold = Some(max_hold);
+        self.terms().max_hold = Some(max_hold);
         self
     }
 
@@ -414,9 +470,10 @@ impl<'m> Acquire<'m> {
     /// in the queue.
     #[inline(always)]
     pub fn try_now(self) -> Result<Lease<'m>, AcquireError> {
-        if let EngineRef::Borrowed(engine) = self.engine
-            && matches!(self.state, State::New)
-            && self.is_simple()
+        if let Some(engine) = self.borrowed_if_bare()
+            && self.terms.is_none()
+            && !self.reentrant
+            && has_room_for(self.mode)
         {
             let (plain, mode) = (self.plain, self.mode);
             // It has nothing to drop.
@@ -429,7 +486,7 @@ impl<'m> Acquire<'m> {
                 &located,
             ));
         }
-        self.try_slow()
+        self.grant_or(Self::try_slow)
     }
 
     #[inline(never)]
@@ -442,7 +499,7 @@ impl<'m> Acquire<'m> {
             return Err(AcquireError::TimedOut);
         }
         self.state = State::Done;
-        match self.engine.get().queues().enter_now(&self.request()) {
+        match self.with_request(|engine, request| engine.queues().enter_now(request)) {
             Ok(acquired) => Ok(self.lease(&acquired)),
             Err(denied) => Err(denied.into()),
         }
@@ -460,6 +517,8 @@ impl<'m> Acquire<'m> {
             plain: self.plain,
             mode: self.mode,
             waits: self.waits,
+            reentrant: self.reentrant,
+            terms: self.terms,
             options: self.options.take(),
             state: std::mem::replace(&mut self.state, State::Done),
         }
@@ -473,8 +532,9 @@ impl<'m> Acquire<'m> {
     /// # Errors
     ///
     /// See [`LockManager::acquire`](crate::LockManager::acquire).
+    #[inline(always)]
     pub fn wait(self) -> Result<Lease<'m>, AcquireError> {
-        self.block(None)
+        self.grant_or(|this| this.block(None))
     }
 
     /// Blocks the thread until the lease is granted, for `timeout` of real time at most.
@@ -485,9 +545,10 @@ impl<'m> Acquire<'m> {
     /// # Errors
     ///
     /// Those of [`wait`](Self::wait), and [`AcquireError::TimedOut`].
+    #[inline(always)]
     pub fn wait_timeout(self, timeout: Duration) -> Result<Lease<'m>, AcquireError> {
         // `None` if the sum overflows: then there is no limit.
-        self.block(Instant::now().checked_add(timeout))
+        self.grant_or(|this| this.block(Instant::now().checked_add(timeout)))
     }
 
     /// Blocks the thread until the lease is granted, or until `deadline` in real time.
@@ -497,8 +558,9 @@ impl<'m> Acquire<'m> {
     /// # Errors
     ///
     /// Those of [`wait`](Self::wait), and [`AcquireError::TimedOut`].
+    #[inline(always)]
     pub fn wait_until(self, deadline: Instant) -> Result<Lease<'m>, AcquireError> {
-        self.block(Some(deadline))
+        self.grant_or(|this| this.block(Some(deadline)))
     }
 
     /// Blocks the thread for `timeout` of real time at most, and keeps the place in the queue at
@@ -544,12 +606,10 @@ impl<'m> Acquire<'m> {
         if timeout.is_zero() && matches!(self.state, State::New) {
             self.waits = WaitPolicy::ForKey;
         }
-        let engine = self.engine.clone();
         // `None` if the sum overflows: then there is no limit.
-        let deadline = Instant::now().checked_add(timeout);
-        let answer = block_on(&mut *self, deadline, Some(engine.get()));
+        let answer = self.block_until(|| Instant::now().checked_add(timeout));
         self.waits = waits;
-        answer.unwrap_or(Err(AcquireError::TimedOut))
+        answer
     }
 
     /// Returns the lease that this acquisition waits for: of several, the one that lasts longest.
@@ -574,13 +634,42 @@ impl<'m> Acquire<'m> {
         Some(Holder::of(engine, &seen, now))
     }
 
+    #[inline(never)]
     fn block(mut self, deadline: Option<Instant>) -> Result<Lease<'m>, AcquireError> {
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             self.waits = WaitPolicy::ForKey;
         }
+        self.block_until(|| deadline)
+    }
+
+    fn block_until(
+        &mut self,
+        deadline: impl FnOnce() -> Option<Instant>,
+    ) -> Result<Lease<'m>, AcquireError> {
+        if let Poll::Ready(answer) = self.begin() {
+            return answer;
+        }
         let engine = self.engine.clone();
-        let answer = block_on(self, deadline, Some(engine.get()));
+        let answer = block_on(self, deadline(), Some(engine.get()));
         answer.unwrap_or(Err(AcquireError::TimedOut))
+    }
+
+    /// Grants the lease or joins the queue, unless the acquisition has begun before.
+    fn begin(&mut self) -> Poll<Result<Lease<'m>, AcquireError>> {
+        if !matches!(self.state, State::New) {
+            return Poll::Pending;
+        }
+        if self.engine.is_closed() {
+            return self.finish(Err(AcquireError::Closed));
+        }
+        match self.with_request(|engine, request| engine.queues().enter(request, true)) {
+            Ok(Entered::Waiting(waiter)) => {
+                self.state = State::Waiting(waiter);
+                Poll::Pending
+            }
+            Ok(Entered::Granted(acquired)) => self.finish(Ok(acquired)),
+            Err(denied) => self.finish(Err(denied.into())),
+        }
     }
 
     fn lease(&self, acquired: &Acquired) -> Lease<'m> {
@@ -595,36 +684,12 @@ impl<'m> Acquire<'m> {
         self.state = State::Done;
         Poll::Ready(result.map(|acquired| self.lease(&acquired)))
     }
-}
 
-impl<'m> Future for Acquire<'m> {
-    type Output = Result<Lease<'m>, AcquireError>;
-
-    /// Polls the acquisition. Does not panic: after it has resolved, it stays pending.
-    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+    #[inline(never)]
+    fn poll_slow(&mut self, context: &Context<'_>) -> Poll<Result<Lease<'m>, AcquireError>> {
         loop {
-            if let State::New = self.state {
-                if self.engine.is_closed() {
-                    return self.finish(Err(AcquireError::Closed));
-                }
-                let mut held = false;
-                if self.is_simple() {
-                    match self.engine.get().grant_or_wait(self.plain, self.mode) {
-                        Ok(acquired) => return self.finish(Ok(acquired)),
-                        Err(is_held) => held = is_held,
-                    }
-                }
-                let (engine, request) = (self.engine.get(), self.request());
-                let waits = if held {
-                    engine.queues().wait_behind(&request)
-                } else {
-                    None
-                };
-                match waits.unwrap_or_else(|| engine.queues().enter(&request, true)) {
-                    Ok(Entered::Waiting(waiter)) => self.state = State::Waiting(waiter),
-                    Ok(Entered::Granted(acquired)) => return self.finish(Ok(acquired)),
-                    Err(denied) => return self.finish(Err(denied.into())),
-                }
+            if let answer @ Poll::Ready(_) = self.begin() {
+                return answer;
             }
             let State::Waiting(waiter) = &self.state else {
                 return Poll::Pending;
@@ -646,8 +711,7 @@ impl<'m> Future for Acquire<'m> {
             };
             let answer = self.finish(answer);
             if let Poll::Ready(Ok(lease)) = &answer
-                && let Some(options) = &self.options
-                && options.terms.max_hold.is_some()
+                && self.terms.is_some_and(|terms| terms.max_hold.is_some())
             {
                 // The manager starts to renew the lease only now, with this call. It may fail, in a
                 // session or at `max_hold`. The lease has to outlast the next tick, which is the
@@ -662,7 +726,22 @@ impl<'m> Future for Acquire<'m> {
     }
 }
 
+impl<'m> Future for Acquire<'m> {
+    type Output = Result<Lease<'m>, AcquireError>;
+
+    /// Polls the acquisition. Does not panic: after it has resolved, it stays pending.
+    #[inline(always)]
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let Some(lease) = self.grant_fast() else {
+            return self.poll_slow(context);
+        };
+        self.state = State::Done;
+        Poll::Ready(Ok(lease))
+    }
+}
+
 impl Drop for Acquire<'_> {
+    #[inline]
     fn drop(&mut self) {
         if let State::Waiting(waiter) = &self.state
             && !self.engine.is_closed()

@@ -5,6 +5,9 @@
 //! 1968). The keys are held in a session of their own. It gets its deadline when the last key has
 //! been granted: one deadline for all.
 //!
+//! If no key is in use, all are granted at once, and the session is made only when something needs it
+//! (`engine/session/deferred.rs`).
+//!
 //! # While some keys are missing
 //!
 //! The keys held so far must not be lost while their future waits for the next one, however long
@@ -48,6 +51,7 @@ use crate::manager::{Acquire, LockManager};
 use crate::queue::{PlainRequest, Request, WaitPolicy};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
+use crate::table::InSession;
 use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
 
 impl LockManager {
@@ -96,13 +100,27 @@ impl LockManager {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> AcquireAll<'_> {
-        let seed = &self.engine.seed;
+        let (seed, mut names) = (&self.engine.seed, Vec::new());
         let keys = keys.into_iter().map(|named| {
             let key = named.to_key(seed);
-            (key, self.engine.shards().name_of(key, &named))
+            if let Some(name) = self.engine.shards().name_of(key, &named) {
+                names.push((key, name));
+            }
+            (key, FencingToken::MIN)
         });
-        let keys = keys.collect();
-        AcquireAll::new(EngineRef::Borrowed(&self.engine), keys, owner.into(), ttl)
+        let mut keys: Vec<_> = keys.collect();
+        keys.sort_unstable_by_key(|key| key.0);
+        keys.dedup_by_key(|key| key.0);
+        names.sort_unstable_by_key(|name| name.0);
+        AcquireAll {
+            engine: EngineRef::Borrowed(&self.engine),
+            keys,
+            names,
+            owner: owner.into(),
+            ttl,
+            state: State::Untried,
+            thread: None,
+        }
     }
 }
 
@@ -116,8 +134,10 @@ impl LockManager {
 #[must_use = "an acquisition does nothing until it is awaited or waited for"]
 pub struct AcquireAll<'m> {
     engine: EngineRef<'m>,
-    /// Sorted, without duplicates, and with their names if the manager keeps names.
-    keys: Vec<(Key, Option<Arc<str>>)>,
+    /// Sorted, without duplicates, and with room for their tokens.
+    keys: Vec<(Key, FencingToken)>,
+    /// Sorted. Empty unless the manager keeps names.
+    names: Vec<(Key, Arc<str>)>,
     owner: OwnerId,
     ttl: Duration,
     state: State<'m>,
@@ -126,6 +146,8 @@ pub struct AcquireAll<'m> {
 }
 
 enum State<'m> {
+    Untried,
+    /// The keys have to be acquired one by one.
     New,
     Under(Box<Underway<'m>>),
     Done,
@@ -139,25 +161,6 @@ struct Underway<'m> {
 }
 
 impl<'m> AcquireAll<'m> {
-    pub(crate) fn new(
-        engine: EngineRef<'m>,
-        keys: Vec<(Key, Option<Arc<str>>)>,
-        owner: OwnerId,
-        ttl: Duration,
-    ) -> Self {
-        let mut keys = keys;
-        keys.sort_unstable_by_key(|key| key.0);
-        keys.dedup_by_key(|key| key.0);
-        Self {
-            engine,
-            keys,
-            owner,
-            ttl,
-            state: State::New,
-            thread: None,
-        }
-    }
-
     /// Blocks the thread until all keys are granted.
     ///
     /// # Errors
@@ -176,7 +179,7 @@ impl<'m> AcquireAll<'m> {
     ///
     /// Those of [`wait`](Self::wait), and [`AcquireError::TimedOut`].
     pub fn wait_timeout(mut self, timeout: Duration) -> Result<MultiLease<'m>, AcquireError> {
-        self.block(Instant::now().checked_add(timeout))
+        self.block(Some(timeout))
     }
 
     /// Blocks the thread for `timeout` of real time at most, and keeps the granted keys at the
@@ -192,7 +195,7 @@ impl<'m> AcquireAll<'m> {
         if let State::Done = self.state {
             return Err(AcquireError::TimedOut);
         }
-        self.block(Instant::now().checked_add(timeout))
+        self.block(Some(timeout))
     }
 
     /// Returns the lease that this acquisition waits for, on the first key that is missing.
@@ -204,18 +207,48 @@ impl<'m> AcquireAll<'m> {
     pub fn holder(&self) -> Option<Holder> {
         match &self.state {
             State::Under(underway) => underway.next.holder(),
-            State::New | State::Done => None,
+            State::Untried | State::New | State::Done => None,
         }
     }
 
-    fn block(&mut self, deadline: Option<Instant>) -> Result<MultiLease<'m>, AcquireError> {
+    fn block(&mut self, timeout: Option<Duration>) -> Result<MultiLease<'m>, AcquireError> {
         // Counts down, so that no waker has such an address. A thread's own addresses pass to later threads.
         static NEXT: AtomicUsize = AtomicUsize::new(usize::MAX);
         thread_local!(static THREAD: usize = NEXT.fetch_sub(1, Ordering::Relaxed));
+        let caller = *self.thread.insert(THREAD.with(|it| *it));
+        if let Some(all) = self.grant_fast(caller) {
+            return Ok(all);
+        }
         let engine = self.engine.clone();
-        self.thread = Some(THREAD.with(|it| *it));
+        // `None` if the sum overflows: then there is no limit.
+        let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let answer = block_on(self, deadline, Some(engine.get()));
         answer.unwrap_or(Err(AcquireError::TimedOut))
+    }
+
+    /// Grants all keys at once, if this is the first attempt and none of them is in use.
+    #[inline]
+    fn grant_fast(&mut self, caller: usize) -> Option<MultiLease<'m>> {
+        if !matches!(self.state, State::Untried) {
+            return None;
+        }
+        self.state = State::New;
+        if self.engine.is_closed() {
+            return None;
+        }
+        let (plain, sessions) = (self.plain(Key::from_raw(0)), self.engine.get().sessions());
+        let record = sessions.grant_set(&plain, &mut self.keys, caller)?;
+        self.state = State::Done;
+        let set = DeferredSet {
+            engine: self.engine.clone(),
+            record: Some(record),
+            unwinding: std::thread::panicking(),
+        };
+        Some(MultiLease {
+            keeper: Keeper::Deferred(set),
+            owner: self.owner,
+            held: std::mem::take(&mut self.keys),
+        })
     }
 
     /// Returns the same acquisition without the borrow of the manager, for a task of its own.
@@ -224,11 +257,12 @@ impl<'m> AcquireAll<'m> {
     pub fn into_owned(mut self) -> AcquireAll<'static> {
         self.state = State::Done;
         AcquireAll {
+            names: std::mem::take(&mut self.names),
             engine: self.engine.to_owned_ref(),
             keys: std::mem::take(&mut self.keys),
             owner: self.owner,
             ttl: self.ttl,
-            state: State::New,
+            state: State::Untried,
             thread: None,
         }
     }
@@ -272,12 +306,10 @@ impl<'m> AcquireAll<'m> {
 
     /// Returns the acquisition of the key at index `at`.
     fn ask(&self, session: &Session<'m>, at: usize) -> Acquire<'m> {
-        let (key, name) = match self.keys.get(at) {
-            Some((key, name)) => (*key, name.clone()),
-            None => (Key::from_raw(0), None),
-        };
+        let key = self.keys.get(at).map_or(Key::from_raw(0), |key| key.0);
+        let name = self.names.binary_search_by_key(&key, |name| name.0).ok();
         let mut request = Request::plain(self.plain(key));
-        request.name = name;
+        request.name = name.map(|at| Arc::clone(&self.names[at].1));
         request.session = Some(Arc::clone(session.core()));
         request.waits = WaitPolicy::ForNoPlace;
         Acquire::of_request(self.engine.clone(), request)
@@ -312,7 +344,11 @@ impl<'m> AcquireAll<'m> {
             .extend_session(session.core(), now, self.ttl);
         // Until now, the timer was set near the end of the manager's time.
         engine.sessions().set_timer(session.core());
-        Ok(Some(MultiLease { session, held }))
+        Ok(Some(MultiLease {
+            keeper: Keeper::Session(session),
+            owner: self.owner,
+            held,
+        }))
     }
 
     fn finish(
@@ -329,11 +365,14 @@ impl<'m> Future for AcquireAll<'m> {
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let caller = self.thread.unwrap_or(context.waker().data().addr());
+        if let Some(all) = self.grant_fast(caller) {
+            return Poll::Ready(Ok(all));
+        }
         'anew: loop {
             let (mut underway, begins) = match std::mem::replace(&mut self.state, State::Done) {
                 State::Done => return Poll::Pending,
                 State::Under(underway) => (underway, false),
-                State::New => match self.begin(caller) {
+                State::Untried | State::New => match self.begin(caller) {
                     Ok(underway) => (Box::new(underway), true),
                     Err(error) => return self.finish(Err(error)),
                 },
@@ -387,7 +426,10 @@ impl<'m> Future for AcquireAll<'m> {
 impl fmt::Debug for AcquireAll<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("AcquireAll")
-            .field("keys", &self.keys)
+            .field(
+                "keys",
+                &self.keys.iter().map(|key| key.0).collect::<Vec<_>>(),
+            )
             .field("owner", &self.owner)
             .field("ttl", &self.ttl)
             .finish_non_exhaustive()
@@ -402,11 +444,83 @@ impl fmt::Debug for AcquireAll<'_> {
 /// deadline passes.
 #[must_use = "dropping it releases the leases"]
 pub struct MultiLease<'m> {
-    session: Session<'m>,
+    keeper: Keeper<'m>,
+    owner: OwnerId,
     held: Vec<(Key, FencingToken)>,
 }
 
-impl MultiLease<'_> {
+/// What holds the leases of a [`MultiLease`]. Dropping it releases them.
+enum Keeper<'m> {
+    Session(Session<'m>),
+    Deferred(DeferredSet<'m>),
+}
+
+/// Leases that were granted at once.
+struct DeferredSet<'m> {
+    engine: EngineRef<'m>,
+    /// `None` once they are released.
+    record: Option<InSession>,
+    /// The thread was panicking already when it asked.
+    unwinding: bool,
+}
+
+impl DeferredSet<'_> {
+    /// Returns `false` if only the session can release the leases.
+    #[inline]
+    fn release_fast(&mut self) -> bool {
+        let engine = &self.engine;
+        let release =
+            |&mut set: &mut _| !engine.is_closed() && engine.get().sessions().release_set(set);
+        self.record.take_if(release).is_some()
+    }
+
+    #[cold]
+    fn end(&mut self) {
+        let has_failed = std::thread::panicking() && !self.unwinding;
+        if self.engine.is_closed() || !has_failed && self.release_fast() {
+            return;
+        }
+        if let Some(set) = self.record {
+            let sessions = self.engine.get().sessions();
+            sessions.end(&sessions.session_of_set(set), has_failed);
+            sessions.forget_set(set);
+        }
+    }
+}
+
+impl Drop for DeferredSet<'_> {
+    #[inline]
+    fn drop(&mut self) {
+        if self.record.is_some() {
+            self.end();
+        }
+    }
+}
+
+impl<'m> MultiLease<'m> {
+    /// Runs `f` on the session of the leases, which is made now if there is none.
+    fn with_session<R>(&self, f: impl FnOnce(&Session<'m>) -> R) -> R {
+        match &self.keeper {
+            Keeper::Session(session) => f(session),
+            Keeper::Deferred(DeferredSet { engine, record, .. }) => {
+                let set = record.expect("a guard has its record until it is consumed");
+                let core = engine.get().sessions().session_of_set(set);
+                f(&Session::new(engine.clone(), core).kept_open())
+            }
+        }
+    }
+
+    /// Returns the deadline, if the leases are in force and have no session.
+    fn deadline_fast(&self) -> Option<Timestamp> {
+        let Keeper::Deferred(set) = &self.keeper else {
+            return None;
+        };
+        let (engine, now) = (set.engine.get(), set.engine.get().time.now());
+        let deadline = engine.sessions().deadline_of_set(set.record?)?;
+        let is_live = !set.engine.is_closed() && engine.time.is_before(now, deadline);
+        is_live.then(|| engine.time.start_of(deadline))
+    }
+
     /// Returns the keys with their fencing tokens, in the order in which they were acquired.
     #[must_use]
     pub fn tokens(&self) -> &[(Key, FencingToken)] {
@@ -426,55 +540,57 @@ impl MultiLease<'_> {
     /// Returns the owner that the leases were granted to.
     #[must_use]
     pub fn owner(&self) -> OwnerId {
-        self.session.owner()
+        self.owner
     }
 
     /// Returns the deadline of all leases on the manager's clock: when they end unless they are
     /// renewed.
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
-        self.session.deadline()
+        self.deadline_fast()
+            .unwrap_or_else(|| self.with_session(Session::deadline))
     }
 
     /// Returns `true` if all leases are in force; see [`Lease::is_live`](crate::Lease::is_live).
     #[must_use]
     pub fn is_live(&self) -> bool {
-        let shards = self.session.engine_ref().get().shards();
-        // Only a freeze or a close makes the session report a shard. Otherwise the keys need no look.
-        let is_exported = self.session.check_served().is_err()
-            && self.held.iter().any(|held| shards.is_exported(held.0));
-        !is_exported && self.session.is_live() && self.lost_token().is_none()
-    }
-
-    /// Returns the token of a lease that was lost before the others.
-    fn lost_token(&self) -> Option<FencingToken> {
-        let (token, _) = self.session.core().book.lock().lost?;
-        Some(FencingToken::granted(token))
+        self.deadline_fast().is_some()
+            || self.with_session(|session| {
+                let shards = session.engine_ref().get().shards();
+                // Only a freeze or a close makes the session report a shard. Otherwise the keys need no look.
+                let is_exported = session.check_served().is_err()
+                    && self.held.iter().any(|held| shards.is_exported(held.0));
+                !is_exported && session.is_live() && lost_token(session).is_none()
+            })
     }
 
     /// Renews all leases: makes them last for `ttl` from now at least, and returns their deadline.
     ///
-    /// Never shortens them. Takes constant time, whatever the number of leases. The term of a
-    /// reservation applies as in [`Session::keep_alive`].
+    /// Never shortens them. Takes constant time after the first call, whatever the number of leases.
+    /// The term of a reservation applies as in [`Session::keep_alive`].
     ///
     /// # Errors
     ///
     /// Those of [`Lease::renew`](crate::Lease::renew), with the token of the lease that was lost, or
     /// else of the first key.
     pub fn renew(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
-        let engine = self.session.engine_ref();
+        self.with_session(|session| self.renew_in(session, ttl))
+    }
+
+    fn renew_in(&self, session: &Session<'m>, ttl: Duration) -> Result<Timestamp, RenewError> {
+        let engine = session.engine_ref();
         if engine.is_closed() {
             return Err(RenewError::Closed);
         }
-        if let Some(token) = self.lost_token() {
-            self.session.check_served()?;
+        if let Some(token) = lost_token(session) {
+            session.check_served()?;
             return Err(RenewError::Expired { token });
         }
         let time = &engine.get().time;
         let now = time.now();
         let deadline = time.deadline(now, ttl).map_err(|bad| bad_ttl(ttl, bad))?;
-        let deadline = self.session.prolong(now, ttl, deadline);
-        self.session.check_served()?;
+        let deadline = session.prolong(now, ttl, deadline);
+        session.check_served()?;
         deadline.ok_or(RenewError::Expired {
             token: self.held.first().map_or(FencingToken::MIN, |held| held.1),
         })
@@ -483,7 +599,7 @@ impl MultiLease<'_> {
     /// Returns a future that resolves when the first of the leases is lost. A transfer counts as
     /// [`Revoked`](crate::Loss::Revoked).
     pub fn lost(&self) -> Lost {
-        self.session.lost()
+        self.with_session(Session::lost)
     }
 
     /// Releases all leases.
@@ -491,12 +607,24 @@ impl MultiLease<'_> {
     /// # Errors
     ///
     /// Those of [`Session::close`]. [`SessionError::Over`] also if only one lease was lost before.
-    pub fn release(self) -> Result<(), SessionError> {
-        let core = Arc::clone(self.session.core());
-        self.session.close()?;
-        let lost = core.book.lock().lost;
-        lost.map_or(Ok(()), |_| Err(SessionError::Over))
+    #[inline]
+    pub fn release(mut self) -> Result<(), SessionError> {
+        if let Keeper::Deferred(set) = &mut self.keeper
+            && set.release_fast()
+        {
+            return Ok(());
+        }
+        self.with_session(|session| {
+            session.end()?;
+            lost_token(session).map_or(Ok(()), |_| Err(SessionError::Over))
+        })
     }
+}
+
+/// Returns the token of a lease that was lost before the others.
+fn lost_token(session: &Session<'_>) -> Option<FencingToken> {
+    let (token, _) = session.core().book.lock().lost?;
+    Some(FencingToken::granted(token))
 }
 
 impl fmt::Debug for MultiLease<'_> {

@@ -324,6 +324,19 @@ impl<'m> Session<'m> {
     /// handle of the manager was dropped. [`SessionError::NotServed`] if it is closed now, but one of its leases may go
     /// on where its shard has moved.
     pub fn close(self) -> Result<(), SessionError> {
+        let closed = self.end();
+        drop(self.kept_open());
+        closed
+    }
+
+    /// Returns the same handle, whose drop leaves the session as it is.
+    pub(super) fn kept_open(mut self) -> Self {
+        self.closes = false;
+        self
+    }
+
+    /// Closes the session.
+    pub(super) fn end(&self) -> Result<(), SessionError> {
         if self.engine.is_closed() {
             return Err(SessionError::Closed);
         }

@@ -11,6 +11,9 @@ const SMALL: usize = 64;
 /// The end of the list of free places.
 const NONE: u32 = u32::MAX;
 
+/// Set in the token of a lease that has no guard. No token has this bit.
+const UNGUARDED: u64 = 1 << 63;
+
 #[derive(Clone, Copy, Debug)]
 struct SessionEntry {
     key: Key,
@@ -67,11 +70,23 @@ impl Places {
         self.taken += 1;
     }
 
+    /// Notes that a lease has no guard any more. False if it is not there.
+    pub(crate) fn unguard(&mut self, at: u32, lease: (Key, u64)) -> bool {
+        let found = self.all.get_mut(at as usize);
+        let found = found.filter(|place| (place.key, place.token) == lease);
+        found.map(|place| place.token |= UNGUARDED).is_some()
+    }
+
+    pub(crate) fn is_unguarded(&self, at: u32, token: u64) -> bool {
+        let found = self.all.get(at as usize);
+        found.is_some_and(|place| place.token == token | UNGUARDED)
+    }
+
     /// Takes a lease out. False if it is not there.
     #[inline]
     pub(crate) fn remove(&mut self, at: u32, token: u64) -> bool {
         let found = self.all.get_mut(at as usize);
-        let Some(place) = found.filter(|place| place.token == token) else {
+        let Some(place) = found.filter(|place| place.token & !UNGUARDED == token) else {
             return false;
         };
         place.token = 0;
@@ -87,7 +102,7 @@ impl Places {
     /// All leases, by key and token, with the hashes of the keys.
     pub(crate) fn iter(&self) -> impl Iterator<Item = ((Key, u64), u64)> {
         let taken = self.all.iter().filter(|place| place.token != 0);
-        taken.map(|place| ((place.key, place.token), place.hash))
+        taken.map(|place| ((place.key, place.token & !UNGUARDED), place.hash))
     }
 }
 

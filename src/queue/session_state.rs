@@ -93,12 +93,14 @@ impl Book {
         self.sealed
     }
 
-    /// A queue has taken over the lease in that place of the table.
-    pub(crate) fn queue_lease(&mut self, place: u32, (key, token): (Key, u64), hash: u64) {
+    /// A queue has taken over the lease in that place of the table. Returns whether the lease has no guard.
+    pub(crate) fn queue_lease(&mut self, place: u32, (key, token): (Key, u64), hash: u64) -> bool {
+        let is_unguarded = self.in_table.is_unguarded(place, token);
         // If the session is over, the thread that winds it up has the lease on its list.
         if self.in_table.remove(place, token) {
             self.held.insert((key, token), hash);
         }
+        is_unguarded
     }
 
     /// The number of leases.

@@ -279,6 +279,34 @@ impl<L: Layout> Engine<L> {
         Ok(Acquired::new(&granted, ask.deadline))
     }
 
+    /// Grants the lease if the key's bucket is empty: the first attempt of an acquisition that would wait. The caller holds the
+    /// pin of the key's name, if it needs one.
+    #[inline(always)]
+    pub(crate) fn grant_if_idle(&self, plain: PlainRequest, mode: Mode) -> Option<Located<'_>> {
+        if plain.at_least > MAX_AT_LEAST {
+            return None;
+        }
+        let mut state = thread_state::take_or_switch(self.observers.fast_id())?;
+        if !state.last.is_of(self.time.now_at_most(), plain.ttl) {
+            state = self.restamp(state, plain.ttl)?;
+        }
+        let LastStamp { now, stamp, .. } = state.last;
+        let ask = plain.ask(self.table.hash(plain.key), stamp.deadline, mode);
+        let Some(granted) = self
+            .table
+            .grant_if_empty(&mut state, &ask, &stamp.of_mode(mode))
+        else {
+            self.finish(state, now);
+            return None;
+        };
+        let is_watched = Wheel::is_within(granted.wheel, state.last.wheel_bound);
+        thread_state::put_back(state);
+        if !is_watched {
+            self.schedule_slow(granted.handle.cell(), granted.wheel, ask.deadline);
+        }
+        Some(self.locate(Acquired::new(&granted, ask.deadline)))
+    }
+
     /// Grants the lease if that is simple, for an acquisition that would wait. `Err(true)` if a live lease is in
     /// the way, and the key has no queue yet.
     pub(crate) fn grant_or_wait(&self, plain: PlainRequest, mode: Mode) -> Result<Acquired, bool> {

@@ -50,10 +50,12 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         };
         if self.engine.observers.is_on() {
             let mut state = state;
-            let granted =
-                self.engine
-                    .queues()
-                    .grant_observed(&mut state, (plain, mode), hash, deadline);
+            let granted = self.engine.queues().grant_observed(
+                &mut state,
+                (plain, mode, None),
+                hash,
+                deadline,
+            );
             after_op::put(state);
             return match granted {
                 Some(acquired) => Ok(acquired),

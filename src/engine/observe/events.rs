@@ -128,19 +128,48 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         self.write(thread, &std::iter::once(event));
     }
 
-    /// Emits what has happened to a lease in the table, in that order. For an engine without introspection.
-    pub(in crate::engine) fn emit_plain(
+    /// Emits the grant of a lease in the table, whose key was not in use.
+    #[inline]
+    pub(in crate::engine) fn emit_first(
         self,
         thread: &mut ThreadState,
-        kinds: &[EventKind],
         lease: &Contents,
+        name: Option<&Arc<str>>,
     ) {
         // Read under the lock, so that the times rise with the order of events.
         let now = self.engine.time.now();
-        self.write(
-            thread,
-            &kinds.iter().map(|&kind| self.event(kind, now, lease)),
-        );
+        let tracked = self.engine.observers.tracked.as_ref();
+        let name = tracked.and_then(|tracked| tracked.begin(lease, name, now));
+        self.emit_plain(thread, &[EventKind::Granted], (lease, name), now);
+    }
+
+    /// Emits the release of a lease in the table, after which its key is not in use.
+    #[inline]
+    pub(in crate::engine) fn emit_last(self, thread: &mut ThreadState, lease: &Contents) {
+        let now = self.engine.time.now();
+        let tracked = self.engine.observers.tracked.as_ref();
+        let (name, granted) = tracked.map(|it| it.finish(lease)).unwrap_or_default();
+        if let Some(granted) = granted {
+            let held = now.saturating_sub(granted);
+            self.engine.metrics.held(thread, held);
+        }
+        let kinds = &[EventKind::Released, EventKind::Reclaimed];
+        self.emit_plain(thread, kinds, (lease, name), now);
+    }
+
+    #[inline]
+    fn emit_plain(
+        self,
+        thread: &mut ThreadState,
+        kinds: &[EventKind],
+        (lease, name): (&Contents, Option<Arc<str>>),
+        now: u64,
+    ) {
+        let event = |&kind| Event {
+            name: name.clone(),
+            ..self.event(kind, now, lease)
+        };
+        self.write(thread, &kinds.iter().map(event));
     }
 
     /// Emits the end of a plain lease, unless that was done before.
@@ -213,6 +242,8 @@ impl<'e, L: Layout> EventHandler<'e, L> {
     #[inline]
     fn write(self, thread: &mut ThreadState, events: &(impl Iterator<Item = Event> + Clone)) {
         self.engine.metrics.events(thread, events.clone());
-        self.engine.observers.write(events, &mut thread.wakes);
+        if self.engine.observers.has_streams() {
+            self.engine.observers.write(events, &mut thread.wakes);
+        }
     }
 }

@@ -35,6 +35,8 @@ pub(crate) struct Observers {
     /// `on` and `fast_id` change under this lock.
     streams: Mutex<Vec<Arc<Stream>>>,
     on: AtomicBool,
+    /// Changes under that lock, too.
+    has_streams: AtomicBool,
     /// The id that the fast paths look for in the thread's state.
     fast_id: AtomicU64,
     /// `fast_id` while the engine is not observed.
@@ -53,6 +55,7 @@ impl Observers {
         Self {
             streams: Mutex::new(vec![]),
             on: AtomicBool::new(introspection),
+            has_streams: AtomicBool::new(false),
             fast_id: AtomicU64::new(unobserved_id),
             unobserved_id,
             ungated_id: AtomicU64::new(if is_node {
@@ -99,9 +102,15 @@ impl Observers {
         add_weak(&mut streams, Arc::clone(&stream), |stream| {
             !stream.is_left()
         });
+        self.has_streams.store(true, Ordering::SeqCst);
         self.on.store(true, Ordering::SeqCst);
         self.set_fast_id(NO_FAST_PATHS);
         stream
+    }
+
+    #[inline]
+    fn has_streams(&self) -> bool {
+        self.has_streams.load(Ordering::SeqCst)
     }
 
     /// Writes events to all streams. Allows the fast paths again once the last observer has gone.
@@ -118,6 +127,8 @@ impl Observers {
         }
         if gone {
             streams.retain(|stream| !stream.is_left());
+            self.has_streams
+                .store(!streams.is_empty(), Ordering::SeqCst);
             if streams.is_empty() && self.tracked.is_none() {
                 self.on.store(false, Ordering::SeqCst);
                 self.set_fast_id(self.unobserved_id);

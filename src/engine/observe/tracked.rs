@@ -33,6 +33,36 @@ impl Tracked {
         }
     }
 
+    /// Keeps the name of a key that was not in use, and the time of its first lease. Returns the key's name.
+    pub(super) fn begin(
+        &self,
+        lease: &Contents,
+        name: Option<&Arc<str>>,
+        now: u64,
+    ) -> Option<Arc<str>> {
+        let is_exclusive = lease.mode.get() == Mode::Exclusive;
+        if is_exclusive || name.is_some() {
+            let (name, granted) = (name.cloned(), is_exclusive.then_some((lease.token, now)));
+            self.keys.insert(lease.key, TrackedKey { name, granted });
+        }
+        if !is_exclusive {
+            self.granted(lease, now);
+        }
+        name.cloned()
+    }
+
+    /// Forgets a key whose last lease has ended. Returns its name, and when that lease was granted.
+    pub(super) fn finish(&self, lease: &Contents) -> (Option<Arc<str>>, Option<u64>) {
+        let TrackedKey { name, granted } = self
+            .keys
+            .remove(&lease.key)
+            .map(|it| it.1)
+            .unwrap_or_default();
+        let exclusive = granted.filter(|it| it.0 == lease.token).map(|it| it.1);
+        let shared = || Some(self.shared.remove(&(lease.key, lease.token))?.1);
+        (name, exclusive.or_else(shared))
+    }
+
     /// When the table's lease with that token was granted, if that is known.
     pub(super) fn granted_at(&self, key: Key, token: u64) -> Option<u64> {
         let exclusive = self.keys.get(&key).and_then(|it| it.granted);

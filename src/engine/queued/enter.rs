@@ -2,8 +2,8 @@
 //!
 //! The functions call each other in this order:
 //!
-//! 1. [`QueueHandler::enter`] checks the request, locks the key, and runs the rest once. If all places are taken, it
-//!    ends expired leases, and runs the rest once more.
+//! 1. [`QueueHandler::enter`] tries the short paths. `enter_slow` checks the request, locks the key, and runs the rest
+//!    once. If all places are taken, it ends expired leases, and runs the rest once more.
 //! 2. `grant_or_join` loops: it ends what is over ([`LockedKey::serve`]), asks the queue, and adds a waiter if the key
 //!    can't be granted.
 //! 3. `ask_queue` enters a lease that the owner holds already, lets the caller wait behind the other waiters,
@@ -39,10 +39,33 @@ pub(crate) enum Entered {
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Grants the request if that is possible. If not, adds the caller to the queue, provided that it `may_wait`.
-    ///
+    pub(crate) fn enter(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
+        let (engine, plain, mode) = (self.engine, &request.plain, request.mode);
+        let granted = if !request.fits_table() {
+            engine.sessions().grant_request(request)
+        } else if engine.observers.is_on() {
+            self.grant_named(plain, mode, request.name.as_ref())
+        } else if may_wait && !request.reentrant {
+            match engine.grant_or_wait(*plain, mode) {
+                Ok(acquired) => Some(acquired),
+                Err(is_held) => match is_held.then(|| self.wait_behind(request)).flatten() {
+                    Some(waits) => return waits,
+                    None => None,
+                },
+            }
+        } else {
+            None
+        };
+        match granted {
+            Some(acquired) => Ok(Entered::Granted(acquired)),
+            None => self.enter_slow(request, may_wait),
+        }
+    }
+
     /// If all places are taken, this ends expired leases and asks a second time, since expired leases that
     /// are not swept yet take places. Only then does the caller wait for a place.
-    pub(crate) fn enter(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
+    #[inline(never)]
+    fn enter_slow(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
         let (engine, plain) = (self.engine, &request.plain);
         let bad = engine.time.deadline(engine.time.now(), plain.ttl).err();
         let waits =
@@ -54,9 +77,6 @@ impl<L: Layout> QueueHandler<'_, L> {
             && !(1..=MAX_PERMITS).contains(&of)
         {
             return Err(Denied::Other(AcquireError::Permits { of }));
-        }
-        if let Some(acquired) = engine.sessions().grant_request(request) {
-            return Ok(Entered::Granted(acquired));
         }
         let hash = engine.table.hash(plain.key);
         let enter =
@@ -97,7 +117,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Adds a waiter for a key that has just been found to be held, and has no queue yet. `None` if the case is not
     /// that simple; then [`enter`](Self::enter) goes on.
-    pub(crate) fn wait_behind(self, request: &Request) -> Option<Result<Entered, Denied>> {
+    fn wait_behind(self, request: &Request) -> Option<Result<Entered, Denied>> {
         let (key, now) = (request.plain.key, self.engine.time.now());
         let hash = self.engine.table.hash(key);
         let joined = self.engine.with(now, |thread| {

@@ -6,7 +6,7 @@ use crate::engine::grant::Denied;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, Holder, LeaveOutcome, Request};
 use crate::table::{BY_TOKEN, Handle, Layout, Name};
-use crate::types::{Loss, Mode};
+use crate::types::{Key, Loss, Mode};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Takes back an entry that was granted to an acquisition which has been given up. It leaves no trace,
@@ -23,7 +23,14 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// Notes that the entry has no guard any more. The entry stays, and can be left by token.
-    pub(crate) fn unguard(self, name: &Name) {
+    pub(crate) fn unguard(self, handle: Handle, key: Key, token: u64) {
+        if handle.is_in_session() && self.engine.sessions().unguard(handle, key, token) {
+            return;
+        }
+        let name = &Name {
+            entry: handle.entry(),
+            ..self.engine.name(key, token)
+        };
         self.change_lease(name, |queued| {
             let unguard = |holder: &mut Holder| holder.unguard(name.entry);
             queued.queue.holders.change(name.token, unguard);

@@ -1,16 +1,18 @@
 //! What observers need of a key's lock (`engine/observe`): events in the order of the changes, and the leases of a key
 //! at one moment.
 //!
-//! With event streams, plain leases have a short path. A lease that stands alone in its bucket, of a key without a
+//! Plain leases have a short path. A lease that stands alone in its bucket, of a key without a
 //! queue, is granted and released by the table's fast paths. The event is emitted before the key's lock is free again.
-//! Everything else goes the long way, and so does an engine with introspection.
+//! Everything else goes the long way.
 
 use super::{LockedKey, QueueHandler};
 use crate::engine::lease::all_in_table;
 use crate::engine::observe::{Change, Surveyed};
-use crate::engine::thread_state::ThreadState;
+use crate::engine::thread_state::{self, ThreadState};
+use crate::engine::{MAX_AT_LEAST, after_op};
 use crate::events::EventKind;
 use crate::queue::{Acquired, PlainRequest};
+use crate::sync::Arc;
 use crate::table::{Contents, Handle, Layout, Stamp};
 use crate::types::{Key, Mode};
 
@@ -33,17 +35,35 @@ impl<L: Layout> QueueHandler<'_, L> {
         result
     }
 
+    /// [`grant_observed`](Self::grant_observed) as an operation of its own, for a key that may have a name.
+    pub(crate) fn grant_named(
+        self,
+        plain: &PlainRequest,
+        mode: Mode,
+        name: Option<&Arc<str>>,
+    ) -> Option<Acquired> {
+        let (engine, hash) = (self.engine, self.engine.table.hash(plain.key));
+        let deadline = engine.time.deadline(engine.time.now(), plain.ttl).ok()?;
+        if plain.at_least > MAX_AT_LEAST {
+            return None;
+        }
+        let mut state = thread_state::take(engine);
+        let granted = self.grant_observed(&mut state, (plain, mode, name), hash, deadline);
+        after_op::put(state);
+        granted
+    }
+
     /// Grants a lease, and emits its event. `None` if the case is not that simple; then nothing has happened.
-    #[inline]
+    #[inline(always)]
     pub(in crate::engine) fn grant_observed(
         self,
         thread: &mut ThreadState,
-        (plain, mode): (&PlainRequest, Mode),
+        (plain, mode, name): (&PlainRequest, Mode, Option<&Arc<str>>),
         hash: u64,
         deadline: u64,
     ) -> Option<Acquired> {
         let engine = self.engine;
-        if engine.observers.keeps_names() || engine.counts_leases() || engine.table.exact {
+        if engine.counts_leases() || engine.table.exact {
             return None;
         }
         let locked = self.lock(thread, plain.key, hash);
@@ -54,11 +74,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         let ask = plain.ask(hash, deadline, mode);
         let granted = engine.table.grant_if_empty(locked.thread, &ask, &stamp)?;
         engine.schedule(granted.handle.cell(), granted.wheel, deadline);
-        engine.events().emit_plain(
-            locked.thread,
-            &[EventKind::Granted],
-            &ask.contents(granted.token),
-        );
+        let lease = ask.contents(granted.token);
+        engine.events().emit_first(locked.thread, &lease, name);
         Some(Acquired::new(&granted, deadline))
     }
 
@@ -72,7 +89,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         (key, token): (Key, u64),
     ) -> bool {
         let engine = self.engine;
-        if engine.observers.keeps_names() || engine.counts_leases() {
+        if engine.counts_leases() {
             return false;
         }
         let locked = self.lock(thread, key, engine.table.hash(key));
@@ -90,11 +107,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             return false;
         }
         // The bucket is empty now, so the key is no longer in use.
-        engine.events().emit_plain(
-            locked.thread,
-            &[EventKind::Released, EventKind::Reclaimed],
-            &lease,
-        );
+        engine.events().emit_last(locked.thread, &lease);
         true
     }
 }

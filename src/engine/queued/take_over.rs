@@ -4,10 +4,11 @@ use scopeguard::{ScopeGuard, guard};
 
 use super::{LockedKey, LockedQueue};
 use crate::engine::observe::Change;
+use crate::engine::session::Keeper;
 use crate::events::EventKind;
 use crate::queue::{Entry, Holder, KeyQueue};
 use crate::sync::failpoint::failpoint;
-use crate::table::{Contents, Layout, Marked, Refused};
+use crate::table::{Contents, FIRST_ENTRY, Layout, Marked, Refused};
 
 impl<L: Layout> LockedKey<'_, L> {
     /// Moves the key's live leases that are `meant` from the table into its queue. Token, owner, mode and
@@ -46,11 +47,18 @@ impl<L: Layout> LockedKey<'_, L> {
         }
     }
 
+    /// Serves a key whose deferred lease is due. False if its queue can't go on by itself, because it has no timer.
+    pub(in crate::engine) fn take_due(&mut self) -> bool {
+        self.serve();
+        let queue = self.stripe.get(self.key);
+        queue.is_none_or(|queue| queue.timer.is_some() || queue.next_due().is_none())
+    }
+
     fn take_over_session_lease_slow(&mut self) {
         let (engine, key, hash) = (self.engine, self.key, self.hash);
         while let Some(lease) = engine.table.session_lease(self.thread, key, hash) {
-            let Some((session, holder)) = engine.sessions().holder_of(&lease) else {
-                // The session has gone with the manager.
+            let Some((keeper, holder)) = engine.sessions().holder_of(key, &lease) else {
+                // It has just ended, its session has gone with the manager, or a panic has interrupted its grant.
                 engine
                     .table
                     .end_session_lease(self.thread, &lease, key, hash);
@@ -59,8 +67,18 @@ impl<L: Layout> LockedKey<'_, L> {
             // The queue comes first: a mark without a queue would stand for ever.
             self.stripe.get_or_insert(key).holders.insert(holder);
             if engine.table.mark_session_lease(&lease) {
-                let mut book = session.book.lock();
-                book.queue_lease(lease.holder.place, (key, lease.token), hash);
+                let (mut queued, name) = (self.queue_or_new(), (key, lease.token));
+                match keeper {
+                    Keeper::Session(session, place) => {
+                        if session.book.lock().queue_lease(place, name, hash) {
+                            let unguard = |holder: &mut Holder| holder.unguard(FIRST_ENTRY);
+                            queued.queue.holders.change(lease.token, unguard);
+                        }
+                    }
+                    // Without a cell for a timer, the record stays, and has the queue served.
+                    Keeper::Record if queued.need_timer().is_err() => {}
+                    Keeper::Record => engine.sessions().forget_terms(lease.holder, name),
+                }
                 return;
             }
             // It has ended, or moved.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::engine::ticks::{Timeline, nanos};
-use crate::queue::{AutoRenewal, Entry, Holder, KeyQueue, Request, delayed};
+use crate::queue::{AutoRenewal, Entry, Holder, KeyQueue, Request, Terms, delayed};
 use crate::types::Loss;
 
 /// The least length of a lease that the manager renews, in ticks: one tick for each third.
@@ -12,30 +12,41 @@ pub(super) const KEPT_TICKS: u64 = 3;
 
 /// What the request asks of its lease, counted from `tick`.
 pub(super) fn entry(time: &Timeline, tick: u64, request: &Request, deadline: u64) -> Entry {
-    let ttl = request.plain.ttl;
-    let after = |length| time.after(tick + 1, length);
-    let cap = request.terms.max_hold.map_or(u64::MAX, after);
-    let mut entry = Entry {
-        mode: request.mode,
-        deadline,
-        cap,
-        lock_delay: request.terms.lock_delay,
-        min_until: match request.terms.min_hold {
-            Duration::ZERO => 0,
-            length => after(length),
-        },
-        auto_renewal: None,
-        times: 1,
-        unguarded: request.unguarded,
-        unwinding: request.unwinding,
-    };
+    let mut entry = entry_of(time, tick, request.plain.ttl, &request.terms, deadline);
+    entry.mode = request.mode;
+    (entry.unguarded, entry.unwinding) = (request.unguarded, request.unwinding);
     if request.session.is_some() {
         // The session is kept alive, and with it the lease.
-        entry.deadline = cap;
-    } else if request.terms.max_hold.is_some() {
+        (entry.deadline, entry.auto_renewal) = (entry.cap, None);
+    }
+    entry
+}
+
+/// The same for an exclusive lease with a guard, outside of a session.
+#[inline]
+pub(in crate::engine) fn entry_of(
+    time: &Timeline,
+    tick: u64,
+    ttl: Duration,
+    terms: &Terms,
+    deadline: u64,
+) -> Entry {
+    let after = |length| time.after(tick + 1, length);
+    let mut entry = Entry {
+        lock_delay: terms.lock_delay,
+        unguarded: false,
+        ..Entry::plain(deadline)
+    };
+    if !terms.min_hold.is_zero() {
+        entry.min_until = after(terms.min_hold);
+    }
+    if let Some(max_hold) = terms.max_hold {
+        entry.cap = after(max_hold);
         // Long enough for at least one tick between a renewal and the end.
-        let least = (tick + KEPT_TICKS).min(time.limit_tick());
-        entry.deadline = deadline.max(least).min(cap);
+        if deadline < tick + KEPT_TICKS {
+            entry.deadline = deadline.max((tick + KEPT_TICKS).min(time.limit_tick()));
+        }
+        entry.deadline = entry.deadline.min(entry.cap);
         let next = time.part(tick, ttl, 3);
         entry.auto_renewal = Some(AutoRenewal { ttl, next });
         entry.renew_next(tick, next);

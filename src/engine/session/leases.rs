@@ -6,10 +6,12 @@
 //! stands. So the end of the session finds it.
 //!
 //! Other sessions' leases begin in the queue: those with options, permits, and those of an unfinished `acquire_all`.
-//! So do all leases of a manager that is observed or has a limit on its leases.
+//! So do all leases of a manager that is observed.
+//!
+//! A deferred lease has the same kind of cell, and a record in place of a session (`deferred.rs`).
 
 use super::SessionHandler;
-use crate::engine::grant::MAX_AT_LEAST;
+use super::deferred::{Recorded, is_list};
 use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::nanos;
 use crate::queue::{Acquired, Entry, Holder, KeyQueue, PlainRequest, Request, SessionCore, Terms};
@@ -17,16 +19,26 @@ use crate::sync::Arc;
 use crate::table::{Contents, Handle, InSession, Layout, Name, SessionLease};
 use crate::types::{Key, Mode};
 
+/// What knows of a lease while the table holds it.
+pub(in crate::engine) enum Keeper {
+    /// A session, in that place of its book.
+    Session(Arc<SessionCore>, u32),
+    /// The record of a lease with terms.
+    Record,
+}
+
 impl<L: Layout> SessionHandler<'_, L> {
-    /// Grants the request if it is for a lease in a session, and simple. `None` says nothing.
+    /// Grants a request that is in a session or has terms, if that is simple. `None` says nothing.
     pub(in crate::engine) fn grant_request(self, request: &Request) -> Option<Acquired> {
-        let session = request.session.as_ref()?;
-        let permit = matches!(request.mode, Mode::Permit { .. });
-        let plain = request.terms == Terms::default() && request.upgrade.is_none() && !permit;
-        if !plain || request.unguarded {
+        let (plain, mode) = (&request.plain, request.mode);
+        if request.unguarded || request.upgrade.is_some() || matches!(mode, Mode::Permit { .. }) {
             return None;
         }
-        self.grant(session, &request.plain, request.mode)
+        match &request.session {
+            None => self.grant_with_terms(plain, mode, &request.terms),
+            Some(session) if request.terms == Terms::default() => self.grant(session, plain, mode),
+            Some(_) => None,
+        }
     }
 
     /// Grants a lease that lasts as long as the session, if the key has no other lease and no queue. `None` if the case
@@ -37,20 +49,17 @@ impl<L: Layout> SessionHandler<'_, L> {
         plain: &PlainRequest,
         mode: Mode,
     ) -> Option<Acquired> {
-        let now = self.engine.time.now();
-        let mut state = self.engine.take_fast()?;
-        let granted = self.grant_on(&mut state, session, plain, mode, now);
-        // Its leases are most often released by the thread that has acquired them.
-        if state
-            .session
-            .as_ref()
-            .is_none_or(|last| last.id != session.id)
-        {
-            state.session = Some(Arc::clone(session));
-        }
-
-        self.engine.finish(state, now);
-        granted
+        self.with_stamp(plain, |thread, now| {
+            // Its leases are most often released by the thread that has acquired them.
+            if thread
+                .session
+                .as_ref()
+                .is_none_or(|last| last.id != session.id)
+            {
+                thread.session = Some(Arc::clone(session));
+            }
+            self.grant_on(thread, session, plain, mode, now)
+        })
     }
 
     #[inline(always)]
@@ -62,11 +71,6 @@ impl<L: Layout> SessionHandler<'_, L> {
         mode: Mode,
         now: u64,
     ) -> Option<Acquired> {
-        // The manager must be able to grant a lease of that length now.
-        let valid = thread.last.is_of(now, plain.ttl) || self.engine.stamp(thread, now, plain.ttl);
-        if !valid || plain.at_least > MAX_AT_LEAST {
-            return None;
-        }
         let (key, hash) = (plain.key, self.engine.table.hash(plain.key));
         let mut book = session.book.lock();
         let until = session.until_if_whole();
@@ -106,10 +110,12 @@ impl<L: Layout> SessionHandler<'_, L> {
         let Some(mut state) = self.engine.take_fast() else {
             return false;
         };
-        let is_last = |last: &Arc<SessionCore>| last.id == holder.session;
-        if !state.session.as_ref().is_some_and(is_last) {
-            state.session = self.engine.sessions.get(holder.session);
+        if is_list(holder.session) {
+            let ended = self.release_with_terms(&mut state, holder, (key, token), now);
+            self.engine.finish(state, now);
+            return ended;
         }
+        self.remember(&mut state, holder.session);
         let ThreadState { session, local, .. } = &mut *state;
         let ended = session.as_ref().is_some_and(|session| {
             let hash = self.engine.table.hash(key);
@@ -124,21 +130,58 @@ impl<L: Layout> SessionHandler<'_, L> {
         ended
     }
 
+    /// Makes that session the last one of the thread.
+    #[inline(always)]
+    fn remember(self, thread: &mut ThreadState, id: u64) {
+        if thread.session.as_ref().is_none_or(|last| last.id != id) {
+            thread.session = self.engine.sessions.get(id);
+        }
+    }
+
+    /// Notes that a session's lease has no guard any more. False if the table does not hold it for the session.
+    ///
+    /// A queue that takes the lease over reads the note as it moves the lease in the book, under the same lock.
+    pub(in crate::engine) fn unguard(self, handle: Handle, key: Key, token: u64) -> bool {
+        let Some(holder) = self.engine.table.session_of(handle, key, token) else {
+            return false;
+        };
+        let noted = self.engine.with_fast(|thread| {
+            self.remember(thread, holder.session);
+            let mut book = thread.session.as_ref()?.book.lock();
+            book.in_table
+                .unguard(holder.place, (key, token))
+                .then_some(())
+        });
+        noted.is_some()
+    }
+
     /// The deadline of a session's lease that is still in the table. `None` if it is not there, or is over.
     #[cold]
     pub(in crate::engine) fn deadline_of(self, handle: Handle, name: &Name) -> Option<u64> {
         let holder = self.engine.table.session_of(handle, name.key, name.token)?;
-        let until = self.engine.sessions.get(holder.session)?.until();
+        let until = if is_list(holder.session) {
+            self.deadline_with_terms(holder, (name.key, name.token))?
+        } else {
+            self.engine.sessions.get(holder.session)?.until()
+        };
         (until > 0 && self.engine.table.is_in_place(handle)).then_some(until)
     }
 
     /// A session's lease as the key's queue would hold it. The table still has it.
     pub(in crate::engine) fn holder_of(
         self,
+        key: Key,
         lease: &SessionLease<L>,
-    ) -> Option<(Arc<SessionCore>, Holder)> {
-        let session = self.engine.sessions.get(lease.holder.session)?;
-
+    ) -> Option<(Keeper, Holder)> {
+        let InSession { session, place } = lease.holder;
+        let (session, place) = if is_list(session) {
+            match self.recorded(lease.holder, (key, lease.token))? {
+                Recorded::WithTerms(holder) => return Some((Keeper::Record, *holder)),
+                Recorded::InSet(session, place) => (session, place),
+            }
+        } else {
+            (self.engine.sessions.get(session)?, place)
+        };
         let entry = Entry {
             mode: lease.mode,
             unguarded: false,
@@ -148,7 +191,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         let granted = granted.saturating_sub(nanos(session.ttl));
         let mut holder = Holder::new(lease.token, session.owner, Some(granted), entry);
         holder.session = Some(Arc::clone(&session));
-        Some((session, holder))
+        Some((Keeper::Session(session, place), holder))
     }
 
     /// A queue that holds the session's lease on the key, for a caller that only looks. The caller holds the lock of
@@ -161,7 +204,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     ) -> Option<KeyQueue> {
         let lease = self.engine.table.session_lease(thread, key, hash)?;
         let mut queue = KeyQueue::default();
-        queue.holders.insert(self.holder_of(&lease)?.1);
+        queue.holders.insert(self.holder_of(key, &lease)?.1);
 
         Some(queue)
     }

@@ -6,9 +6,10 @@ use std::task::Waker;
 
 use foldhash::fast::RandomState;
 
+use super::deferred::{Deferred, LISTS};
 use crate::queue::SessionCore;
 use crate::sync::shrink::shrink;
-use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
+use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::types::Loss;
 
 type Shard = HashMap<u64, Arc<SessionCore>, RandomState>;
@@ -20,25 +21,38 @@ const SHARDS: usize = 16;
 #[derive(Debug)]
 pub(in crate::engine) struct Sessions {
     shards: [Mutex<Shard>; SHARDS],
+    pub(super) deferred: Deferred,
     next_id: AtomicU64,
+    is_used: AtomicBool,
 }
 
 impl Sessions {
     pub(in crate::engine) fn new() -> Self {
         Self {
             shards: std::array::from_fn(|_| Mutex::new(Shard::default())),
-            next_id: AtomicU64::new(0),
+            deferred: Deferred::new(),
+            next_id: AtomicU64::new(LISTS as u64),
+            is_used: AtomicBool::new(false),
         }
     }
 
     pub(super) fn next_id(&self) -> u64 {
+        self.note_use();
         self.next_id.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// Whether a session was ever opened.
+    /// Called before the table gets the cell of a session's lease. The grant of that cell publishes this, too.
+    #[inline]
+    pub(super) fn note_use(&self) {
+        if !self.is_used() {
+            self.is_used.store(true, Ordering::Relaxed);
+        }
+    }
+
+    /// Whether a session was ever opened, or a lease deferred.
     #[inline]
     pub(in crate::engine) fn is_used(&self) -> bool {
-        self.next_id.load(Ordering::Relaxed) != 0
+        self.is_used.load(Ordering::Relaxed)
     }
 
     fn shard(&self, id: u64) -> &Mutex<Shard> {
@@ -87,6 +101,7 @@ impl Sessions {
     }
 
     pub(in crate::engine) fn trim(&self) {
+        self.deferred.trim();
         for shard in &self.shards {
             shrink(&mut shard.lock());
         }

@@ -1,6 +1,7 @@
 //! Sessions: how they open and end, and how the session of an `acquire_all` is kept alive
 //! (`manager/acquire_all.rs`).
 
+mod deferred;
 mod leases;
 mod map;
 
@@ -9,6 +10,7 @@ use std::time::Duration;
 
 use scopeguard::{ScopeGuard, guard};
 
+pub(super) use self::leases::Keeper;
 pub(super) use self::map::Sessions;
 use super::thread_state::ThreadState;
 use super::ticks::{BadTtl, nanos};
@@ -148,6 +150,9 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
 
     /// Called when the session's timer has fired.
     pub(super) fn timer_fired(self, thread: &mut ThreadState, id: u64) {
+        if deferred::is_list(id) {
+            return self.list_timer_fired(thread, id);
+        }
         let Some(core) = self.engine.sessions.get(id) else {
             return;
         };

@@ -69,6 +69,7 @@
 //! | `a_lease_is_never_told_to_be_over_while_its_shard_thaws` | a thaw against a call by token (I3) | the call is not repeated although the gate has opened meanwhile |
 
 mod blocks;
+mod deferred;
 mod endings;
 mod freezes;
 mod handing;

@@ -562,7 +562,10 @@ impl<'m> Lease<'m> {
         let handle = self.handle();
         let has_entries = handle.queued_code().is_some() || handle.is_in_session();
         if has_entries && !self.engine.is_closed() {
-            self.engine.get().queues().unguard(&self.name());
+            self.engine
+                .get()
+                .queues()
+                .unguard(handle, self.key, self.token);
         }
         Self::discard(ManuallyDrop::new(self));
         token

@@ -1,0 +1,562 @@
+//! Deferred leases: the table holds them at first, and their queue or session is made only when something needs it.
+//!
+//! Most leases with an automatic renewal or a lock-delay are released before that matters, and so are most results of
+//! `acquire_all`. Each key then gets the cell of a session's lease (`table/session.rs`), which sends every other caller to
+//! the key's queue. The cell names a [`Record`] in place of a session. The record has what the queue or session would have.
+//!
+//! | the record | event | result |
+//! |---|---|---|
+//! | `Unfinished` | all its keys are granted | `WithTerms` or `Set` |
+//! | `Unfinished` | a key is in use | its cells end; `Free` |
+//! | `WithTerms`, or `Set` without a session | its guard releases it in time | its cells end; `Free` |
+//! | `WithTerms` | a thread locks the key's queue, or the record is due | the queue holds the lease; `Free` once that has a timer |
+//! | `Set` without a session | a thread locks the queue of a key, the guard needs the session, or the record is due | `Set` with a session |
+//! | `Set` with a session | its guard has ended the session | `Free` |
+//!
+//! Records are in a few lists, and each thread adds to one of them. A list has one timer, which is set to the first tick at
+//! which one of its records is due.
+//!
+//! # Races
+//!
+//! The lock of a list comes after that of a key's queue, and before those of a session. It is held from before the first
+//! cell is granted until the record is complete, and from before the first cell ends until the record is free.
+//!
+//! - *A grant* against *a thread that finds its cell*. That thread waits for the list. Then it finds the record by key and
+//!   token. Or it finds none, and the cell has ended.
+//! - *A release* against *the making of a session*. Both hold the list. If the release comes first, there is no record. If
+//!   the session does, the guard finds it, and closes it.
+//! - *A release* against *a queue that takes over a lease with terms*. The compare-and-swap on the cell decides. If the queue
+//!   wins, the guard releases the lease there. If the guard wins, the queue drops its copy.
+//! - *A grant* against *the timer*. Both set the timer under the lock of the list, to no later tick than any record is due.
+
+use std::sync::atomic;
+use std::time::Duration;
+
+use crossbeam_utils::CachePadded;
+
+use super::SessionHandler;
+use crate::engine::grant::MAX_AT_LEAST;
+use crate::engine::queued::terms;
+use crate::engine::thread_state::{self, ThreadState};
+use crate::queue::{Acquired, Entry, Holder, PlainRequest, SessionCore, Terms, Timer};
+use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
+use crate::table::{Due, Handle, InSession, Layout};
+use crate::types::{FencingToken, Key, Mode};
+
+/// The number of lists. They take the lowest numbers of sessions.
+pub(super) const LISTS: usize = if MODELLED { 1 } else { 16 };
+
+/// A list has so many records at most, since its timer looks at all of them. Further leases begin in their queues.
+const MOST_RECORDS: usize = 1_024;
+
+/// A set has so many keys at most, since its list is locked while they are granted.
+const MOST_KEYS: usize = 256;
+
+/// A free record keeps room for so many keys.
+const KEPT_KEYS: usize = 16;
+
+/// The tick of what is never due.
+const NEVER: u64 = u64::MAX;
+
+/// All records.
+#[derive(Debug)]
+pub(super) struct Deferred(Box<[CachePadded<Mutex<List>>; LISTS]>);
+
+#[derive(Debug, Default)]
+struct List {
+    records: Vec<Record>,
+    /// The places of the records that are free.
+    free: Vec<u32>,
+    timer: Option<Timer>,
+}
+
+#[derive(Debug)]
+struct Record {
+    kind: Kind,
+    /// The tick at which its queue or its session has something to do.
+    due: u64,
+    owner: u64,
+    /// Sorted by key.
+    leases: Vec<InTable>,
+}
+
+#[derive(Debug)]
+enum Kind {
+    Free,
+    /// Another thread sees this only if a panic has interrupted the grant.
+    Unfinished,
+    WithTerms {
+        entry: Entry,
+        /// In nanoseconds of the manager's clock.
+        granted: u64,
+    },
+    /// The keys of an `acquire_all`.
+    Set {
+        ttl: Duration,
+        deadline: u64,
+        /// An address that tells its thread or task from others.
+        caller: usize,
+        session: Option<Arc<SessionCore>>,
+    },
+}
+
+#[derive(Clone, Copy, Debug)]
+struct InTable {
+    key: Key,
+    hash: u64,
+    /// 0 before the grant.
+    token: u64,
+    handle: Handle,
+}
+
+/// What a record has for a queue that takes over one of its leases.
+pub(super) enum Recorded {
+    WithTerms(Box<Holder>),
+    /// With the lease's place in the book of the session.
+    InSet(Arc<SessionCore>, u32),
+}
+
+/// Whether that number of a session is that of a list.
+#[inline]
+pub(super) fn is_list(number: u64) -> bool {
+    number < LISTS as u64
+}
+
+/// The number of the list that this thread adds to.
+#[inline]
+fn own_list() -> u64 {
+    static NEXT: atomic::AtomicU64 = atomic::AtomicU64::new(0);
+    thread_local!(static OWN: u64 = NEXT.fetch_add(1, atomic::Ordering::Relaxed));
+    OWN.with(|own| own % LISTS as u64)
+}
+
+impl Deferred {
+    pub(super) fn new() -> Self {
+        Self(Box::new(std::array::from_fn(|_| CachePadded::default())))
+    }
+
+    #[inline]
+    fn lock(&self, number: u64) -> MutexGuard<'_, List> {
+        self.0[number as usize % LISTS].lock()
+    }
+
+    /// Gives back the memory of the lists that are not in use.
+    pub(super) fn trim(&self) {
+        for list in &*self.0 {
+            let mut list = list.lock();
+            if list.free.len() == list.records.len() {
+                (list.records, list.free) = (vec![], vec![]);
+            }
+        }
+    }
+}
+
+impl List {
+    /// The place of a record that is free, and no longer counts as such.
+    #[inline]
+    fn take_place(&mut self) -> Option<u32> {
+        self.free.pop().or_else(|| self.grow())
+    }
+
+    #[cold]
+    fn grow(&mut self) -> Option<u32> {
+        let place = self.records.len();
+        (place < MOST_RECORDS).then(|| {
+            self.records.push(Record {
+                kind: Kind::Free,
+                due: NEVER,
+                owner: 0,
+                leases: vec![],
+            });
+            place as u32
+        })
+    }
+
+    #[inline]
+    fn give_place(&mut self, place: u32) {
+        let record = &mut self.records[place as usize];
+        (record.kind, record.due) = (Kind::Free, NEVER);
+        record.leases.clear();
+        if record.leases.capacity() > KEPT_KEYS {
+            record.leases = vec![];
+        }
+        self.free.push(place);
+    }
+
+    /// The record in that place, if it has the lease, and the lease's index there.
+    #[inline]
+    fn find(&mut self, place: u32, (key, token): (Key, u64)) -> Option<(&mut Record, usize)> {
+        let record = self.records.get_mut(place as usize)?;
+        let at = record.leases.binary_search_by_key(&key, |it| it.key).ok()?;
+        (record.leases[at].token == token).then_some((record, at))
+    }
+}
+
+impl Record {
+    /// The deadline of its leases, unless a session has them.
+    #[inline]
+    fn deadline(&self) -> Option<u64> {
+        match &self.kind {
+            Kind::WithTerms { entry, .. } => Some(entry.deadline),
+            Kind::Set {
+                deadline,
+                session: None,
+                ..
+            } => Some(*deadline),
+            _ => None,
+        }
+    }
+}
+
+impl<L: Layout> SessionHandler<'_, L> {
+    /// Grants a lease with those terms, if the key has no other lease and no queue. `None` if the case is not that simple.
+    #[inline(never)]
+    pub(crate) fn grant_with_terms(
+        self,
+        plain: &PlainRequest,
+        mode: Mode,
+        terms: &Terms,
+    ) -> Option<Acquired> {
+        // A minimum hold needs the queue even after a release.
+        if !terms.min_hold.is_zero() || matches!(mode, Mode::Permit { .. }) {
+            return None;
+        }
+        let time = &self.engine.time;
+        self.with_stamp(plain, |thread, now| {
+            let deadline = thread.last.stamp.deadline;
+            let mut entry = terms::entry_of(time, time.tick_of(now), plain.ttl, terms, deadline);
+            (entry.mode, entry.unwinding) = (mode, std::thread::panicking());
+            let renewal = entry.auto_renewal.map_or(NEVER, |it| it.next);
+            let (keys, due) = ([plain.key].into_iter(), entry.deadline.min(renewal));
+            self.defer(thread, (plain, mode), keys, due, |record, _| {
+                record.kind = Kind::WithTerms {
+                    entry,
+                    granted: now,
+                };
+                Acquired {
+                    handle: record.leases[0].handle,
+                    token: record.leases[0].token,
+                    deadline: entry.deadline,
+                }
+            })
+        })
+    }
+
+    /// Grants all of the keys, which are sorted, and fills in their tokens. `None` if one of them is in use, or the case is
+    /// not that simple. The key of `plain` has no meaning. The caller ends the set by [`release_set`](Self::release_set) or
+    /// [`forget_set`](Self::forget_set).
+    pub(crate) fn grant_set(
+        self,
+        plain: &PlainRequest,
+        keys: &mut [(Key, FencingToken)],
+        caller: usize,
+    ) -> Option<InSession> {
+        if !(1..=MOST_KEYS).contains(&keys.len()) {
+            return None;
+        }
+        let (time, ttl) = (&self.engine.time, plain.ttl);
+        let keys = std::cell::Cell::from_mut(keys).as_slice_of_cells();
+        self.with_stamp(plain, |thread, now| {
+            let deadline = thread.last.stamp.deadline;
+            // Only a session is extended with the authority.
+            if time.has_limit() && time.full_deadline(now, ttl) != Some(deadline) {
+                return None;
+            }
+            let (asked, bare) = ((plain, Mode::Exclusive), keys.iter().map(|it| it.get().0));
+            self.defer(thread, asked, bare, deadline, |record, set| {
+                record.kind = Kind::Set {
+                    ttl,
+                    deadline,
+                    caller,
+                    session: None,
+                };
+                for (key, lease) in keys.iter().zip(&record.leases) {
+                    key.set((lease.key, FencingToken::granted(lease.token)));
+                }
+                set
+            })
+        })
+    }
+
+    /// Runs a short grant with the thread's stamp for the request, and the reading of the clock.
+    #[inline(always)]
+    pub(super) fn with_stamp<R>(
+        self,
+        plain: &PlainRequest,
+        grant: impl FnOnce(&mut ThreadState, u64) -> Option<R>,
+    ) -> Option<R> {
+        let (engine, now) = (self.engine, self.engine.time.now());
+        let mut state = thread_state::take_or_switch(engine.observers.fast_id())
+            .or_else(|| self.take_first())?;
+        // The manager must be able to grant a lease of that length now.
+        let is_valid = state.last.is_of(now, plain.ttl) || engine.stamp(&mut state, now, plain.ttl);
+        let granted = if is_valid && plain.at_least <= MAX_AT_LEAST {
+            grant(&mut state, now)
+        } else {
+            None
+        };
+        engine.finish(state, now);
+        granted
+    }
+
+    /// Makes the thread's state, so that its first grant takes the same way as later ones.
+    #[cold]
+    fn take_first(self) -> Option<Box<ThreadState>> {
+        thread_state::put(thread_state::take(self.engine));
+        self.engine.take_fast()
+    }
+
+    /// Grants all of the keys under a new record, which the caller `completes`, or none.
+    #[inline(always)]
+    fn defer<R>(
+        self,
+        thread: &mut ThreadState,
+        (plain, mode): (&PlainRequest, Mode),
+        keys: impl Iterator<Item = Key>,
+        due: u64,
+        complete: impl FnOnce(&mut Record, InSession) -> R,
+    ) -> Option<R> {
+        let (engine, number, stamp) = (self.engine, own_list(), thread.last.stamp);
+        engine.sessions.note_use();
+        let mut list = engine.sessions.deferred.lock(number);
+        if list.timer.is_none_or(|timer| timer.set_to > due) {
+            self.set_list_timer(thread, (&mut list, number), due)?;
+        }
+        let place = list.take_place()?;
+        let name = InSession {
+            session: number,
+            place,
+        };
+        let record = &mut list.records[place as usize];
+        (record.kind, record.due, record.owner) = (Kind::Unfinished, due, plain.owner);
+        // Before the grants: if a panic interrupts one of them, the timer finds its cell.
+        record.leases.extend(keys.map(|key| InTable {
+            key,
+            hash: engine.table.hash(key),
+            token: 0,
+            handle: Handle { place: 0, state: 0 },
+        }));
+        for lease in &mut record.leases {
+            let key = lease.key;
+            let ask = PlainRequest { key, ..*plain }.ask(lease.hash, stamp.deadline, mode);
+            let Some(granted) = engine.table.grant_in_session(thread, &ask, name, &stamp) else {
+                self.take_back(thread, &mut list, place);
+                return None;
+            };
+            (lease.token, lease.handle) = (granted.token, granted.handle);
+        }
+        Some(complete(record, name))
+    }
+
+    #[cold]
+    fn take_back(self, thread: &mut ThreadState, list: &mut List, place: u32) {
+        let leases = &list.records[place as usize].leases;
+        for lease in leases.iter().take_while(|it| it.token != 0) {
+            self.end_moved(thread, lease);
+        }
+        list.give_place(place);
+    }
+
+    /// Ends a lease that no queue can take over, wherever its cell is by now.
+    #[cold]
+    fn end_moved(self, thread: &mut ThreadState, lease: &InTable) {
+        let (table, key, hash) = (&self.engine.table, lease.key, lease.hash);
+        while let Some(found) = table.session_lease(thread, key, hash)
+            && found.token == lease.token
+            && !table.end_session_lease(thread, &found, key, hash)
+        {}
+    }
+
+    /// `None` if there is no cell for a timer.
+    #[cold]
+    fn set_list_timer(
+        self,
+        thread: &mut ThreadState,
+        (list, number): (&mut List, u64),
+        due: u64,
+    ) -> Option<()> {
+        let table = &self.engine.table;
+        let (cell, word) = match list.timer {
+            Some(Timer { cell, .. }) => (cell, table.set_timer(cell, due)),
+            None => table.timer(thread, Due::Session(number), due)?,
+        };
+        list.timer = Some(Timer { cell, set_to: due });
+        self.engine.schedule(cell, word, due);
+        Some(())
+    }
+
+    /// Releases a lease with terms that is live, and still in its first cell. False if it is not.
+    #[inline]
+    pub(super) fn release_with_terms(
+        self,
+        thread: &mut ThreadState,
+        name: InSession,
+        (key, token): (Key, u64),
+        now: u64,
+    ) -> bool {
+        let mut list = self.engine.sessions.deferred.lock(name.session);
+        let Some(Record {
+            kind: Kind::WithTerms { entry, .. },
+            leases,
+            ..
+        }) = list.records.get(name.place as usize)
+        else {
+            return false;
+        };
+        let (lease, table) = (&leases[0], &self.engine.table);
+        // A panic may begin the lock-delay.
+        let ended = (lease.key, lease.token) == (key, token)
+            && self.engine.time.is_before(now, entry.deadline)
+            && (entry.lock_delay.is_zero() || !std::thread::panicking())
+            && table.end_by_handle(thread, lease.handle, lease.key, lease.hash);
+        if ended {
+            list.give_place(name.place);
+        }
+        ended
+    }
+
+    /// Releases a set that is live and has no session. If this returns false, nothing has happened.
+    pub(crate) fn release_set(self, set: InSession) -> bool {
+        let (engine, now) = (self.engine, self.engine.time.now());
+        let Some(mut state) = thread_state::take_or_switch(engine.observers.fast_id()) else {
+            return false;
+        };
+        let mut list = engine.sessions.deferred.lock(set.session);
+        let record = &mut list.records[set.place as usize];
+        let is_live = |deadline| engine.time.is_before(now, deadline);
+        let releases = record.deadline().is_some_and(is_live);
+        if releases {
+            for it in &record.leases {
+                let table = &engine.table;
+                if !table.end_by_handle(&mut state, it.handle, it.key, it.hash) {
+                    self.end_moved(&mut state, it);
+                }
+            }
+            list.give_place(set.place);
+        }
+        drop(list);
+        engine.finish(state, now);
+        releases
+    }
+
+    /// Frees the record of a set whose session has ended.
+    pub(crate) fn forget_set(self, set: InSession) {
+        let mut list = self.engine.sessions.deferred.lock(set.session);
+        list.give_place(set.place);
+    }
+
+    /// The deadline of a set that has no session.
+    pub(crate) fn deadline_of_set(self, set: InSession) -> Option<u64> {
+        let list = self.engine.sessions.deferred.lock(set.session);
+        list.records[set.place as usize].deadline()
+    }
+
+    /// The deadline of a lease with terms. It counts only if the lease still stands in its cell afterwards.
+    pub(super) fn deadline_with_terms(self, name: InSession, lease: (Key, u64)) -> Option<u64> {
+        let mut list = self.engine.sessions.deferred.lock(name.session);
+        list.find(name.place, lease)?.0.deadline()
+    }
+
+    /// The session of a set, which the caller has not ended.
+    pub(crate) fn session_of_set(self, set: InSession) -> Arc<SessionCore> {
+        let mut list = self.engine.sessions.deferred.lock(set.session);
+        let session = self.session_of(&mut list.records[set.place as usize]);
+        session.expect("only its guard frees the record of a set")
+    }
+
+    /// The session of a record that is a set. It has no timer of its own.
+    fn session_of(self, record: &mut Record) -> Option<Arc<SessionCore>> {
+        let Kind::Set {
+            ttl,
+            deadline,
+            caller,
+            session,
+        } = &mut record.kind
+        else {
+            return None;
+        };
+        let sessions = &self.engine.sessions;
+        let open = || {
+            let mut core = SessionCore::new(sessions.next_id(), record.owner, *ttl, *deadline);
+            let book = core.book.get_mut();
+            book.caller = Some(*caller);
+            for lease in &record.leases {
+                let place = book.in_table.next();
+                book.in_table.add(lease.key, lease.token, lease.hash);
+                book.in_table.unguard(place, (lease.key, lease.token));
+            }
+            book.seal(record.leases.len());
+            let core = Arc::new(core);
+            if !sessions.insert(&core, || self.engine.is_closed()) {
+                core.close();
+                core.book.lock().close();
+            }
+            core
+        };
+        Some(Arc::clone(session.get_or_insert_with(open)))
+    }
+
+    /// `None` if the lease has ended, or was never given to a caller.
+    pub(super) fn recorded(self, name: InSession, (key, token): (Key, u64)) -> Option<Recorded> {
+        let mut list = self.engine.sessions.deferred.lock(name.session);
+        let (record, at) = list.find(name.place, (key, token))?;
+        if let Kind::WithTerms { entry, granted } = record.kind {
+            let holder = Holder::new(token, record.owner, Some(granted), entry);
+            return Some(Recorded::WithTerms(Box::new(holder)));
+        }
+        Some(Recorded::InSet(self.session_of(record)?, at as u32))
+    }
+
+    /// Frees the record of a lease that a queue with a timer has taken over, or that has ended.
+    pub(in crate::engine) fn forget_terms(self, name: InSession, lease: (Key, u64)) {
+        let mut list = self.engine.sessions.deferred.lock(name.session);
+        let found = list.find(name.place, lease);
+        if found.is_some_and(|it| !matches!(it.0.kind, Kind::Set { .. })) {
+            list.give_place(name.place);
+        }
+    }
+
+    /// Called when the timer of a list has fired.
+    pub(super) fn list_timer_fired(self, thread: &mut ThreadState, number: u64) {
+        let (engine, mut keys, mut sets) = (self.engine, vec![], vec![]);
+        let mut list = engine.sessions.deferred.lock(number);
+        for (place, record) in (0..).zip(&mut list.records) {
+            if record.due > thread.now {
+                continue;
+            }
+            match self.session_of(record) {
+                Some(session) if session.is_over(thread.now) => {
+                    record.due = NEVER;
+                    sets.push(Due::Session(session.id));
+                }
+                Some(session) => record.due = session.deadline(),
+                None => keys.push((place, record.leases.clone())),
+            }
+        }
+        drop(list);
+        thread.due.append(&mut sets);
+        for (place, leases) in keys {
+            let is_timed = |it: &InTable| engine.queues().lock(thread, it.key, it.hash).take_due();
+            if leases.iter().all(is_timed) {
+                let session = number;
+                self.forget_terms(
+                    InSession { session, place },
+                    (leases[0].key, leases[0].token),
+                );
+            }
+        }
+        let mut list = engine.sessions.deferred.lock(number);
+        match list.records.iter().map(|it| it.due).min() {
+            // A queue that has got no timer is served at each tick.
+            Some(due) if due != NEVER => {
+                let due = due.max(thread.now + 1);
+                self.set_list_timer(thread, (&mut list, number), due);
+            }
+            _ => {
+                if let Some(timer) = list.timer.take() {
+                    engine.table.stop_timer(thread, timer.cell);
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,86 @@
+//! Deferred leases (`engine/session/deferred.rs`), against the threads that need their queue or their session.
+
+use super::*;
+use crate::error::SessionError;
+
+/// The guard and the queue that takes the lease over agree on which of them ends it.
+#[test]
+fn shuttle_a_lease_with_terms_ends_once() {
+    check(|| {
+        let world = World::new();
+        let waiter = world.spawn(|world| world.wait(2));
+        let looker = toss().then(|| world.spawn(|world| world.locks.holder(KEY)));
+        let lease = world.locks.acquire(KEY, 1, LONG).auto_renew(LONG).wait();
+        world.visits.visit(lease.expect("it is granted or waits"));
+        join(waiter);
+        looker.map(join);
+        world.settle();
+    });
+}
+
+/// A set is released as a whole, or has lost a key. No key is left either way.
+#[test]
+fn shuttle_a_set_is_released_or_has_lost_a_key() {
+    check(|| {
+        let world = World::new();
+        let set = world.locks.acquire_all([KEY, OTHER], 1, LONG).wait();
+        let set = set.expect("the keys are free");
+        let key = either(KEY, OTHER);
+        let looker = world.spawn(move |world| world.locks.holder(key));
+        let token = set.token(world.locks.key(key));
+        let released = set.release();
+        assert_eq!(released, Ok(()), "a look loses no key");
+        assert!(join(looker).is_none_or(|it| Some(it.token) == token));
+
+        let set = world.locks.acquire_all([KEY, OTHER], 1, LONG).wait();
+        let set = set.expect("the keys are free");
+        assert!(world.locks.revoke(key).is_ok());
+        let passer = world.spawn(|world| world.pass_by(2));
+        assert_eq!(set.release(), Err(SessionError::Over));
+        join(passer);
+        world.settle();
+    });
+}
+
+/// A set that finds one key in use takes the others back, while other threads find their cells.
+#[test]
+fn shuttle_a_set_that_is_taken_back_leaves_nothing() {
+    check(|| {
+        let world = World::new();
+        let last = world.locks.try_acquire(OTHER, 3, LONG).expect("free");
+        let set = world.spawn(|world| {
+            let set = world.locks.acquire_all([KEY, OTHER], 1, LONG).wait();
+            let set = set.expect("it is granted or waits");
+            assert!(set.is_live(), "I3");
+            assert_eq!(set.release(), Ok(()));
+        });
+        let waiter = world.spawn(|world| world.wait(2));
+        drop(last);
+        join(set);
+        join(waiter);
+        world.settle();
+    });
+}
+
+/// A lease that is granted while the timer of its list fires is renewed in time.
+#[test]
+fn shuttle_a_new_record_and_the_timer_see_each_other() {
+    const TTL: Duration = Duration::from_millis(9);
+    check(|| {
+        let world = World::new();
+        let renewed = |key| world.locks.acquire(key, 1, TTL).auto_renew(LONG).wait();
+        let first = renewed(OTHER).expect("free");
+        let first = toss().then_some(first);
+        world.clock.advance(TTL / 3);
+        let turner = world.spawn(|world| world.locks.advance());
+        let lease = renewed(KEY).expect("free");
+        join(turner);
+        for _ in 0..4 {
+            world.clock.advance(TTL / 3);
+            world.locks.advance();
+        }
+        world.visits.visit(lease);
+        assert!(first.is_none_or(|first| first.release().is_ok()));
+        world.settle();
+    });
+}
