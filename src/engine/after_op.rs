@@ -125,6 +125,17 @@ pub(super) fn put(state: Box<ThreadState>) {
 #[inline(never)]
 fn notify(mut state: Box<ThreadState>) {
     let thread = &mut *state;
+    // The usual hand-over. The list keeps its memory.
+    if thread.wakes.len() == 1
+        && thread.reports.is_empty()
+        && thread.waiters.is_empty()
+        && let Some(waker) = thread.wakes.pop()
+    {
+        let _waker = guard(waker, wake::wake_one);
+        thread_state::put(state);
+        failpoint!("handover/waking");
+        return;
+    }
     let wakes = guard(std::mem::take(&mut thread.wakes), wake::wake_all);
     let reports = std::mem::take(&mut thread.reports);
     let waiters = std::mem::take(&mut thread.waiters);

@@ -28,11 +28,11 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use crate::engine::block_on::block_on;
-use crate::engine::{Engine, Entered};
+use crate::engine::{Denied, Engine, Entered, Located};
 use crate::error::AcquireError;
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::{Lease, LockManager};
-use crate::queue::{Acquired, PlainRequest, Request, Terms, WaitPolicy, Waiter};
+use crate::queue::{Acquired, PlainRequest, Request, SessionCore, Terms, WaitPolicy, Waiter};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::table::has_room_for;
@@ -114,12 +114,7 @@ impl LockManager {
             ttl,
             at_least: 0,
         };
-        let options = if self.engine.shards().wants_names() {
-            named(&self.engine, plain, &key)
-        } else {
-            None
-        };
-        Acquire::new(EngineRef::Borrowed(&self.engine), plain, options)
+        Acquire::of_key(EngineRef::Borrowed(&self.engine), plain, &key)
     }
 }
 
@@ -180,8 +175,9 @@ pub struct Acquire<'m> {
     waits: WaitPolicy,
     reentrant: bool,
     terms: Option<Terms>,
+    session: Option<Arc<SessionCore>>,
     /// All other options, if there are any. Its copies of the fields above are out of date until
-    /// [`with_request`](Self::with_request) is called.
+    /// [`enter`](Self::enter) is called.
     options: Option<Box<Request>>,
     state: State,
 }
@@ -195,11 +191,7 @@ pub(super) enum State {
 
 impl<'m> Acquire<'m> {
     #[inline(always)]
-    pub(super) fn new(
-        engine: EngineRef<'m>,
-        plain: PlainRequest,
-        options: Option<Box<Request>>,
-    ) -> Self {
+    fn new(engine: EngineRef<'m>, plain: PlainRequest, options: Option<Box<Request>>) -> Self {
         Self {
             engine,
             plain,
@@ -207,13 +199,24 @@ impl<'m> Acquire<'m> {
             waits: WaitPolicy::default(),
             reentrant: false,
             terms: None,
+            session: None,
             options,
             state: State::New,
         }
     }
 
-    #[inline]
-    pub(crate) fn of_request(engine: EngineRef<'m>, request: Request) -> Self {
+    /// Returns the acquisition of a key that may have a name.
+    #[inline(always)]
+    pub(super) fn of_key(engine: EngineRef<'m>, plain: PlainRequest, key: &impl ToKey) -> Self {
+        let options = if engine.get().shards().wants_names() {
+            named(engine.get(), plain, key)
+        } else {
+            None
+        };
+        Self::new(engine, plain, options)
+    }
+
+    pub(crate) fn of_request(engine: EngineRef<'m>, mut request: Request) -> Self {
         Self {
             engine,
             plain: request.plain,
@@ -221,8 +224,35 @@ impl<'m> Acquire<'m> {
             waits: request.waits,
             reentrant: request.reentrant,
             terms: Some(request.terms).filter(|terms| *terms != Terms::default()),
+            session: request.session.take(),
             options: Some(Box::new(request)),
             state: State::New,
+        }
+    }
+
+    /// Makes the lease one of that session, which has that lock-delay.
+    #[inline(always)]
+    pub(super) fn in_session(mut self, session: &Arc<SessionCore>, lock_delay: Duration) -> Self {
+        self.session = Some(Arc::clone(session));
+        if !lock_delay.is_zero() {
+            self.terms().lock_delay = lock_delay;
+        }
+        self
+    }
+
+    /// Moves everything but the reference to the engine into a new acquisition.
+    #[inline(always)]
+    fn take<'n>(&mut self, engine: EngineRef<'n>) -> Acquire<'n> {
+        Acquire {
+            engine,
+            plain: self.plain,
+            mode: self.mode,
+            waits: self.waits,
+            reentrant: self.reentrant,
+            terms: self.terms,
+            session: self.session.take(),
+            options: self.options.take(),
+            state: std::mem::replace(&mut self.state, State::Done),
         }
     }
 
@@ -231,9 +261,57 @@ impl<'m> Acquire<'m> {
         self.terms.get_or_insert_default()
     }
 
-    /// Runs `f` on the whole request.
+    /// Returns `true` if the acquisition has not begun, and has nothing to drop but its reference to the engine.
     #[inline(always)]
-    fn with_request<R>(&mut self, f: impl FnOnce(&Engine, &Request) -> R) -> R {
+    fn is_bare(&self) -> bool {
+        self.options.is_none() && self.session.is_none() && matches!(self.state, State::New)
+    }
+
+    /// Grants the lease if its key is not in use.
+    #[inline(always)]
+    fn grant_fast(&self, engine: &'m Engine) -> Option<Located<'m>> {
+        let (plain, mode) = (self.plain, self.mode);
+        if !self.is_bare() || !has_room_for(mode) {
+            return None;
+        }
+        let Some(terms) = self.terms else {
+            return engine.grant_if_idle(plain, mode);
+        };
+        // Copies: the originals stay in registers.
+        let sessions = engine.sessions();
+        Some(engine.locate(sessions.grant_with_terms(&{ plain }, mode, &{ terms })?))
+    }
+
+    /// Answers by [`grant_fast`](Self::grant_fast), or else by `slow`.
+    ///
+    /// The acquisition and the answer of `slow` are taken apart and put together again. A value whose address is passed on
+    /// would be in memory on the fast path too.
+    #[inline(always)]
+    fn grant_or(
+        self,
+        slow: impl FnOnce(Self) -> Result<Lease<'m>, AcquireError>,
+    ) -> Result<Lease<'m>, AcquireError> {
+        let EngineRef::Borrowed(engine) = self.engine else {
+            return slow(self);
+        };
+        let mut this = ManuallyDrop::new(self);
+        let PlainRequest { key, owner, .. } = this.plain;
+        let located = match this.grant_fast(engine) {
+            Some(located) => located,
+            None => engine.locate(slow(this.take(EngineRef::Borrowed(engine)))?.into_acquired()),
+        };
+        Ok(Lease::new(engine, key, OwnerId(owner), &located))
+    }
+
+    /// Grants the lease, or joins the queue if the caller `may_wait`.
+    #[inline(always)]
+    fn enter(&mut self, may_wait: bool) -> Result<Entered, Denied> {
+        let engine = self.engine.get();
+        if let (Some(session), None) = (&self.session, self.terms)
+            && let Some(acquired) = engine.sessions().grant(session, &self.plain, self.mode)
+        {
+            return Ok(Entered::Granted(acquired));
+        }
         let mut plain;
         let request = if let Some(options) = &mut self.options {
             options.plain = self.plain;
@@ -244,49 +322,8 @@ impl<'m> Acquire<'m> {
         };
         (request.mode, request.waits) = (self.mode, self.waits);
         (request.reentrant, request.terms) = (self.reentrant, self.terms.unwrap_or_default());
-        f(self.engine.get(), request)
-    }
-
-    /// Returns the engine if the acquisition has not begun and has nothing to drop.
-    #[inline(always)]
-    fn borrowed_if_bare(&self) -> Option<&'m Engine> {
-        match (&self.engine, &self.options, &self.state) {
-            (EngineRef::Borrowed(engine), None, State::New) => Some(engine),
-            _ => None,
-        }
-    }
-
-    /// Grants the lease if its key is not in use. Then the acquisition has nothing to drop.
-    #[inline(always)]
-    fn grant_fast(&self) -> Option<Lease<'m>> {
-        let (engine, plain, mode) = (self.borrowed_if_bare()?, self.plain, self.mode);
-        let (key, owner) = (plain.key, OwnerId(plain.owner));
-        if let Some(terms) = self.terms {
-            // Copies: the originals stay in registers.
-            let acquired = engine
-                .sessions()
-                .grant_with_terms(&{ plain }, mode, &{ terms })?;
-            let engine = EngineRef::Borrowed(engine);
-            return Some(Lease::with_engine(engine, key, owner, &acquired));
-        }
-        if !has_room_for(mode) {
-            return None;
-        }
-        let located = engine.grant_if_idle(plain, mode)?;
-        Some(Lease::new(engine, key, owner, &located))
-    }
-
-    /// Answers by [`grant_fast`](Self::grant_fast), or else by `slow`.
-    #[inline(always)]
-    fn grant_or(
-        self,
-        slow: impl FnOnce(Self) -> Result<Lease<'m>, AcquireError>,
-    ) -> Result<Lease<'m>, AcquireError> {
-        let this = ManuallyDrop::new(self);
-        match this.grant_fast() {
-            Some(lease) => Ok(lease),
-            None => slow(ManuallyDrop::into_inner(this)),
-        }
+        request.session.clone_from(&self.session);
+        engine.queues().enter(request, may_wait)
     }
 
     /// Acquires a shared lease instead of an exclusive one.
@@ -470,7 +507,8 @@ impl<'m> Acquire<'m> {
     /// in the queue.
     #[inline(always)]
     pub fn try_now(self) -> Result<Lease<'m>, AcquireError> {
-        if let Some(engine) = self.borrowed_if_bare()
+        if let EngineRef::Borrowed(engine) = self.engine
+            && self.is_bare()
             && self.terms.is_none()
             && !self.reentrant
             && has_room_for(self.mode)
@@ -499,10 +537,9 @@ impl<'m> Acquire<'m> {
             return Err(AcquireError::TimedOut);
         }
         self.state = State::Done;
-        match self.with_request(|engine, request| engine.queues().enter_now(request)) {
-            Ok(acquired) => Ok(self.lease(&acquired)),
-            Err(denied) => Err(denied.into()),
-        }
+        let entered = self.enter(false)?;
+        let acquired = self.engine.get().queues().granted_now(entered)?;
+        Ok(self.lease(&acquired))
     }
 
     /// Returns the same acquisition without the borrow of the manager, for a task of its own. It
@@ -512,16 +549,7 @@ impl<'m> Acquire<'m> {
     /// [`LockManager`](crate::LockManager) handle is dropped, it fails with
     /// [`Closed`](AcquireError::Closed).
     pub fn into_owned(mut self) -> Acquire<'static> {
-        Acquire {
-            engine: self.engine.to_owned_ref(),
-            plain: self.plain,
-            mode: self.mode,
-            waits: self.waits,
-            reentrant: self.reentrant,
-            terms: self.terms,
-            options: self.options.take(),
-            state: std::mem::replace(&mut self.state, State::Done),
-        }
+        self.take(self.engine.to_owned_ref())
     }
 
     /// Blocks the thread until the lease is granted.
@@ -646,7 +674,9 @@ impl<'m> Acquire<'m> {
         &mut self,
         deadline: impl FnOnce() -> Option<Instant>,
     ) -> Result<Lease<'m>, AcquireError> {
-        if let Poll::Ready(answer) = self.begin() {
+        if let State::New = self.state
+            && let Poll::Ready(answer) = self.begin()
+        {
             return answer;
         }
         let engine = self.engine.clone();
@@ -654,15 +684,12 @@ impl<'m> Acquire<'m> {
         answer.unwrap_or(Err(AcquireError::TimedOut))
     }
 
-    /// Grants the lease or joins the queue, unless the acquisition has begun before.
+    /// Grants the lease or joins the queue.
     fn begin(&mut self) -> Poll<Result<Lease<'m>, AcquireError>> {
-        if !matches!(self.state, State::New) {
-            return Poll::Pending;
-        }
         if self.engine.is_closed() {
             return self.finish(Err(AcquireError::Closed));
         }
-        match self.with_request(|engine, request| engine.queues().enter(request, true)) {
+        match self.enter(true) {
             Ok(Entered::Waiting(waiter)) => {
                 self.state = State::Waiting(waiter);
                 Poll::Pending
@@ -688,7 +715,9 @@ impl<'m> Acquire<'m> {
     #[inline(never)]
     fn poll_slow(&mut self, context: &Context<'_>) -> Poll<Result<Lease<'m>, AcquireError>> {
         loop {
-            if let answer @ Poll::Ready(_) = self.begin() {
+            if let State::New = self.state
+                && let answer @ Poll::Ready(_) = self.begin()
+            {
                 return answer;
             }
             let State::Waiting(waiter) = &self.state else {
@@ -732,16 +761,23 @@ impl<'m> Future for Acquire<'m> {
     /// Polls the acquisition. Does not panic: after it has resolved, it stays pending.
     #[inline(always)]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let Some(lease) = self.grant_fast() else {
+        let EngineRef::Borrowed(engine) = self.engine else {
             return self.poll_slow(context);
         };
-        self.state = State::Done;
-        Poll::Ready(Ok(lease))
+        let PlainRequest { key, owner, .. } = self.plain;
+        let located = if let Some(located) = self.grant_fast(engine) {
+            self.state = State::Done;
+            located
+        } else {
+            // As in `grant_or`.
+            engine.locate(std::task::ready!(self.poll_slow(context))?.into_acquired())
+        };
+        Poll::Ready(Ok(Lease::new(engine, key, OwnerId(owner), &located)))
     }
 }
 
 impl Drop for Acquire<'_> {
-    #[inline]
+    #[inline(always)]
     fn drop(&mut self) {
         if let State::Waiting(waiter) = &self.state
             && !self.engine.is_closed()

@@ -37,6 +37,13 @@ impl EngineRef<'_> {
     /// take it late. A lease that is not in force is over for good, and there is nothing to
     /// release.
     pub(crate) fn still_grants(&self, key: Key, acquired: &Acquired) -> bool {
+        let engine = self.get();
+        if acquired.handle.queued_code().is_some()
+            && let Some(deadline) = engine.queues().light_deadline(key, acquired.token)
+            && engine.time.is_before(engine.time.now(), deadline)
+        {
+            return !self.is_closed();
+        }
         // A temporary guard, for this check only. It borrows, so it has nothing to drop but the
         // lease, which it does not own.
         let owner = OwnerId::default();
@@ -48,7 +55,6 @@ impl EngineRef<'_> {
         ));
         // If its shard has left, the lease may be in the export. Only its holder could release it there.
         let has_moved = || {
-            let engine = self.get();
             engine.shards().refusal(key).is_some()
                 && engine.time.is_before(engine.time.now(), acquired.deadline)
         };

@@ -9,7 +9,7 @@ use crate::manager::Lease;
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::lost::Lost;
 use crate::manager::{Acquire, LockManager};
-use crate::queue::{PlainRequest, Request, SessionCore, Signal, Terms, add_watch};
+use crate::queue::{PlainRequest, SessionCore, Signal, add_watch};
 use crate::routing::{NotServed, ShardState};
 use crate::sync::Arc;
 use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Timestamp, ToKey};
@@ -79,7 +79,7 @@ impl LockManager {
 pub struct Session<'m> {
     engine: EngineRef<'m>,
     core: Arc<SessionCore>,
-    terms: Terms,
+    lock_delay: Duration,
     /// `false` once another guard has taken over the session.
     closes: bool,
     /// The session was opened during a panic, so its drop during one does not count as an unclean
@@ -96,7 +96,7 @@ impl<'m> Session<'m> {
             is_on_node: engine.get().shards().is_node(),
             engine,
             core,
-            terms: Terms::default(),
+            lock_delay: Duration::ZERO,
             closes: true,
             unwinding: std::thread::panicking(),
             slot: None,
@@ -113,7 +113,7 @@ impl<'m> Session<'m> {
     /// If the session ends other than by [`close`](Self::close) or an ordinary drop, their keys are
     /// kept free for `delay`; see [`Acquire::lock_delay`]. Consul's default is 15 s.
     pub fn lock_delay(mut self, delay: Duration) -> Self {
-        self.terms.lock_delay = delay;
+        self.lock_delay = delay;
         self
     }
 
@@ -260,7 +260,7 @@ impl<'m> Session<'m> {
         if engine.shards().may_pin(&key) {
             _pin = engine.shards().pin(plain.key, &key);
         }
-        if self.terms.lock_delay.is_zero()
+        if self.lock_delay.is_zero()
             && let Some(acquired) = engine.sessions().grant(&self.core, &plain, Mode::Exclusive)
         {
             let engine = self.engine.clone();
@@ -286,12 +286,10 @@ impl<'m> Session<'m> {
     /// Returns an [`Acquire`], which takes options and can be awaited or blocked on; see
     /// [`LockManager::acquire`](crate::LockManager::acquire). If the session ends first, the
     /// acquisition fails with [`SessionOver`](AcquireError::SessionOver).
+    #[inline(always)]
     pub fn acquire(&self, key: impl ToKey) -> Acquire<'m> {
-        let mut request = Request::plain(self.plain(&key));
-        request.session = Some(Arc::clone(&self.core));
-        request.terms = self.terms;
-        request.name = self.engine.get().shards().name_of(request.plain.key, &key);
-        Acquire::of_request(self.engine.clone(), request)
+        let acquire = Acquire::of_key(self.engine.clone(), self.plain(&key), &key);
+        acquire.in_session(&self.core, self.lock_delay)
     }
 
     /// Returns a future that resolves when the session is over, to the way in which it ended.
@@ -358,7 +356,7 @@ impl<'m> Session<'m> {
         Session {
             engine: this.engine.to_owned_ref(),
             core: Arc::clone(&this.core),
-            terms: this.terms,
+            lock_delay: this.lock_delay,
             closes: true,
             unwinding: this.unwinding,
             slot: this.slot,

@@ -5,6 +5,7 @@ use std::sync::Weak;
 use std::time::Duration;
 
 use super::entries::{Entries, Entry};
+use super::light::{self, Light, Lights};
 use super::waiter::Waiter;
 use crate::queue::{Request, SessionCore, Signal};
 use crate::sync::Arc;
@@ -543,8 +544,12 @@ impl HolderIndex {
 }
 
 /// All leases of a queue. Each operation takes time in the logarithm of their number, if not said otherwise.
+///
+/// The counts include the light leases (`light.rs`). The methods that return a [`Holder`] see them only after
+/// [`inflate`](Self::inflate).
 #[derive(Debug, Default)]
 pub(crate) struct Holders {
+    lights: Lights,
     /// Boxed, because a node of the map has room for eleven leases, and most queues have one.
     by_token: BTreeMap<u64, Box<Holder>>,
     index: Option<Box<HolderIndex>>,
@@ -556,12 +561,62 @@ pub(crate) struct Holders {
 }
 
 impl Holders {
+    #[inline]
     pub(crate) fn is_empty(&self) -> bool {
+        self.by_token.is_empty() && self.lights.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.by_token.len() + self.lights.len()
+    }
+
+    /// Whether all leases are light.
+    #[inline]
+    pub(crate) fn are_light(&self) -> bool {
         self.by_token.is_empty()
     }
 
-    pub(crate) fn len(&self) -> usize {
-        self.by_token.len()
+    pub(super) fn has_sessions(&self) -> bool {
+        self.in_sessions > 0
+    }
+
+    #[inline]
+    pub(crate) fn lights(&self) -> &Lights {
+        &self.lights
+    }
+
+    #[inline]
+    pub(crate) fn insert_light(&mut self, new: Light) {
+        if self.lights.len() == light::MOST {
+            self.inflate_slow();
+        }
+        self.kinds[new.mode.kind() as usize] += 1;
+        self.lights.insert(new);
+    }
+
+    /// False if there is no such light lease.
+    #[inline]
+    pub(crate) fn remove_light(&mut self, token: u64) -> bool {
+        let old = self.lights.remove(token);
+        old.map(|old| self.kinds[old.mode.kind() as usize] -= 1)
+            .is_some()
+    }
+
+    /// Makes a [`Holder`] of each light lease.
+    #[inline]
+    pub(crate) fn inflate(&mut self) {
+        if !self.lights.is_empty() {
+            self.inflate_slow();
+        }
+    }
+
+    #[cold]
+    fn inflate_slow(&mut self) {
+        while let Some(light) = self.lights.pop() {
+            self.kinds[light.mode.kind() as usize] -= 1;
+            self.insert(light.inflate());
+        }
     }
 
     /// The present token of the lease that has this one, or had it and is still named by it (`entries.rs`). All
@@ -610,7 +665,7 @@ impl Holders {
             index.add(&HolderDue::of(&holder));
         }
         self.by_token.insert(holder.token, Box::new(holder));
-        if self.index.is_none() && self.len() >= MANY {
+        if self.index.is_none() && self.by_token.len() >= MANY {
             let mut index = HolderIndex::default();
             for holder in self.iter() {
                 index.owners.insert((holder.owner, holder.token));
@@ -628,7 +683,7 @@ impl Holders {
             index.owners.remove(&(holder.owner, holder.token));
             index.remove(&HolderDue::of(&holder));
         }
-        if self.len() < MANY / 2 {
+        if self.by_token.len() < MANY / 2 {
             self.index = None;
         }
         Some(*holder)
@@ -675,12 +730,13 @@ impl Holders {
     }
 
     /// Whether the leases admit another one in that mode.
+    #[inline]
     pub(crate) fn admit(&self, mode: Mode) -> bool {
         let spare = match mode {
             Mode::Permit { of } => self.permits() < of as usize,
             _ => true,
         };
-        spare && self.are_compatible(mode)
+        spare && (self.is_empty() || self.are_compatible(mode))
     }
 
     /// Whether another lease than that of the token keeps its holder from that mode.
@@ -772,7 +828,9 @@ impl Holders {
 
     /// The next tick at which a lease needs something. (Sessions have timers of their own.)
     pub(crate) fn next_due(&self) -> Option<u64> {
-        let next = if let Some(index) = &self.index {
+        let next = if self.are_light() {
+            None
+        } else if let Some(index) = &self.index {
             let renewal = index.renewals.first();
             let firsts = index
                 .deadlines
@@ -784,7 +842,7 @@ impl Holders {
             let due = |holder: &Holder| holder.deadline.min(holder.renewal().unwrap_or(u64::MAX));
             self.iter().map(due).min()
         };
-        next.filter(|&tick| tick < u64::MAX)
+        Some(next.unwrap_or(u64::MAX).min(self.lights.due())).filter(|&tick| tick < u64::MAX)
     }
 }
 

@@ -80,10 +80,12 @@ pub(super) struct Line {
 }
 
 impl Line {
+    #[inline]
     pub(super) fn len(&self) -> usize {
         self.few.len() + self.many.as_ref().map_or(0, |many| many.by_number.len())
     }
 
+    #[inline]
     pub(super) fn is_empty(&self) -> bool {
         self.few.is_empty() && self.many.is_none()
     }
@@ -92,6 +94,7 @@ impl Line {
         self.many.is_some()
     }
 
+    #[inline]
     pub(super) fn first(&self) -> Option<&Arc<Waiter>> {
         let first = match &self.many {
             Some(many) => many.by_number.values().next(),
@@ -187,14 +190,18 @@ impl Line {
 
     /// False if it was not there.
     pub(super) fn remove(&mut self, waiter: &Arc<Waiter>) -> bool {
+        let is_it = |it: &InLine| Arc::ptr_eq(&it.waiter, waiter);
+        if let Some(at) = self.few.iter().position(is_it) {
+            self.few.remove(at);
+            return true;
+        }
         let number = waiter.number();
         if !self.get(number).is_some_and(|it| Arc::ptr_eq(it, waiter)) {
             return false;
         }
         match &mut self.many {
             Some(many) if many.by_number.len() > 1 => _ = many.remove(number),
-            Some(_) => self.many = None,
-            None => self.few.retain(|it| it.number != number),
+            _ => self.many = None,
         }
         true
     }

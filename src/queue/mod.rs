@@ -5,6 +5,7 @@
 //! - the acquisitions that wait for the key ([`Waiter`]);
 //! - the leases that the table can't hold: those in a session, with other terms, or with several entries, and
 //!   those beyond the number of leases of one key that the table holds ([`Holder`]);
+//! - plain leases that were handed to a waiter, or are among many sharers ([`Light`]);
 //! - the signals of guards that watch for the end of a lease ([`Signal`]);
 //! - the tick until which the key is kept free after a lease.
 //!
@@ -37,6 +38,7 @@
 
 mod entries;
 mod holders;
+mod light;
 mod line;
 mod ranges;
 mod request;
@@ -56,6 +58,7 @@ use foldhash::fast::RandomState;
 
 pub(crate) use self::entries::{AutoRenewal, Entry};
 pub(crate) use self::holders::{Holder, Holders, LeaveOutcome, delayed};
+pub(crate) use self::light::Light;
 use self::line::{Class, Line};
 pub(crate) use self::ranges::{LockName, RangeAsk, RangeLock, RangeTable};
 pub(crate) use self::request::{Acquired, PlainRequest, Request, Terms, WaitPolicy};
@@ -69,6 +72,9 @@ use crate::table::Contents;
 use crate::types::{Key, Loss, Mode};
 
 const STRIPES: usize = if MODELLED { 4 } else { 64 };
+
+/// While a queue holds so many leases, it holds further sharers too. With fewer, the key returns to the table.
+const CROWD: usize = 8;
 
 /// Adds a watch to a list. Watches are dropped now and then when their signal is gone.
 pub(crate) fn add_watch<T>(watches: &mut Vec<T>, watch: T, signal: impl Fn(&T) -> &Weak<Signal>) {
@@ -145,6 +151,7 @@ pub(crate) struct KeyQueue {
 }
 
 impl KeyQueue {
+    #[inline]
     pub(crate) fn is_empty(&self) -> bool {
         self.holders.is_empty()
             && self.waiters.is_empty()
@@ -168,6 +175,7 @@ impl KeyQueue {
             .is_some_and(|it| Arc::ptr_eq(it, waiter))
     }
 
+    #[inline]
     pub(crate) fn has_upgraders(&self) -> bool {
         !self.upgraders.is_empty()
     }
@@ -234,17 +242,47 @@ impl KeyQueue {
     }
 
     /// The first waiter, if its caller is gone: then the queue has the only reference to it.
+    #[inline]
     pub(crate) fn first_abandoned(&self) -> Option<Arc<Waiter>> {
         let first = self.upgraders.first().or_else(|| self.waiters.first())?;
         (Arc::strong_count(first) == 1).then(|| Arc::clone(first))
     }
 
     /// Whether there is a waiter that comes before a new acquisition.
+    #[inline]
     pub(crate) fn has_waiters(&self) -> bool {
         !self.upgraders.is_empty() || !self.waiters.is_empty()
     }
 
+    #[inline]
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.holders.len() >= CROWD
+    }
+
+    /// Whether a new request in that mode may join the crowd of holders at that tick, even if the queue is not served.
+    #[inline]
+    pub(crate) fn is_open_to(&self, mode: Mode, now: u64) -> bool {
+        self.is_crowded()
+            && !self.has_waiters()
+            && self.timer.is_some_and(|timer| timer.set_to > now)
+            && !self.holders.has_sessions()
+            && !matches!(mode, Mode::Permit { .. })
+    }
+
+    /// Whether a new request in that mode has to wait at that tick, even if the queue is served.
+    #[inline]
+    pub(crate) fn is_closed_to(&self, mode: Mode, now: u64) -> bool {
+        let first = self.head().map_or(mode, |head| head.request.mode);
+        !self.has_upgraders() && self.holders.lights().keep_out(first, now)
+    }
+
+    #[inline]
+    pub(crate) fn has_reentrants(&self) -> bool {
+        !self.reentrant.is_empty()
+    }
+
     /// The next tick at which the queue has to be served.
+    #[inline]
     pub(crate) fn next_due(&self) -> Option<u64> {
         let holders = self.holders.next_due().into_iter();
         holders.chain(self.quarantine).chain(self.retry).min()
@@ -312,10 +350,19 @@ impl KeyQueue {
     }
 
     /// Sets the signals of the guards of a lease that is over.
+    #[inline]
     pub(crate) fn tell(&mut self, token: u64, loss: Loss, wakes: &mut Vec<Waker>) {
+        if self.watches.is_empty() {
+            return;
+        }
         for signal in self.take_watches(token) {
             wakes.extend(signal.upgrade().and_then(|signal| signal.set(loss)));
         }
+    }
+
+    /// Whether a guard watches for the end of a lease in the table.
+    pub(crate) fn has_watches(&self) -> bool {
+        !self.watches.is_empty()
     }
 
     /// Takes out a signal that is no longer needed.
@@ -356,14 +403,25 @@ pub(crate) struct Stripe {
 }
 
 impl Stripe {
+    #[inline]
     pub(crate) fn is_closed(&self) -> bool {
         self.closed
     }
 
+    /// The key's queue, with its light leases inflated.
     pub(crate) fn get(&mut self, key: Key) -> Option<&mut KeyQueue> {
+        let queue = self.get_light(key)?;
+        queue.holders.inflate();
+        Some(queue)
+    }
+
+    /// The key's queue, for a caller that knows of light leases.
+    #[inline]
+    pub(crate) fn get_light(&mut self, key: Key) -> Option<&mut KeyQueue> {
         self.queues.get_mut(&key).map(|queue| &mut **queue)
     }
 
+    /// The same, or a new one.
     pub(crate) fn get_or_insert(&mut self, key: Key) -> &mut KeyQueue {
         let spare = &mut self.spare;
         let queue = self.queues.entry(key);
@@ -408,6 +466,7 @@ impl Queues {
     }
 
     /// Locks the stripe of a key's queue.
+    #[inline]
     pub(crate) fn lock(&self, hash: u64) -> MutexGuard<'_, Stripe> {
         // By the high bits of the hash: the low bits choose the key's bucket.
         self.stripes[(hash >> 58) as usize % STRIPES].lock()
@@ -424,12 +483,14 @@ impl Queues {
     }
 
     /// The next number in the order of arrival.
+    #[inline]
     pub(crate) fn take_number(&self) -> u64 {
         self.next_number.fetch_add(1, Ordering::Relaxed)
     }
 
     /// Counts a waiter, and gives it its number: a new one, or the one that its transaction had. `of_key` others wait for
     /// the same key.
+    #[inline]
     pub(crate) fn admit(&self, waiter: &Waiter, of_key: usize) -> Result<(), AcquireError> {
         let full = |limit| Err(AcquireError::QueueFull { limit });
         if of_key >= self.max_per_key {
@@ -449,6 +510,7 @@ impl Queues {
     }
 
     /// Takes a waiter off the count.
+    #[inline]
     pub(crate) fn uncount(&self) {
         self.waiting.fetch_sub(1, Ordering::Relaxed);
     }
@@ -456,12 +518,11 @@ impl Queues {
     /// Adds a waiter, unless there are too many.
     pub(crate) fn push(
         &self,
-        stripe: &mut Stripe,
+        queue: &mut KeyQueue,
         waiter: &Arc<Waiter>,
     ) -> Result<(), AcquireError> {
-        let (key, request) = (waiter.key(), &waiter.request);
-        self.admit(waiter, stripe.get(key).map_or(0, |it| it.waiters.len()))?;
-        let queue = stripe.get_or_insert(key);
+        let request = &waiter.request;
+        self.admit(waiter, queue.waiters.len())?;
         if request.reentrant {
             let entry = (request.plain.owner, waiter.number());
             queue.reentrant.insert(entry);

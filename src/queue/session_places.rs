@@ -8,6 +8,9 @@ use crate::types::Key;
 /// A list with more room than this is dropped when it is empty.
 const SMALL: usize = 64;
 
+/// A list begins with room for so many leases.
+const FIRST_ROOM: usize = 16;
+
 /// The end of the list of free places.
 const NONE: u32 = u32::MAX;
 
@@ -52,7 +55,8 @@ impl Places {
         if self.first_free != NONE {
             return self.first_free;
         }
-        self.all.reserve(1);
+        self.all
+            .reserve(if self.all.is_empty() { FIRST_ROOM } else { 1 });
         self.all.len() as u32
     }
 

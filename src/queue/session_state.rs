@@ -112,7 +112,10 @@ impl Book {
     pub(crate) fn take_leases(&mut self) -> Vec<((Key, u64), u64)> {
         let held = std::mem::take(&mut self.held);
         let in_table = std::mem::take(&mut self.in_table);
-        held.into_iter().chain(in_table.iter()).collect()
+        let mut all = Vec::with_capacity(held.len() + in_table.len());
+        all.extend(held);
+        all.extend(in_table.iter());
+        all
     }
 
     /// Puts leases back that were taken out.

@@ -4,7 +4,7 @@ use std::task::{Context, Poll, Waker};
 
 use crate::error::AcquireError;
 use crate::queue::{Acquired, Request};
-use crate::sync::{Arc, AtomicU64, Mutex, Ordering, wake};
+use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, wake};
 use crate::types::Key;
 
 /// The answer to a waiting acquisition.
@@ -26,9 +26,13 @@ pub(crate) struct Waiter {
     /// Its number in the queue. Written under the queue's lock.
     pub(super) number: AtomicU64,
     answer: Mutex<Answer>,
+    /// Set under the lock of the answer, when it is given. It spares a reader that lock, and publishes nothing: a reader
+    /// that finds it set takes the lock before it reads the answer.
+    is_answered: AtomicBool,
 }
 
 impl Waiter {
+    #[inline]
     pub(crate) fn new(request: Request, hash: u64, since: u64) -> Arc<Self> {
         Arc::new(Self {
             request,
@@ -36,21 +40,24 @@ impl Waiter {
             since,
             number: AtomicU64::new(0),
             answer: Mutex::new(Answer::Waiting(None)),
+            is_answered: AtomicBool::new(false),
         })
     }
 
+    #[inline]
     pub(crate) fn key(&self) -> Key {
         self.request.plain.key
     }
 
     /// Its number in the queue.
+    #[inline]
     pub(crate) fn number(&self) -> u64 {
         self.number.load(Ordering::Relaxed)
     }
 
     /// Takes the answer. If there is none yet, the context's task is woken when it comes.
     pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Result<Acquired, AcquireError>> {
-        if matches!(*self.answer.lock(), Answer::Waiting(_)) {
+        if !self.is_answered.load(Ordering::Relaxed) {
             // Cloning and dropping a waker runs code of the user's, which must not happen under the lock.
             let waker = context.waker().clone();
             let mut answer = self.answer.lock();
@@ -74,7 +81,11 @@ impl Waiter {
     }
 
     /// The lease that was granted, if the caller has not taken it yet.
+    #[inline]
     pub(crate) fn untaken(&self) -> Option<Acquired> {
+        if !self.is_answered.load(Ordering::Relaxed) {
+            return None;
+        }
         match &*self.answer.lock() {
             Answer::Given(Ok(acquired)) => Some(*acquired),
             _ => None,
@@ -119,7 +130,10 @@ impl Waiter {
 
     /// Sets the answer. The caller wakes the returned waker, when it holds no lock.
     pub(crate) fn answer(&self, result: Result<Acquired, AcquireError>) -> Option<Waker> {
-        let before = std::mem::replace(&mut *self.answer.lock(), Answer::Given(result));
+        let mut answer = self.answer.lock();
+        let before = std::mem::replace(&mut *answer, Answer::Given(result));
+        self.is_answered.store(true, Ordering::Relaxed);
+        drop(answer);
         match before {
             Answer::Waiting(waker) => waker,
             Answer::Given(_) | Answer::Taken => None,

@@ -122,11 +122,36 @@ pub(crate) fn wake_all(wakes: Vec<Waker>) {
     if nested == Ok(true) {
         return;
     }
-    let mut round = wakes;
+    finish_waking(None, wakes);
+}
+
+/// The same for one waker, without a list.
+pub(crate) fn wake_one(waker: Waker) {
+    let postpones = POSTPONED.try_with(|postponed| postponed.borrow().is_some());
+    let is_outermost = |waking: &RefCell<Option<_>>| {
+        let mut waking = waking.borrow_mut();
+        let is_first = waking.is_none();
+        waking.get_or_insert_default();
+        is_first
+    };
+    if postpones == Ok(true) || WAKING.try_with(is_outermost) != Ok(true) {
+        return wake_all(vec![waker]);
+    }
+    finish_waking(Some(waker), vec![]);
+}
+
+/// Wakes these, and all that they add, for the outermost call.
+#[inline(always)]
+fn finish_waking(first: Option<Waker>, mut round: Vec<Waker>) {
+    let wake = |waker: Waker| {
+        unfailing(|| waker.wake());
+    };
+    if let Some(first) = first {
+        wake(first);
+        round = later();
+    }
     while !round.is_empty() {
-        for waker in round {
-            unfailing(|| waker.wake());
-        }
+        round.into_iter().for_each(wake);
         round = later();
     }
     let _ = WAKING.try_with(|waking| waking.borrow_mut().take());

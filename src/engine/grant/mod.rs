@@ -307,29 +307,47 @@ impl<L: Layout> Engine<L> {
         Some(self.locate(Acquired::new(&granted, ask.deadline)))
     }
 
-    /// Grants the lease if that is simple, for an acquisition that would wait. `Err(true)` if a live lease is in
-    /// the way, and the key has no queue yet.
-    pub(crate) fn grant_or_wait(&self, plain: PlainRequest, mode: Mode) -> Result<Acquired, bool> {
+    /// Grants the lease if the table can, for an acquisition that would wait.
+    #[inline]
+    pub(super) fn grant_or_wait(
+        &self,
+        plain: PlainRequest,
+        mode: Mode,
+    ) -> Result<Acquired, Hindrance> {
         let (now, hash) = (self.time.now(), self.table.hash(plain.key));
-        if plain.at_least > MAX_AT_LEAST {
-            return Err(false);
-        }
-        let mut state = self.take_stamped(now, plain.ttl).ok_or(false)?;
-        let answer = if mode == Mode::Exclusive {
-            let answer = self.ask_chain(&mut state, hash, &plain);
-            self.conclude(state, answer)
-                .map(|answer| Some(answer.ok()?.0))
-        } else {
-            self.try_beside(state, hash, &plain, mode).map(Some)
-        };
-        match answer {
-            Ok(acquired) => acquired.ok_or(true),
-            Err(state) => {
-                thread_state::put_back(state);
-                Err(false)
+        if plain.at_least <= MAX_AT_LEAST
+            && let Some(mut state) = self.take_stamped(now, plain.ttl)
+        {
+            let answer = if mode == Mode::Exclusive {
+                let answer = self.ask_chain(&mut state, hash, &plain);
+                self.conclude(state, answer)
+                    .map(|answer| Some(answer.ok()?.0))
+            } else {
+                self.try_beside(state, hash, &plain, mode).map(Some)
+            };
+            let mut state = match answer {
+                Ok(acquired) => return acquired.ok_or(Hindrance::Held),
+                Err(state) => state,
+            };
+            let is_queued = self.table.has_mark(&mut state, plain.key, hash);
+            self.finish(state, now);
+            if is_queued {
+                return Err(Hindrance::Queued);
             }
         }
+        let granted = self.grants().grant(&plain, mode);
+        granted.map_err(|_| Hindrance::Other)
     }
+}
+
+/// Why the table has not granted a lease.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Hindrance {
+    /// The request is valid, and a live lease is in the way.
+    Held,
+    /// The request is valid, and the key has a queue.
+    Queued,
+    Other,
 }
 
 impl PlainRequest {

@@ -91,6 +91,12 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             ..self.engine.name(key, token)
         };
         self.engine.with_state(state, now, |thread| {
+            let queues = self.engine.queues();
+            if handle.queued_code().is_some()
+                && queues.lock(thread, key, name.hash).release_light(&name)
+            {
+                return Ok(());
+            }
             let released =
                 self.engine
                     .queues()
@@ -149,6 +155,12 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     pub(crate) fn deadline_by_handle(self, handle: Handle, name: &Name) -> Option<(u64, Handle)> {
         if handle.is_in_session() {
             return Some((self.engine.sessions().deadline_of(handle, name)?, handle));
+        }
+        if handle.queued_code().is_some() {
+            return Some((
+                self.engine.queues().light_deadline(name.key, name.token)?,
+                handle,
+            ));
         }
         self.engine.table.deadline_by_handle(handle, name)
     }

@@ -1,7 +1,8 @@
 //! How a queue grants its key, to a new acquisition or to its first waiter, and which obstacle it names if it can't.
 //!
-//! A lease without options still stands in the table, unless too many share the key. The queue holds any other lease,
-//! with a token from the table.
+//! A plain lease still stands in the table, with two exceptions that the queue holds as light leases (`queue/light.rs`). One is
+//! the exclusive lease of a waiter: more waiters often follow, and then the queue and its mark stay from one holder to the
+//! next. The other is a sharer of a crowded key. The queue holds any other lease too, with a token from the table.
 
 use super::{LockedQueue, terms};
 use crate::engine::capacity::Wanted;
@@ -10,9 +11,9 @@ use crate::engine::observe::Change;
 use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
 use crate::events::EventKind;
-use crate::queue::{Acquired, Holder, Request, Shortage, Terms};
+use crate::queue::{Acquired, Holder, Light, Request, Shortage, Terms};
 use crate::sync::failpoint::failpoint;
-use crate::table::{Ask, Contents, FIRST_ENTRY, Layout, Refused};
+use crate::table::{Ask, Contents, FIRST_ENTRY, Handle, Layout, Refused};
 use crate::types::Mode;
 
 /// Why an acquisition is not granted its key now.
@@ -86,7 +87,16 @@ impl<L: Layout> LockedQueue<'_, L> {
         let obstacle = |denied| Obstacle::of(denied, request);
         let deadline = engine.time.deadline(now, plain.ttl);
         let deadline = deadline.map_err(|bad| obstacle(Denied::Other(plain.refused(Some(bad)))))?;
-        let in_table = request.fits_table() && arrival != Arrival::Anew;
+        let is_plain = request.fits_table();
+        // Events tell the two kinds of leases apart, and a light lease does not know the number of permits.
+        let is_light =
+            is_plain && !self.thread.observed && !matches!(request.mode, Mode::Permit { .. });
+        let prefers_queue = match (arrival, request.mode) {
+            (Arrival::Next(_), Mode::Exclusive) => true,
+            _ => self.queue.is_crowded(),
+        };
+        let in_table = is_plain && arrival != Arrival::Anew && !(is_light && prefers_queue);
+        let mut is_one_too_many = arrival == Arrival::Anew;
         let ask = Ask {
             admitted: true,
             permits_out: self.queue.holders.permits(),
@@ -107,14 +117,22 @@ impl<L: Layout> LockedQueue<'_, L> {
                     return Ok(Acquired::new(&granted, deadline));
                 }
                 // Too many share the key. Its queue holds this lease.
-                Err(Refused::Crowded) if arrival != Arrival::Plain => {}
+                Err(Refused::Crowded) if arrival != Arrival::Plain => is_one_too_many = true,
                 Err(Refused::Held(_)) => return Err(self.busy(request, now)),
                 Err(cause) => return Err(refused(cause)),
             }
         }
         if request.session.is_none() || request.terms != Terms::default() {
             // Now, because a lease that is granted must not fail later because there is no timer.
-            self.need_timer().map_err(refused)?;
+            if let Err(cause) = self.need_timer() {
+                // A caller that would not get the key anyway is told that, or waits.
+                let is_held = engine.table.in_the_way(self.thread, &ask).is_some();
+                return Err(if is_held {
+                    self.busy(request, now)
+                } else {
+                    refused(cause)
+                });
+            }
         }
         let issue =
             |thread: &mut ThreadState| engine.table.issue(thread, &ask, arrival == Arrival::Anew);
@@ -129,6 +147,22 @@ impl<L: Layout> LockedQueue<'_, L> {
             }
         };
         failpoint!("queue/issued");
+        if is_light {
+            self.queue
+                .holders
+                .insert_light(Light::of(&ask.contents(token)));
+            self.thread.counters.add_grant();
+            self.thread.vacated -= i64::from(kept);
+            if is_one_too_many {
+                self.take_over_crowd();
+            }
+            let handle = Handle::queued(request.mode.code(), FIRST_ENTRY);
+            return Ok(Acquired {
+                handle,
+                token,
+                deadline,
+            });
+        }
         let holder = self.new_holder(request, token, now, deadline);
         let acquired = Acquired::queued(&holder, FIRST_ENTRY);
         if let Some(session) = &request.session {
@@ -204,6 +238,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// wait, and is told of the lease that lasts longest. So the answer follows from what is held, and not from
     /// where the leases stand: replicas have to give the same answers.
     pub(super) fn rival(&mut self, mode: Mode, but: u64, now: u64) -> Option<Denied> {
+        self.queue.holders.inflate();
         let (time, queue) = (&self.engine.time, &*self.queue);
         let (mut found, _) = self.engine.table.all_live(self.thread, self.key, self.hash);
         found.retain(|it| it.contents.token != but);

@@ -12,7 +12,7 @@
 
 use super::admit::{Arrival, Obstacle};
 use super::{LockedKey, QueueHandler};
-use crate::engine::grant::{Denied, MAX_AT_LEAST};
+use crate::engine::grant::{Denied, Hindrance, MAX_AT_LEAST};
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, KeyQueue, Request, Shortage, WaitPolicy, Waiter};
@@ -46,9 +46,10 @@ impl<L: Layout> QueueHandler<'_, L> {
         } else if engine.observers.is_on() {
             self.grant_named(plain, mode, request.name.as_ref())
         } else if may_wait && !request.reentrant {
-            match engine.grant_or_wait(*plain, mode) {
+            match self.grant_plain(plain, mode) {
                 Ok(acquired) => Some(acquired),
-                Err(is_held) => match is_held.then(|| self.wait_behind(request)).flatten() {
+                Err(Hindrance::Other) => None,
+                Err(hindrance) => match self.wait_behind(request, hindrance) {
                     Some(waits) => return waits,
                     None => None,
                 },
@@ -105,7 +106,13 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Grants the request at once, or says why not. Never waits.
     pub(crate) fn enter_now(self, request: &Request) -> Result<Acquired, Denied> {
-        match self.enter(request, false)? {
+        self.granted_now(self.enter(request, false)?)
+    }
+
+    /// The lease of a caller that may not wait.
+    #[inline]
+    pub(crate) fn granted_now(self, entered: Entered) -> Result<Acquired, Denied> {
+        match entered {
             Entered::Granted(acquired) => Ok(acquired),
             // Does not happen to a caller that may not wait.
             Entered::Waiting(waiter) => {
@@ -113,21 +120,6 @@ impl<L: Layout> QueueHandler<'_, L> {
                 Err(Denied::Other(AcquireError::TimedOut))
             }
         }
-    }
-
-    /// Adds a waiter for a key that has just been found to be held, and has no queue yet. `None` if the case is not
-    /// that simple; then [`enter`](Self::enter) goes on.
-    fn wait_behind(self, request: &Request) -> Option<Result<Entered, Denied>> {
-        let (key, now) = (request.plain.key, self.engine.time.now());
-        let hash = self.engine.table.hash(key);
-        let joined = self.engine.with(now, |thread| {
-            let mut locked = self.lock(thread, key, hash);
-            if locked.stripe.is_closed() || locked.has_queue() || locked.check_served().is_err() {
-                return None;
-            }
-            locked.join(request, now, false).transpose()
-        })?;
-        Some(joined.and_then(|waiter| self.engine.waits().begin(waiter)))
     }
 }
 
@@ -222,7 +214,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Asks the key's queue, or an empty one if the key has none.
     fn ask_queue(&mut self, request: &Request, now: u64) -> Result<Acquired, Obstacle> {
-        let Some(mut queued) = self.queue() else {
+        let Some(mut queued) = self.light_queue() else {
             let mut crowded = || {
                 request.mode != Mode::Exclusive
                     && self.engine.table.has_many(self.thread, self.key, self.hash)
@@ -242,6 +234,9 @@ impl<L: Layout> LockedKey<'_, L> {
             }
             return acquired;
         };
+        if request.reentrant {
+            queued.queue.holders.inflate();
+        }
         if request.reentrant
             && let Some(token) = queued.queue.holders.entered_by(request)
         {
@@ -262,7 +257,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Adds a waiter to the queue. `None` if the key is free after all. If the caller `wants` something other
     /// than the end of a lease, it waits although the key is free.
-    fn join(
+    pub(super) fn join(
         &mut self,
         request: &Request,
         now: u64,
@@ -279,7 +274,9 @@ impl<L: Layout> LockedKey<'_, L> {
         // waiters. If the waiter is not added after all, the queue is empty, and the next thread that serves
         // it drops it with its mark.
         let mut marked = Marked::Yes;
-        if !self.has_queue() {
+        let queue = if let Some(queue) = self.stripe.get_light(key) {
+            queue
+        } else {
             if wants {
                 let ask = request.plain.ask(hash, 0, request.mode);
                 marked = engine.table.put_lone_mark(self.thread, &ask);
@@ -289,15 +286,15 @@ impl<L: Layout> LockedKey<'_, L> {
                 marked = engine.table.put_mark(self.thread, key, hash);
             }
             match marked {
-                Marked::Yes | Marked::Ended => _ = self.stripe.get_or_insert(key),
+                Marked::Yes | Marked::Ended => self.stripe.get_or_insert(key),
                 Marked::Full if wants || engine.table.live(self.thread, key, hash).is_ok() => {
                     return Err(Denied::Other(Shortage::Memory.error(&engine.capacity)));
                 }
                 Marked::Full | Marked::Free => return Ok(None),
             }
-        }
+        };
         failpoint!("wait/marked");
-        if let Err(full) = engine.queues.0.push(&mut self.stripe, &waiter) {
+        if let Err(full) = engine.queues.0.push(queue, &waiter) {
             self.tidy();
             return Err(Denied::Other(full));
         }

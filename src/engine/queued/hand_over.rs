@@ -28,7 +28,7 @@ impl<L: Layout> LockedKey<'_, L> {
     /// Passes the key on after the end of a lease that the table held.
     pub(in crate::engine) fn lease_ended(&mut self, end: &mut LeaseEnd) {
         self.engine.events().emit_end(self.thread, end);
-        if let Some(queue) = self.stripe.get(self.key) {
+        if let Some(queue) = self.stripe.get_light(self.key) {
             queue.tell(end.token, end.loss, &mut self.thread.wakes);
         }
         self.thread.vacated += 1;
@@ -51,10 +51,14 @@ impl<L: Layout> LockedKey<'_, L> {
         self.changing(|locked| {
             locked.engine.events().emit_ends(locked.thread);
             locked.take_over_session_lease();
-            if let Some(mut queued) = locked.queue() {
+            if let Some(mut queued) = locked.light_queue() {
                 let wants = queued.serve_waiters();
+                if queued.queue.is_empty() {
+                    locked.tidy();
+                } else {
+                    queued.set_timer();
+                }
                 locked.stripe.wants_authority |= wants.is_some_and(Shortage::is_for_keeper);
-                locked.tidy();
             } else {
                 let last = locked.thread.last_end.take();
                 locked.emit_if_idle(last);
@@ -67,7 +71,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Drops the key's queue, with its mark, if it is empty. Otherwise sets its timer.
     pub(super) fn tidy(&mut self) {
-        let Some(mut queued) = self.queue() else {
+        let Some(mut queued) = self.light_queue() else {
             return;
         };
         if !queued.queue.is_empty() {
@@ -113,6 +117,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 return None;
             }
             if self.queue.has_upgraders() {
+                self.queue.holders.inflate();
                 let (waiter, answer) = match self.serve_upgraders(now) {
                     Served::Answered(waiter, answer) => (waiter, answer),
                     Served::Wants(want) => return Some(want),
@@ -130,6 +135,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             let session = request.session.as_ref();
             let answer = if session.is_some_and(|session| session.is_over(self.thread.now)) {
                 Err(AcquireError::SessionOver)
+            } else if !request.reentrant && self.queue.is_closed_to(request.mode, self.thread.now) {
+                return None;
             } else {
                 match self.admit(request, now, Arrival::Next(head.number())) {
                     Ok(acquired) => Ok(acquired),
@@ -216,8 +223,16 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Called after an owner has been granted the key, or has given up an upgrade. Waiting reentrant
     /// acquisitions of that owner enter its lease now. If its lease keeps such an acquisition out, that would
     /// wait for ever, and is told of the deadlock.
+    #[inline]
     pub(super) fn admit_reentrants(&mut self, owner: u64, now: u64) {
+        if self.queue.has_reentrants() {
+            self.admit_reentrants_slow(owner, now);
+        }
+    }
+
+    fn admit_reentrants_slow(&mut self, owner: u64, now: u64) {
         for waiter in self.queue.reentrants(owner) {
+            self.queue.holders.inflate();
             if !self.take_over(|lease: &Contents| lease.owner == owner) {
                 return;
             }
@@ -233,29 +248,41 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Makes sure that the queue has a timer.
+    #[inline]
     pub(super) fn need_timer(&mut self) -> Result<(), Refused> {
-        if self.queue.timer.is_none() {
-            let (engine, key, hash) = (self.engine, self.key, self.hash);
-            // The wheel does not know of it before it is set.
-            let timer = engine.table.timer(
-                self.thread,
-                Due::KeyQueue { key, hash },
-                engine.time.last_tick(),
-            );
-            let (cell, _) = timer.ok_or(Refused::NoCell)?;
-            self.queue.timer = Some(Timer {
-                cell,
-                set_to: u64::MAX,
-            });
+        match self.queue.timer {
+            Some(_) => Ok(()),
+            None => self.make_timer(),
         }
+    }
+
+    #[inline(never)]
+    fn make_timer(&mut self) -> Result<(), Refused> {
+        let (engine, key, hash) = (self.engine, self.key, self.hash);
+        // The wheel does not know of it before it is set.
+        let timer = engine.table.timer(
+            self.thread,
+            Due::KeyQueue { key, hash },
+            engine.time.last_tick(),
+        );
+        let (cell, _) = timer.ok_or(Refused::NoCell)?;
+        self.queue.timer = Some(Timer {
+            cell,
+            set_to: u64::MAX,
+        });
         Ok(())
     }
 
     /// Sets the timer to the next tick at which the queue has to be served.
     fn set_timer(&mut self) {
-        let Some(due) = self.queue.next_due() else {
-            return;
-        };
+        if let Some(due) = self.queue.next_due() {
+            self.set_timer_by(due);
+        }
+    }
+
+    /// Makes sure that the timer fires by that tick.
+    #[inline]
+    pub(super) fn set_timer_by(&mut self, due: u64) {
         // A queue that has only waiters may have no timer yet. If there is no cell for one, it does without:
         // each operation on the key tries again.
         if self.need_timer().is_err() {

@@ -31,7 +31,18 @@ impl<L: Layout> LockedKey<'_, L> {
 
 impl<L: Layout> LockedQueue<'_, L> {
     /// Ends the queue's leases that are over, and renews those that the manager renews.
+    #[inline]
     pub(super) fn sweep(&mut self, now: u64) {
+        if self.queue.holders.lights().due() <= self.thread.now {
+            self.queue.holders.inflate();
+        }
+        if !self.queue.holders.are_light() || self.queue.quarantine.is_some() {
+            self.sweep_slow(now);
+        }
+    }
+
+    #[inline(never)]
+    fn sweep_slow(&mut self, now: u64) {
         for (token, loss) in self.queue.holders.over(self.thread.now) {
             failpoint!("queue/sweeping");
             self.end_holder(token, loss);

@@ -55,6 +55,9 @@ impl<L: Layout> QueueHandler<'_, L> {
         name: &Name,
         dropped: bool,
     ) -> Result<(), Ended> {
+        if self.lock(thread, name.key, name.hash).release_light(name) {
+            return Ok(());
+        }
         let leave = |queued: &mut LockedQueue<'_, L>| {
             if queued.is_served() {
                 return queued.leave_entry(name, dropped);
@@ -79,6 +82,9 @@ impl<L: Layout> QueueHandler<'_, L> {
         name: &Name,
         dropped: bool,
     ) -> bool {
+        if self.lock(thread, name.key, name.hash).release_light(name) {
+            return true;
+        }
         let left = self.with_holder(thread, name, |queued| {
             let holder = queued.queue.holders.get(name.token);
             holder.is_some_and(|it| !it.was_transferred)

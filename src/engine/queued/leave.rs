@@ -45,7 +45,11 @@ impl<L: Layout> QueueHandler<'_, L> {
 
 impl<L: Layout> LockedKey<'_, L> {
     fn remove_waiter(&mut self, waiter: &Arc<Waiter>, error: Option<AcquireError>) -> bool {
-        let Some(queue) = self.stripe.get(self.key).filter(|queue| queue.has(waiter)) else {
+        let Some(queue) = self
+            .stripe
+            .get_light(self.key)
+            .filter(|queue| queue.has(waiter))
+        else {
             return false;
         };
         self.engine.queues.0.remove(queue, waiter);

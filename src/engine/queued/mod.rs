@@ -17,6 +17,7 @@
 //! | file | job |
 //! |---|---|
 //! | `enter.rs`, `leave.rs` | an acquisition is granted the key or joins the queue; a waiter leaves it |
+//! | `short_paths.rs` | the same for plain requests, and the release of a light lease |
 //! | `admit.rs` | a queue grants its key, to a new acquisition or to its first waiter |
 //! | `hand_over.rs` | `serve` |
 //! | `holders.rs`, `entries.rs`, `terms.rs` | the leases that a queue holds, their entries, and their times |
@@ -36,6 +37,7 @@ mod leases;
 mod leave;
 mod observed;
 mod reassign;
+mod short_paths;
 mod shortages;
 mod take_over;
 pub(super) mod terms;
@@ -166,10 +168,19 @@ impl<L: Layout> LockedKey<'_, L> {
         self.stripe.queues.contains_key(&self.key)
     }
 
+    /// The key's queue, with its light leases inflated.
     #[inline]
     fn queue(&mut self) -> Option<LockedQueue<'_, L>> {
+        let queued = self.light_queue()?;
+        queued.queue.holders.inflate();
+        Some(queued)
+    }
+
+    /// The key's queue, for a caller that knows of light leases.
+    #[inline]
+    fn light_queue(&mut self) -> Option<LockedQueue<'_, L>> {
         Some(LockedQueue {
-            queue: self.stripe.get(self.key)?,
+            queue: self.stripe.get_light(self.key)?,
             engine: self.engine,
             thread: self.thread,
             key: self.key,
@@ -180,8 +191,10 @@ impl<L: Layout> LockedKey<'_, L> {
     /// The key's queue, or a new one. The caller puts the mark, or drops the queue again with `tidy`.
     #[inline]
     fn queue_or_new(&mut self) -> LockedQueue<'_, L> {
+        let queue = self.stripe.get_or_insert(self.key);
+        queue.holders.inflate();
         LockedQueue {
-            queue: self.stripe.get_or_insert(self.key),
+            queue,
             engine: self.engine,
             thread: self.thread,
             key: self.key,

@@ -6,7 +6,7 @@ use super::{LockedKey, LockedQueue};
 use crate::engine::observe::Change;
 use crate::engine::session::Keeper;
 use crate::events::EventKind;
-use crate::queue::{Entry, Holder, KeyQueue};
+use crate::queue::{Entry, Holder, KeyQueue, Light};
 use crate::sync::failpoint::failpoint;
 use crate::table::{Contents, FIRST_ENTRY, Layout, Marked, Refused};
 
@@ -123,6 +123,23 @@ impl<L: Layout> LockedKey<'_, L> {
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
+    /// Moves the sharers that the table holds into the queue as light leases, so that grants need not walk past them. The
+    /// queue has a timer.
+    #[cold]
+    pub(super) fn take_over_crowd(&mut self) {
+        if self.queue.has_watches() {
+            return;
+        }
+        let (table, hash) = (&self.engine.table, self.hash);
+        while let Ok(found) = table.live(self.thread, self.key, hash) {
+            // As in `take_over`, the lease goes into the queue first.
+            self.queue.holders.insert_light(Light::of(&found.contents));
+            if !table.take_out(self.thread, hash, &found) {
+                self.queue.holders.remove_light(found.contents.token);
+            }
+        }
+    }
+
     /// See [`LockedKey::take_over`].
     pub(super) fn take_over(&mut self, meant: impl Fn(&Contents) -> bool) -> bool {
         let (engine, key, hash) = (self.engine, self.key, self.hash);

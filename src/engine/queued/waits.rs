@@ -12,6 +12,9 @@ use crate::sync::Arc;
 use crate::table::{Contents, Layout};
 use crate::types::{Key, Mode, OwnerId, Prevention};
 
+/// So many light leases of a key stay as they are in a search.
+const FEW_LIGHTS: usize = 16;
+
 type Ranks = (Bound<Rank>, Bound<Rank>);
 
 /// The ranks that a transaction of that rank may not wait for, and how many of these have to be known: one is enough to
@@ -45,14 +48,19 @@ impl<L: Layout> QueueHandler<'_, L> {
         f: impl FnOnce(&mut LockedQueue<'_, L>) -> Option<R>,
     ) -> Option<R> {
         self.with_key(key, self.engine.table.hash(key), |locked| {
-            f(&mut locked.queue()?)
+            let mut queued = locked.light_queue()?;
+            // A search reads all light leases, but finds the others by an index.
+            if queued.queue.holders.lights().len() > FEW_LIGHTS {
+                queued.queue.holders.inflate();
+            }
+            f(&mut queued)
         })
     }
 
     /// The same for a caller that needs nothing of the table.
     fn read_queue<R>(self, key: Key, read: impl FnOnce(&KeyQueue) -> R) -> Option<R> {
         let mut stripe = self.engine.queues.0.lock(self.engine.table.hash(key));
-        stripe.get(key).map(|queue| read(queue))
+        stripe.get_light(key).map(|queue| read(queue))
     }
 
     /// What the waiter waits for, but not many more than `most`. `None` if it has left its queue.
@@ -96,7 +104,10 @@ impl<L: Layout> QueueHandler<'_, L> {
         let (ranks, most) = forbidden_behind(rule, rank);
         let kept_out = self.with_queue(key, |queued| {
             queued.queue.ranked(ranks).next()?;
-            let in_table = queued.in_table().into_iter().find(|it| it.token == token);
+            let in_table = queued
+                .plain_leases()
+                .into_iter()
+                .find(|it| it.token == token);
             let in_queue = queued.queue.holders.get(token).map(|it| it.mode);
             let kind = in_queue.or(in_table.map(|it| it.mode.get()))?.kind();
             let excludes =
@@ -199,10 +210,12 @@ impl<L: Layout> LockedQueue<'_, L> {
         AcquireError::Deadlock { cycle }
     }
 
-    /// The key's live leases in the table.
-    fn in_table(&mut self) -> Vec<Contents> {
+    /// The key's live leases in the table, and its light ones.
+    fn plain_leases(&mut self) -> Vec<Contents> {
         let (found, _) = self.engine.table.all_of(self.thread, self.key, self.hash);
         let leases = found.into_iter().map(|found| found.contents);
+        let lights = self.queue.holders.lights().iter();
+        let leases = leases.chain(lights.map(|it| it.contents(self.key)));
         leases.filter(|it| it.deadline > self.thread.now).collect()
     }
 
@@ -220,7 +233,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         if !self.queue.has(waiter) {
             return None;
         }
-        let (in_table, queue, key) = (self.in_table(), &*self.queue, self.key);
+        let (in_table, queue, key) = (self.plain_leases(), &*self.queue, self.key);
         let (mut found, mut named) = (vec![], 0);
         let follows = matches!(what, Ask::Cycles | Ask::Knots);
         let ahead = queue.firsts_ahead_of(waiter).take_while(|_| follows);

@@ -218,7 +218,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         terms: &Terms,
     ) -> Option<Acquired> {
         // A minimum hold needs the queue even after a release.
-        if !terms.min_hold.is_zero() || matches!(mode, Mode::Permit { .. }) {
+        let is_plain = terms.max_hold.is_none() && terms.lock_delay.is_zero();
+        if is_plain || !terms.min_hold.is_zero() || matches!(mode, Mode::Permit { .. }) {
             return None;
         }
         let time = &self.engine.time;

@@ -31,7 +31,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// Grants a request that is in a session or has terms, if that is simple. `None` says nothing.
     pub(in crate::engine) fn grant_request(self, request: &Request) -> Option<Acquired> {
         let (plain, mode) = (&request.plain, request.mode);
-        if request.unguarded || request.upgrade.is_some() || matches!(mode, Mode::Permit { .. }) {
+        if request.unguarded || request.upgrade.is_some() {
             return None;
         }
         match &request.session {
@@ -49,6 +49,9 @@ impl<L: Layout> SessionHandler<'_, L> {
         plain: &PlainRequest,
         mode: Mode,
     ) -> Option<Acquired> {
+        if matches!(mode, Mode::Permit { .. }) {
+            return None;
+        }
         self.with_stamp(plain, |thread, now| {
             // Its leases are most often released by the thread that has acquired them.
             if thread

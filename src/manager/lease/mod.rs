@@ -113,6 +113,20 @@ impl<'m> Lease<'m> {
         }
     }
 
+    /// Takes apart a guard that borrows its engine. The lease stays.
+    #[inline(always)]
+    pub(crate) fn into_acquired(self) -> Acquired {
+        let mut this = ManuallyDrop::new(self);
+        Acquired {
+            handle: Handle {
+                place: *this.place.get_mut(),
+                state: *this.state.get_mut(),
+            },
+            token: this.token,
+            deadline: *this.deadline.get_mut(),
+        }
+    }
+
     /// Returns the key, as the manager stores it.
     #[must_use]
     pub fn key(&self) -> Key {

@@ -69,7 +69,7 @@ impl State {
     /// Locks a key that is new to the transaction, if the manager grants it at once. `Err` without an error if the case is
     /// not that simple.
     #[inline]
-    fn lock_fast(
+    fn lock_fast<const MAY_WAIT: bool>(
         &mut self,
         engine: &Engine,
         key: Key,
@@ -79,7 +79,16 @@ impl State {
         if !is_new || !has_room_for(mode) {
             return Err(None);
         }
-        let (acquired, _) = engine.grant_in_mode(self.plain(key), mode).map_err(Some)?;
+        let plain = self.plain(key);
+        let acquired = if !MAY_WAIT {
+            engine.grant_in_mode(plain, mode).map_err(Some)?.0
+        } else if let Some((acquired, _)) = engine.grant_if_idle(plain, mode) {
+            acquired
+        } else {
+            // A copy: the original stays in registers.
+            let granted = engine.queues().grant_plain(&{ plain }, mode);
+            granted.map_err(|_| None)?
+        };
         Ok(self.take_new(engine, Lock::new(key, mode, &acquired), acquired.deadline))
     }
 
@@ -121,7 +130,7 @@ impl<'t> Asking<'t> {
         }
         let answer = self
             .state
-            .lock_fast(self.engine, self.key, self.mode)
+            .lock_fast::<true>(self.engine, self.key, self.mode)
             .ok()?;
         self.step = Step::Done;
         Some(answer)
@@ -131,7 +140,8 @@ impl<'t> Asking<'t> {
     #[inline(always)]
     pub(super) fn answer_now(mut self) -> Answer {
         let tried = if self.is_simple() {
-            self.state.lock_fast(self.engine, self.key, self.mode)
+            self.state
+                .lock_fast::<false>(self.engine, self.key, self.mode)
         } else {
             Err(None)
         };

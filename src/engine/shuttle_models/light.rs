@@ -1,0 +1,56 @@
+//! Light leases (`queue/light.rs`), against the operations that inflate them.
+
+use super::*;
+
+/// A lease that was handed over ends by its guard or by its token, and the next waiter follows either way.
+#[test]
+fn shuttle_a_light_lease_ends_once() {
+    check(|| {
+        let world = World::new();
+        let (held, above) = world.hold(LONG);
+        let [mut first] = world.queue(LONG);
+        drop(held);
+        let lease = poll(&mut first).expect("its turn").expect("granted");
+        let token = lease.token();
+        let [next] = world.queue(LONG);
+        let next = world.spawn(|_| shuttle::future::block_on(next));
+        let releaser = world.spawn(move |world| world.locks.release(KEY, token).is_ok());
+        let late = world.spawn(|world| world.wait(4));
+        let is_released = lease.release().is_ok();
+        assert_ne!(is_released, join(releaser), "both or neither ended it");
+        let next = world.visits.visit(join(next).expect("its turn"));
+        assert!(
+            token < next && next < join(late),
+            "first come, first served"
+        );
+        drop(above);
+        world.settle();
+    });
+}
+
+/// A sharer is released while the queue takes over the crowd. A writer follows when all have gone.
+#[test]
+fn shuttle_a_crowd_moves_to_its_queue() {
+    check(|| {
+        let world = World::new();
+        let share = |world: &World, owner: u64| {
+            let lease = world.locks.acquire(KEY, owner, LONG).shared().wait();
+            lease.expect("sharers are compatible").into_owned()
+        };
+        let mut crowd: Vec<_> = (0..16).map(|owner| share(&world, owner)).collect();
+        let leaver = crowd.swap_remove(either(0, 15));
+        let leaver = thread::spawn(|| assert_eq!(leaver.release(), Ok(())));
+        let other = world.spawn(move |world| share(world, 21));
+        crowd.push(share(&world, 20));
+        crowd.push(join(other));
+        join(leaver);
+        assert_eq!(world.locks.len(), crowd.len());
+        let [mut writer] = world.queue(LONG);
+        for lease in crowd {
+            assert!(poll(&mut writer).is_none(), "I1");
+            assert_eq!(lease.release(), Ok(()));
+        }
+        world.go_on(writer);
+        world.settle();
+    });
+}

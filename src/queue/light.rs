@@ -1,0 +1,141 @@
+//! Light leases: plain leases that a queue holds in a few words each.
+//!
+//! A queue grants one to a waiter for an exclusive lease, and to each further sharer of a crowded key. Most are only released.
+//! Any other operation on the key first *inflates* all of them: it makes a [`Holder`] of each. That happens to a lease once
+//! at most. So only the grant, the release and `serve` know of light leases, and all of it is under the lock of the queue.
+
+use std::collections::VecDeque;
+
+use super::{Entry, Holder};
+use crate::table::Contents;
+use crate::types::{Key, Mode, ModeBits};
+
+/// A queue has so many light leases at most, since a release moves up to half of them.
+pub(super) const MOST: usize = 1_024;
+
+/// A lease that the table could hold, and that is no permit.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Light {
+    pub(crate) token: u64,
+    pub(crate) owner: u64,
+    /// In ticks.
+    pub(crate) deadline: u64,
+    pub(crate) mode: ModeBits,
+}
+
+impl Light {
+    pub(crate) fn of(lease: &Contents) -> Self {
+        Self {
+            token: lease.token,
+            owner: lease.owner,
+            deadline: lease.deadline,
+            mode: lease.mode,
+        }
+    }
+
+    pub(crate) fn contents(&self, key: Key) -> Contents {
+        Contents {
+            key,
+            token: self.token,
+            owner: self.owner,
+            deadline: self.deadline,
+            mode: self.mode,
+        }
+    }
+
+    pub(super) fn inflate(self) -> Holder {
+        let entry = Entry {
+            mode: self.mode.get(),
+            ..Entry::plain(self.deadline)
+        };
+        Holder::new(self.token, self.owner, None, entry)
+    }
+}
+
+/// The light leases of a key.
+#[derive(Debug)]
+pub(crate) struct Lights {
+    by_token: VecDeque<Light>,
+    /// None of them expires before this tick.
+    due: u64,
+}
+
+impl Default for Lights {
+    fn default() -> Self {
+        Self {
+            by_token: VecDeque::new(),
+            due: u64::MAX,
+        }
+    }
+}
+
+impl Lights {
+    #[inline]
+    pub(crate) fn is_empty(&self) -> bool {
+        self.by_token.is_empty()
+    }
+
+    #[inline]
+    pub(crate) fn len(&self) -> usize {
+        self.by_token.len()
+    }
+
+    /// A tick before which none of them expires.
+    #[inline]
+    pub(crate) fn due(&self) -> u64 {
+        self.due
+    }
+
+    pub(crate) fn iter(&self) -> impl Iterator<Item = &Light> {
+        self.by_token.iter()
+    }
+
+    /// Whether the oldest of them keeps out that mode, and is live at that tick.
+    #[inline]
+    pub(crate) fn keep_out(&self, mode: Mode, now: u64) -> bool {
+        let excludes = |it: &Light| mode.excluded_kinds() >> it.mode.kind() & 1 == 1;
+        self.due > now && self.by_token.front().is_some_and(excludes)
+    }
+
+    #[inline]
+    fn place_of(&self, token: u64) -> Option<usize> {
+        if self.by_token.back()?.token == token {
+            return Some(self.len() - 1);
+        }
+        let place = self.by_token.binary_search_by_key(&token, |it| it.token);
+        place.ok()
+    }
+
+    #[inline]
+    pub(crate) fn get(&self, token: u64) -> Option<&Light> {
+        self.by_token.get(self.place_of(token)?)
+    }
+
+    #[inline]
+    pub(super) fn insert(&mut self, new: Light) {
+        self.due = self.due.min(new.deadline);
+        if self.by_token.back().is_none_or(|it| it.token < new.token) {
+            self.by_token.push_back(new);
+        } else {
+            let place = self.by_token.partition_point(|it| it.token < new.token);
+            self.by_token.insert(place, new);
+        }
+    }
+
+    #[inline]
+    pub(super) fn remove(&mut self, token: u64) -> Option<Light> {
+        let old = match self.place_of(token)? {
+            last if last + 1 == self.len() => self.by_token.pop_back(),
+            place => self.by_token.remove(place),
+        };
+        if self.is_empty() {
+            self.due = u64::MAX;
+        }
+        old
+    }
+
+    /// Takes out the oldest.
+    pub(super) fn pop(&mut self) -> Option<Light> {
+        self.remove(self.by_token.front()?.token)
+    }
+}
