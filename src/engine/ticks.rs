@@ -25,6 +25,7 @@ const MAX_SECS: u64 = 1 << 33;
 const LONGEST_NAP: Duration = Duration::from_secs(1);
 
 /// A duration in nanoseconds, or `u64::MAX` if it is longer.
+#[inline]
 pub(super) fn nanos(length: Duration) -> u64 {
     u64::try_from(length.as_nanos()).unwrap_or(u64::MAX)
 }

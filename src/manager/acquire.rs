@@ -21,10 +21,10 @@
 //! granted, and the new lease has to end, which takes as long as a lease lasts.
 
 use std::fmt;
-use std::future::Future;
+use std::future::{Future, poll_fn};
 use std::mem::ManuallyDrop;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use crate::engine::block_on::block_on;
@@ -182,6 +182,8 @@ pub struct Acquire<'m> {
     state: State,
 }
 
+type Answer = Result<Acquired, AcquireError>;
+
 #[derive(Debug)]
 pub(super) enum State {
     New,
@@ -284,21 +286,24 @@ impl<'m> Acquire<'m> {
 
     /// Answers by [`grant_fast`](Self::grant_fast), or else by `slow`.
     ///
-    /// The acquisition and the answer of `slow` are taken apart and put together again. A value whose address is passed on
-    /// would be in memory on the fast path too.
+    /// `slow` gets a copy of the acquisition, and returns no guard. A value whose address is passed on would be in memory on
+    /// the fast path too.
     #[inline(always)]
-    fn grant_or(
-        self,
-        slow: impl FnOnce(Self) -> Result<Lease<'m>, AcquireError>,
-    ) -> Result<Lease<'m>, AcquireError> {
+    fn grant_or(self, slow: impl FnOnce(Self) -> Answer) -> Result<Lease<'m>, AcquireError> {
+        let PlainRequest { key, owner, .. } = self.plain;
         let EngineRef::Borrowed(engine) = self.engine else {
-            return slow(self);
+            let engine = self.engine.clone();
+            return Ok(Lease::with_engine(
+                engine,
+                key,
+                OwnerId(owner),
+                &slow(self)?,
+            ));
         };
         let mut this = ManuallyDrop::new(self);
-        let PlainRequest { key, owner, .. } = this.plain;
         let located = match this.grant_fast(engine) {
             Some(located) => located,
-            None => engine.locate(slow(this.take(EngineRef::Borrowed(engine)))?.into_acquired()),
+            None => engine.locate(slow(this.take(EngineRef::Borrowed(engine)))?),
         };
         Ok(Lease::new(engine, key, OwnerId(owner), &located))
     }
@@ -306,11 +311,22 @@ impl<'m> Acquire<'m> {
     /// Grants the lease, or joins the queue if the caller `may_wait`.
     #[inline(always)]
     fn enter(&mut self, may_wait: bool) -> Result<Entered, Denied> {
-        let engine = self.engine.get();
-        if let (Some(session), None) = (&self.session, self.terms)
-            && let Some(acquired) = engine.sessions().grant(session, &self.plain, self.mode)
-        {
-            return Ok(Entered::Granted(acquired));
+        let (engine, mode) = (self.engine.get(), self.mode);
+        let is_plain = !self.reentrant && self.options.is_none() && has_room_for(mode);
+        match (&self.session, &self.terms) {
+            (Some(session), None) => {
+                if let Some(acquired) = engine.sessions().grant(session, &self.plain, mode) {
+                    return Ok(Entered::Granted(acquired));
+                }
+            }
+            (None, None) if may_wait && is_plain => {
+                let request = || Request {
+                    waits: self.waits,
+                    ..Request::in_mode(self.plain, mode)
+                };
+                return engine.queues().enter_plain(&self.plain, mode, request);
+            }
+            _ => {}
         }
         let mut plain;
         let request = if let Some(options) = &mut self.options {
@@ -528,7 +544,7 @@ impl<'m> Acquire<'m> {
     }
 
     #[inline(never)]
-    fn try_slow(mut self) -> Result<Lease<'m>, AcquireError> {
+    fn try_slow(mut self) -> Answer {
         if self.engine.is_closed() {
             return Err(AcquireError::Closed);
         }
@@ -538,8 +554,7 @@ impl<'m> Acquire<'m> {
         }
         self.state = State::Done;
         let entered = self.enter(false)?;
-        let acquired = self.engine.get().queues().granted_now(entered)?;
-        Ok(self.lease(&acquired))
+        Ok(self.engine.get().queues().granted_now(entered)?)
     }
 
     /// Returns the same acquisition without the borrow of the manager, for a task of its own. It
@@ -637,7 +652,7 @@ impl<'m> Acquire<'m> {
         // `None` if the sum overflows: then there is no limit.
         let answer = self.block_until(|| Instant::now().checked_add(timeout));
         self.waits = waits;
-        answer
+        Ok(self.lease(&answer?))
     }
 
     /// Returns the lease that this acquisition waits for: of several, the one that lasts longest.
@@ -663,39 +678,37 @@ impl<'m> Acquire<'m> {
     }
 
     #[inline(never)]
-    fn block(mut self, deadline: Option<Instant>) -> Result<Lease<'m>, AcquireError> {
+    fn block(mut self, deadline: Option<Instant>) -> Answer {
         if deadline.is_some_and(|deadline| deadline <= Instant::now()) {
             self.waits = WaitPolicy::ForKey;
         }
         self.block_until(|| deadline)
     }
 
-    fn block_until(
-        &mut self,
-        deadline: impl FnOnce() -> Option<Instant>,
-    ) -> Result<Lease<'m>, AcquireError> {
+    fn block_until(&mut self, deadline: impl FnOnce() -> Option<Instant>) -> Answer {
         if let State::New = self.state
             && let Poll::Ready(answer) = self.begin()
         {
             return answer;
         }
         let engine = self.engine.clone();
-        let answer = block_on(self, deadline(), Some(engine.get()));
+        let future = poll_fn(|context| self.poll_slow(context));
+        let answer = block_on(future, deadline(), Some(engine.get()));
         answer.unwrap_or(Err(AcquireError::TimedOut))
     }
 
     /// Grants the lease or joins the queue.
-    fn begin(&mut self) -> Poll<Result<Lease<'m>, AcquireError>> {
+    fn begin(&mut self) -> Poll<Answer> {
+        self.state = State::Done;
         if self.engine.is_closed() {
-            return self.finish(Err(AcquireError::Closed));
+            return Poll::Ready(Err(AcquireError::Closed));
         }
-        match self.enter(true) {
-            Ok(Entered::Waiting(waiter)) => {
+        match self.enter(true)? {
+            Entered::Waiting(waiter) => {
                 self.state = State::Waiting(waiter);
                 Poll::Pending
             }
-            Ok(Entered::Granted(acquired)) => self.finish(Ok(acquired)),
-            Err(denied) => self.finish(Err(denied.into())),
+            Entered::Granted(acquired) => Poll::Ready(Ok(acquired)),
         }
     }
 
@@ -704,16 +717,20 @@ impl<'m> Acquire<'m> {
         Lease::with_engine(self.engine.clone(), key, OwnerId(owner), acquired)
     }
 
-    fn finish(
+    /// [`poll_slow`](Self::poll_slow) with the address of the cell. This result has a tag of its own, so the caller copies an error as a whole. With
+    /// the tag inside the error, it would write the guard in pieces on the fast path too.
+    #[inline(never)]
+    fn poll_located(
         &mut self,
-        result: Result<Acquired, AcquireError>,
-    ) -> Poll<Result<Lease<'m>, AcquireError>> {
-        self.state = State::Done;
-        Poll::Ready(result.map(|acquired| self.lease(&acquired)))
+        engine: &'m Engine,
+        context: &Context<'_>,
+    ) -> Poll<Result<Located<'m>, AcquireError>> {
+        self.poll_slow(context)
+            .map_ok(|acquired| engine.locate(acquired))
     }
 
     #[inline(never)]
-    fn poll_slow(&mut self, context: &Context<'_>) -> Poll<Result<Lease<'m>, AcquireError>> {
+    fn poll_slow(&mut self, context: &Context<'_>) -> Poll<Answer> {
         loop {
             if let State::New = self.state
                 && let answer @ Poll::Ready(_) = self.begin()
@@ -735,23 +752,28 @@ impl<'m> Acquire<'m> {
                 self.state = State::New;
                 continue;
             }
-            let Poll::Ready(answer) = waiter.poll(context) else {
-                return Poll::Pending;
-            };
-            let answer = self.finish(answer);
-            if let Poll::Ready(Ok(lease)) = &answer
-                && self.terms.is_some_and(|terms| terms.max_hold.is_some())
-            {
-                // The manager starts to renew the lease only now, with this call. It may fail, in a
-                // session or at `max_hold`. The lease has to outlast the next tick, which is the
-                // manager's first chance to renew it.
-                let (ttl, tick) = (self.plain.ttl, self.engine.get().time.tick());
-                let _ = lease
-                    .renew(ttl.max(tick.saturating_mul(2)))
-                    .or_else(|_| lease.renew(ttl));
-            }
-            return answer;
+            let answer = ready!(waiter.poll(context));
+            self.state = State::Done;
+            return Poll::Ready(match (answer, self.terms) {
+                (Ok(acquired), Some(terms)) if terms.max_hold.is_some() => {
+                    Ok(self.start_renewal(&acquired))
+                }
+                (answer, _) => answer,
+            });
         }
+    }
+
+    /// The manager starts to renew a lease that was granted to a waiter only with this call. It may
+    /// fail, in a session or at `max_hold`. The lease has to outlast the next tick, which is the
+    /// manager's first chance to renew it.
+    #[cold]
+    fn start_renewal(&self, acquired: &Acquired) -> Acquired {
+        let (ttl, tick) = (self.plain.ttl, self.engine.get().time.tick());
+        let lease = self.lease(acquired);
+        let _ = lease
+            .renew(ttl.max(tick.saturating_mul(2)))
+            .or_else(|_| lease.renew(ttl));
+        lease.into_acquired()
     }
 }
 
@@ -761,16 +783,23 @@ impl<'m> Future for Acquire<'m> {
     /// Polls the acquisition. Does not panic: after it has resolved, it stays pending.
     #[inline(always)]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        let EngineRef::Borrowed(engine) = self.engine else {
-            return self.poll_slow(context);
-        };
         let PlainRequest { key, owner, .. } = self.plain;
+        let EngineRef::Borrowed(engine) = self.engine else {
+            let acquired = ready!(self.poll_slow(context))?;
+            let engine = self.engine.clone();
+            return Poll::Ready(Ok(Lease::with_engine(
+                engine,
+                key,
+                OwnerId(owner),
+                &acquired,
+            )));
+        };
         let located = if let Some(located) = self.grant_fast(engine) {
-            self.state = State::Done;
+            // The old state has nothing to drop.
+            std::mem::forget(std::mem::replace(&mut self.state, State::Done));
             located
         } else {
-            // As in `grant_or`.
-            engine.locate(std::task::ready!(self.poll_slow(context))?.into_acquired())
+            ready!(self.poll_located(engine, context))?
         };
         Poll::Ready(Ok(Lease::new(engine, key, OwnerId(owner), &located)))
     }

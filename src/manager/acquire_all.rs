@@ -101,14 +101,15 @@ impl LockManager {
         ttl: Duration,
     ) -> AcquireAll<'_> {
         let (seed, mut names) = (&self.engine.seed, Vec::new());
-        let keys = keys.into_iter().map(|named| {
-            let key = named.to_key(seed);
-            if let Some(name) = self.engine.shards().name_of(key, &named) {
+        let given = keys.into_iter();
+        let mut keys = Vec::with_capacity(given.size_hint().0);
+        for asked in given {
+            let key = asked.to_key(seed);
+            if let Some(name) = self.engine.shards().name_of(key, &asked) {
                 names.push((key, name));
             }
-            (key, FencingToken::MIN)
-        });
-        let mut keys: Vec<_> = keys.collect();
+            keys.push((key, FencingToken::MIN));
+        }
         keys.sort_unstable_by_key(|key| key.0);
         keys.dedup_by_key(|key| key.0);
         names.sort_unstable_by_key(|name| name.0);

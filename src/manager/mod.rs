@@ -340,8 +340,17 @@ impl LockManager {
         plain: &PlainRequest,
         named: &impl ToKey,
     ) -> Result<Acquired, AcquireError> {
+        let name = self.engine.shards().name_of(plain.key, named);
+        if self.engine.observers.is_on()
+            && let Some(acquired) =
+                self.engine
+                    .queues()
+                    .grant_named(plain, Mode::Exclusive, name.as_ref())
+        {
+            return Ok(acquired);
+        }
         let mut request = Request::plain(*plain);
-        request.name = self.engine.shards().name_of(plain.key, named);
+        request.name = name;
         Ok(self.engine.queues().enter_now(&request)?)
     }
 

@@ -4,7 +4,7 @@
 //! same leases keep out all waiters of a class. So the first of a class stands for the others, and a long line is
 //! never scanned.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::ops::{Bound, RangeBounds};
 
 use super::{Rank, Waiter};
@@ -75,7 +75,7 @@ impl Many {
 /// All waiters are in one of the two.
 #[derive(Debug, Default)]
 pub(super) struct Line {
-    few: Vec<InLine>,
+    few: VecDeque<InLine>,
     many: Option<Box<Many>>,
 }
 
@@ -98,7 +98,7 @@ impl Line {
     pub(super) fn first(&self) -> Option<&Arc<Waiter>> {
         let first = match &self.many {
             Some(many) => many.by_number.values().next(),
-            None => self.few.first(),
+            None => self.few.front(),
         };
         first.map(|it| &it.waiter)
     }
@@ -170,6 +170,7 @@ impl Line {
     }
 
     /// Adds a waiter at the place of its number, which no other one has.
+    #[inline]
     pub(super) fn insert(&mut self, class: Class, waiter: Arc<Waiter>) {
         let number = waiter.number();
         let new = InLine {
@@ -177,6 +178,17 @@ impl Line {
             class,
             waiter,
         };
+        let is_last = self.few.back().is_none_or(|last| last.number < number);
+        if is_last && self.many.is_none() && self.few.len() < FEW {
+            self.few.push_back(new);
+        } else {
+            self.insert_slow(new);
+        }
+    }
+
+    #[inline(never)]
+    fn insert_slow(&mut self, new: InLine) {
+        let number = new.number;
         if self.many.is_none() && self.few.len() < FEW {
             let earlier = self.few.iter().rposition(|it| it.number < number);
             self.few.insert(earlier.map_or(0, |at| at + 1), new);
@@ -185,6 +197,15 @@ impl Line {
         let many = self.many.get_or_insert_default();
         for it in self.few.drain(..).chain([new]) {
             many.insert(it);
+        }
+    }
+
+    #[inline]
+    pub(super) fn remove_first(&mut self) {
+        if self.few.pop_front().is_none()
+            && let Some(first) = self.first().cloned()
+        {
+            self.remove(&first);
         }
     }
 

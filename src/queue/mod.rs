@@ -267,6 +267,25 @@ impl KeyQueue {
             && self.timer.is_some_and(|timer| timer.set_to > now)
             && !self.holders.has_sessions()
             && !matches!(mode, Mode::Permit { .. })
+            && self.quarantine.is_none()
+            && self.holders.admit(mode)
+    }
+
+    /// The first waiter, if it wants a plain exclusive lease, its caller is still there, and the queue has nothing else to
+    /// look after.
+    #[inline]
+    pub(crate) fn plain_head(&self) -> Option<&Arc<Waiter>> {
+        let is_calm = !self.has_upgraders()
+            && !self.has_reentrants()
+            && self.quarantine.is_none()
+            && self.wants.is_none();
+        self.head().filter(|head| {
+            let request = &head.request;
+            is_calm
+                && request.mode == Mode::Exclusive
+                && request.fits_table()
+                && Arc::strong_count(head) > 1
+        })
     }
 
     /// Whether a new request in that mode has to wait at that tick, even if the queue is served.
@@ -516,6 +535,7 @@ impl Queues {
     }
 
     /// Adds a waiter, unless there are too many.
+    #[inline]
     pub(crate) fn push(
         &self,
         queue: &mut KeyQueue,
@@ -562,6 +582,13 @@ impl Queues {
             self.uncount();
         }
         found
+    }
+
+    /// Takes out the [`plain_head`](KeyQueue::plain_head), which has its answer.
+    #[inline]
+    pub(crate) fn remove_head(&self, queue: &mut KeyQueue) {
+        queue.waiters.remove_first();
+        self.uncount();
     }
 
     /// Refuses all waiters, and all acquisitions that come later. The caller wakes the returned wakers.

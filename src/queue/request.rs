@@ -79,6 +79,7 @@ pub(crate) struct Request {
 }
 
 impl Request {
+    #[inline]
     pub(crate) fn plain(plain: PlainRequest) -> Self {
         Self {
             plain,
@@ -96,6 +97,7 @@ impl Request {
         }
     }
 
+    #[inline]
     pub(crate) fn in_mode(plain: PlainRequest, mode: Mode) -> Self {
         Self {
             mode,
@@ -117,6 +119,7 @@ impl Request {
     }
 
     /// Whether the table can hold such a lease. All others are held by the key's queue.
+    #[inline]
     pub(crate) fn fits_table(&self) -> bool {
         has_room_for(self.mode) && self.terms == Terms::default() && self.session.is_none()
     }

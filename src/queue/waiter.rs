@@ -32,7 +32,7 @@ pub(crate) struct Waiter {
 }
 
 impl Waiter {
-    #[inline]
+    #[inline(always)]
     pub(crate) fn new(request: Request, hash: u64, since: u64) -> Arc<Self> {
         Arc::new(Self {
             request,
@@ -129,6 +129,7 @@ impl Waiter {
     }
 
     /// Sets the answer. The caller wakes the returned waker, when it holds no lock.
+    #[inline]
     pub(crate) fn answer(&self, result: Result<Acquired, AcquireError>) -> Option<Waker> {
         let mut answer = self.answer.lock();
         let before = std::mem::replace(&mut *answer, Answer::Given(result));

@@ -8,6 +8,7 @@ mod auto_renew;
 mod cancelling;
 mod closing;
 mod deadlocks;
+mod deferred;
 mod driverless;
 mod late_polls;
 #[allow(dead_code, reason = "other tests use more of it")]

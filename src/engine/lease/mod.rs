@@ -67,6 +67,9 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         now: u64,
         dropped: bool,
     ) -> Result<(), Ended> {
+        if handle.queued_code().is_some() && self.engine.queues().release_light(key, token) {
+            return Ok(());
+        }
         // Of a coarse clock, the caller may have a bound only: see `Timeline::now_for`.
         let now = if self.engine.time.is_coarse() {
             self.engine.time.now()
@@ -91,12 +94,6 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             ..self.engine.name(key, token)
         };
         self.engine.with_state(state, now, |thread| {
-            let queues = self.engine.queues();
-            if handle.queued_code().is_some()
-                && queues.lock(thread, key, name.hash).release_light(&name)
-            {
-                return Ok(());
-            }
             let released =
                 self.engine
                     .queues()

@@ -11,9 +11,9 @@ use crate::engine::observe::Change;
 use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
 use crate::events::EventKind;
-use crate::queue::{Acquired, Holder, Light, Request, Shortage, Terms};
+use crate::queue::{Acquired, Holder, Request, Shortage, Terms};
 use crate::sync::failpoint::failpoint;
-use crate::table::{Ask, Contents, FIRST_ENTRY, Handle, Layout, Refused};
+use crate::table::{Ask, Contents, FIRST_ENTRY, Layout, Refused};
 use crate::types::Mode;
 
 /// Why an acquisition is not granted its key now.
@@ -148,20 +148,12 @@ impl<L: Layout> LockedQueue<'_, L> {
         };
         failpoint!("queue/issued");
         if is_light {
-            self.queue
-                .holders
-                .insert_light(Light::of(&ask.contents(token)));
-            self.thread.counters.add_grant();
+            let acquired = self.hold_light(&ask, token);
             self.thread.vacated -= i64::from(kept);
             if is_one_too_many {
                 self.take_over_crowd();
             }
-            let handle = Handle::queued(request.mode.code(), FIRST_ENTRY);
-            return Ok(Acquired {
-                handle,
-                token,
-                deadline,
-            });
+            return Ok(acquired);
         }
         let holder = self.new_holder(request, token, now, deadline);
         let acquired = Acquired::queued(&holder, FIRST_ENTRY);

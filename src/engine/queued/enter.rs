@@ -12,7 +12,7 @@
 
 use super::admit::{Arrival, Obstacle};
 use super::{LockedKey, QueueHandler};
-use crate::engine::grant::{Denied, Hindrance, MAX_AT_LEAST};
+use crate::engine::grant::{Denied, MAX_AT_LEAST};
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, KeyQueue, Request, Shortage, WaitPolicy, Waiter};
@@ -46,14 +46,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         } else if engine.observers.is_on() {
             self.grant_named(plain, mode, request.name.as_ref())
         } else if may_wait && !request.reentrant {
-            match self.grant_plain(plain, mode) {
-                Ok(acquired) => Some(acquired),
-                Err(Hindrance::Other) => None,
-                Err(hindrance) => match self.wait_behind(request, hindrance) {
-                    Some(waits) => return waits,
-                    None => None,
-                },
-            }
+            return self.enter_plain(plain, mode, || request.clone());
         } else {
             None
         };
@@ -66,7 +59,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// If all places are taken, this ends expired leases and asks a second time, since expired leases that
     /// are not swept yet take places. Only then does the caller wait for a place.
     #[inline(never)]
-    fn enter_slow(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
+    pub(super) fn enter_slow(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
         let (engine, plain) = (self.engine, &request.plain);
         let bad = engine.time.deadline(engine.time.now(), plain.ttl).err();
         let waits =
@@ -194,7 +187,8 @@ impl<L: Layout> LockedKey<'_, L> {
                     false
                 }
             };
-            if let Some(waiter) = self.join(request, now, wants)? {
+            let waiter = Waiter::new(request.clone(), hash, now);
+            if self.join(&waiter, wants)? {
                 return Ok(Entered::Waiting(waiter));
             }
         }
@@ -255,18 +249,13 @@ impl<L: Layout> LockedKey<'_, L> {
         queued.admit(request, now, Arrival::Alone)
     }
 
-    /// Adds a waiter to the queue. `None` if the key is free after all. If the caller `wants` something other
+    /// Adds a waiter to the queue. False if the key is free after all. If the caller `wants` something other
     /// than the end of a lease, it waits although the key is free.
-    pub(super) fn join(
-        &mut self,
-        request: &Request,
-        now: u64,
-        wants: bool,
-    ) -> Result<Option<Arc<Waiter>>, Denied> {
+    pub(super) fn join(&mut self, waiter: &Arc<Waiter>, wants: bool) -> Result<bool, Denied> {
         let (engine, key, hash) = (self.engine, self.key, self.hash);
-        let waiter = Waiter::new(request.clone(), hash, now);
+        let request = &waiter.request;
         if let Some(session) = &request.session
-            && !session.book.lock().add_waiter(&waiter)
+            && !session.book.lock().add_waiter(waiter)
         {
             return Err(Denied::Other(AcquireError::SessionOver));
         }
@@ -290,11 +279,11 @@ impl<L: Layout> LockedKey<'_, L> {
                 Marked::Full if wants || engine.table.live(self.thread, key, hash).is_ok() => {
                     return Err(Denied::Other(Shortage::Memory.error(&engine.capacity)));
                 }
-                Marked::Full | Marked::Free => return Ok(None),
+                Marked::Full | Marked::Free => return Ok(false),
             }
         };
         failpoint!("wait/marked");
-        if let Err(full) = engine.queues.0.push(queue, &waiter) {
+        if let Err(full) = engine.queues.0.push(queue, waiter) {
             self.tidy();
             return Err(Denied::Other(full));
         }
@@ -313,6 +302,6 @@ impl<L: Layout> LockedKey<'_, L> {
         if wants || is_back || marked == Marked::Ended {
             self.serve();
         }
-        Ok(Some(waiter))
+        Ok(true)
     }
 }

@@ -55,7 +55,10 @@ impl<L: Layout> QueueHandler<'_, L> {
         name: &Name,
         dropped: bool,
     ) -> Result<(), Ended> {
-        if self.lock(thread, name.key, name.hash).release_light(name) {
+        if self
+            .lock(thread, name.key, name.hash)
+            .release_light(name.token)
+        {
             return Ok(());
         }
         let leave = |queued: &mut LockedQueue<'_, L>| {
@@ -82,7 +85,10 @@ impl<L: Layout> QueueHandler<'_, L> {
         name: &Name,
         dropped: bool,
     ) -> bool {
-        if self.lock(thread, name.key, name.hash).release_light(name) {
+        if self
+            .lock(thread, name.key, name.hash)
+            .release_light(name.token)
+        {
             return true;
         }
         let left = self.with_holder(thread, name, |queued| {

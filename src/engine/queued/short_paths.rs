@@ -1,21 +1,53 @@
 //! The short paths of a key that has a queue: a plain request joins its waiters or its crowd of sharers, and a light lease
-//! (`queue/light.rs`) is released.
+//! (`queue/light.rs`) passes on to the next waiter.
 //!
-//! A request may skip `serve` here, because that would change nothing that matters to it:
+//! They hold the lock of the queue, like all others. They skip `serve` where that would change nothing that matters:
 //!
-//! | the request | needs no `serve` if |
+//! | the operation | needs no `serve` if |
 //! |---|---|
-//! | waits | a live light lease keeps out the first waiter, or the request itself if there is none |
-//! | shares the key | there is no waiter, the queue's timer is not due, and no lease is in a session |
+//! | a request waits | a live light lease keeps out the first waiter, or the request itself if there is none |
+//! | a request shares the key | there is no waiter, the queue's timer is not due, and no lease is in a session |
+//! | a sharer is released | there is no waiter, and other leases stay |
+//! | the last lease is released | the first waiter wants a plain exclusive lease, and the queue has nothing else to do |
+//!
+//! An engine that is observed takes none of them. One with a limit on leases grants only by `admit`.
 
-use super::admit::Arrival;
-use super::{Entered, LockedKey, QueueHandler};
+use super::{Entered, LockedKey, LockedQueue, QueueHandler};
+use crate::engine::after_op;
 use crate::engine::grant::{Denied, Hindrance};
-use crate::queue::{Acquired, PlainRequest, Request};
-use crate::table::{Layout, Name};
+use crate::queue::{Acquired, Light, PlainRequest, Request, Waiter};
+use crate::sync::failpoint::failpoint;
+use crate::table::{Ask, FIRST_ENTRY, Handle, Layout};
 use crate::types::{Key, Mode};
 
 impl<L: Layout> QueueHandler<'_, L> {
+    /// Like [`with_key`](Self::with_key), if the engine has fast paths. `f` also gets a reading of the clock, which was taken
+    /// under the lock.
+    #[inline(always)]
+    fn with_key_fast<R>(
+        self,
+        key: Key,
+        f: impl FnOnce(&mut LockedKey<'_, L>, u64) -> Option<R>,
+    ) -> Option<R> {
+        let engine = self.engine;
+        let mut state = engine.take_fast()?;
+        let mut locked = self.lock(&mut state, key, engine.table.hash(key));
+        let now = engine.time.now();
+        let thread = &mut *locked.thread;
+        (thread.now, thread.observed, thread.vacated) = (engine.time.tick_of(now), false, 0);
+        let result = match engine.shards().check(key) {
+            Ok(()) => f(&mut locked, now),
+            Err(_) => None,
+        };
+        drop(locked);
+        if state.has_chores() || engine.counts_leases() {
+            engine.with_state(state, now, |_| ());
+        } else {
+            after_op::put(state);
+        }
+        result
+    }
+
     /// Grants a plain lease in a mode that the table has room for, if that needs no wait. It does not find out which lease
     /// is in the way. The caller holds the pin of the key's name, if it needs one.
     #[inline(never)]
@@ -26,50 +58,56 @@ impl<L: Layout> QueueHandler<'_, L> {
     ) -> Result<Acquired, Hindrance> {
         match self.engine.grant_or_wait(*plain, mode) {
             Err(Hindrance::Queued) if mode != Mode::Exclusive => {
-                let shared = self.share(&Request::in_mode(*plain, mode));
-                shared.ok_or(Hindrance::Queued)
+                self.share(plain, mode).ok_or(Hindrance::Queued)
             }
             answer => answer,
         }
     }
 
-    /// Grants a valid plain request beside the crowd that its key's queue holds. `None` if the case is not that simple.
-    fn share(self, request: &Request) -> Option<Acquired> {
-        let key = request.plain.key;
-        self.with_key(key, self.engine.table.hash(key), |locked| {
-            let now = locked.refresh_now();
-            locked.changing(|locked| {
-                let mut queued = locked.light_queue()?;
-                if !queued.queue.is_open_to(request.mode, queued.thread.now) {
-                    return None;
-                }
-                let acquired = queued.admit(request, now, Arrival::Alone).ok()?;
-                queued.set_timer_by(acquired.deadline);
-                Some(acquired)
-            })
+    /// Grants a valid request beside the crowd that its key's queue holds. `None` if the case is not that simple.
+    #[inline(never)]
+    fn share(self, plain: &PlainRequest, mode: Mode) -> Option<Acquired> {
+        self.with_key_fast(plain.key, |locked, now| {
+            let mut queued = locked.light_queue()?;
+            let is_open = queued.queue.is_open_to(mode, queued.thread.now);
+            is_open.then(|| queued.grant_light(plain, mode, now))?
         })
     }
 
-    /// Adds a waiter for a valid plain request, which has just met that hindrance. `None` if the case is not that simple.
-    pub(super) fn wait_behind(
+    /// [`enter`](Self::enter) for a plain lease and a caller that may wait. The whole `request` is made only if it has to.
+    #[inline(always)]
+    pub(crate) fn enter_plain(
         self,
-        request: &Request,
-        hindrance: Hindrance,
-    ) -> Option<Result<Entered, Denied>> {
-        let (key, now) = (request.plain.key, self.engine.time.now());
-        let hash = self.engine.table.hash(key);
-        let joined = self.engine.with(now, |thread| {
-            let mut locked = self.lock(thread, key, hash);
-            let has_to_wait = match locked.stripe.get_light(key) {
-                Some(queue) => queue.is_closed_to(request.mode, locked.thread.now),
-                None => hindrance == Hindrance::Held,
+        plain: &PlainRequest,
+        mode: Mode,
+        request: impl Fn() -> Request,
+    ) -> Result<Entered, Denied> {
+        let hindrance = match self.grant_plain(plain, mode) {
+            Ok(acquired) => return Ok(Entered::Granted(acquired)),
+            Err(Hindrance::Other) => return self.enter_slow(&request(), true),
+            Err(hindrance) => hindrance,
+        };
+        let joined = self.with_key_fast(plain.key, |locked, now| {
+            let has_to_wait = match locked.stripe.get_light(plain.key) {
+                Some(queue) => queue.is_closed_to(mode, locked.thread.now),
+                None => hindrance == Hindrance::Held && !locked.stripe.is_closed(),
             };
-            if !has_to_wait || locked.stripe.is_closed() || locked.check_served().is_err() {
-                return None;
-            }
-            locked.join(request, now, false).transpose()
-        })?;
-        Some(joined.and_then(|waiter| self.engine.waits().begin(waiter)))
+            let waiter = has_to_wait.then(|| Waiter::new(request(), locked.hash, now))?;
+            let joined = locked.join(&waiter, false);
+            joined.map(|waits| waits.then_some(waiter)).transpose()
+        });
+        match joined {
+            Some(waiter) => self.engine.waits().begin(waiter?),
+            None => self.enter_slow(&request(), true),
+        }
+    }
+
+    /// Releases a live light lease. If this returns false, nothing has happened.
+    #[inline(never)]
+    pub(crate) fn release_light(self, key: Key, token: u64) -> bool {
+        let release =
+            |locked: &mut LockedKey<'_, L>, now| locked.end_light(token, now).then_some(());
+        self.with_key_fast(key, release).is_some()
     }
 
     /// The deadline of the lease, if it is light.
@@ -81,25 +119,85 @@ impl<L: Layout> QueueHandler<'_, L> {
 }
 
 impl<L: Layout> LockedKey<'_, L> {
-    /// Releases a live light lease, and serves the queue. False if the lease is not of that kind.
-    pub(in crate::engine) fn release_light(&mut self, name: &Name) -> bool {
-        if self.thread.observed || self.check_served().is_err() {
-            return false;
+    /// [`QueueHandler::release_light`] within another operation.
+    pub(super) fn release_light(&mut self, token: u64) -> bool {
+        let now = self.refresh_now();
+        !self.thread.observed && self.check_served().is_ok() && self.end_light(token, now)
+    }
+
+    #[inline(always)]
+    fn end_light(&mut self, token: u64, now: u64) -> bool {
+        self.changing(|locked| {
+            let Some(mut queued) = locked.light_queue() else {
+                return false;
+            };
+            let holders = &mut queued.queue.holders;
+            if holders.lights().due() <= queued.thread.now || !holders.remove_light(token) {
+                return false;
+            }
+            queued.thread.counters.add_end();
+            queued.engine.table.uncount(|| queued.key);
+            let is_settled = if queued.queue.holders.is_empty() {
+                queued.pass_on(now).is_some()
+            } else {
+                !queued.queue.has_waiters()
+            };
+            if !is_settled {
+                locked.thread.vacated += 1;
+                locked.serve();
+            }
+            true
+        })
+    }
+}
+
+impl<L: Layout> LockedQueue<'_, L> {
+    /// Grants a light lease that the queue admits. `None` if the table or the manager does not; then nothing has happened.
+    #[inline(always)]
+    fn grant_light(&mut self, plain: &PlainRequest, mode: Mode, now: u64) -> Option<Acquired> {
+        let engine = self.engine;
+        if engine.counts_leases() || self.queue.timer.is_none() {
+            return None;
         }
-        self.refresh_now();
-        let Some(queue) = self.stripe.get_light(self.key) else {
-            return false;
+        let deadline = engine.time.deadline(now, plain.ttl).ok()?;
+        let ask = Ask {
+            admitted: true,
+            ..plain.ask(self.hash, deadline, mode)
         };
-        let holders = &mut queue.holders;
-        if holders.lights().due() <= self.thread.now || !holders.remove_light(name.token) {
-            return false;
+        let token = engine.table.issue(self.thread, &ask, false).ok()?;
+        let acquired = self.hold_light(&ask, token);
+        self.set_timer_by(deadline);
+        Some(acquired)
+    }
+
+    /// Holds and counts the lease that the table has issued that token for.
+    #[inline(always)]
+    pub(super) fn hold_light(&mut self, ask: &Ask, token: u64) -> Acquired {
+        let light = Light::of(&ask.contents(token));
+        self.queue.holders.insert_light(light);
+        self.thread.counters.add_grant();
+        Acquired {
+            handle: Handle::queued(ask.mode.code(), FIRST_ENTRY),
+            token,
+            deadline: ask.deadline,
         }
-        self.thread.counters.add_end();
-        self.engine.table.uncount(|| name.key);
-        if queue.has_waiters() || queue.holders.is_empty() {
-            self.thread.vacated += 1;
-            self.serve();
+    }
+
+    /// Hands a key without leases to its first waiter. `None` if the case is not that simple; then nothing has happened.
+    #[inline(always)]
+    fn pass_on(&mut self, now: u64) -> Option<()> {
+        let plain = self.queue.plain_head()?.request.plain;
+        let acquired = self.grant_light(&plain, Mode::Exclusive, now)?;
+        failpoint!("handover/granted");
+        let head = self.queue.head()?;
+        let waited = now.saturating_sub(head.since);
+        // In the same order as in `answer`.
+        if let Some(waker) = head.answer(Ok(acquired)) {
+            self.thread.wakes.push(waker);
         }
-        true
+        failpoint!("handover/settled");
+        self.engine.queues.0.remove_head(self.queue);
+        self.engine.metrics.waited(self.thread, waited);
+        Some(())
     }
 }

@@ -54,6 +54,27 @@ pub(in crate::engine) fn entry_of(
     entry
 }
 
+/// A tick that is not after the first renewal or the end of a lease, which is granted at the clock reading `now`. `None` if
+/// its terms may give it another deadline than that one.
+#[inline]
+pub(in crate::engine) fn first_due(
+    time: &Timeline,
+    now: u64,
+    ttl: Duration,
+    terms: &Terms,
+    deadline: u64,
+) -> Option<u64> {
+    let Some(max_hold) = terms.max_hold else {
+        return Some(deadline);
+    };
+    let tick = time.tick_of(now);
+    let left = deadline.saturating_sub(tick);
+    // A quarter, since it takes no division.
+    let part = time.tick_of(nanos(ttl) / 4).min(left / 4).max(1);
+    (left >= KEPT_TICKS && nanos(max_hold) >= time.nanos_until(deadline, now))
+        .then_some(tick + part)
+}
+
 /// The deadline that other callers are told. It differs from the lease's own in two cases. If the lease's
 /// session has been closed since the lease was found live, it is the deadline that the session had. If
 /// the lease is one of an unfinished `acquire_all`, its time begins with the last key, so it is told as

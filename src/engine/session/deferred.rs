@@ -8,7 +8,7 @@
 //! |---|---|---|
 //! | `Unfinished` | all its keys are granted | `WithTerms` or `Set` |
 //! | `Unfinished` | a key is in use | its cells end; `Free` |
-//! | `WithTerms`, or `Set` without a session | its guard releases it in time | its cells end; `Free` |
+//! | `WithTerms` and unread, or `Set` without a session | its guard releases it in time | its cells end; `Free` |
 //! | `WithTerms` | a thread locks the key's queue, or the record is due | the queue holds the lease; `Free` once that has a timer |
 //! | `Set` without a session | a thread locks the queue of a key, the guard needs the session, or the record is due | `Set` with a session |
 //! | `Set` with a session | its guard has ended the session | `Free` |
@@ -23,10 +23,9 @@
 //!
 //! - *A grant* against *a thread that finds its cell*. That thread waits for the list. Then it finds the record by key and
 //!   token. Or it finds none, and the cell has ended.
-//! - *A release* against *the making of a session*. Both hold the list. If the release comes first, there is no record. If
-//!   the session does, the guard finds it, and closes it.
-//! - *A release* against *a queue that takes over a lease with terms*. The compare-and-swap on the cell decides. If the queue
-//!   wins, the guard releases the lease there. If the guard wins, the queue drops its copy.
+//! - *A release* against *a thread that reads the record*. Both hold the list. If the release comes first, there is no record,
+//!   and no cell. If the other thread does, it notes that in the record, or gives it a session. The guard finds that, and
+//!   releases the lease in its queue, or closes the session. So a release by the record never races with a mark.
 //! - *A grant* against *the timer*. Both set the timer under the lock of the list, to no later tick than any record is due.
 
 use std::sync::atomic;
@@ -38,9 +37,9 @@ use super::SessionHandler;
 use crate::engine::grant::MAX_AT_LEAST;
 use crate::engine::queued::terms;
 use crate::engine::thread_state::{self, ThreadState};
-use crate::queue::{Acquired, Entry, Holder, PlainRequest, SessionCore, Terms, Timer};
+use crate::queue::{Acquired, Holder, PlainRequest, SessionCore, Terms, Timer};
 use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
-use crate::table::{Due, Handle, InSession, Layout};
+use crate::table::{Due, Handle, InSession, Layout, Table};
 use crate::types::{FencingToken, Key, Mode};
 
 /// The number of lists. They take the lowest numbers of sessions.
@@ -86,9 +85,16 @@ enum Kind {
     /// Another thread sees this only if a panic has interrupted the grant.
     Unfinished,
     WithTerms {
-        entry: Entry,
+        ttl: Duration,
+        deadline: u64,
+        terms: Terms,
+        mode: Mode,
         /// In nanoseconds of the manager's clock.
         granted: u64,
+        /// The thread was panicking already when it asked.
+        unwinding: bool,
+        /// A thread has read the record, and may turn its cell into a mark at any moment.
+        is_read: bool,
     },
     /// The keys of an `acquire_all`.
     Set {
@@ -197,8 +203,8 @@ impl Record {
     #[inline]
     fn deadline(&self) -> Option<u64> {
         match &self.kind {
-            Kind::WithTerms { entry, .. } => Some(entry.deadline),
-            Kind::Set {
+            Kind::WithTerms { deadline, .. }
+            | Kind::Set {
                 deadline,
                 session: None,
                 ..
@@ -225,19 +231,23 @@ impl<L: Layout> SessionHandler<'_, L> {
         let time = &self.engine.time;
         self.with_stamp(plain, |thread, now| {
             let deadline = thread.last.stamp.deadline;
-            let mut entry = terms::entry_of(time, time.tick_of(now), plain.ttl, terms, deadline);
-            (entry.mode, entry.unwinding) = (mode, std::thread::panicking());
-            let renewal = entry.auto_renewal.map_or(NEVER, |it| it.next);
-            let (keys, due) = ([plain.key].into_iter(), entry.deadline.min(renewal));
-            self.defer(thread, (plain, mode), keys, due, |record, _| {
+            let due = terms::first_due(time, now, plain.ttl, terms, deadline)?;
+            let mut lease = [(plain.key, FencingToken::MIN)];
+            self.defer(thread, (plain, mode), &mut lease, due, |record, _| {
                 record.kind = Kind::WithTerms {
-                    entry,
+                    ttl: plain.ttl,
+                    deadline,
+                    terms: *terms,
+                    mode,
                     granted: now,
+                    unwinding: std::thread::panicking(),
+                    is_read: false,
                 };
+                let InTable { handle, token, .. } = record.leases[0];
                 Acquired {
-                    handle: record.leases[0].handle,
-                    token: record.leases[0].token,
-                    deadline: entry.deadline,
+                    handle,
+                    token,
+                    deadline,
                 }
             })
         })
@@ -256,24 +266,20 @@ impl<L: Layout> SessionHandler<'_, L> {
             return None;
         }
         let (time, ttl) = (&self.engine.time, plain.ttl);
-        let keys = std::cell::Cell::from_mut(keys).as_slice_of_cells();
         self.with_stamp(plain, |thread, now| {
             let deadline = thread.last.stamp.deadline;
             // Only a session is extended with the authority.
             if time.has_limit() && time.full_deadline(now, ttl) != Some(deadline) {
                 return None;
             }
-            let (asked, bare) = ((plain, Mode::Exclusive), keys.iter().map(|it| it.get().0));
-            self.defer(thread, asked, bare, deadline, |record, set| {
+            let asked = (plain, Mode::Exclusive);
+            self.defer(thread, asked, keys, deadline, |record, set| {
                 record.kind = Kind::Set {
                     ttl,
                     deadline,
                     caller,
                     session: None,
                 };
-                for (key, lease) in keys.iter().zip(&record.leases) {
-                    key.set((lease.key, FencingToken::granted(lease.token)));
-                }
                 set
             })
         })
@@ -307,13 +313,13 @@ impl<L: Layout> SessionHandler<'_, L> {
         self.engine.take_fast()
     }
 
-    /// Grants all of the keys under a new record, which the caller `completes`, or none.
+    /// Grants all of the keys under a new record, which the caller `completes`, or none. Fills in their tokens.
     #[inline(always)]
     fn defer<R>(
         self,
         thread: &mut ThreadState,
         (plain, mode): (&PlainRequest, Mode),
-        keys: impl Iterator<Item = Key>,
+        keys: &mut [(Key, FencingToken)],
         due: u64,
         complete: impl FnOnce(&mut Record, InSession) -> R,
     ) -> Option<R> {
@@ -330,21 +336,25 @@ impl<L: Layout> SessionHandler<'_, L> {
         };
         let record = &mut list.records[place as usize];
         (record.kind, record.due, record.owner) = (Kind::Unfinished, due, plain.owner);
-        // Before the grants: if a panic interrupts one of them, the timer finds its cell.
-        record.leases.extend(keys.map(|key| InTable {
-            key,
-            hash: engine.table.hash(key),
-            token: 0,
-            handle: Handle { place: 0, state: 0 },
-        }));
-        for lease in &mut record.leases {
-            let key = lease.key;
-            let ask = PlainRequest { key, ..*plain }.ask(lease.hash, stamp.deadline, mode);
+        for (key, token) in keys {
+            let (key, hash) = (*key, engine.table.hash(*key));
+            // Before the grant: if a panic interrupts that, the timer finds its cell.
+            let at = record.leases.len();
+            let handle = Handle { place: 0, state: 0 };
+            record.leases.push(InTable {
+                key,
+                hash,
+                token: 0,
+                handle,
+            });
+            let lease = &mut record.leases[at];
+            let ask = PlainRequest { key, ..*plain }.ask(hash, stamp.deadline, mode);
             let Some(granted) = engine.table.grant_in_session(thread, &ask, name, &stamp) else {
                 self.take_back(thread, &mut list, place);
                 return None;
             };
             (lease.token, lease.handle) = (granted.token, granted.handle);
+            *token = FencingToken::granted(granted.token);
         }
         Some(complete(record, name))
     }
@@ -358,7 +368,23 @@ impl<L: Layout> SessionHandler<'_, L> {
         list.give_place(place);
     }
 
-    /// Ends a lease that no queue can take over, wherever its cell is by now.
+    /// Ends a lease that no queue can take over. So the word of its grant will do (rule G).
+    #[inline(always)]
+    fn end_unread(self, thread: &mut ThreadState, lease: &InTable) {
+        let cell = self.engine.table.cell(lease.handle.cell());
+        let state = cell.state::<L>().0;
+        let handle = Handle {
+            state,
+            ..lease.handle
+        };
+        if self.engine.counts_leases()
+            || !Table::<L>::release_by_grant_word(thread, handle, lease.token, cell)
+        {
+            self.end_moved(thread, lease);
+        }
+    }
+
+    /// The same, wherever its cell is by now.
     #[cold]
     fn end_moved(self, thread: &mut ThreadState, lease: &InTable) {
         let (table, key, hash) = (&self.engine.table, lease.key, lease.hash);
@@ -386,7 +412,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         Some(())
     }
 
-    /// Releases a lease with terms that is live, and still in its first cell. False if it is not.
+    /// Releases a lease with terms that is live, and that no queue has looked at. False if it is not such a lease.
     #[inline]
     pub(super) fn release_with_terms(
         self,
@@ -397,23 +423,28 @@ impl<L: Layout> SessionHandler<'_, L> {
     ) -> bool {
         let mut list = self.engine.sessions.deferred.lock(name.session);
         let Some(Record {
-            kind: Kind::WithTerms { entry, .. },
+            kind:
+                Kind::WithTerms {
+                    deadline,
+                    terms,
+                    is_read: false,
+                    ..
+                },
             leases,
             ..
         }) = list.records.get(name.place as usize)
         else {
             return false;
         };
-        let (lease, table) = (&leases[0], &self.engine.table);
         // A panic may begin the lock-delay.
-        let ended = (lease.key, lease.token) == (key, token)
-            && self.engine.time.is_before(now, entry.deadline)
-            && (entry.lock_delay.is_zero() || !std::thread::panicking())
-            && table.end_by_handle(thread, lease.handle, lease.key, lease.hash);
-        if ended {
+        let releases = (leases[0].key, leases[0].token) == (key, token)
+            && self.engine.time.is_before(now, *deadline)
+            && (terms.lock_delay.is_zero() || !std::thread::panicking());
+        if releases {
+            self.end_unread(thread, &leases[0]);
             list.give_place(name.place);
         }
-        ended
+        releases
     }
 
     /// Releases a set that is live and has no session. If this returns false, nothing has happened.
@@ -427,11 +458,8 @@ impl<L: Layout> SessionHandler<'_, L> {
         let is_live = |deadline| engine.time.is_before(now, deadline);
         let releases = record.deadline().is_some_and(is_live);
         if releases {
-            for it in &record.leases {
-                let table = &engine.table;
-                if !table.end_by_handle(&mut state, it.handle, it.key, it.hash) {
-                    self.end_moved(&mut state, it);
-                }
+            for lease in &record.leases {
+                self.end_unread(&mut state, lease);
             }
             list.give_place(set.place);
         }
@@ -501,7 +529,20 @@ impl<L: Layout> SessionHandler<'_, L> {
     pub(super) fn recorded(self, name: InSession, (key, token): (Key, u64)) -> Option<Recorded> {
         let mut list = self.engine.sessions.deferred.lock(name.session);
         let (record, at) = list.find(name.place, (key, token))?;
-        if let Kind::WithTerms { entry, granted } = record.kind {
+        if let Kind::WithTerms {
+            ttl,
+            deadline,
+            terms,
+            mode,
+            granted,
+            unwinding,
+            ref mut is_read,
+        } = record.kind
+        {
+            *is_read = true;
+            let time = &self.engine.time;
+            let mut entry = terms::entry_of(time, time.tick_of(granted), ttl, &terms, deadline);
+            (entry.mode, entry.unwinding) = (mode, unwinding);
             let holder = Holder::new(token, record.owner, Some(granted), entry);
             return Some(Recorded::WithTerms(Box::new(holder)));
         }

@@ -31,9 +31,9 @@
 //! | `a_lease_that_is_entered_again_ends_once` | a lease on its way from the table to the queue, against renewals and releases | an entry that is left is not counted; the table's lease is taken over although its state has changed |
 //! | `a_session_lives_or_dies_for_all` | the end of a session against keep-alives, with leases and waiters | a thread finds a session over without changing its word; a keep-alive does not check whether it is over; its end serves no waiter |
 //! | `a_lease_of_a_session_ends_once` | a lease that only its session knows, on its way to a queue, against its release and the session's end | the queue takes over a lease that has ended; the session's end does not look for leases in the table |
-//! | `a_lease_with_terms_ends_once` | a deferred lease on its way to a queue, against its release | the record is freed before its cell has ended |
+//! | `a_lease_with_terms_ends_once` | a deferred lease on its way to a queue, against its release | a queue does not note that it has read the record |
 //! | `a_set_is_released_or_has_lost_a_key` | the release of a deferred set, against the making of its session | a release ignores the session |
-//! | `a_set_that_is_taken_back_leaves_nothing` | an `acquire_all` that finds a key in use | the keys that it was granted stay |
+//! | `a_set_that_is_taken_back_leaves_nothing` | an `acquire_all` that finds a key in use | none: a cell that it leaves is ended by the next caller of that key |
 //! | `a_new_record_and_the_timer_see_each_other` | the timer of a list of deferred leases | the timer is stopped without a second look at the records |
 //! | `a_light_lease_ends_once` | two releases of a lease that was handed over, with waiters | a release does not serve the queue |
 //! | `a_crowd_moves_to_its_queue` | a queue that takes over the sharers, against a release | it keeps a lease that has ended in the table |

@@ -113,18 +113,15 @@ impl<'m> Lease<'m> {
         }
     }
 
-    /// Takes apart a guard that borrows its engine. The lease stays.
-    #[inline(always)]
+    /// Gives up the guard, and returns what a new one needs.
     pub(crate) fn into_acquired(self) -> Acquired {
-        let mut this = ManuallyDrop::new(self);
-        Acquired {
-            handle: Handle {
-                place: *this.place.get_mut(),
-                state: *this.state.get_mut(),
-            },
-            token: this.token,
-            deadline: *this.deadline.get_mut(),
-        }
+        let acquired = Acquired {
+            handle: self.handle(),
+            token: self.token,
+            deadline: self.known_deadline(),
+        };
+        Self::discard(ManuallyDrop::new(self));
+        acquired
     }
 
     /// Returns the key, as the manager stores it.

@@ -370,7 +370,13 @@ impl State {
         if engine.release_fast(*now, (lock.handle, None), self.valid_until, lock.token) {
             return Ok(());
         }
-        let released = engine.transactions().release(lock.key, lock.token);
+        let is_light = lock.handle.queued_code().is_some()
+            && engine.queues().release_light(lock.key, lock.token);
+        let released = if is_light {
+            Ok(())
+        } else {
+            engine.transactions().release(lock.key, lock.token)
+        };
         *now = engine.time.now();
         released
     }
