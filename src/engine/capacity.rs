@@ -45,11 +45,24 @@
 //! the entry is taken out. So a thread that serves the first in line either gives it a place or takes it out.
 //!
 //! The line's lock is taken last, inside a queue's lock, and no lock is taken inside it.
+//!
+//! # Loans
+//!
+//! The fast paths do not touch `out`. At the end of a slow operation, a thread borrows some of the free places. Its grants
+//! take their places from that *loan*, and its ends put them there (`table/loan.rs`). `out` counts lent places as taken.
+//!
+//! A loan starts and ends under the line's lock. Two rules keep the limit exact, whatever the borrowers do:
+//!
+//! - A caller that finds no free place recalls all loans, and looks again under the same lock. Only then is it refused.
+//! - There is no loan while waiters stand in line: the first to join recalls them, and none starts until the last has
+//!   left. So no fast grant passes the line, and each end gives its place to `out`, where it sees `LINE`.
+//!
+//! A recall takes one swap for each loan that was started since the last one.
 
 use std::collections::BTreeMap;
 
-use crate::sync::{AtomicI64, Mutex, Ordering};
-use crate::table::Local;
+use crate::sync::{Arc, AtomicI64, Mutex, Ordering};
+use crate::table::{Counters, LENT_AT_ONCE, Local};
 use crate::types::Key;
 
 /// Added to `out` while the line is not empty. More than there can be places.
@@ -61,8 +74,16 @@ pub(crate) struct Capacity {
     is_limited: bool,
     max: usize,
     out: AtomicI64,
-    /// The keys of the waiters in line, by the number of the waiter.
-    line: Mutex<BTreeMap<u64, Wanted>>,
+    line: Mutex<Line>,
+}
+
+/// At most one of the two has entries.
+#[derive(Debug, Default)]
+struct Line {
+    /// The keys of the waiters, by the number of the waiter.
+    waiters: BTreeMap<u64, Wanted>,
+    /// The threads that have a loan.
+    borrowers: Vec<Arc<Counters>>,
 }
 
 /// The key that a waiter in line waits for.
@@ -74,7 +95,7 @@ pub(super) struct Wanted {
 
 /// Whether this operation has a place to spare: it has ended or reserved more leases than it has granted.
 fn has_spare(thread: &Local) -> bool {
-    thread.counters.leases() - thread.accounted - thread.reserved < 0
+    thread.counters.leases() - thread.accounted.get() - thread.reserved < 0
 }
 
 impl Capacity {
@@ -84,7 +105,7 @@ impl Capacity {
             is_limited: limit.is_some(),
             max: limit.unwrap_or(of_table),
             out: AtomicI64::new(0),
-            line: Mutex::new(BTreeMap::new()),
+            line: Mutex::default(),
         }
     }
 
@@ -100,28 +121,89 @@ impl Capacity {
 
     /// Whether all places are taken. If an engine that is not full refuses with `CapacityExceeded`, it has no memory.
     pub(crate) fn is_full(&self) -> bool {
-        self.is_limited && !self.has_room(self.out.load(Ordering::Acquire))
+        self.is_limited && {
+            let mut line = self.line.lock();
+            self.recall(&mut line);
+            !self.has_room(self.out.load(Ordering::Acquire))
+        }
     }
 
     /// Adds what the thread's operation has granted and ended to the number of places that are taken. True if
     /// there are places to hand on.
     #[inline]
     pub(super) fn account(&self, thread: &mut Local) -> bool {
-        if !self.is_limited {
-            return false;
-        }
+        self.is_limited && self.account_limited(thread)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn account_limited(&self, thread: &mut Local) -> bool {
         let leases = thread.counters.leases();
-        let change = leases - std::mem::replace(&mut thread.accounted, leases);
+        let change = leases - thread.accounted.replace(leases);
         let reserved = std::mem::take(&mut thread.reserved);
         thread.hands_on |= self.change(change - reserved);
+        if !thread.counters.loan.is_of_use() {
+            self.lend(&thread.counters);
+        }
         thread.hands_on
+    }
+
+    /// Gives the thread a new loan in place of its old one, if there are free places and no line.
+    #[cold]
+    fn lend(&self, thread: &Arc<Counters>) {
+        // A quarter, so that other threads can borrow too.
+        let share = |out: i64| {
+            let free = self.max.saturating_sub(usize::try_from(out).unwrap_or(0));
+            let free = if out < LINE / 2 { free as u64 } else { 0 };
+            free.div_ceil(4).min(LENT_AT_ONCE)
+        };
+        if share(self.out.load(Ordering::Relaxed)) == 0 {
+            return;
+        }
+        let mut line = self.line.lock();
+        if !line.waiters.is_empty() {
+            return;
+        }
+        if !self.end_loan(thread) {
+            line.borrowers.push(Arc::clone(thread));
+        }
+        let lent = |out: i64| Some(out + share(out).cast_signed());
+        let (Ok(out) | Err(out)) = self
+            .out
+            .fetch_update(Ordering::AcqRel, Ordering::Acquire, lent);
+        thread.loan.start(share(out));
+    }
+
+    /// False if the thread has no loan. The caller holds the line's lock. There is no waiter to hand the places on to.
+    fn end_loan(&self, thread: &Counters) -> bool {
+        let left = thread.loan.recall();
+        left.inspect(|left| _ = self.out.fetch_sub(left.cast_signed(), Ordering::AcqRel))
+            .is_some()
+    }
+
+    /// Ends all loans. Until the lock is given up, `out` counts only places that are in use.
+    fn recall(&self, line: &mut Line) {
+        for thread in line.borrowers.drain(..) {
+            self.end_loan(&thread);
+        }
+    }
+
+    /// Ends the loan of a thread that makes no more operations.
+    pub(super) fn close(&self, thread: &Local) {
+        if self.is_limited {
+            let mut line = self.line.lock();
+            if self.end_loan(&thread.counters) {
+                line.borrowers
+                    .retain(|other| !Arc::ptr_eq(other, &thread.counters));
+            }
+        }
     }
 
     /// Counts `by` more keys that are kept free after a lease. Each takes the place of a lease: that of one
     /// which this operation has ended, if there is one.
     pub(super) fn count_kept(&self, thread: &mut Local, by: i64) {
         if self.is_limited {
-            thread.accounted -= by;
+            *thread.accounted.get_mut() -= by;
             thread.vacated -= by;
         }
     }
@@ -171,7 +253,12 @@ impl Capacity {
 
     /// Takes a place for a new acquisition: none while the line is not empty.
     pub(super) fn reserve(&self) -> bool {
-        self.take(|out| self.has_room(out))
+        let take = || self.take(|out| self.has_room(out));
+        take() || {
+            let mut line = self.line.lock();
+            self.recall(&mut line);
+            take()
+        }
     }
 
     fn take(&self, may: impl Fn(i64) -> bool) -> bool {
@@ -183,7 +270,15 @@ impl Capacity {
 
     /// Adds `by` to the number of places that are taken. True if the caller has to hand places on.
     fn change(&self, by: i64) -> bool {
-        by != 0 && self.is_due(self.out.fetch_add(by, Ordering::AcqRel) + by) && by < 0
+        if by == 0 {
+            return false;
+        }
+        let out = self.out.fetch_add(by, Ordering::AcqRel) + by;
+        if by > 0 && !self.has_room(out - 1) {
+            // An import has brought leases without asking for places. Those that were lent may not exist any more.
+            self.recall(&mut self.line.lock());
+        }
+        by < 0 && self.is_due(out)
     }
 
     /// Takes a place for the first waiter of a queue, if it is its turn: the `spare` place of the caller's
@@ -203,25 +298,36 @@ impl Capacity {
         // already, and stays for the new entry.
         let old = in_line.take().filter(|&old| old != number);
         if let Some(old) = old
-            && line.remove(&old).is_some()
+            && line.waiters.remove(&old).is_some()
         {
-            line.insert(number, wanted);
+            line.waiters.insert(number, wanted);
         }
         loop {
             let is_first = line
+                .waiters
                 .first_key_value()
                 .is_none_or(|(&first, _)| number <= first);
             if is_first {
-                let free = |out: i64| self.has_room(if line.is_empty() { out } else { out - LINE });
+                let free = |out: i64| {
+                    self.has_room(if line.waiters.is_empty() {
+                        out
+                    } else {
+                        out - LINE
+                    })
+                };
                 if spare || self.take(free) {
                     self.remove(&mut line, number);
                     *in_line = None;
                     return Some(!spare);
                 }
             }
+            if !line.borrowers.is_empty() {
+                self.recall(&mut line);
+                continue;
+            }
             *in_line = Some(number);
-            let before = line.len();
-            line.insert(number, wanted);
+            let before = line.waiters.len();
+            line.waiters.insert(number, wanted);
             // The first waiter to join adds `LINE`. If a place has come free just before, that is still free,
             // and the loop takes it.
             if before > 0 || !self.is_due(self.out.fetch_add(LINE, Ordering::AcqRel) + LINE) {
@@ -233,11 +339,12 @@ impl Capacity {
     /// Puts the first waiter of a queue in line, or keeps it there, although it can't use a place yet.
     pub(super) fn stand_by(&self, number: u64, wanted: Wanted, in_line: &mut Option<u64>) {
         let mut line = self.line.lock();
-        let was_empty = line.is_empty();
+        self.recall(&mut line);
+        let was_empty = line.waiters.is_empty();
         if let Some(old) = in_line.replace(number) {
-            line.remove(&old);
+            line.waiters.remove(&old);
         }
-        line.insert(number, wanted);
+        line.waiters.insert(number, wanted);
         if was_empty {
             self.out.fetch_add(LINE, Ordering::AcqRel);
         }
@@ -248,8 +355,8 @@ impl Capacity {
         self.remove(&mut self.line.lock(), number);
     }
 
-    fn remove(&self, line: &mut BTreeMap<u64, Wanted>, number: u64) {
-        if line.remove(&number).is_some() && line.is_empty() {
+    fn remove(&self, line: &mut Line, number: u64) {
+        if line.waiters.remove(&number).is_some() && line.waiters.is_empty() {
             self.out.fetch_sub(LINE, Ordering::AcqRel);
         }
     }
@@ -260,7 +367,7 @@ impl Capacity {
             return None;
         }
         let line = self.line.lock();
-        let (&number, &wanted) = line.first_key_value()?;
+        let (&number, &wanted) = line.waiters.first_key_value()?;
         // Checked again under the lock: a waiter that joins later looks for a free place itself.
         self.is_due(self.out.load(Ordering::Acquire))
             .then_some((number, wanted))

@@ -171,12 +171,12 @@ impl<L: Layout> Engine<L> {
         let table = Table::new(options.buckets, hasher)?.with_origin(options.origin)?;
         let shards = Shards::new(options.routes.as_ref(), options.introspection);
         let table = table.with_routes(options.routes);
+        let table = table.with_places(options.max_leases.is_some());
         let is_node = table.routes.is_some();
         let identity = identity::Identity::new()?;
         let id = identity.id();
-        // The fast paths count no leases, and may skip tokens.
-        let has_fast_paths =
-            options.max_leases.is_none() && !options.origin.exact && !table.counts_leases;
+        // The fast paths may skip tokens.
+        let has_fast_paths = !options.origin.exact;
         Some(Arc::new_cyclic(|me| Self {
             id,
             _identity: identity,
@@ -306,6 +306,7 @@ impl<L: Layout> Engine<L> {
         self.with_state(thread_state::take(self), now, f)
     }
 
+    #[inline]
     fn with_state<R>(
         &self,
         mut state: Box<ThreadState>,
@@ -331,7 +332,18 @@ impl<L: Layout> Engine<L> {
     /// Puts back a state from [`take_fast`](Self::take_fast), after a short path that may have left chores.
     #[inline(always)]
     fn finish(&self, state: Box<ThreadState>, now: u64) {
-        if state.has_chores() {
+        if state.may_be_unfinished() {
+            self.finish_slow(state, now);
+        } else {
+            thread_state::put_back(state);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn finish_slow(&self, state: Box<ThreadState>, now: u64) {
+        // With chores, the thread keeps its spare places for the queues that it serves.
+        if state.has_chores() || !self.table.settle(&state) {
             self.with_state(state, now, |_| ());
         } else {
             thread_state::put_back(state);
@@ -441,6 +453,7 @@ impl<L: Layout> StateOwner for Engine<L> {
         metrics::tell(std::mem::take(&mut thread.reports));
         wake::discard(std::mem::take(&mut thread.waiters));
         let hands_on = self.capacity.account(thread);
+        self.capacity.close(thread);
         // A thread that dies of a panic may have been about to wake the driver.
         if hands_on || self.table.wants_resize() || std::thread::panicking() {
             self.timers.wake_driver();

@@ -69,7 +69,9 @@ impl NodeBuilder {
     /// [`ShardFull`](crate::AcquireError::ShardFull), and so does a waiter whose turn comes. An import or a merge may
     /// take a shard above the limit: no lease is dropped.
     ///
-    /// With this option set, each grant and each end takes a lock of its shard, and none takes the fast path.
+    /// Each grant and each end then takes one more compare-and-swap, on a word of its slot. They take a lock of the shard
+    /// instead under [`Routing::Ranges`], near the limit of a shard with several slots, or if it has more slots than
+    /// the limit.
     pub fn max_leases_per_shard(mut self, leases: usize) -> Self {
         self.limit = Some(leases);
         self

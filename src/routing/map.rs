@@ -77,6 +77,10 @@ impl ShardMap {
         record.span.has(position).then_some(record)
     }
 
+    pub(super) fn len(&self) -> usize {
+        self.0.len()
+    }
+
     /// In the order of their spans.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Record> {
         self.0.values()

@@ -8,17 +8,19 @@
 //! | `span.rs` | [`Span`], the name of a shard |
 //! | `gate.rs` | the word that says whether a shard is open, and turns the table's counters into its tokens |
 //! | `map.rs` | the shards that a node knows, by span, and the rules for their epochs |
+//! | `index.rs` | a copy of the map for grants, under [`Routing::Ranges`] |
 //! | `names.rs` | the bytes of long keys, under [`Routing::Ranges`] |
 //! | `quota.rs` | the number of leases of a shard, if that is limited |
 //!
 //! # Locks
 //!
-//! With slots, a gate is one atomic word. With ranges it is read under the read lock of the map. The map's lock comes
-//! before those of names and quotas. All three may be taken under the lock of a queue, and none is held across a call
-//! of the table.
+//! With slots, a gate is one atomic word. With ranges, a short grant finds it in the thread's index, and all others under
+//! the read lock of the map. The map's lock comes before those of names and quotas. All three may be taken under the lock
+//! of a queue, and none is held across a change of the table.
 
 mod error;
 mod gate;
+mod index;
 mod map;
 mod names;
 mod quota;
@@ -34,10 +36,12 @@ use shuttle::sync::{RwLock as ShardedLock, RwLockReadGuard as ShardedLockReadGua
 
 pub use self::error::{NotServed, ShardError, ShardState};
 pub(crate) use self::gate::{EPOCH_BITS, Gate, NoToken, SlotGate};
+pub(crate) use self::index::LastIndex;
+use self::index::SharedIndex;
 pub(crate) use self::map::{Record, ShardMap};
 pub(crate) use self::names::Names;
-pub(crate) use self::quota::Quota;
 pub use self::span::Span;
+use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU64, Ordering, zeroed_words};
 use crate::types::{Key, MAX_SLOTS};
 
@@ -64,7 +68,7 @@ pub enum Routing {
     /// Tuples and negative integers belong to no shard. Nor do raw identities, unless they look like other keys: pass
     /// a UUID as a slice, `&id[..]`. [Recipes](crate::recipes) make keys of their own, and so need another routing.
     ///
-    /// A grant takes a read lock. The node keeps the bytes of names that are longer than 15 bytes while they are in
+    /// A grant searches the bounds of the shards. The node keeps the bytes of names that are longer than 15 bytes while they are in
     /// use. So pass such a name itself: its [`Key`] is `Unrouted` on a node that does not know it at the moment.
     Ranges,
 }
@@ -117,13 +121,16 @@ pub(crate) struct Routes {
     /// index also checks the routing.
     hashed_gates: Box<[AtomicU64]>,
     caller_gates: Box<[AtomicU64]>,
-    /// Never opens.
+    /// The leases of each slot, if they are limited (`quota.rs`).
+    slot_counts: Box<[AtomicU64]>,
+    /// The gate of the keys without a slot. Never opens.
     no_gate: AtomicU64,
     map: ShardedLock<ShardMap>,
+    index: SharedIndex,
     pub(crate) names: Names,
     /// The number of leases that a shard may have.
     pub(crate) limit: Option<usize>,
-    /// Rises before any gate opens.
+    /// Rises before any gate changes.
     openings: AtomicU64,
 }
 
@@ -140,8 +147,10 @@ impl Routes {
             counter_bits: i64::BITS - 1 - epoch_bits,
             hashed_gates: zeroed_words(hashed)?,
             caller_gates: zeroed_words(by_caller)?,
-            no_gate: AtomicU64::new(0),
+            slot_counts: zeroed_words(limit.map_or(0, |_| slots))?,
+            no_gate: AtomicU64::new(Gate::UNROUTED.0),
             map: ShardedLock::default(),
+            index: SharedIndex::default(),
             names: Names::new(routing == Routing::Ranges),
             limit,
             openings: AtomicU64::new(0),
@@ -154,36 +163,42 @@ impl Routes {
         self.caller_gates.get(slot as usize).map(SlotGate)
     }
 
-    #[inline(always)]
-    fn slot_gate(&self, key: Key) -> Option<SlotGate<'_>> {
-        let slot = key.hashed_slot(self.hashed_gates.len() as u32);
-        match self.hashed_gates.get(slot as usize) {
-            Some(gate) if key != Key::UNROUTED => Some(SlotGate(gate)),
-            _ => self.caller_gate(key.slot()),
-        }
-    }
-
     /// The gate for the fast path of a grant. If the key has no slot, it is a closed one, and a slower path decides.
     #[inline(always)]
     pub(crate) fn fast_gate(&self, key: Key) -> SlotGate<'_> {
-        self.slot_gate(key).unwrap_or(SlotGate(&self.no_gate))
+        let slot = key.hashed_slot(self.hashed_gates.len() as u32);
+        match self.hashed_gates.get(slot as usize) {
+            Some(gate) if key != Key::UNROUTED => SlotGate(gate),
+            _ => self.caller_gate(key.slot()).unwrap_or_else(|| {
+                unlikely();
+                SlotGate(&self.no_gate)
+            }),
+        }
     }
 
     /// The gate of the key's shard.
     #[inline(never)]
     pub(crate) fn gate(&self, key: Key) -> Gate {
-        self.slot_gate(key)
-            .map_or_else(|| self.range_gate(key), SlotGate::load)
+        if self.routing == Routing::Ranges {
+            return self.range_gate(key);
+        }
+        self.fast_gate(key).load()
     }
 
     #[inline(never)]
     fn range_gate(&self, key: Key) -> Gate {
-        let gate = |position: &[u8]| {
-            self.map()
-                .find(position)
-                .map_or(Gate::UNKNOWN, |it| it.gate)
-        };
-        self.at(key, None, gate).unwrap_or(Gate::UNROUTED)
+        let map = self.map();
+        let gate = |position: &[u8]| map.find(position).map_or(Gate::UNKNOWN, |it| it.gate);
+        self.with_bytes(key, gate).unwrap_or(Gate::UNROUTED)
+    }
+
+    /// Like [`at`](Self::at) on a node that routes by ranges, but `f` must take no lock.
+    #[inline(always)]
+    fn with_bytes<R>(&self, key: Key, f: impl Fn(&[u8]) -> R) -> Option<R> {
+        match key.exact_bytes(&mut [0; 16]) {
+            Some(bytes) => Some(f(bytes)),
+            None => self.names.with_bytes(key, f),
+        }
     }
 
     /// Whether the key's shard was exported, and has not opened since.
@@ -207,11 +222,12 @@ impl Routes {
         match (key.exact_bytes(&mut [0; 16]), bytes) {
             _ if key == Key::UNROUTED => None,
             (Some(bytes), _) | (None, Some(bytes)) => Some(f(bytes)),
-            (None, None) => Some(f(&self.names.bytes(key)?)),
+            (None, None) => Some(f(&self.name_of(key)?)),
         }
     }
 
     /// Whether the key can be routed only by its name.
+    #[inline]
     pub(crate) fn needs_name(&self, key: Key) -> bool {
         self.routing == Routing::Ranges
             && key != Key::UNROUTED
@@ -220,10 +236,13 @@ impl Routes {
 
     /// The bytes of a key that [needs its name](Self::needs_name).
     pub(crate) fn name_of(&self, key: Key) -> Option<Arc<[u8]>> {
-        self.needs_name(key).then(|| self.names.bytes(key))?
+        let copy = |bytes: &[u8]| bytes.into();
+        self.needs_name(key)
+            .then(|| self.names.with_bytes(key, copy))?
     }
 
-    /// A number that is the same only as long as no gate has opened.
+    /// A number that is the same only as long as no gate has changed.
+    #[inline]
     pub(crate) fn openings(&self) -> u64 {
         self.openings.load(Ordering::SeqCst)
     }
@@ -236,6 +255,7 @@ impl Routes {
     pub(crate) fn change<R>(&self, span: &Span, change: impl FnOnce(&mut ShardMap) -> R) -> R {
         let mut map = self.map.write().unwrap_or_else(PoisonError::into_inner);
         self.openings.fetch_add(1, Ordering::SeqCst);
+        self.index.outdate();
         let result = change(&mut map);
         let gates = match self.routing {
             Routing::Hashed { .. } => &self.hashed_gates,

@@ -4,41 +4,42 @@
 //! queue, and while a guard of a lease that has moved may ask where it went.
 //!
 //! No end of a lease pays for that. Instead, each new name has the two oldest ones checked, and these are dropped if
-//! they are not in use. So memory follows the keys in use (I9).
+//! they are not in use. So memory follows the keys in use (I9). The new name takes over the memory of a dropped one.
 //!
-//! The table is asked without the lock of the names. An operation may come and be granted the key in between. But then
-//! it has taken a pin, which changes `pins`, and the name stays.
+//! A check holds the lock of the name's stripe, so no pin is taken meanwhile. It reads the pins, *then* the table. A
+//! grant publishes its lease, *then* drops its pin, with release. So a check that finds no pin finds the lease.
 
+use std::collections::hash_map::Entry;
 use std::collections::{HashMap, VecDeque};
 use std::sync::Arc;
 
 use crossbeam_utils::CachePadded;
 use foldhash::fast::RandomState;
-use parking_lot::{Mutex, MutexGuard};
 
 use crate::sync::shrink::{shrink, shrinks};
+use crate::sync::{MODELLED, Mutex, MutexGuard};
 use crate::types::Key;
 
-const STRIPES: usize = 64;
+const STRIPES: usize = if MODELLED { 1 } else { 64 };
 const CHECKED: usize = 2;
+/// A name keeps room for so many bytes from the one whose memory it takes over.
+const SPARE_BYTES: usize = 128;
 
 #[derive(Debug)]
 pub(crate) struct Names(Box<[CachePadded<Mutex<Stripe>>]>);
 
 #[derive(Debug, Default)]
 struct Stripe {
-    by_key: HashMap<Key, Name, RandomState>,
-    /// The keys, but for those that are being checked.
+    by_key: HashMap<Key, Box<Name>, RandomState>,
+    /// The same keys, in the order in which they are checked.
     oldest: VecDeque<Key>,
 }
 
 #[derive(Debug)]
 struct Name {
-    bytes: Arc<[u8]>,
+    bytes: Vec<u8>,
     /// The name for people, or none. Each other reference to it is a pin.
     text: Arc<str>,
-    /// How many pins were ever taken.
-    pins: u64,
     /// It stays until this tick.
     kept_until: u64,
 }
@@ -49,16 +50,23 @@ impl Names {
         Self(stripes.map(|_| CachePadded::default()).collect())
     }
 
+    #[inline(always)]
     fn lock(&self, key: Key) -> MutexGuard<'_, Stripe> {
-        self.0[key.hashed_slot(STRIPES as u32) as usize].lock()
+        // A key with a name is a hash.
+        self.0[key.as_raw() as usize % STRIPES].lock()
     }
 
-    pub(super) fn bytes(&self, key: Key) -> Option<Arc<[u8]>> {
-        Some(Arc::clone(&self.lock(key).by_key.get(&key)?.bytes))
+    /// Runs `f` on the bytes of the key's name, under the lock of its stripe.
+    #[inline(always)]
+    pub(super) fn with_bytes<R>(&self, key: Key, f: impl FnOnce(&[u8]) -> R) -> Option<R> {
+        Some(f(&self.lock(key).by_key.get(&key)?.bytes))
     }
 
     /// Keeps the key's name as long as the result lives. `None` if there is no name. `now` is a tick. The result
     /// has the name as text if that `is_shown` to people.
+    ///
+    /// `is_in_use` asks the table, and must take no lock.
+    #[inline]
     pub(crate) fn pin(
         &self,
         key: Key,
@@ -67,28 +75,23 @@ impl Names {
         is_in_use: impl Fn(Key) -> bool,
     ) -> Option<Arc<str>> {
         let mut stripe = self.lock(key);
-        if let Some(name) = stripe.by_key.get_mut(&key) {
-            name.pins += 1;
+        if let Some(name) = stripe.by_key.get(&key) {
             return Some(Arc::clone(&name.text));
         }
         let bytes = bytes?;
-        let shown = if is_shown { bytes } else { &[] };
-        let text: Arc<str> = String::from_utf8_lossy(shown).into();
-        let name = Name {
-            bytes: bytes.into(),
-            text: Arc::clone(&text),
-            pins: 0,
-            kept_until: 0,
-        };
-        let old: [_; CHECKED] = std::array::from_fn(|_| stripe.take_oldest(now));
+        let mut name = stripe
+            .drop_unused(now, is_in_use)
+            .unwrap_or_else(|| Box::new(Name::new()));
+        name.bytes.clear();
+        name.bytes.extend_from_slice(bytes);
+        name.bytes.shrink_to(SPARE_BYTES);
+        if is_shown {
+            name.text = String::from_utf8_lossy(bytes).into();
+        }
+        let pin = Arc::clone(&name.text);
         stripe.by_key.insert(key, name);
         stripe.oldest.push_back(key);
-        drop(stripe);
-        for (old, pins) in old.into_iter().flatten() {
-            let unused = (!is_in_use(old)).then_some(pins);
-            self.lock(old).drop_if_unused(old, unused, now);
-        }
-        Some(text)
+        Some(pin)
     }
 
     /// Keeps the key's name until that tick, whatever the table says.
@@ -112,28 +115,48 @@ impl Names {
     }
 }
 
-impl Stripe {
-    /// The oldest key and its number of pins, if only the table can still need it.
-    fn take_oldest(&mut self, now: u64) -> Option<(Key, u64)> {
-        let key = self.oldest.pop_front()?;
-        let name = self.by_key.get(&key)?;
-        if Arc::strong_count(&name.text) > 1 || name.kept_until > now {
-            self.oldest.push_back(key);
-            return None;
+impl Name {
+    #[cold]
+    fn new() -> Self {
+        Self {
+            bytes: Vec::new(),
+            // Not `Arc::default`, which shares one count among all empty strings.
+            text: Arc::from(""),
+            kept_until: 0,
         }
-        // Pairs with the release in the drop of the last pin: the table then shows what that operation has granted.
-        std::sync::atomic::fence(std::sync::atomic::Ordering::Acquire);
-        Some((key, name.pins))
     }
 
-    /// `unused` has the pins from before the table was asked, if that does not need the key.
-    fn drop_if_unused(&mut self, key: Key, unused: Option<u64>, now: u64) {
-        let is_unused = |name: &Name| Some(name.pins) == unused && name.kept_until <= now;
-        if !self.by_key.get(&key).is_some_and(is_unused) {
-            self.oldest.push_back(key);
-            return;
+    /// Whether it has to stay, whatever the table says.
+    #[inline]
+    fn is_kept(&self, now: u64) -> bool {
+        let is_kept = Arc::strong_count(&self.text) > 1 || self.kept_until > now;
+        // Pairs with the release in the drop of the last pin: the table then shows what that operation has granted.
+        std::sync::atomic::fence(std::sync::atomic::Ordering::Acquire);
+        is_kept
+    }
+}
+
+impl Stripe {
+    /// Drops the oldest names if they are not in use, and returns one of them.
+    #[inline]
+    fn drop_unused(&mut self, now: u64, is_in_use: impl Fn(Key) -> bool) -> Option<Box<Name>> {
+        let mut unused = None;
+        for _ in 0..self.oldest.len().min(CHECKED) {
+            let key = self.oldest.pop_front()?;
+            match self.by_key.entry(key) {
+                Entry::Occupied(name) if !name.get().is_kept(now) && !is_in_use(key) => {
+                    if unused.replace(name.remove()).is_some() {
+                        self.shrink();
+                    }
+                }
+                _ => self.oldest.push_back(key),
+            }
         }
-        self.by_key.remove(&key);
+        unused
+    }
+
+    #[cold]
+    fn shrink(&mut self) {
         shrink(&mut self.by_key);
         if let Some(room) = shrinks(self.oldest.len(), self.oldest.capacity()) {
             self.oldest.shrink_to(room);

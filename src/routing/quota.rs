@@ -1,84 +1,320 @@
 //! The number of leases of each shard, on a node that limits it.
 //!
 //! A lease is counted before it is granted, so a shard never has too many. The thread that reports its end takes it
-//! off again. Leases are counted by key, so that a split can divide them. A count changes under the read lock of the
-//! map, and a split holds the write lock: no count goes to a record that is being replaced.
+//! off again. Leases are counted by slot, or by key under [`Routing::Ranges`], so that a split can divide them.
+//!
+//! # Slots
+//!
+//! Each slot has a word, `[allowance : 32 | leases : 32]`. The *allowance* is the part of the shard's limit that is lent to
+//! the slot. A shard's [`Quota`] counts it as taken, and recalls all allowances before it refuses a lease.
+//!
+//! | allowance | the quota counts | `leases` is changed |
+//! |---|---|---|
+//! | 0 | `leases` | under the lock of the quota |
+//! | `leases` or more | the allowance | by a CAS, within the allowance, without a lock |
+//!
+//! An allowance changes under the lock of the quota, by a read-modify-write of the same word. If the CAS of a grant or an
+//! end comes first, the recall reads its result. If the recall comes first, that CAS fails, and its thread takes the lock.
+//! All changes are acquire-release, so the end that makes room comes before the grant that takes it.
+//!
+//! A quota is locked under the read lock of the map. A split holds the write lock, recalls the allowances, and adds up the
+//! slots of each new shard. So no count goes to a record that is being replaced.
 
 use std::collections::HashMap;
+use std::hash::Hash;
+use std::sync::Arc;
 
 use foldhash::fast::RandomState;
-use parking_lot::Mutex;
 
-use super::{Record, Routes, ShardMap};
+use super::{Record, Routes, Routing, ShardMap, Span};
 use crate::sync::shrink::shrink;
+use crate::sync::{AtomicU64, Mutex, Ordering};
 use crate::types::Key;
+
+const LEASES: u64 = u32::MAX as u64;
 
 #[derive(Debug, Default)]
 pub(crate) struct Quota(Mutex<Counts>);
 
 #[derive(Debug, Default)]
 struct Counts {
-    total: usize,
-    by_key: HashMap<Key, usize, RandomState>,
+    /// Leases, and the allowances that are not used.
+    taken: usize,
+    /// The slots that have an allowance.
+    lent: Vec<u32>,
+    /// With the pin of the key's name, by which its shard is found again.
+    by_key: Tally<Key, Option<Arc<str>>>,
+    by_bytes: Tally<Box<[u8]>, ()>,
 }
 
-impl Counts {
-    fn add(&mut self, key: Key, leases: usize) {
-        *self.by_key.entry(key).or_default() += leases;
-        self.total += leases;
+type Tally<K, V> = HashMap<K, (usize, V), RandomState>;
+
+/// The word of a slot.
+#[derive(Clone, Copy)]
+struct Slot<'r>(&'r AtomicU64);
+
+impl Slot<'_> {
+    #[inline(always)]
+    fn change(self, new: impl FnMut(u64) -> Option<u64>) -> bool {
+        let changed = self
+            .0
+            .fetch_update(Ordering::AcqRel, Ordering::Relaxed, new);
+        changed.is_ok()
+    }
+
+    #[inline(always)]
+    fn count_fast(self) -> bool {
+        self.change(|word| (word & LEASES < word >> u32::BITS).then(|| word + 1))
+    }
+
+    #[inline(always)]
+    fn uncount_fast(self) -> bool {
+        self.change(|word| (word > LEASES && word & LEASES > 0).then(|| word - 1))
+    }
+
+    /// Ends the allowance. Returns it, and the leases.
+    fn recall(self) -> (usize, usize) {
+        let word = self.0.fetch_and(LEASES, Ordering::AcqRel);
+        ((word >> u32::BITS) as usize, (word & LEASES) as usize)
+    }
+}
+
+/// Takes one off the count of that key. False if it has none.
+fn take_off<K, Q, V>(tally: &mut Tally<K, V>, key: &Q) -> bool
+where
+    K: Hash + Eq + std::borrow::Borrow<Q>,
+    Q: Hash + Eq + ?Sized,
+{
+    let Some((count, _)) = tally.get_mut(key) else {
+        return false;
+    };
+    *count -= 1;
+    if *count == 0 {
+        tally.remove(key);
+        shrink(tally);
+    }
+    true
+}
+
+/// Adds to the quota of that position, whatever its limit.
+fn move_count<R>(map: &ShardMap, at: &[u8], count: usize, note: impl FnOnce(&mut Counts) -> R) {
+    if let Some(record) = map.find(at) {
+        let counts = &mut *record.quota.0.lock();
+        counts.taken += count;
+        note(counts);
     }
 }
 
 impl Routes {
-    fn with_counts<R>(&self, key: Key, f: impl FnOnce(&mut Counts) -> R) -> Option<R> {
-        self.at(key, None, |position| {
-            Some(f(&mut self.map().find(position)?.quota.0.lock()))
-        })?
+    /// `None` if the node has no such slot, or no limit.
+    #[inline(always)]
+    fn slot_count(&self, slot: u32) -> Option<Slot<'_>> {
+        self.slot_counts.get(slot as usize).map(Slot)
     }
 
-    /// Counts one more lease of the key. False if its shard has `limit` already.
-    pub(crate) fn count(&self, key: Key, limit: usize) -> bool {
-        let counted = self.with_counts(key, |counts| {
-            (counts.total < limit).then(|| counts.add(key, 1))
-        });
-        // A key without a shard is refused by its gate.
-        counted != Some(None)
+    /// Counts one more lease of the key, if its slot has an allowance for it.
+    #[inline(always)]
+    pub(crate) fn count_fast(&self, key: Key) -> bool {
+        let slot = self.slot_count(self.routing.slot(key));
+        slot.is_some_and(Slot::count_fast)
+    }
+
+    /// Counts one more lease of the key. False if its shard is full, or it has none. The node has a limit.
+    #[inline(never)]
+    pub(crate) fn count(&self, key: Key) -> bool {
+        self.count_fast(key) || self.count_over(key, 0)
+    }
+
+    /// The same, if the shard may go above its limit by so many leases.
+    #[inline(never)]
+    pub(crate) fn count_over(&self, key: Key, over: usize) -> bool {
+        let pin = || self.names.pin(key, None, (0, false), |_| true);
+        let pin = self.needs_name(key).then(pin).flatten();
+        let note = |counts: &mut Counts| counts.by_key.entry(key).or_insert((0, pin)).0 += 1;
+        self.at(key, None, |position| self.add(position, over, note)) == Some(true)
+    }
+
+    /// Takes a lease of the key off the count, if its slot has an allowance.
+    #[inline(always)]
+    pub(crate) fn uncount_fast(&self, key: Key) -> bool {
+        let slot = self.slot_count(self.routing.slot(key));
+        slot.is_some_and(Slot::uncount_fast)
     }
 
     /// Takes a lease of the key off the count.
+    #[inline]
+    pub(crate) fn uncount(&self, key: Key) {
+        if !self.uncount_fast(key) {
+            self.uncount_slow(key);
+        }
+    }
+
     #[cold]
     #[inline(never)]
-    pub(crate) fn uncount(&self, key: Key) {
-        self.with_counts(key, |counts| {
-            let Some(leases) = counts.by_key.get_mut(&key) else {
-                return;
-            };
-            *leases -= 1;
-            counts.total -= 1;
-            if *leases == 0 {
-                counts.by_key.remove(&key);
-                shrink(&mut counts.by_key);
-            }
+    fn uncount_slow(&self, key: Key) {
+        self.at(key, None, |position| {
+            self.remove(position, |counts| take_off(&mut counts.by_key, &key));
         });
     }
 
-    /// Whether a lease of the key has yet to be taken off the count.
-    pub(crate) fn is_counted(&self, key: Key) -> bool {
-        let has = |counts: &mut Counts| counts.by_key.contains_key(&key);
-        self.limit.is_some() && self.with_counts(key, has) == Some(true)
+    /// Counts a lock that has no key, at a position as [`ShardMap::find`] takes it. A split leaves it with the shard of
+    /// that position. False if the shard would go above its limit by more than `over`, or there is no shard. Always true
+    /// on a node without a limit.
+    #[allow(dead_code, reason = "for the locks of spaces")]
+    pub(crate) fn count_at(&self, position: &[u8], over: usize) -> bool {
+        let note = |counts: &mut Counts| counts.by_bytes.entry(position.into()).or_default().0 += 1;
+        self.limit.is_none()
+            || self.slot_at(position).is_some_and(|it| it.1.count_fast())
+            || self.add(position, over, note)
     }
 
-    /// Moves the counts of records that were replaced to those that have their keys now.
-    pub(crate) fn recount(&self, map: &ShardMap, old: Vec<Record>) {
-        for (key, leases) in old
-            .into_iter()
-            .flat_map(|it| it.quota.0.into_inner().by_key)
-        {
-            self.at(key, None, |position| {
-                if let Some(record) = map.find(position) {
-                    record.quota.0.lock().add(key, leases);
-                }
-            });
+    /// Takes a lock off the count that [`count_at`](Self::count_at) has counted.
+    #[allow(dead_code, reason = "for the locks of spaces")]
+    pub(crate) fn uncount_at(&self, position: &[u8]) {
+        let is_done = self.slot_at(position).is_some_and(|it| it.1.uncount_fast());
+        if self.limit.is_some() && !is_done {
+            self.remove(position, |counts| take_off(&mut counts.by_bytes, position));
+        }
+    }
+
+    fn slot_at(&self, position: &[u8]) -> Option<(u32, Slot<'_>)> {
+        let number = u32::from_be_bytes(position.try_into().ok()?);
+        Some((number, self.slot_count(number)?))
+    }
+
+    /// Counts one more under the lock of the quota. `note` counts it by key, if the node has no slots.
+    fn add(&self, position: &[u8], over: usize, note: impl FnOnce(&mut Counts)) -> bool {
+        let map = self.map();
+        let (Some(record), Some(limit)) = (map.find(position), self.limit) else {
+            return false;
+        };
+        let counts = &mut *record.quota.0.lock();
+        if counts.taken >= limit {
+            for slot in counts.lent.drain(..).filter_map(|it| self.slot_count(it)) {
+                let (allowance, leases) = slot.recall();
+                counts.taken -= allowance - leases;
+            }
+        }
+        if counts.taken >= limit.saturating_add(over) {
+            return false;
+        }
+        counts.taken += 1;
+        let Some((number, slot)) = self.slot_at(position) else {
+            note(counts);
+            return true;
+        };
+        let (allowance, before) = slot.recall();
+        counts.taken -= allowance.saturating_sub(before);
+        let (leases, mut lent) = (before + 1, 0);
+        // A shard above its limit lends nothing: the end of a lease makes no room there.
+        if let Some(free) = limit.checked_sub(counts.taken) {
+            let slots = record.span.as_slots().map_or(1, |slots| slots.len());
+            let more = (free / slots).min(u32::MAX as usize - leases);
+            counts.taken += more;
+            counts.lent.extend((allowance == 0).then_some(number));
+            lent = leases + more;
+        }
+        let word = (lent as u64) << u32::BITS | leases as u64;
+        slot.0.store(word, Ordering::Release);
+        true
+    }
+
+    /// Takes one off under the lock of the quota. `take_off` does that by key, if the node has no slots.
+    fn remove(&self, position: &[u8], take_off: impl FnOnce(&mut Counts) -> bool) {
+        let map = self.map();
+        let Some(record) = map.find(position) else {
+            return;
+        };
+        let counts = &mut *record.quota.0.lock();
+        let is_freed = match self.slot_at(position) {
+            // Another thread may have lent to the slot since.
+            Some((_, slot)) => {
+                !slot.uncount_fast() && slot.change(|it| (it & LEASES > 0).then(|| it - 1))
+            }
+            None => take_off(counts),
+        };
+        counts.taken -= usize::from(is_freed);
+    }
+
+    /// Moves the counts of the `old` records, which were within `whole` or reached into it, to those that have their
+    /// keys now.
+    pub(crate) fn recount(&self, map: &ShardMap, whole: &Span, old: &[Record]) {
+        if self.limit.is_none() {
+            return;
+        }
+        if self.routing != Routing::Ranges {
+            // A closed record may have been cut, and its other parts have new quotas too.
+            let ends = [old.first(), old.last()].into_iter().flatten();
+            for span in ends.map(|it| &it.span).chain([whole]) {
+                map.overlapping(span).for_each(|it| self.add_up(it));
+            }
+            return;
+        }
+        for record in old {
+            let old = std::mem::take(&mut *record.quota.0.lock());
+            for (key, count) in old.by_key {
+                self.at(key, None, |position| {
+                    move_count(map, position, count.0, |it| it.by_key.insert(key, count));
+                });
+            }
+            for (position, count) in old.by_bytes {
+                move_count(map, &position, count.0, |it| {
+                    it.by_bytes.insert(position.clone(), count)
+                });
+            }
+        }
+    }
+
+    /// Recalls the allowances of the record's slots, and counts their leases anew.
+    fn add_up(&self, record: &Record) {
+        let slots = record.span.as_slots().into_iter().flatten();
+        let slots = slots.filter_map(|slot| self.slot_count(slot));
+        *record.quota.0.lock() = Counts {
+            taken: slots.map(|slot| slot.recall().1).sum(),
+            ..Counts::default()
+        };
+    }
+
+    /// Forgets what was counted in a shard that has no leases. The caller holds the write lock of the map.
+    pub(crate) fn clear_count(&self, record: &Record) {
+        let slots = record.span.as_slots().into_iter().flatten();
+        for slot in slots.filter_map(|slot| self.slot_count(slot)) {
+            slot.0.store(0, Ordering::Release);
+        }
+        *record.quota.0.lock() = Counts::default();
+    }
+}
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests {
+    use super::*;
+    use crate::routing::Gate;
+
+    #[test]
+    fn a_lock_at_a_position_stays_counted_through_a_split() {
+        let by_slots = (Routing::Caller { slots: 4 }, Span::slots(0..4));
+        for (routing, whole) in [by_slots, (Routing::Ranges, Span::keys("", ""))] {
+            let routes = Routes::new(routing, 20, Some(2)).expect("memory");
+            let put = |spans: &[Span]| {
+                routes.change(&whole, |map| {
+                    let old = map.take(&whole);
+                    for span in spans {
+                        map.insert(Record::new(span.clone(), Gate::open(1, 0, 43)));
+                    }
+                    routes.recount(map, &whole, &old);
+                });
+            };
+            let [low, middle, high] = [1, 2, 3].map(u32::to_be_bytes);
+            let count = |position: [u8; 4]| routes.count_at(&position, 0);
+            assert!(!count(low), "there is no shard");
+            put(std::slice::from_ref(&whole));
+            assert_eq!([low, low, high].map(count), [true, true, false]);
+            assert!(routes.count_at(&high, usize::MAX));
+            put(&[(whole.start(), &middle[..]), (&middle, whole.end())]
+                .map(|it| whole.like(it.0, it.1)));
+            assert_eq!([low, high, high].map(count), [false, true, false]);
+            routes.uncount_at(&low);
+            assert_eq!([high, low, low].map(count), [false, true, false]);
         }
     }
 }

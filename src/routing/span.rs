@@ -20,6 +20,8 @@ use std::sync::Arc;
 pub struct Span {
     /// Big-endian, so that slots compare as the bytes of keys do. (In an enum, they would not stay in registers.)
     slots: ([u8; 4], [u8; 4]),
+    /// The same as numbers, so that a shard's handle converts nothing.
+    numbers: (u32, u32),
     /// If there are any, the slots are zero. An empty end is no end.
     keys: Option<Arc<[Box<[u8]>; 2]>>,
 }
@@ -31,6 +33,7 @@ impl Span {
     pub fn slots(slots: Range<u32>) -> Self {
         Self {
             slots: (slots.start.to_be_bytes(), slots.end.to_be_bytes()),
+            numbers: (slots.start, slots.end),
             keys: None,
         }
     }
@@ -42,6 +45,7 @@ impl Span {
         let bounds = [start.as_ref().into(), end.as_ref().into()];
         Self {
             slots: Default::default(),
+            numbers: (0, 0),
             keys: Some(Arc::new(bounds)),
         }
     }
@@ -50,10 +54,9 @@ impl Span {
     #[inline]
     #[must_use]
     pub fn as_slots(&self) -> Option<Range<u32>> {
-        let (start, end) = self.slots;
         self.keys
             .is_none()
-            .then(|| u32::from_be_bytes(start)..u32::from_be_bytes(end))
+            .then_some(self.numbers.0..self.numbers.1)
     }
 
     /// Returns the start and the end, if this is a span of keys.
@@ -125,10 +128,9 @@ impl Span {
     /// A span of the same kind, between bounds of such spans.
     pub(super) fn like(&self, start: &[u8], end: &[u8]) -> Self {
         match (&self.keys, start.try_into(), end.try_into()) {
-            (None, Ok(start), Ok(end)) => Self {
-                slots: (start, end),
-                keys: None,
-            },
+            (None, Ok(start), Ok(end)) => {
+                Self::slots(u32::from_be_bytes(start)..u32::from_be_bytes(end))
+            }
             _ => Self::keys(start, end),
         }
     }

@@ -97,7 +97,7 @@ impl<L: Layout> State<L> {
     pub(crate) fn next_life(self, stamp: &Stamp) -> Self {
         let life_shift = L::DEADLINE_BITS + DEADLINE_SHIFT;
         // With all lower bits set, one more carries into the life. A life after the last is the first.
-        let next = (self.0 | ((1 << life_shift) - 1)).wrapping_add(stamp.state_and_carry);
+        let next = (self.0 | stamp.below_life).wrapping_add(stamp.state_and_carry);
         Self(
             next & u64::MAX >> (u64::BITS - L::LIFE_BITS - life_shift),
             PhantomData,
@@ -287,6 +287,8 @@ pub(crate) struct Stamp {
     link: u64,
     /// A [`State`] of life 0, plus one: see [`State::next_life`].
     state_and_carry: u64,
+    /// The bits of a state below the life. As a constant, they would take an instruction of their own.
+    below_life: u64,
 }
 
 impl Stamp {
@@ -303,6 +305,7 @@ impl Stamp {
             deadline,
             link: era << 32 | u64::from(Head::EMPTY.0),
             state_and_carry: State::<L>::new(0, offset, tag).0 + 1,
+            below_life: (1 << (L::DEADLINE_BITS + DEADLINE_SHIFT)) - 1,
         }
     }
 
@@ -424,7 +427,7 @@ impl<'a> Cell<'a> {
     pub(crate) fn prepare<L: Layout>(self, contents: &Contents, behind: Head) -> State<L> {
         let stamp = Stamp::new::<L>(contents.deadline).of_mode(contents.mode.get());
         self.fill(contents.key, contents.owner, &stamp, behind);
-        self.start(contents.token, &stamp)
+        self.start(contents.token, || stamp)
     }
 
     /// Fills a private cell as the mark of a queue. The bucket's version takes the place of the deadline, so
@@ -432,14 +435,14 @@ impl<'a> Cell<'a> {
     pub(crate) fn prepare_mark<L: Layout>(self, key: Key, version: u64, behind: Head) {
         let stamp = Stamp::tagged::<L>(version, MARK);
         self.fill(key, 0, &stamp, behind);
-        let _: State<L> = self.start(0, &stamp);
+        let _: State<L> = self.start(0, || stamp);
     }
 
     /// Makes a private cell a timer.
     pub(crate) fn prepare_timer<L: Layout>(self, key: Key, kind: u64, deadline: u64) {
         let stamp = Stamp::tagged::<L>(deadline, TIMER);
         self.fill(key, kind, &stamp, Head::EMPTY);
-        let _: State<L> = self.start(0, &stamp);
+        let _: State<L> = self.start(0, || stamp);
     }
 
     /// Sets a timer to another deadline. Only the holder of its owner's lock does, so the CAS can't fail.
@@ -471,10 +474,12 @@ impl<'a> Cell<'a> {
     }
 
     /// The second half: the token, then the state. From here on the wheel may take the cell for a lease.
+    ///
+    /// The stamp is read after the state, so that its words need no registers.
     #[inline(always)]
-    pub(crate) fn start<L: Layout>(self, token: u64, stamp: &Stamp) -> State<L> {
+    pub(crate) fn start<L: Layout>(self, token: u64, stamp: impl FnOnce() -> Stamp) -> State<L> {
         self.0[TOKEN].store(token, Ordering::Release);
-        let state = self.state::<L>().next_life(stamp);
+        let state = self.state::<L>().next_life(&stamp());
         self.set_state(state);
         state
     }

@@ -109,7 +109,7 @@ impl<L: Layout> Table<L> {
                 } else {
                     let stamp = Stamp::new::<L>(state.deadline(source.era())).in_session();
                     cell.fill(key, source.owner(), &stamp, *chain);
-                    cell.start::<L>(source.token(), &stamp);
+                    cell.start::<L>(source.token(), || stamp);
                 }
                 // Rule M.
                 let head = Head::over(*chain, copy, hash);

@@ -24,8 +24,8 @@ use super::array::Bucket;
 use super::cell::{Cell, Contents, DEAD, EXCLUSIVE, KILLED_EXPIRED, Stamp, State, has_room_for};
 use super::layout::Layout;
 use super::local::{Local, Moved};
-use super::{BucketWord, Handle, Head, MAX_TOKEN, Table, WALK_CHECK};
-use crate::routing::{NoToken, SlotGate};
+use super::{BucketWord, Checks, Handle, Head, MAX_TOKEN, Table, WALK_CHECK};
+use crate::routing::NoToken;
 use crate::sync::Ordering;
 use crate::sync::failpoint::failpoint;
 use crate::sync::hint::unlikely;
@@ -129,7 +129,7 @@ pub(crate) enum Refused {
 pub(crate) enum ChainGrant<'t> {
     Held(Contents),
     Granted(Granted, Cell<'t>),
-    /// The case is not that simple; nothing has happened.
+    /// The case is not that simple. Nothing has happened, but the thread may have to [settle](Table::settle).
     Neither,
 }
 
@@ -181,47 +181,15 @@ impl<L: Layout> Table<L> {
         &self,
         local: &mut Local,
         ask: &Ask,
+        checks: Checks<'_>,
         stamp: impl Fn(&Local) -> Stamp,
-        is_live: impl Fn(&Local, u64) -> bool,
-    ) -> ChainGrant<'_> {
-        debug_assert!(self.routes.is_none(), "it passes no gate");
-        self.grant_first(local, ask, stamp, Some, is_live)
-    }
-
-    /// The same on a node, through the gate of the key's slot.
-    #[inline(always)]
-    pub(crate) fn grant_fast_in_slot(
-        &self,
-        local: &mut Local,
-        ask: &Ask,
-        gate: SlotGate<'_>,
-        stamp: impl Fn(&Local) -> Stamp,
-        is_live: impl Fn(&Local, u64) -> bool,
-    ) -> ChainGrant<'_> {
-        self.grant_first(
-            local,
-            ask,
-            stamp,
-            #[inline(always)]
-            |counter| gate.load().token(counter),
-            is_live,
-        )
-    }
-
-    #[inline(always)]
-    fn grant_first(
-        &self,
-        local: &mut Local,
-        ask: &Ask,
-        stamp: impl Fn(&Local) -> Stamp,
-        token: impl FnOnce(u64) -> Option<u64>,
         is_live: impl Fn(&Local, u64) -> bool,
     ) -> ChainGrant<'_> {
         self.grant_with(
             local,
             ask,
             stamp,
-            token,
+            checks,
             #[inline(always)]
             |local, bucket, word| {
                 if word.is_empty() {
@@ -253,7 +221,7 @@ impl<L: Layout> Table<L> {
             local,
             ask,
             |_| *stamp,
-            |counter| self.gated(ask.key, counter),
+            Checks::Inlined,
             |_, _, word| word.is_empty().then_some(Head::EMPTY).ok_or(None),
         )
         .granted()
@@ -266,7 +234,7 @@ impl<L: Layout> Table<L> {
         local: &mut Local,
         ask: &Ask,
         stamp: impl Fn(&Local) -> Stamp,
-        token: impl FnOnce(u64) -> Option<u64>,
+        checks: Checks<'_>,
         walk: impl FnOnce(&Local, Bucket<'_>, BucketWord<L>) -> ShortWalk,
     ) -> ChainGrant<'_> {
         debug_assert!(!self.exact, "no short path leads here");
@@ -281,27 +249,23 @@ impl<L: Layout> Table<L> {
         };
         let version = word.version() + 1;
         // Rule N: after the load of the bucket.
-        let Some(token) = token(array.base + version) else {
+        let Some(token) = self.admit(local, (ask, checks), (version, array.base + version)) else {
             unlikely();
             return ChainGrant::Neither;
         };
-        if version > array.grant_limit() || token < ask.at_least {
-            unlikely();
-            return ChainGrant::Neither;
-        }
         let new = local.free.top();
         let Some(cell) = self.slab.get(new) else {
             return ChainGrant::Neither;
         };
         cell.fill(ask.key, ask.owner, &stamp(local), keep);
-        let state = cell.start::<L>(token, &stamp(local));
+        let state = cell.start::<L>(token, || stamp(local));
         let head = Head::over(keep, new, ask.hash);
         failpoint!("grant/filled");
         // Publishes: the lease, its token and its hint. Decides between two grants: if another grant, a mark, an end or
         // a freeze comes first, the word differs and this fails, and the caller takes a slower path. If this comes
         // first, theirs fails, and they find this lease. Partner: the wheel, by the fence in `Granted::new`.
         if !bucket.change(word, BucketWord::new(version, head)) {
-            self.unfill_next(local);
+            self.withdraw(local);
             return ChainGrant::Neither;
         }
         local.free.drop_peeked();
@@ -320,14 +284,14 @@ impl<L: Layout> Table<L> {
         &self,
         local: &mut Local,
         ask: &Ask,
-        stamp: &Stamp,
+        stamp: impl Fn(&Local) -> Stamp,
         is_live: impl Fn(u64) -> bool,
     ) -> ChainGrant<'_> {
         self.grant_with(
             local,
             ask,
-            |_| *stamp,
-            |counter| self.gated(ask.key, counter),
+            stamp,
+            Checks::All,
             #[inline(always)]
             |_, bucket, word| {
                 self.walk_short::<false>(word, ask, |at, cell, state| {

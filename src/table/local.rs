@@ -4,11 +4,14 @@
 //! starts at a cache line of its own: with the free lists of two threads on one line, a grant and release
 //! took a third longer.
 
+use std::cell::Cell;
 use std::time::Duration;
 
 use super::array::Array;
 use super::cell::{Contents, Stamp};
+use super::loan::Loan;
 use super::timer::Due;
+use crate::routing::LastIndex;
 use crate::sync::{Arc, AtomicU64, Ordering};
 use crate::types::{Key, Loss, ModeBits};
 
@@ -114,7 +117,7 @@ impl Vacancy<'_> {
     }
 }
 
-/// One thread's share of what the table counts. Only that thread writes it.
+/// One thread's share of what the table counts. Only that thread writes it, but others may recall its loan.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct Counters {
@@ -125,6 +128,7 @@ pub(crate) struct Counters {
     pub(crate) revoked: AtomicU64,
     /// The longest time from a deadline to the report of its expiry, in ticks.
     pub(crate) lag: AtomicU64,
+    pub(crate) loan: Loan,
 }
 
 impl Counters {
@@ -141,6 +145,7 @@ impl Counters {
     }
 
     /// Grants less ends. Below 0 for a thread that ends leases which were granted to others.
+    #[inline]
     pub(crate) fn leases(&self) -> i64 {
         let load = |count: &AtomicU64| count.load(Ordering::Relaxed);
         load(&self.granted)
@@ -275,6 +280,12 @@ pub(crate) struct Local {
     pub(crate) counters: Arc<Counters>,
     /// The bits in which a token equals base + version: all, except on a node.
     pub(super) counter_mask: u64,
+    /// The highest version of `array` that a short grant may make without further checks (`admission.rs`).
+    pub(super) bound: Cell<u64>,
+    /// There is a limit on the leases of the table, or on those of each shard.
+    pub(crate) is_limited: bool,
+    /// On a node that routes by ranges.
+    pub(super) ranges: LastIndex,
     pub(crate) last: LastStamp,
     /// The clock's tick, as read at the start of the operation under way.
     pub(crate) now: u64,
@@ -289,7 +300,7 @@ pub(crate) struct Local {
     /// The last lease that the observers were told the end of.
     pub(crate) last_end: Option<Contents>,
     /// How many leases of `counters` have been added to the manager's count, if it limits their number.
-    pub(crate) accounted: i64,
+    pub(crate) accounted: Cell<i64>,
     /// How many leases this operation has counted in advance, under such a limit.
     pub(crate) reserved: i64,
     /// Places, under such a limit, that ended leases of one key have left. This operation serves the key's
@@ -310,6 +321,7 @@ impl Local {
     /// again in between, the latest deadline that a lease may have is another one.
     pub(super) fn see(&mut self, newest: Arc<Array>) {
         self.array = newest;
+        self.bound.set(0);
         self.last = LastStamp::default();
     }
 
@@ -322,6 +334,12 @@ impl Local {
             | !self.moved.is_empty()
             | !self.lease_ends.is_empty()
             | !self.due.is_empty()
+    }
+
+    /// Whether a short path may have left something to do: chores, or places to settle.
+    #[inline(always)]
+    pub(crate) fn may_be_unfinished(&self) -> bool {
+        self.has_chores() | self.is_limited
     }
 
     /// Remembers a timer that is due. (The wheel looks at each one twice.)
@@ -337,6 +355,9 @@ impl Local {
             array,
             counters,
             counter_mask: u64::MAX,
+            bound: Cell::new(0),
+            is_limited: false,
+            ranges: LastIndex::default(),
             last: LastStamp::default(),
             now: 0,
             moved: Vec::new(),
@@ -344,7 +365,7 @@ impl Local {
             due: Vec::new(),
             observed: false,
             last_end: None,
-            accounted: 0,
+            accounted: Cell::new(0),
             reserved: 0,
             vacated: 0,
             hands_on: false,

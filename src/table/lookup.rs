@@ -110,6 +110,30 @@ impl<L: Layout> Spotted<'_, '_, L> {
 }
 
 impl<L: Layout> Table<L> {
+    /// False only if the key has no lease and no mark. Changes nothing and takes no lock, so it gives up at a bucket that
+    /// is being copied.
+    #[inline]
+    pub(crate) fn may_have(&self, local: &Local, key: Key) -> bool {
+        let bucket = local.array.bucket(self.hash(key));
+        let word = bucket.load_in_order::<L>();
+        if !word.is_normal() {
+            return true;
+        }
+        let mut at = word.cell();
+        for _ in 0..WALK_CHECK {
+            if at == 0 {
+                // Rule 7.
+                return bucket.load_in_order::<L>() != word;
+            }
+            let cell = self.cell(at);
+            if cell.state::<L>().is_kept() && cell.key() == key {
+                break;
+            }
+            at = cell.next();
+        }
+        true
+    }
+
     /// The newest lease of the key, if it is one of the first `few` cells of its bucket, and all before it are
     /// leases. `None` says nothing: ask [`find`](Self::find).
     #[inline(always)]

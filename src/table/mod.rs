@@ -81,6 +81,7 @@
 //!   stores that word, then loads the state. Both sides have a fence in between. If the grant's fence comes
 //!   first, the wheel sees the lease. If the wheel's does, the grant sees that it has to register the cell.
 
+mod admission;
 mod array;
 mod bucket;
 mod cell;
@@ -93,6 +94,7 @@ mod grant;
 mod growth;
 mod kill;
 mod layout;
+mod loan;
 mod local;
 mod lookup;
 #[cfg(all(test, tenure_loom))]
@@ -112,6 +114,7 @@ mod timer;
 mod token_limit;
 mod upgrade;
 
+pub(crate) use self::admission::Checks;
 use self::array::Array;
 use self::bucket::{BucketWord, Head};
 use self::cell::State;
@@ -123,6 +126,7 @@ pub(crate) use self::growth::buckets_for;
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 pub(crate) use self::layout::Narrow;
 pub(crate) use self::layout::{Layout, Wide};
+pub(crate) use self::loan::LENT_AT_ONCE;
 pub(crate) use self::local::{Counters, LastStamp, LeaseEnd, Local, Moved};
 pub(crate) use self::lookup::{Collected, Found};
 pub(crate) use self::mark::Marked;
@@ -291,6 +295,8 @@ pub(crate) struct Table<L: Layout> {
     pub(crate) routes: Option<Routes>,
     /// The shards have a limit on their leases.
     pub(crate) counts_leases: bool,
+    /// The engine has a limit on its leases (`loan.rs`).
+    needs_places: bool,
     notes: sweep::Notes,
 }
 
@@ -313,6 +319,7 @@ impl<L: Layout> Table<L> {
             expired: None,
             routes: None,
             counts_leases: false,
+            needs_places: false,
             notes: sweep::Notes::new(),
         })
     }
@@ -321,6 +328,7 @@ impl<L: Layout> Table<L> {
     pub(crate) fn local(&self, counters: Arc<Counters>) -> Local {
         let mut local = Local::new(self.newest(), counters);
         local.counter_mask = self.routes.as_ref().map_or(u64::MAX, Routes::counter_mask);
+        local.is_limited = self.needs_places || self.counts_leases;
         local
     }
 

@@ -1,10 +1,11 @@
 //! Rules 2 and G: a release.
 //!
-//! There are two ways, tried in this order:
+//! There are three ways, tried in this order:
 //!
 //! 1. [`release_fast`](Table::release_fast): nothing has changed in the bucket since the grant, and the key has no
 //!    mark. One CAS on the bucket, which is not even loaded before.
-//! 2. [`release`](Table::release): everything else.
+//! 2. [`release_in_place`](Table::release_in_place): the bucket has changed, but the cell is as its handle saw it.
+//! 3. [`release`](Table::release): everything else.
 //!
 //! A caller that has the token but no handle begins with
 //! [`release_by_key_fast`](Table::release_by_key_fast), then takes [`release_by_key`](Table::release_by_key).
@@ -84,14 +85,16 @@ impl<L: Layout> Table<L> {
         token: u64,
         cell: Cell<'_>,
     ) -> bool {
-        let (array, counters) = (&*local.array, &*local.counters);
+        let (array, state) = (&*local.array, cell.state::<L>());
+        if state != handle.state() {
+            return false;
+        }
         let Some(vacancy) = local.free.vacancy() else {
             return false;
         };
         // A token below the base of this array wraps, and is out of range.
         let version = token.wrapping_sub(array.base) & local.counter_mask;
-        let state = cell.state::<L>();
-        if version > array.version_limit || state != handle.state() {
+        if version > array.version_limit {
             return false;
         }
         let granted = BucketWord::<L>::new(version, handle.head());
@@ -108,12 +111,38 @@ impl<L: Layout> Table<L> {
             // As in `retire`. A plain store will do: a lease that its queue takes over has a mark in its
             // bucket, so the CAS above has failed.
             cell.set_state(state.with_tag(DEAD));
-            counters.add_end();
+            local.counters.add_end();
             vacancy.fill(handle.cell());
         });
         failpoint!("release/unlinked");
         drop(unlinked);
         true
+    }
+
+    /// Rule 2 for a lease whose cell is as the handle saw it, wherever that is in its chain, if its deadline `is_live`. If
+    /// this returns false, [`release`](Self::release) decides. May leave chores.
+    #[inline(always)]
+    pub(crate) fn release_in_place(
+        &self,
+        local: &mut Local,
+        handle: Handle,
+        token: u64,
+        is_live: impl Fn(u64) -> bool,
+    ) -> bool {
+        let (cell, state) = (self.cell(handle.cell()), handle.state::<L>());
+        // In the order of `release`.
+        let word = local.array.bucket(handle.hash()).load_in_order::<L>();
+        let lease = cell.contents(state);
+        let hash = self.hash(lease.key);
+        // Rule D. The two words of a handle may be of different copies, so the state alone does not name the lease. No
+        // two leases of a bucket have one token.
+        word.is_normal()
+            && cell.state_in_order::<L>() == state
+            && lease.token == token
+            && is_live(lease.deadline)
+            && local.array.index(hash) == local.array.index(handle.hash())
+            && self.release_seen(local, (hash, word), (handle.cell(), cell), state, &lease)
+                == Some(Ok(()))
     }
 
     /// Rule 2: releases through a handle, wherever the lease stands.
@@ -140,63 +169,68 @@ impl<L: Layout> Table<L> {
             {
                 return self.release_by_key(local, name);
             }
-            if word.cell() != handle.cell() {
-                // Rule E: one CAS on the bucket can't unlink a deeper cell, so it is killed as released. If a renewal,
-                // a freeze or another end comes first, the next round finds out which.
-                if self.kill(local, name.hash, handle.cell(), state, KILLED_RELEASED) {
-                    return Ok(());
-                }
-                continue;
-            }
-            let next = cell.behind();
-            let Some(keep) = self.first_kept(bucket, word, next) else {
-                continue;
-            };
-            let (owner, link) = (cell.owner(), cell.link());
-            failpoint!("release/before");
-            // Publishes: the cell, and the dead cells behind it, are unlinked. If a grant, a mark, a freeze or a
-            // killer's CAS on the bucket comes first, this fails, and both words are loaded again. If this comes first,
-            // the release counts, even if the state says killed by now: that killer finds the cell gone, and reports
-            // nothing. Partner: the CAS in `put_mark`; see the head of `mark.rs`.
-            if bucket.change(word, word.with_head(keep)) {
-                let note = || {
-                    let contents = Contents {
-                        key: name.key,
-                        token: name.token,
-                        owner,
-                        deadline: state.deadline(link.era()),
-                        mode: state.mode(link.0),
-                    };
-                    LeaseEnd::new(&contents, name.hash, Loss::Released)
-                };
-                let report = |local: &mut Local| {
-                    let taken = self.retire(local, handle.cell(), state);
-                    if next != keep {
-                        self.free_skipped(local, next.cell(), keep.cell());
-                    }
-                    taken
-                };
-                let unlinked = guard(&mut *local, |local| {
-                    if !report(local) {
-                        local.lease_ends.push(note());
-                    }
-                });
-                failpoint!("release/unlinked");
-                ScopeGuard::into_inner(unlinked);
-                if report(local) {
-                    // Its queue took it over before our CAS: it has to be released there.
-                    return Err(Ended::Queued);
-                }
-                if keep != Head::EMPTY && !word.head().has_hint() || local.observed {
-                    // Rule 8: is there a mark? Not if the bucket is empty now, or had a hint. A mark that comes
-                    // later is put by a thread that does not find this lease, so its queue waits for no such end.
-                    let mut unheard = guard(local, |local| local.lease_ends.push(note()));
-                    self.note_end(&mut unheard, note());
-                    ScopeGuard::into_inner(unheard);
-                }
-                return Ok(());
+            let (place, lease) = ((handle.cell(), cell), cell.contents_of(name.key, state));
+            // If another operation has come first, the next round finds out which.
+            if let Some(done) = self.release_seen(local, (name.hash, word), place, state, &lease) {
+                return done;
             }
         }
+    }
+
+    /// Ends a lease that was held, in that state, after its bucket had the `NORMAL` word. `None` if either has changed;
+    /// then nothing has happened.
+    #[inline(always)]
+    fn release_seen(
+        &self,
+        local: &mut Local,
+        (hash, word): (u64, BucketWord<L>),
+        (at, cell): (u32, Cell<'_>),
+        state: State<L>,
+        lease: &Contents,
+    ) -> Option<Result<(), Ended>> {
+        if word.cell() != at {
+            // Rule E: one CAS on the bucket can't unlink a deeper cell, so it is killed as released. Races with a
+            // renewal, a freeze and other ends.
+            let killed = self.kill_seen(local, hash, (at, cell), state, lease, KILLED_RELEASED);
+            return killed.then_some(Ok(()));
+        }
+        let (bucket, next) = (local.array.bucket(hash), cell.behind());
+        let keep = self.first_kept(bucket, word, next)?;
+        failpoint!("release/before");
+        // Publishes: the cell, and the dead cells behind it, are unlinked. If a grant, a mark, a freeze or a
+        // killer's CAS on the bucket comes first, this fails, and both words are loaded again. If this comes first,
+        // the release counts, even if the state says killed by now: that killer finds the cell gone, and reports
+        // nothing. Partner: the CAS in `put_mark`; see the head of `mark.rs`.
+        if !bucket.change(word, word.with_head(keep)) {
+            return None;
+        }
+        let note = || LeaseEnd::new(lease, hash, Loss::Released);
+        let report = |local: &mut Local| {
+            let taken = self.retire(local, (at, cell), state);
+            if next != keep {
+                self.free_skipped(local, next.cell(), keep.cell());
+            }
+            taken
+        };
+        let unlinked = guard(&mut *local, |local| {
+            if !report(local) {
+                local.lease_ends.push(note());
+            }
+        });
+        failpoint!("release/unlinked");
+        ScopeGuard::into_inner(unlinked);
+        if report(local) {
+            // Its queue took it over before our CAS: it has to be released there.
+            return Some(Err(Ended::Queued));
+        }
+        if keep != Head::EMPTY && !word.head().has_hint() || local.observed {
+            // Rule 8: is there a mark? Not if the bucket is empty now, or had a hint. A mark that comes
+            // later is put by a thread that does not find this lease, so its queue waits for no such end.
+            let mut unheard = guard(local, |local| local.lease_ends.push(note()));
+            self.note_end(&mut unheard, note());
+            ScopeGuard::into_inner(unheard);
+        }
+        Some(Ok(()))
     }
 
     /// Reports and frees a cell that this thread's release has unlinked, even if another thread has killed it
@@ -205,14 +239,14 @@ impl<L: Layout> Table<L> {
     /// True if that kill took the lease over for its queue (`KILLED_TAKEN`): then it has not ended, and is not
     /// counted.
     #[inline]
-    fn retire(&self, local: &mut Local, at: u32, state: State<L>) -> bool {
+    fn retire(&self, local: &mut Local, (at, cell): (u32, Cell<'_>), state: State<L>) -> bool {
         // Publishes: the cell is dead. A swap, because it races with `take_out`. If that comes first, its tag shows
         // here, and the caller releases the lease in the queue. If this comes first, `take_out` fails.
-        let before = self.cell(at).replace_state(state.with_tag(DEAD));
+        let before = cell.replace_state(state.with_tag(DEAD));
         let taken = before.tag() == KILLED_TAKEN;
         if !taken {
             local.counters.add_end();
-            self.uncount(|| self.cell(at).key());
+            self.uncount(|| cell.key());
         }
         self.give_cell(local, at);
         taken

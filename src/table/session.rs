@@ -237,10 +237,11 @@ impl<L: Layout> Table<L> {
         // The simple case of `finish_kill`: the cell is alone in its bucket. Unlike there, the word was loaded before the
         // state was changed. That is good enough here: if the bucket has changed since, this CAS fails, and `finish_end`
         // loads it anew.
-        let alone = word.is_normal() && word.cell() == at && cell.next() == 0;
+        let alone = word.head().is_alone() && word.cell() == at;
         // Publishes: the bucket is empty; the winner reports the end and frees the cell. If any other change of the
         // bucket comes first, such as a grant that skips the killed cell, this fails, and rule 5 decides who reports.
         if alone
+            && !local.is_limited
             && cell.state::<L>() == killed
             && let Some(vacancy) = local.free.vacancy()
             && bucket.change(word, word.with_head(Head::EMPTY))

@@ -15,7 +15,7 @@ use super::grant::{Ask, Granted, MOST_CELLS, MOST_SHARERS};
 use super::layout::Layout;
 use super::local::Local;
 use super::lookup::Found;
-use super::{BucketWord, Contents, Ended, Name, Table};
+use super::{BucketWord, Checks, Contents, Ended, Name, Table};
 use crate::types::{Key, Mode, are_compatible};
 
 impl<L: Layout> Table<L> {
@@ -35,7 +35,7 @@ impl<L: Layout> Table<L> {
                 local,
                 ask,
                 |_| *stamp,
-                |counter| self.gated(ask.key, counter),
+                Checks::All,
                 |_, _, word| {
                     let (kind, mut sharers) = (ask.mode.kind(), 0);
                     let kept = self.walk_short::<true>(word, ask, |_, cell, state| {

@@ -40,7 +40,6 @@ use super::layout::Layout;
 use super::local::Local;
 use super::{BucketWord, Table};
 use crate::routing::Routes;
-use crate::sync::hint::unlikely;
 use crate::sync::{AtomicBool, Mutex, Ordering};
 use crate::types::Key;
 
@@ -80,28 +79,6 @@ impl<L: Layout> Table<L> {
         self.counts_leases = routes.as_ref().is_some_and(|it| it.limit.is_some());
         self.routes = routes;
         self
-    }
-
-    /// The token of a grant of `key` with that counter, unless its gate refuses.
-    #[inline(always)]
-    pub(super) fn gated(&self, key: Key, counter: u64) -> Option<u64> {
-        match &self.routes {
-            None => Some(counter),
-            Some(routes) => {
-                unlikely();
-                routes.gate(key).token(counter)
-            }
-        }
-    }
-
-    /// Notes the end of a lease of that key, if the shards' leases are counted.
-    #[inline(always)]
-    pub(crate) fn uncount(&self, key: impl FnOnce() -> Key) {
-        if self.counts_leases
-            && let Some(routes) = &self.routes
-        {
-            routes.uncount(key());
-        }
     }
 
     /// No later grant has a lower counter than this.

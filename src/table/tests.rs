@@ -395,7 +395,7 @@ fn a_release_by_the_word_of_the_grant_fails_in_every_other_array() {
         let (old, held) = (bench.grant(1, 10), bench.grant(2, 10));
         assert!(bench.table.resize(&bench.table.newest(), buckets));
         bench.table.help_resize(&mut bench.local, 64);
-        bench.local.array = bench.table.newest();
+        bench.local.see(bench.table.newest());
         let new = bench.grant(3, 10);
         let fast = |local: &mut Local, granted: &Granted| {
             bench
@@ -434,7 +434,7 @@ fn a_late_release_spares_another_keys_lease_with_the_same_token() {
     while bench.local.free.peek() != Some(late.handle.cell()) {
         bench.local.free.pop().expect("the old cell is free");
     }
-    bench.local.array = bench.table.newest();
+    bench.local.see(bench.table.newest());
     assert!(bench.table.shed_dead(&mut bench.local, other_name.hash));
     let found = bench
         .table
@@ -494,7 +494,7 @@ fn a_lease_is_still_watched_before_its_bucket_has_moved() {
     let left = key_of(&bench, 1).expect("keys of both children");
     let granted = bench.grant(left, 10);
     assert!(bench.table.resize(&bench.table.newest(), 2));
-    bench.local.array = bench.table.newest();
+    bench.local.see(bench.table.newest());
     bench.grant(moved, 100);
     bench.local.now = 10;
     let looked = bench.table.look(&mut bench.local, granted.handle.cell());

@@ -94,7 +94,7 @@ impl<L: Layout> Table<L> {
             }
             let token = if grants {
                 // Rule N.
-                self.gated(name.key, array.base + version)?
+                self.gated(local, name.key, array.base + version)?
             } else {
                 name.token
             };

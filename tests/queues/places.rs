@@ -389,3 +389,81 @@ fn no_place_is_lost_among_threads() {
         .collect();
     assert!(all.iter().all(Result::is_ok), "{all:?}");
 }
+
+/// How many more leases the manager grants to a new thread.
+fn room(locks: &LockManager) -> usize {
+    let count = || {
+        let asks = (1_000_000..1_001_000).map(|key| locks.try_acquire(key, 1, HOUR));
+        asks.flatten().collect::<Vec<_>>().len()
+    };
+    thread::scope(|scope| scope.spawn(count).join().expect("no panic"))
+}
+
+/// Enough for the thread to have places of its own.
+fn warm_up(locks: &LockManager) {
+    for key in 0..10 {
+        drop(locks.try_acquire(key, 1, HOUR).expect("there is room"));
+    }
+}
+
+#[test]
+fn threads_that_are_idle_or_have_ended_keep_no_place() {
+    for max in [1, 2, 7, 300] {
+        let (locks, _clock) = limited(max);
+        thread::scope(|scope| scope.spawn(|| warm_up(&locks)).join().expect("no panic"));
+        warm_up(&locks);
+        assert_eq!(room(&locks), max);
+        warm_up(&locks);
+        let _held = locks.try_acquire("a", 1, HOUR).expect("there is room");
+        assert_eq!(room(&locks), max - 1);
+    }
+}
+
+#[test]
+fn every_short_path_gives_its_place_back() {
+    let (locks, _clock) = limited(600);
+    let take = |key: u64| locks.try_acquire(key, 1, HOUR).expect("there is room");
+    let session = locks.session(1, HOUR).expect("there is room");
+    let shared = || locks.acquire("a", 1, HOUR).shared().try_now();
+    let uses: [&dyn Fn(); 5] = [
+        // Many of these share a bucket.
+        &|| drop((0..500).map(take).collect::<Vec<_>>()),
+        &|| assert_eq!(locks.release(1, take(1).detach()), Ok(())),
+        &|| drop(session.try_acquire(1).expect("there is room")),
+        &|| drop([shared(), shared()]),
+        &|| drop((take(1), locks.try_acquire(1, 2, HOUR))),
+    ];
+    for use_places in uses {
+        warm_up(&locks);
+        use_places();
+        assert_eq!(room(&locks), 600);
+    }
+}
+
+#[test]
+fn leases_that_another_thread_releases_make_room() {
+    let (locks, _clock) = limited(500);
+    for _ in 0..3 {
+        let take = |key: u64| locks.try_acquire(key, 1, HOUR).expect("there is room");
+        let take_all = || (0..500).map(take).collect::<Vec<_>>();
+        let leases = thread::scope(|scope| scope.spawn(take_all).join().expect("no panic"));
+        assert_eq!(room(&locks), 0);
+        drop(leases);
+    }
+}
+
+/// I7.
+#[test]
+fn a_thread_that_had_places_of_its_own_does_not_pass_the_line() {
+    let (locks, _clock) = limited(8);
+    warm_up(&locks);
+    let take = |key: u64| locks.try_acquire(key, 1, HOUR).expect("there is room");
+    let mut held: Vec<_> = (0..8).map(take).collect();
+    let mut tasks = line(&locks, ["a", "b"]);
+    let mut granted = vec![];
+    for task in &mut tasks {
+        drop(held.pop());
+        assert!(full(locks.try_acquire("late", 1, HOUR)));
+        granted.push(task.is_granted().expect("its turn"));
+    }
+}

@@ -97,3 +97,72 @@ fn counts_follow_leases_through_splits_merges_and_moves() {
     from.open(0..2, 5).unwrap();
     assert_eq!(room(&from, 0), 3);
 }
+
+#[test]
+fn the_slots_of_a_shard_share_its_limit() {
+    let node = limited(&ManualClock::new());
+    node.open(0..8, 1).unwrap();
+    let take = |slot: u32| node.shard(slot).try_acquire(0, 1, TTL).unwrap();
+    for slot in 0..8 {
+        assert_eq!(room(&node, slot), 3);
+    }
+    let held = [take(0), take(3)];
+    assert_eq!([0, 3, 7].map(|slot| room(&node, slot)), [1; 3]);
+    node.split(0..2, 2..8, 2).unwrap();
+    assert_eq!([1, 7].map(|slot| room(&node, slot)), [2; 2]);
+    drop(held);
+    assert_eq!([1, 7].map(|slot| room(&node, slot)), [3; 2]);
+}
+
+#[test]
+fn a_shard_above_its_limit_has_no_room_until_it_is_below() {
+    let node = limited(&ManualClock::new());
+    node.open(0, 1).unwrap();
+    node.open(1, 1).unwrap();
+    let take = |key: u32| node.shard(key % 2).try_acquire(key, 1, TTL).unwrap();
+    let mut held: Vec<_> = (0..5).map(take).collect();
+    node.merge(0, 1, 2).unwrap();
+    for expected in [0, 0, 1, 2, 3] {
+        drop(held.pop());
+        assert_eq!([0, 1].map(|slot| room(&node, slot)), [expected; 2]);
+    }
+}
+
+#[test]
+fn a_split_of_a_range_divides_its_count() {
+    let node = builder(Routing::Ranges, &ManualClock::new()).max_leases_per_shard(3);
+    let (node, all) = (node.build().unwrap(), Span::keys("", ""));
+    let room = |side: &str| {
+        let asks = (0..500).map(|row| node.try_acquire(format!("{side}{LONG_NAME}{row}"), 1, TTL));
+        asks.flatten().collect::<Vec<_>>().len()
+    };
+    node.open(&all, 1).unwrap();
+    let held = (
+        node.try_acquire(7, 1, TTL).unwrap(),
+        node.try_acquire(LONG_NAME, 1, TTL).unwrap(),
+        node.try_acquire("z", 1, TTL).unwrap(),
+    );
+    assert_eq!(room("a"), 0);
+    let (left, right) = all.split_at_key("m").unwrap();
+    node.split(&left, &right, 2).unwrap();
+    assert_eq!((room("a"), room("x")), (1, 2));
+    drop(held);
+    assert_eq!((room("a"), room("x")), (3, 3));
+}
+
+#[test]
+fn imported_leases_take_the_places_of_max_keys() {
+    let (from, clock) = two_shards();
+    let locks = LockManager::builder().clock(clock).max_keys(8);
+    let to = Node::builder("test", BY_CALLER)
+        .locks(locks)
+        .build()
+        .unwrap();
+    to.open(1, 1).unwrap();
+    drop(to.shard(1).try_acquire(0, 1, TTL).unwrap());
+    for key in 0..8 {
+        from.shard(0).try_acquire(key, 1, TTL).unwrap().detach();
+    }
+    move_shard(&from, &to, 0, 2);
+    assert_eq!(room(&to, 1), 0);
+}

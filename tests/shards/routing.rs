@@ -173,3 +173,32 @@ fn options_out_of_range_are_refused() {
         assert!(matches!(builder.build(), Err(BuildError::Node { .. })));
     }
 }
+
+#[test]
+fn a_grant_sees_each_change_of_the_ranges_at_once() {
+    let node = node(Routing::Ranges, &ManualClock::new());
+    let span = |start: u64, end: u64| Span::keys(start.to_be_bytes(), end.to_be_bytes());
+    // Often enough for the thread to have a copy of the ranges. The epoch of the grant, or the state of its shard.
+    let ask = |key: u64| {
+        let answers = [(); 4].map(|()| match node.try_acquire(key, 1, TTL) {
+            Ok(lease) => Ok(lease.token().get() >> 43),
+            Err(AcquireError::NotServed { state, .. }) => Err(state),
+            Err(other) => panic!("{other:?}"),
+        });
+        assert_eq!(answers, [answers[0]; 4], "key {key}");
+        answers[0]
+    };
+    let (closed, frozen) = (Err(ShardState::Closed), Err(ShardState::Frozen));
+    node.open(span(10, 20), 1).unwrap();
+    node.open(span(30, 40), 2).unwrap();
+    let expected = [closed, Ok(1), Ok(1), closed, Ok(2), closed, closed];
+    assert_eq!([9, 10, 19, 20, 35, 40, u64::MAX].map(ask), expected);
+    node.split(span(10, 15), span(15, 20), 3).unwrap();
+    assert_eq!([14, 16].map(ask), [Ok(3); 2]);
+    node.freeze(span(15, 20)).unwrap();
+    assert_eq!([16, 15, 14].map(ask), [frozen, frozen, Ok(3)]);
+    node.thaw(span(15, 20), 4).unwrap();
+    assert_eq!(ask(16), Ok(4));
+    node.close(span(15, 20)).unwrap();
+    assert_eq!(ask(16), closed);
+}

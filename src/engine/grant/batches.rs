@@ -42,7 +42,7 @@ impl<L: Layout> Engine<L> {
             let simple = match self.take_stamped(now, plain.ttl) {
                 Some(mut state) => {
                     let answer = self.ask_chain(&mut state, *hash, &plain);
-                    self.conclude(state, answer)
+                    self.conclude(state, answer, false)
                 }
                 None => Err(thread_state::take(self)),
             };

@@ -7,12 +7,13 @@
 //! 2. `grant_stamped`: the bucket of the key is empty, and one compare-and-swap grants the lease. Or the first lease in
 //!    the bucket is the key's, and the caller is refused.
 //! 3. `grant_chain`, or `grant_beside` for a lease that is not exclusive: the bucket has a few leases and no mark.
-//! 4. `grant_slow` in `slow.rs`: everything else that the table can decide, such as expired leases, a resize, or the
-//!    limit on leases.
+//! 4. `grant_slow` in `slow.rs`: everything else that the table can decide, such as expired leases, a resize, or a
+//!    thread that has no place left under the limit on leases.
 //! 5. `enter_now` in `queued/enter.rs`: the key has a queue, which decides.
 //!
 //! Steps 1 and 2 are inlined into the caller. A value that only a later step needs would take one of their registers.
-//! So those steps find the time and the TTL in the stamp.
+//! So those steps find the time and the TTL in the stamp. Gates and limits are checked within steps 2 and 3
+//! (`table/admission.rs`).
 
 mod batches;
 mod denied;
@@ -28,7 +29,7 @@ use crate::error::AcquireError;
 use crate::queue::{Acquired, PlainRequest};
 use crate::routing::SlotGate;
 pub(crate) use crate::table::CHUNK;
-use crate::table::{Ask, Cell, ChainGrant, Granted, LastStamp, Layout, Local, Stamp};
+use crate::table::{Ask, Cell, ChainGrant, Checks, Granted, LastStamp, Layout, Local, Stamp};
 use crate::types::{FencingToken, Key, Mode};
 use crate::wheel::Wheel;
 
@@ -64,7 +65,7 @@ impl<L: Layout> Engine<L> {
     /// Grants a lease in any mode that the table has room for, or says why not. Never waits. `None` if there is
     /// no fast path for it: then the caller goes on with [`GrantHandler::grant`].
     ///
-    /// A node needs the `gate` of the key. Whether there is one is known where this is inlined, so only a node pays.
+    /// A caller that passes the `gate` of the key also holds the pin of its name, if it needs one (`routing/names.rs`).
     #[inline(always)]
     pub(crate) fn grant_fast(
         &self,
@@ -72,28 +73,41 @@ impl<L: Layout> Engine<L> {
         mode: Mode,
         gate: Option<SlotGate<'_>>,
     ) -> Option<Result<Located<'_>, AcquireError>> {
+        match gate {
+            Some(gate) => self.grant_by(plain, mode, Checks::Gate(gate)),
+            None => self.grant_by(plain, mode, Checks::Ungated),
+        }
+    }
+
+    /// The same with those checks.
+    #[inline(always)]
+    fn grant_by(
+        &self,
+        plain: PlainRequest,
+        mode: Mode,
+        checks: Checks<'_>,
+    ) -> Option<Result<Located<'_>, AcquireError>> {
         if plain.at_least > MAX_AT_LEAST {
             return None;
         }
-        let mut state = thread_state::take_or_switch(if gate.is_some() {
-            self.observers.fast_id()
-        } else {
-            self.observers.ungated_id()
+        let mut state = thread_state::take_or_switch(match checks {
+            Checks::Ungated => self.observers.ungated_id(),
+            _ => self.observers.fast_id(),
         })?;
         if !state.last.is_of(self.time.now_at_most(), plain.ttl) {
             state = self.restamp(state, plain.ttl)?;
         }
-        Some(self.grant_stamped(state, self.table.hash(plain.key), plain, mode, gate))
+        Some(self.grant_stamped(state, self.table.hash(plain.key), plain, mode, checks))
     }
 
-    /// The same with its fallback.
+    /// The same with its fallback. The caller holds the pin of the key's name, if it needs one.
     #[inline(always)]
     pub(crate) fn grant_in_mode(
         &self,
         plain: PlainRequest,
         mode: Mode,
     ) -> Result<Located<'_>, AcquireError> {
-        match self.grant_fast(plain, mode, None) {
+        match self.grant_by(plain, mode, Checks::Inlined) {
             Some(answer) => answer,
             // A copy: the original stays in registers.
             None => Ok(self.locate(self.grants().grant(&{ plain }, mode)?)),
@@ -151,18 +165,15 @@ impl<L: Layout> Engine<L> {
         hash: u64,
         plain: PlainRequest,
         mode: Mode,
-        gate: Option<SlotGate<'_>>,
+        checks: Checks<'_>,
     ) -> Result<Located<'_>, AcquireError> {
         let ask = plain.ask(hash, state.last.stamp.deadline, mode);
         let stamp = |local: &Local| local.last.stamp.of_mode(mode);
         let is_live = |local: &Local, deadline| self.time.is_before(local.last.now, deadline);
-        let answer = if let Some(gate) = gate {
-            self.table
-                .grant_fast_in_slot(&mut state, &ask, gate, stamp, is_live)
-        } else {
-            self.table.grant_fast(&mut state, &ask, stamp, is_live)
-        };
-        match self.conclude(state, answer) {
+        let answer = self
+            .table
+            .grant_fast(&mut state, &ask, checks, stamp, is_live);
+        match self.conclude(state, answer, false) {
             Ok(answer) => answer,
             Err(state) => {
                 let rest = &Unstamped {
@@ -172,7 +183,7 @@ impl<L: Layout> Engine<L> {
                 };
                 // Taken apart and put together again, so that the answer above stays in registers.
                 Ok(if mode == Mode::Exclusive {
-                    self.grant_chain(state, hash, rest)?
+                    self.locate(self.grant_chain(state, hash, rest)?)
                 } else {
                     self.locate(self.grant_beside(state, hash, rest, mode)?)
                 })
@@ -181,12 +192,13 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Ends an operation that a short path of the table has answered by the thread's stamp. If it has not, the state
-    /// comes back.
+    /// comes back. If the attempt `is_second`, the first may have left a place. A grant has used that one.
     #[inline(always)]
     fn conclude<'e>(
         &self,
         state: Box<ThreadState>,
         answer: ChainGrant<'e>,
+        is_second: bool,
     ) -> Result<Result<Located<'e>, AcquireError>, Box<ThreadState>> {
         match answer {
             ChainGrant::Granted(granted, cell) => {
@@ -200,7 +212,11 @@ impl<L: Layout> Engine<L> {
             }
             ChainGrant::Held(held) => {
                 let now = state.last.now;
-                thread_state::put_back(state);
+                if is_second && state.is_limited {
+                    self.finish_slow(state, now);
+                } else {
+                    thread_state::put_back(state);
+                }
                 Ok(Err(Denied::held(&self.time, &held, now).into()))
             }
             ChainGrant::Neither => Err(state),
@@ -217,8 +233,9 @@ impl<L: Layout> Engine<L> {
     ) -> ChainGrant<'_> {
         let LastStamp { now, stamp, .. } = thread.last;
         let ask = plain.ask(hash, stamp.deadline, Mode::Exclusive);
-        let is_live = |deadline| self.time.is_before(now, deadline);
-        self.table.grant_chain(thread, &ask, &stamp, is_live)
+        let is_live = move |deadline| self.time.is_before(now, deadline);
+        let stamp = |local: &Local| local.last.stamp;
+        self.table.grant_chain(thread, &ask, stamp, is_live)
     }
 
     /// Grants the lease or refuses it, in a bucket with a few leases. Falls back on `grant_slow`. (Called
@@ -230,18 +247,17 @@ impl<L: Layout> Engine<L> {
         mut state: Box<ThreadState>,
         hash: u64,
         rest: &Unstamped,
-    ) -> Result<Located<'_>, AcquireError> {
+    ) -> Result<Acquired, AcquireError> {
         let plain = rest.with(&state.last);
         let answer = self.ask_chain(&mut state, hash, &plain);
-        self.conclude(state, answer).unwrap_or_else(|state| {
-            let (now, plain) = (state.last.now, rest.with(&state.last));
-            Ok(self.locate(self.grants().grant_slow(
-                state,
-                (now, hash),
-                &plain,
-                Mode::Exclusive,
-            )?))
-        })
+        match self.conclude(state, answer, true) {
+            Ok(answer) => Ok(answer?.0),
+            Err(state) => {
+                let (now, plain) = (state.last.now, rest.with(&state.last));
+                let grants = self.grants();
+                Ok(grants.grant_slow(state, (now, hash), &plain, Mode::Exclusive)?)
+            }
+        }
     }
 
     /// The same for a lease that others may stand beside.
@@ -253,10 +269,10 @@ impl<L: Layout> Engine<L> {
         hash: u64,
         rest: &Unstamped,
         mode: Mode,
-    ) -> Result<Acquired, Denied> {
+    ) -> Result<Acquired, AcquireError> {
         let (now, plain) = (state.last.now, &rest.with(&state.last));
         self.try_beside(state, hash, plain, mode)
-            .or_else(|state| self.grants().grant_slow(state, (now, hash), plain, mode))
+            .or_else(|state| Ok(self.grants().grant_slow(state, (now, hash), plain, mode)?))
     }
 
     /// Grants such a lease with the thread's stamp, by a short walk. If that fails, the state comes back.
@@ -320,7 +336,7 @@ impl<L: Layout> Engine<L> {
         {
             let answer = if mode == Mode::Exclusive {
                 let answer = self.ask_chain(&mut state, hash, &plain);
-                self.conclude(state, answer)
+                self.conclude(state, answer, false)
                     .map(|answer| Some(answer.ok()?.0))
             } else {
                 self.try_beside(state, hash, &plain, mode).map(Some)

@@ -5,7 +5,7 @@ use crate::engine::thread_state::{self, ThreadState};
 use crate::engine::{Engine, after_op};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, PlainRequest, Request};
-use crate::table::{Ask, Granted, Layout, Refused};
+use crate::table::{Ask, Checks, Granted, Layout, Refused};
 use crate::types::Mode;
 
 /// Grants without the fast paths.
@@ -20,12 +20,12 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         Self { engine }
     }
 
-    /// Grants or refuses without the fast paths.
+    /// Grants or refuses where no inlined path applies.
     #[cold]
     #[inline(never)]
     pub(crate) fn grant(self, plain: &PlainRequest, mode: Mode) -> Result<Acquired, AcquireError> {
-        if let gate @ Some(_) = self.engine.shards().fast_gate(plain.key)
-            && let Some(answer) = self.engine.grant_fast(*plain, mode, gate)
+        if self.engine.shards().is_node()
+            && let Some(answer) = self.engine.grant_by(*plain, mode, Checks::Inlined)
         {
             return Ok(answer?.0);
         }
@@ -41,6 +41,13 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         plain: &PlainRequest,
         mode: Mode,
     ) -> Result<Acquired, Denied> {
+        // A short grant that has failed may have left its place.
+        let state = if self.engine.table.settle(&state) {
+            state
+        } else {
+            self.engine.with_state(state, now, |_| ());
+            thread_state::take(self.engine)
+        };
         let deadline = match self.engine.time.deadline(now, plain.ttl) {
             Ok(deadline) if plain.at_least <= MAX_AT_LEAST => deadline,
             refused => {

@@ -1,6 +1,7 @@
 //! The fast paths of a lease that exists: the table answers at once, or nothing has happened.
 
-use crate::engine::{Engine, thread_state};
+use crate::engine::Engine;
+use crate::engine::thread_state::{self, ThreadState};
 use crate::sync::hint::unlikely;
 use crate::table::{Cell, Contents, Ended, FEW, Handle, Layout, Name, Table, Wanted};
 use crate::types::Key;
@@ -81,10 +82,10 @@ impl<L: Layout> Engine<L> {
         token: u64,
     ) -> Result<(), Ended> {
         let now = self.time.now_for(deadline);
-        if self.release_fast(now, (handle, cell), deadline, token) {
+        if self.release_by_word(now, (handle, cell), deadline, token) {
             return Ok(());
         }
-        self.leases().release_slow(handle, key, token, now, false)
+        self.release_changed(handle, key, token, now, false)
     }
 
     /// The same for a guard that is dropped. If a panic drops it, its entry has ended uncleanly.
@@ -97,15 +98,29 @@ impl<L: Layout> Engine<L> {
         token: u64,
     ) {
         let now = self.time.now_for(deadline);
-        if !self.release_fast(now, (handle, cell), deadline, token) {
+        if !self.release_by_word(now, (handle, cell), deadline, token) {
             // An error says that the lease has expired, which is as good.
-            let _ = self.leases().release_slow(handle, key, token, now, true);
+            let _ = self.release_changed(handle, key, token, now, true);
         }
     }
 
-    /// Releases if that is simple, at a time that is not after `now`. If this returns false, nothing has happened.
+    /// Releases if that is simple, at a time that is not after `now`. If this returns false, the lease is as it
+    /// was. Like any release, it may serve the queue of the key, and so run wakers.
     #[inline(always)]
     pub(crate) fn release_fast(
+        &self,
+        now: u64,
+        (handle, cell): (Handle, Option<Cell<'_>>),
+        deadline: u64,
+        token: u64,
+    ) -> bool {
+        self.release_by_word(now, (handle, cell), deadline, token)
+            || self.release_in_place_only(handle, token, now)
+    }
+
+    /// The part of a release that is inlined: its bucket is as its grant left it.
+    #[inline(always)]
+    fn release_by_word(
         &self,
         now: u64,
         (handle, cell): (Handle, Option<Cell<'_>>),
@@ -120,13 +135,94 @@ impl<L: Layout> Engine<L> {
                 || self.table.cell(handle.cell()),
             );
             if Table::<L>::release_by_grant_word(&mut state, handle, token, cell) {
-                thread_state::put_back(state);
+                if state.is_limited {
+                    unlikely();
+                    self.finish_limited(state, cell);
+                } else {
+                    thread_state::put_back(state);
+                }
                 return true;
             }
             unlikely();
             thread_state::put_back(state);
         }
         false
+    }
+
+    /// Takes a lease off the counts that has just been released from that cell, which is the thread's now.
+    #[inline(never)]
+    fn finish_limited(&self, state: Box<ThreadState>, cell: Cell<'_>) {
+        match self.table.uncount_fast(&state, cell) {
+            Ok(()) => thread_state::put_back(state),
+            Err(counted) => self.finish_limited_slow(state, counted),
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn finish_limited_slow(&self, state: Box<ThreadState>, counted: Option<Key>) {
+        if let Some(key) = counted {
+            self.table.uncount(|| key);
+        }
+        self.finish_slow(state, self.time.now());
+    }
+
+    /// All other releases. The caller makes one call: a second one after it would cost registers.
+    #[inline(always)]
+    fn release_changed(
+        &self,
+        handle: Handle,
+        key: Key,
+        token: u64,
+        now: u64,
+        dropped: bool,
+    ) -> Result<(), Ended> {
+        unlikely();
+        if handle.is_in_session() || self.observers.is_on() {
+            return self.leases().release_slow(handle, key, token, now, dropped);
+        }
+        self.release_in_place_or_slow(handle, key, token, now, dropped)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn release_in_place_or_slow(
+        &self,
+        handle: Handle,
+        key: Key,
+        token: u64,
+        now: u64,
+        dropped: bool,
+    ) -> Result<(), Ended> {
+        if self.release_in_place(handle, token, now) {
+            return Ok(());
+        }
+        self.leases().release_slow(handle, key, token, now, dropped)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn release_in_place_only(&self, handle: Handle, token: u64, now: u64) -> bool {
+        self.release_in_place(handle, token, now)
+    }
+
+    /// Releases a live lease whose cell is as the handle saw it, anywhere in its bucket.
+    #[inline(always)]
+    fn release_in_place(&self, handle: Handle, token: u64, now: u64) -> bool {
+        let Some(mut state) = self.take_fast() else {
+            return false;
+        };
+        let is_live = |deadline| self.time.is_before(now, deadline);
+        let released = self
+            .table
+            .release_in_place(&mut state, handle, token, is_live);
+        if state.may_be_unfinished() {
+            // `now` may be only a bound of the time.
+            self.finish_slow(state, self.time.now());
+        } else {
+            thread_state::put_back(state);
+        }
+        released
     }
 
     /// Loads the memory that the releases of these leases will read. Takes at most [`CHUNK`](crate::table::CHUNK)

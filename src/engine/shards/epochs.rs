@@ -45,7 +45,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             for span in spans {
                 map.insert(Record::new(span.clone(), gate));
             }
-            self.routes.recount(map, old);
+            self.routes.recount(map, whole, &old);
         });
     }
 

@@ -30,9 +30,9 @@ pub(crate) use self::moves::Exported;
 use self::moves::Frozen;
 pub(crate) use self::scan::ShardCounts;
 use super::Engine;
-use super::thread_state::ThreadState;
+use super::thread_state::{self, ThreadState};
 use crate::error::AcquireError;
-use crate::routing::{NoToken, NotServed, Routes, Routing, ShardState, SlotGate, Span};
+use crate::routing::{NoToken, NotServed, Routes, Routing, ShardState, Span};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Mutex};
 use crate::table::{Ask, Layout, Refused};
@@ -95,12 +95,6 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         self.engine.table.routes.is_some()
     }
 
-    /// The gate for the fast path of a grant, on a node.
-    #[inline(always)]
-    pub(crate) fn fast_gate(self, key: Key) -> Option<SlotGate<'e>> {
-        Some(self.node()?.routes.fast_gate(key))
-    }
-
     /// Fails unless the key's shard is open.
     #[inline]
     pub(crate) fn check(self, key: Key) -> Result<(), NotServed> {
@@ -112,10 +106,12 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         let Some((routes, limit)) = self.limit() else {
             return Ok(());
         };
-        let counted = routes.count(key, limit.saturating_add(1));
-        counted
-            .then(|| routes.uncount(key))
-            .ok_or(AcquireError::ShardFull { limit })
+        if routes.count_over(key, 1) {
+            routes.uncount(key);
+            return Ok(());
+        }
+        self.check(key)?;
+        Err(AcquireError::ShardFull { limit })
     }
 
     fn limit(self) -> Option<(&'e Routes, usize)> {
@@ -199,7 +195,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         let Some((routes, limit)) = self.limit() else {
             return Ok(());
         };
-        if routes.count(ask.key, limit) {
+        if routes.count(ask.key) {
             return Ok(());
         }
         // A caller that would not get the key anyway is told that, or waits. This also ends the key's expired leases.
@@ -207,7 +203,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         if let Err(refusal) = routes.gate(ask.key).check() {
             return Err(Refused::Gate(NoToken::NotServed(refusal)));
         }
-        let counted = routes.count(ask.key, limit).then_some(());
+        let counted = routes.count(ask.key).then_some(());
         counted.ok_or(Refused::ShardFull(limit))
     }
 
@@ -264,18 +260,15 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     fn pin_slow(self, key: Key, bytes: Option<&[u8]>) -> Option<Arc<str>> {
         let (engine, routes) = (self.engine, self.node()?.routes);
         let now = routes.needs_name(key).then(|| engine.time.now())?;
-        let is_in_use = |key| {
-            let found = engine.with(now, |thread| {
-                engine.table.find(thread, key, engine.table.hash(key))
-            });
-            found.map_or_else(|gone| gone.marked, |_| true) || routes.is_counted(key)
-        };
-        routes.names.pin(
+        let state = thread_state::take(engine);
+        let pin = routes.names.pin(
             key,
             bytes,
             (engine.time.tick_of(now), engine.observers.keeps_names()),
-            is_in_use,
-        )
+            |key| engine.table.may_have(&state, key),
+        );
+        thread_state::put(state);
+        pin
     }
 
     /// On a node, a token that no lease is above.

@@ -15,7 +15,7 @@ use crate::checkpoint::Content;
 use crate::engine::checkpoint::{Saver, import};
 use crate::engine::observe::Surveyed;
 use crate::engine::queued::InSession;
-use crate::routing::{Gate, NotServed, Quota, ShardError, ShardState, Span};
+use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
 use crate::table::{FIRST_ENTRY, Layout, Name};
 use crate::types::Key;
 
@@ -246,7 +246,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             self.put(span, [span], closed);
             if self.routes.limit.is_some() {
                 for lease in content.by_lease() {
-                    self.routes.count(lease[0].key, usize::MAX);
+                    self.routes.count_over(lease[0].key, usize::MAX);
                 }
             }
             let mark =
@@ -257,7 +257,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                     self.evict(key, closed.refusal());
                 }
                 self.routes.change(span, |map| {
-                    map.update(span, |it| it.quota = Quota::default());
+                    map.update(span, |it| self.routes.clear_count(it));
                 });
                 return Err(ShardError::OutOfMemory);
             }

@@ -5,15 +5,21 @@ use crate::Mode;
 use crate::checkpoint::Saved;
 use crate::engine::NodeHandler;
 use crate::error::{ReleaseError, RenewError, SessionError};
+use crate::queue::PlainRequest;
 use crate::routing::{Routes, Routing, Span};
 use crate::table::Wide;
 
 impl World {
     /// A node with one shard, which is open. Its clock stands at zero.
     fn node() -> Arc<Self> {
-        let routes = Routes::new(Routing::Hashed { slots: 1 }, 20, None);
+        Self::routed(Routing::Hashed { slots: 1 }, &Span::from(0), None)
+    }
+
+    /// The same with that span, and that limit on its leases.
+    fn routed(routing: Routing, span: &Span, limit: Option<usize>) -> Arc<Self> {
+        let routes = Routes::new(routing, 20, limit);
         let world = Self::of(|plain| Options { routes, ..plain });
-        assert_eq!(world.shards().open(&Span::from(0), 1), Ok(()));
+        assert_eq!(world.shards().open(span, 1), Ok(()));
         world
     }
 
@@ -221,5 +227,91 @@ fn shuttle_a_range_is_refused_or_exported() {
         assert!(granted.is_none() || scan.prepare().is_err());
         drop(scan);
         world.close_shard();
+    });
+}
+
+/// The granter has an index of the ranges from before the freeze.
+#[test]
+fn shuttle_a_grant_in_a_range_is_refused_or_exported() {
+    check(|| {
+        let all = Span::keys("", "");
+        let world = World::routed(Routing::Ranges, &all, None);
+        let exporter = world.spawn({
+            let all = all.clone();
+            move |world| {
+                assert_eq!(world.shards().freeze(std::slice::from_ref(&all)), Ok(()));
+                let export = world.shards().export(&all, 2).expect("frozen");
+                let tokens = export.content.leases.iter().map(|it| it.token);
+                tokens.collect::<Vec<_>>()
+            }
+        });
+        let grant = |key| {
+            let (key, owner, ttl, at_least) = (Key::from_raw(key), 1, LONG, 0);
+            let plain = PlainRequest {
+                key,
+                owner,
+                ttl,
+                at_least,
+            };
+            match world.engine.grant_in_mode(plain, Mode::Exclusive) {
+                Ok((acquired, _)) => Some(acquired.token),
+                Err(AcquireError::NotServed { .. }) => None,
+                Err(other) => panic!("{other:?}"),
+            }
+        };
+        let granted: Vec<_> = (1..4).filter_map(grant).collect();
+        assert_eq!(join(exporter), granted);
+        assert_eq!(grant(4), None);
+    });
+}
+
+/// A new name has the older ones checked, while one of them is granted, or its lease moves with its bucket.
+#[test]
+fn shuttle_a_name_stays_while_its_key_is_held() {
+    const NAME: &str = "a name of over 15 bytes";
+    check(|| {
+        let world = World::routed(Routing::Ranges, &Span::keys("", ""), None);
+        let other = world.spawn(|world| {
+            for row in 0..2 {
+                let lease = world.locks.try_acquire(format!("{NAME}/{row}"), 2, LONG);
+                assert_eq!(lease.expect("free").release(), Ok(()));
+            }
+        });
+        let lease = world.locks.try_acquire(NAME, 1, LONG).expect("free");
+        join(other);
+        assert!(world.shards().routes.name_of(lease.key()).is_some());
+    });
+}
+
+/// Two slots share a limit of two leases. Grants and ends in both race with the recall of their allowances, and with a
+/// split and a merge.
+#[test]
+fn shuttle_a_shard_has_room_for_exactly_its_limit() {
+    check(|| {
+        let (whole, reshapes) = (Span::from(0..2), toss());
+        let world = World::routed(Routing::Caller { slots: 2 }, &whole, Some(2));
+        fn ask(world: &World, slot: u32, key: u128) -> Result<Lease<'static>, AcquireError> {
+            let key = Key::from_raw(key).in_slot(slot, &world.engine.seed);
+            world.locks.try_acquire(key, 1, LONG).map(Lease::into_owned)
+        }
+        // Each has one lease at a time. With one key, a grant that is counted may lose its bucket.
+        let users = [0, either(0, 1)].map(|slot| {
+            world.spawn(move |world| {
+                for _ in 0..3 {
+                    match ask(world, slot, 1) {
+                        Ok(_) | Err(AcquireError::Held { .. }) => {}
+                        Err(other) => panic!("there is room: {other:?}"),
+                    }
+                }
+            })
+        });
+        if reshapes {
+            let (shards, parts) = (world.shards(), [&Span::from(0), &Span::from(1)]);
+            assert_eq!(shards.reshape([&whole], parts, &whole, 2), Ok(()));
+            assert_eq!(shards.reshape(parts, [&whole], &whole, 3), Ok(()));
+        }
+        users.into_iter().for_each(join);
+        let leases = [0, 1, 2, 3].map(|key| ask(&world, either(0, 1), key));
+        assert_eq!(leases.iter().flatten().count(), 2);
     });
 }

@@ -159,3 +159,44 @@ fn shuttle_the_line_is_served_in_order() {
         world.settle();
     });
 }
+
+/// Two threads have one lease at a time, under a limit of two. So neither is refused, whichever has borrowed the places.
+/// With one key, a grant that has its place may lose its bucket.
+#[test]
+fn shuttle_a_loan_neither_hides_a_place_nor_adds_one() {
+    check(|| {
+        let world = World::with(64, Some(2), false);
+        let pairs = |world: &World, key: u64| {
+            for _ in 0..3 {
+                match world.locks.try_acquire(key, 1, LONG) {
+                    Ok(_) | Err(AcquireError::Held { .. }) => {}
+                    Err(other) => panic!("there is room: {other:?}"),
+                }
+            }
+        };
+        // This thread stays, and keeps whatever it has.
+        let other = world.spawn(move |world| pairs(world, either(KEY, OTHER)));
+        pairs(&world, KEY);
+        join(other);
+        let room = world.spawn(|world| {
+            let leases = [5, 6, 7].map(|key| world.locks.try_acquire(key, 1, LONG));
+            leases.iter().flatten().count()
+        });
+        assert_eq!(join(room), 2);
+        world.settle();
+    });
+}
+
+/// A place goes back to its loan while a waiter joins the empty line, and the thread then does nothing more.
+#[test]
+fn shuttle_a_lent_place_and_a_new_waiter_see_each_other() {
+    check(|| {
+        let world = World::with(64, Some(1), false);
+        world.pass_by(1);
+        let held = world.locks.try_acquire(KEY, 1, LONG).expect("room");
+        let waiter = world.spawn(|world| wait_for_place(world, OTHER));
+        world.visits.work_beside(held);
+        join(waiter);
+        world.settle();
+    });
+}

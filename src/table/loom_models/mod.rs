@@ -152,11 +152,16 @@ impl Hand {
             let stamp = Stamp::new::<Wide>(deadline);
             let now = local.now;
             let is_live = |deadline| deadline > now;
-            let answer =
-                match table.grant_fast(local, &ask, |_| stamp, |_, deadline| is_live(deadline)) {
-                    ChainGrant::Neither => table.grant_chain(local, &ask, &stamp, is_live),
-                    answer => answer,
-                };
+            let answer = match table.grant_fast(
+                local,
+                &ask,
+                Checks::Ungated,
+                |_| stamp,
+                |_, deadline| is_live(deadline),
+            ) {
+                ChainGrant::Neither => table.grant_chain(local, &ask, |_| stamp, is_live),
+                answer => answer,
+            };
             match answer {
                 ChainGrant::Held(held) => return Err(Refused::Held(held)),
                 ChainGrant::Granted(granted, _) => return Ok(lease(granted)),
@@ -203,6 +208,9 @@ impl Hand {
         let fast = *path == Path::Fast && lease.deadline > local.now;
         let (handle, token) = (lease.handle, lease.token);
         if fast && table.release_fast(local, handle, token) {
+            return Ok(());
+        }
+        if fast && table.release_in_place(local, handle, token, |_| true) {
             return Ok(());
         }
         let now = local.now;

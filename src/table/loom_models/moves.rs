@@ -98,8 +98,8 @@ fn both_children_of_a_bucket_get_their_leases() {
         let (renewed, mut b) = other.join().unwrap();
         assert_eq!(renewed, 20);
         // Through the new array, which moves what has not moved.
-        a.local.array = table.newest();
-        b.local.array = table.newest();
+        a.local.see(table.newest());
+        b.local.see(table.newest());
         assert_eq!(a.validate(&left), Ok(20));
         assert_eq!(b.validate(&right), Ok(20));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(2, 0, 0));
@@ -119,8 +119,8 @@ fn two_movers_of_one_group_agree() {
         let left = a.lease(left, 10);
         let right = a.lease(right, 10);
         start_resize(&table, 2);
-        a.local.array = table.newest();
-        b.local.array = table.newest();
+        a.local.see(table.newest());
+        b.local.see(table.newest());
         let other = spawn(b, move |b| b.validate(&left));
         assert_eq!(a.validate(&right), Ok(10));
         let (found, mut b) = other.join().unwrap();
@@ -249,8 +249,8 @@ fn the_parent_is_kept_until_every_group_has_moved() {
         let left = a.lease(left, 10);
         let right = a.lease(right, 10);
         start_resize(&table, 2);
-        a.local.array = table.newest();
-        b.local.array = table.newest();
+        a.local.see(table.newest());
+        b.local.see(table.newest());
         let other = spawn(b, move |b| b.validate(&left));
         assert_eq!(a.validate(&right), Ok(10));
         let (found, mut b) = other.join().unwrap();

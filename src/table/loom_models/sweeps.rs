@@ -29,9 +29,9 @@ impl Hand {
         let short = match path {
             Path::Fast => {
                 let gate = table.routes.as_ref()?.fast_gate(ask.key);
-                table.grant_fast_in_slot(local, &ask, gate, |_| stamp, |_, _| true)
+                table.grant_fast(local, &ask, Checks::Gate(gate), |_| stamp, |_, _| true)
             }
-            Path::ByKey => table.grant_chain(local, &ask, &stamp, |_| true),
+            Path::ByKey => table.grant_chain(local, &ask, |_| stamp, |_| true),
             Path::Slow => ChainGrant::Neither,
         };
         let granted = short.granted().or_else(|| table.grant(local, &ask).ok())?;

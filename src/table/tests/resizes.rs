@@ -112,7 +112,7 @@ fn a_resize_is_over_when_each_group_has_been_used() {
         let mut bench = Bench::new(from);
         bench.grant(1, 10);
         assert!(bench.table.resize(&bench.table.newest(), to));
-        bench.local.array = bench.table.newest();
+        bench.local.see(bench.table.newest());
         for bucket in 0..from.min(to) as u64 {
             assert!(bench.table.size().1);
             bench.table.help_bucket(&mut bench.local, bucket);

@@ -57,7 +57,7 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_short_path() {
             let ask = ask(&bench, key, 0);
             let beside = bench
                 .table
-                .grant_chain(&mut bench.local, &ask, &stamp, live);
+                .grant_chain(&mut bench.local, &ask, |_| stamp, live);
             let is_seen = few - key < FEW as u128;
             match beside {
                 ChainGrant::Held(held) => assert!(is_seen && held.key == ask.key),
@@ -67,7 +67,7 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_short_path() {
             let over = |_| false;
             let beside = bench
                 .table
-                .grant_chain(&mut bench.local, &ask, &stamp, over);
+                .grant_chain(&mut bench.local, &ask, |_| stamp, over);
             assert!(
                 matches!(beside, ChainGrant::Neither),
                 "a thief takes the long way"
@@ -85,7 +85,7 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_short_path() {
             .version();
         let beside = bench
             .table
-            .grant_chain(&mut bench.local, &ask, &stamp, live);
+            .grant_chain(&mut bench.local, &ask, |_| stamp, live);
         match beside {
             ChainGrant::Granted(granted, _) => {
                 assert!(few < most && granted.token == last + 1);
@@ -326,4 +326,35 @@ fn a_bucket_that_has_changed_stands_no_more() {
     assert!(spotted.stands());
     let released = table.release(&mut bench.local, granted.handle, &name);
     assert!(released.is_ok() && !spotted.stands());
+}
+
+/// Rule 2, without the key.
+#[test]
+fn leases_of_one_bucket_are_released_in_place_in_any_order() {
+    for order in [[0, 1, 2], [1, 0, 2], [1, 2, 0], [2, 0, 1]] {
+        let mut bench = Bench::new(1);
+        let held = [1, 2, 3].map(|key| bench.grant(key, 10));
+        for Granted { handle, token, .. } in order.map(|at| held[at]) {
+            let mut release = |token, is_live| {
+                (bench.table).release_in_place(&mut bench.local, handle, token, |_| is_live)
+            };
+            assert!(!release(token + 1, true) && !release(token, false));
+            assert!(release(token, true) && !release(token, true));
+        }
+        assert_eq!(bench.leases(), 0);
+    }
+}
+
+/// I6: a guard may have the place of one copy of its lease, and the state of another.
+#[test]
+fn a_handle_does_not_release_the_lease_of_another_bucket_in_place() {
+    let mut bench = Bench::new(64);
+    let Granted { handle, token, .. } = bench.grant(1, 10);
+    let elsewhere = Handle {
+        place: handle.place ^ 1 << 32,
+        ..handle
+    };
+    let Bench { table, local } = &mut bench;
+    assert!(!table.release_in_place(local, elsewhere, token, |_| true));
+    assert_eq!(bench.leases(), 1);
 }

@@ -1,0 +1,239 @@
+//! The gates of ranges, in a form that a grant reads without a lock.
+//!
+//! An *index* is a copy of the map's bounds and gates that never changes. It has the number of
+//! [`openings`](Routes::openings) that it was made at. Each thread keeps the index that it used last.
+//!
+//! A change of the map raises that number *first*, under the write lock. An index is made under the read lock. A grant
+//! loads the number where it would load the gate of a slot (rule N). Both accesses are sequentially consistent:
+//!
+//! - If the load comes first, no change has begun, and the index has the present gate. A sweep stops that grant.
+//! - If the change comes first, the numbers differ. The grant takes the read lock, and so waits for the change.
+//!
+//! Making an index takes time for each shard. So after a change, grants search the map itself until that has cost about as
+//! much. A series of changes then does not make an index for each.
+
+use std::cell::RefCell;
+use std::sync::Arc;
+
+use super::{Gate, Routes, Routing, ShardMap};
+use crate::sync::{AtomicUsize, Mutex, Ordering};
+use crate::types::Key;
+
+const WORD: usize = size_of::<u64>();
+
+/// The bounds of all spans in their order, and the gates between them.
+#[derive(Debug)]
+struct Index {
+    openings: u64,
+    /// The first words, as far as all bounds have the same.
+    common: Box<[u64]>,
+    /// The next word of each bound, which decides most comparisons: a complete search tree, in which the children of `n`
+    /// are `2n` and `2n + 1` (Eytzinger's layout). It begins at 1, and is filled up with the highest word.
+    tree: Box<[u64]>,
+    /// The same words in their order, and then the highest. Each is with the gate below its bound.
+    leaves: Box<[(u64, Gate)]>,
+    bounds: Box<[Box<[u8]>]>,
+}
+
+/// The newest index of a node.
+#[derive(Debug, Default)]
+pub(super) struct SharedIndex {
+    /// Locked after the map, and no lock is taken inside it.
+    newest: Mutex<Option<Arc<Index>>>,
+    /// Searches of the map since it has changed. The map's lock orders them with the change.
+    searches: AtomicUsize,
+}
+
+/// The index that a thread used last.
+#[derive(Debug, Default)]
+pub(crate) struct LastIndex(RefCell<Option<Arc<Index>>>);
+
+/// The eight bytes of that number, filled up with zeros. If the words of two positions differ first here, they are in
+/// the order of these words.
+#[inline(always)]
+fn word(bytes: &[u8], number: usize) -> u64 {
+    let rest = bytes.get(number * WORD..).unwrap_or_default();
+    if let Some(whole) = rest.first_chunk() {
+        return u64::from_be_bytes(*whole);
+    }
+    let shifts = (0..WORD).rev().map(|place| 8 * place);
+    let bytes = rest.iter().zip(shifts);
+    bytes.fold(0, |word, (&byte, shift)| word | u64::from(byte) << shift)
+}
+
+impl Index {
+    fn new(map: &ShardMap, openings: u64) -> Self {
+        let (mut bounds, mut gates) = (Vec::<Box<[u8]>>::new(), vec![Gate::UNKNOWN]);
+        for record in map.iter() {
+            let (start, end) = (record.span.start(), record.span.end());
+            if bounds.last().map_or(&[][..], |last| last) == start {
+                // There is no gap before this span.
+                gates.pop();
+            } else {
+                bounds.push(start.into());
+            }
+            gates.push(record.gate);
+            if !end.is_empty() {
+                bounds.push(end.into());
+                gates.push(Gate::UNKNOWN);
+            }
+        }
+        let [first, last] = [bounds.first(), bounds.last()].map(|it| it.map_or(&[][..], |it| it));
+        let common: Box<[u64]> = (0..last.len().saturating_sub(1) / WORD)
+            .map_while(|at| Some(word(first, at)).filter(|&it| it == word(last, at)))
+            .collect();
+        let words = bounds.iter().map(|it| word(it, common.len()));
+        let leaves: Box<[_]> = words.chain([u64::MAX]).zip(gates).collect();
+        let size = leaves.len().next_power_of_two();
+        let node = |number: usize| {
+            let depth = number.checked_ilog2()?;
+            let rank = (2 * (number - (1 << depth)) + 1) * (size >> (depth + 1));
+            Some(leaves.get(rank - 1)?.0)
+        };
+        Self {
+            openings,
+            common,
+            tree: (0..size).map(|it| node(it).unwrap_or(u64::MAX)).collect(),
+            leaves,
+            bounds: bounds.into(),
+        }
+    }
+
+    #[inline]
+    fn gate(&self, position: &[u8]) -> Gate {
+        let (words, _) = position.as_chunks();
+        let mut pairs = self.common.iter().zip(words);
+        let gate = words
+            .get(self.common.len())
+            .filter(|_| pairs.all(|(&common, &word)| common == u64::from_be_bytes(word)))
+            .and_then(|&word| self.gate_fast(u64::from_be_bytes(word)));
+        gate.unwrap_or_else(|| self.gate_slow(position))
+    }
+
+    /// The gate of the positions with that word after the common ones, unless a bound has the same.
+    #[inline(always)]
+    fn gate_fast(&self, word: u64) -> Option<Gate> {
+        let mut node = 1;
+        while let Some(&bound) = self.tree.get(node) {
+            node = 2 * node + usize::from(bound < word);
+        }
+        let &(above, gate) = self.leaves.get(node - self.tree.len())?;
+        (above != word).then_some(gate)
+    }
+
+    /// For a position that is short, or has the word of a bound, or lacks the common ones.
+    #[inline(never)]
+    fn gate_slow(&self, position: &[u8]) -> Gate {
+        let (mut first, mut end) = (0, self.bounds.len());
+        let mut common = self.common.iter().enumerate();
+        if common.all(|(at, &common)| word(position, at) == common) {
+            let word = word(position, self.common.len());
+            if let Some(gate) = self.gate_fast(word) {
+                return gate;
+            }
+            first = self.leaves[..end].partition_point(|it| it.0 < word);
+            end = self.leaves[..end].partition_point(|it| it.0 <= word);
+        }
+        let passed = self.bounds[first..end].partition_point(|bound| **bound <= *position);
+        self.leaves[first + passed].1
+    }
+}
+
+impl SharedIndex {
+    /// Called under the write lock of the map.
+    pub(super) fn outdate(&self) {
+        *self.newest.lock() = None;
+        self.searches.store(0, Ordering::Relaxed);
+    }
+}
+
+impl Routes {
+    /// The gate of an integer key, if the thread has the present index and one search of it tells.
+    #[inline(always)]
+    pub(crate) fn indexed_gate_fast(&self, last: &LastIndex, key: Key) -> Option<Gate> {
+        let (number, last) = (u64::try_from(key.as_raw()).ok()?, last.0.try_borrow().ok()?);
+        let index = last.as_ref()?;
+        if index.openings != self.openings() || !index.common.is_empty() {
+            return None;
+        }
+        index.gate_fast(number)
+    }
+
+    /// Like [`gate`](Self::gate), but by the thread's index if the node routes by ranges.
+    #[inline(never)]
+    pub(crate) fn thread_gate(&self, last: &LastIndex, key: Key) -> Gate {
+        if self.routing == Routing::Ranges {
+            return self.indexed_gate(last, key);
+        }
+        self.fast_gate(key).load()
+    }
+
+    #[inline(never)]
+    fn indexed_gate(&self, last: &LastIndex, key: Key) -> Gate {
+        if let Some(index) = &*last.0.borrow()
+            && index.openings == self.openings()
+        {
+            let gate = self.with_bytes(key, |bytes| index.gate(bytes));
+            return gate.unwrap_or(Gate::UNROUTED);
+        }
+        self.renew_index(last);
+        self.gate(key)
+    }
+
+    /// Gives the thread the present index, if there is one or it is time to make one.
+    #[cold]
+    #[inline(never)]
+    fn renew_index(&self, last: &LastIndex) {
+        let (map, shared) = (self.map(), &self.index);
+        if shared.searches.fetch_add(1, Ordering::Relaxed) == map.len() / 2 {
+            let index = Arc::new(Index::new(&map, self.openings()));
+            *shared.newest.lock() = Some(index);
+        }
+        let newest = shared.newest.lock().clone();
+        last.0.replace(newest);
+    }
+}
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::routing::{Record, Span};
+
+    /// Few different bytes, so that words are often equal, or differ only by the zeros that fill them up.
+    fn position() -> impl Strategy<Value = (bool, Vec<u8>)> {
+        let byte = prop_oneof![8 => Just(0_u8), 1 => Just(1), 1 => Just(255)];
+        (
+            prop::bool::weighted(0.9),
+            prop::collection::vec(byte, 0..20),
+        )
+    }
+
+    proptest! {
+        #[test]
+        fn an_index_has_the_gates_of_its_map(
+            prefix in prop::collection::vec(0..3_u8, 0..20),
+            bounds in prop::collection::vec(position(), 0..10),
+            positions in prop::collection::vec(position(), 30),
+            gaps in any::<u16>(),
+        ) {
+            let whole = |(has_prefix, rest): &(bool, Vec<u8>)| {
+                [if *has_prefix { &prefix[..] } else { &[] }, rest].concat()
+            };
+            let mut bounds: Vec<_> = bounds.iter().map(whole).chain([vec![]]).collect();
+            bounds.sort();
+            bounds.dedup();
+            let mut map = ShardMap::default();
+            for (at, start) in bounds.iter().enumerate().filter(|(at, _)| gaps >> at & 1 == 0) {
+                let span = Span::keys(start, bounds.get(at + 1).map_or(&[][..], |end| end));
+                map.insert(Record::new(span, Gate::open(at as u64 + 1, 0, 43)));
+            }
+            let index = Index::new(&map, 0);
+            for position in positions.iter().map(whole).chain(bounds) {
+                let gate = map.find(&position).map_or(Gate::UNKNOWN, |it| it.gate);
+                prop_assert_eq!(index.gate(&position), gate);
+            }
+        }
+    }
+}

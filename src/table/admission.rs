@@ -1,0 +1,160 @@
+//! What a short grant checks besides its bucket: the token limit (rule K), the key's gate (rule N), and the limits on
+//! leases. All short grants come here between the load of the bucket and their CAS.
+//!
+//! A grant has to compare its version with a limit in any case. A thread keeps a copy of that limit, its *bound*,
+//! and keeps zero there if leases are limited. So a grant pays nothing for a limit that is not set. A bound that is
+//! out of date does no harm, for the reasons of [`Array::grant_limit`](super::array::Array::grant_limit).
+//!
+//! Under a limit, a lease is counted before its CAS. If that fails, [`Table::withdraw`] takes it off again.
+
+use super::grant::Ask;
+use super::layout::Layout;
+use super::local::Local;
+use super::{Cell, Table};
+use crate::routing::SlotGate;
+use crate::sync::hint::unlikely;
+use crate::types::Key;
+
+/// How a grant finds its gate. It is a constant where the grant is inlined.
+///
+/// The first three make no call, and give up if they would need one. Even a call that is never made would cost the caller
+/// registers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Checks<'r> {
+    /// The table has no gates.
+    Ungated,
+    /// This is the key's [fast gate](crate::routing::Routes::fast_gate).
+    Gate(SlotGate<'r>),
+    /// The table may have gates.
+    Inlined,
+    /// The same, with a call or a lock if it takes one.
+    All,
+}
+
+impl<L: Layout> Table<L> {
+    /// Limits the number of leases: a short grant needs a place of its thread's loan. No thread has seen the table yet.
+    pub(crate) fn with_places(mut self, needs_places: bool) -> Self {
+        self.needs_places = needs_places;
+        self
+    }
+
+    /// The token for a grant that raises its bucket to that version and counter, if it may be granted.
+    #[inline(always)]
+    pub(super) fn admit(
+        &self,
+        local: &Local,
+        (ask, checks): (&Ask, Checks<'_>),
+        (version, counter): (u64, u64),
+    ) -> Option<u64> {
+        let token = match (checks, &self.routes) {
+            (Checks::Gate(gate), _) => self.pass(local, (ask.key, gate), counter)?,
+            (Checks::Ungated, _) | (_, None) => counter,
+            (Checks::Inlined, Some(routes)) => {
+                self.pass(local, (ask.key, routes.fast_gate(ask.key)), counter)?
+            }
+            (Checks::All, Some(_)) => self.gated(local, ask.key, counter)?,
+        };
+        if token < ask.at_least {
+            return None;
+        }
+        if version > local.bound.get() {
+            unlikely();
+            return self
+                .has_room(local, (ask.key, checks), version)
+                .then_some(token);
+        }
+        Some(token)
+    }
+
+    /// The token by the gate of the key's slot, or else by that of its range.
+    #[inline(always)]
+    fn pass(&self, local: &Local, (key, gate): (Key, SlotGate<'_>), counter: u64) -> Option<u64> {
+        if let token @ Some(_) = gate.load().token(counter) {
+            return token;
+        }
+        unlikely();
+        let routes = self.routes.as_ref()?;
+        routes.indexed_gate_fast(&local.ranges, key)?.token(counter)
+    }
+
+    /// Checks a version beyond the thread's bound, and counts the lease if there is a limit.
+    #[inline(always)]
+    fn has_room(&self, local: &Local, (key, checks): (Key, Checks<'_>), version: u64) -> bool {
+        let limit = local.array.grant_limit();
+        if version > limit {
+            return false;
+        }
+        if !local.is_limited {
+            local.bound.set(limit);
+            return true;
+        }
+        // Once the lease is counted, only the CAS may fail. If its shard is full, the thread keeps the place until it
+        // settles.
+        if local.free.peek().is_none() || self.needs_places && !local.take_place() {
+            return false;
+        }
+        match (checks, &self.routes) {
+            (Checks::Ungated, _) | (_, None) => true,
+            _ if !self.counts_leases => true,
+            (Checks::All, Some(routes)) => routes.count(key),
+            (_, Some(routes)) => routes.count_fast(key),
+        }
+    }
+
+    /// The token of a grant of `key` with that counter, unless its gate refuses.
+    #[inline(always)]
+    pub(super) fn gated(&self, local: &Local, key: Key, counter: u64) -> Option<u64> {
+        match &self.routes {
+            None => Some(counter),
+            Some(routes) => {
+                unlikely();
+                routes.thread_gate(&local.ranges, key).token(counter)
+            }
+        }
+    }
+
+    /// Undoes a short grant whose CAS has failed. The thread keeps its place until it settles.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn withdraw(&self, local: &Local) {
+        self.unfill_next(local);
+        self.uncount(|| self.cell(local.free.top()).key());
+    }
+
+    /// Notes the end of a lease of that key, if the shards' leases are counted.
+    #[inline(always)]
+    pub(crate) fn uncount(&self, key: impl FnOnce() -> Key) {
+        if self.counts_leases {
+            unlikely();
+            self.uncount_key(key());
+        }
+    }
+
+    #[inline(never)]
+    fn uncount_key(&self, key: Key) {
+        if let Some(routes) = &self.routes {
+            routes.uncount(key);
+        }
+    }
+
+    /// Ends a short path: the places that the thread has to spare go to its loan. If this returns false, the loan does not
+    /// take them, and the engine has to account for them.
+    #[inline]
+    pub(crate) fn settle(&self, local: &Local) -> bool {
+        !self.needs_places || local.return_places()
+    }
+
+    /// Takes a lease off the counts that rule G has just released from that cell, as far as that needs no lock. After an
+    /// error the thread has to [settle](Self::settle). The error has the key if its shard still counts the lease.
+    #[inline(always)]
+    pub(crate) fn uncount_fast(&self, local: &Local, cell: Cell<'_>) -> Result<(), Option<Key>> {
+        // The cell is the thread's now.
+        match &self.routes {
+            Some(routes) if self.counts_leases && !routes.uncount_fast(cell.key()) => {
+                Err(Some(cell.key()))
+            }
+            _ if self.needs_places && !local.return_places() => Err(None),
+            _ => Ok(()),
+        }
+    }
+}
