@@ -43,7 +43,9 @@ use crate::types::{Key, OwnerId, Prevention, Victim};
 /// Number of cycles that are kept for inspection.
 const KEPT: usize = 16;
 
-/// After so many edges, and one more for each of its locks, a transaction asks whether anything waits for it at all.
+/// A transaction with up to so many locks asks whether anything waits for it at all, before it searches.
+const FEW_LOCKS: usize = if MODELLED { 1 } else { 8 };
+/// Each asks so after that many edges, and one more for each of its locks.
 const SHORT_SEARCH: usize = if MODELLED { 1 } else { 16 };
 
 /// How a manager deals with deadlocks.
@@ -271,18 +273,19 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         // other leases count too.
         let work = waiter.request.work.as_ref();
         let work = work.filter(|it| it.place.is_none() && !self.engine.detector.is_on());
+        let is_awaited = || {
+            let mut locks = waiter.request.core().into_iter().flat_map(|it| it.locks());
+            locks.any(|lock| self.is_awaited(lock, waiter))
+        };
         let edges = match work {
-            Some(work) if work.locks == 0 => return false,
+            Some(work) if work.locks <= FEW_LOCKS && !is_awaited() => return false,
             Some(work) => SHORT_SEARCH + work.locks,
             None => usize::MAX,
         };
         match Search::new(self, waiter).find_cycle(edges) {
             Found::Nothing => false,
             Found::Cycle(_) => true,
-            Found::TooFar => {
-                let mut locks = waiter.request.core().into_iter().flat_map(|it| it.locks());
-                locks.any(|lock| self.is_awaited(lock, waiter))
-            }
+            Found::TooFar => is_awaited(),
         }
     }
 

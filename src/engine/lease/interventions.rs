@@ -38,7 +38,7 @@ const FINISHED: u64 = 1 << 20;
 /// The counters of all owners. A manager has none before its first transaction.
 #[derive(Debug, Default)]
 pub(crate) struct Interventions {
-    slots: OnceLock<Box<[Slot]>>,
+    slots: OnceLock<Box<[Slot; 1 << COUNTER_BITS]>>,
     /// By owner.
     watches: Mutex<HashMap<u64, Vec<Arc<WatchedKeys>>, RandomState>>,
 }
@@ -87,7 +87,7 @@ impl Interventions {
 
     #[inline]
     fn slot(&self, owner: u64) -> &Slot {
-        let new = || (0..1 << COUNTER_BITS).map(|_| Slot::default()).collect();
+        let new = || Box::new(std::array::from_fn(|_| Slot::default()));
         let at = owner.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - COUNTER_BITS);
         &self.slots.get_or_init(new)[at as usize]
     }

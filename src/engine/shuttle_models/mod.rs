@@ -60,7 +60,10 @@
 //! | `one_of_the_blocked_threads_turns_the_wheel` | a manager without a driver (`engine/expiry/block_on.rs`) | a thread that leaves the list does not wake the new first |
 //! | `a_late_answer_is_no_lease_of_the_past` | an answer that is read late, against another owner | a lease is returned although it is over |
 //! | `a_poll_keeps_all_keys_or_none` | an `acquire_all` that is polled as its time runs out | a thread finds a session over without changing its word, and the keys are not counted at the end |
-//! | `a_range_and_positions_exclude_each_other` | ranges of a space (`manager/space.rs`) | a range does not look at the positions again once it is marked as granted; a position does not look at the ranges again once it is locked |
+//! | `a_range_and_positions_exclude_each_other` | the locks of a space (`engine/spaces`) | a position does not look at the ranges |
+//! | `an_abort_leaves_no_lock_and_no_waiter` | an abort against a grant, a wait and a commit | a lock is published, or a wait begins, although the transaction is aborted |
+//! | `a_cycle_has_exactly_one_victim` | two transactions that close a cycle together | a waiter searches before it is published; a cycle is confirmed without the lock |
+//! | `no_wait_escapes_wait_die_or_wound_wait` | a waiter against a grant to another transaction | a new holder does not look for waiters |
 //! | `a_lost_lock_is_noticed_by_the_next_one` | a transaction against interventions | a validation is trusted, or a watch covers a lock, although an intervention was under way |
 //! | `a_transferred_lease_lives` | a transfer against the end of a transaction or session | the session ends a lease that has left it |
 //! | `a_long_ttl_reaches_the_new_limit` | a grant against a renewal of the authority | the holder does not renew after it has recorded its deadline |
@@ -71,6 +74,7 @@
 //! | `a_waiter_is_refused_or_its_lease_exported` | the same against a hand-over | a waiter that reads its answer after the shard has closed takes its lease for over |
 //! | `a_freeze_leaves_no_waiter_behind` | the same against a request that has to wait | the waiters of a frozen shard are not refused |
 //! | `a_transaction_stops_once_a_lock_is_exported` | the same against a transaction | a freeze is no intervention, or is one before it closes the gate; the transaction does not read the gate, or reads it before the counter |
+//! | `a_range_is_refused_or_exported` | the same against a lock of a space | the freeze is no intervention for its transaction |
 //! | `a_keep_alive_is_refused_or_exported` | the same against a session | the freeze leaves no note in the session's book |
 //! | `a_lease_is_never_told_to_be_over_while_its_shard_thaws` | a thaw against a call by token (I3) | the call is not repeated although the gate has opened meanwhile |
 

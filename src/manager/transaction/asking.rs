@@ -9,6 +9,7 @@
 //! | `Waiting` | the transaction's only lock, which is over by now | `New`, within the same poll |
 
 use std::fmt;
+use std::mem::ManuallyDrop;
 use std::task::{Context, Poll};
 
 use super::list::Lock;
@@ -66,30 +67,30 @@ impl State {
         }
     }
 
-    /// Locks a key that is new to the transaction, if the manager grants it at once. `Err` without an error if the case is
-    /// not that simple.
-    #[inline]
-    fn lock_fast<const MAY_WAIT: bool>(
-        &mut self,
-        engine: &Engine,
-        key: Key,
-        mode: Mode,
-    ) -> Result<Answer, Option<AcquireError>> {
-        let is_new = !self.locks.may_have(key) || self.locks.place_of(key).is_none();
-        if !is_new || !has_room_for(mode) {
-            return Err(None);
+    /// Locks a key that is new to the transaction, if its bucket is empty.
+    #[inline(always)]
+    fn lock_fast(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<Answer> {
+        if !self.is_plain() || self.locks.may_have(key) || !has_room_for(mode) {
+            return None;
         }
-        let plain = self.plain(key);
-        let acquired = if !MAY_WAIT {
-            engine.grant_in_mode(plain, mode).map_err(Some)?.0
-        } else if let Some((acquired, _)) = engine.grant_if_idle(plain, mode) {
-            acquired
-        } else {
-            // A copy: the original stays in registers.
-            let granted = engine.queues().grant_plain(&{ plain }, mode);
-            granted.map_err(|_| None)?
-        };
-        Ok(self.take_new(engine, Lock::new(key, mode, &acquired), acquired.deadline))
+        let (acquired, _) = engine.grant_if_idle(self.plain(key), mode)?;
+        let lock = Lock::new(key, mode, &acquired);
+        let added = self.add_plain(engine, lock, acquired.deadline);
+        Some(
+            added
+                .map(|()| FencingToken::granted(lock.token))
+                .map_err(Into::into),
+        )
+    }
+
+    /// The same for any key that can be granted at once as a plain lease.
+    #[inline]
+    fn lock_plain(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<Answer> {
+        if self.is_prepared() || self.locks.place_of(key).is_some() || !has_room_for(mode) {
+            return None;
+        }
+        let acquired = engine.queues().grant_plain(&self.plain(key), mode).ok()?;
+        Some(self.take_new(engine, Lock::new(key, mode, &acquired), acquired.deadline))
     }
 
     #[inline(always)]
@@ -117,46 +118,65 @@ impl<'t> Asking<'t> {
         }
     }
 
-    #[inline(always)]
-    fn is_simple(&self) -> bool {
-        matches!(self.step, Step::New) && self.target.is_none() && !self.state.is_prepared()
-    }
-
-    /// The answer, if the lock needs no wait and no more than the table.
+    /// The answer, if the lock needs nothing but an empty bucket.
     #[inline(always)]
     pub(super) fn answer_fast(&mut self) -> Option<Answer> {
-        if !self.is_simple() {
+        let (Step::New, None) = (&self.step, &self.target) else {
             return None;
-        }
-        let answer = self
-            .state
-            .lock_fast::<true>(self.engine, self.key, self.mode)
-            .ok()?;
+        };
+        let answer = self.state.lock_fast(self.engine, self.key, self.mode)?;
         self.step = Step::Done;
         Some(answer)
     }
 
+    /// The same, or else the answer of `slow`.
+    #[inline(always)]
+    pub(super) fn answer_or(self, slow: impl FnOnce(&mut Asking<'_>) -> Answer) -> Answer {
+        // Only a copy is passed on and dropped, so that this one stays in registers.
+        let mut this = ManuallyDrop::new(self);
+        this.answer_fast().unwrap_or_else(
+            #[inline(always)]
+            || {
+                let (key, mode, target) = (this.key, this.mode, this.target.take());
+                slow(&mut Asking::new(
+                    (this.engine, this.state),
+                    key,
+                    mode,
+                    target,
+                ))
+            },
+        )
+    }
+
     /// The answer without a wait.
     #[inline(always)]
-    pub(super) fn answer_now(mut self) -> Answer {
-        let tried = if self.is_simple() {
-            self.state
-                .lock_fast::<false>(self.engine, self.key, self.mode)
-        } else {
-            Err(None)
-        };
-        tried.unwrap_or_else(|refusal| self.answer_now_slow(refusal))
+    pub(super) fn answer_now(self) -> Answer {
+        self.answer_or(|this| this.answer_now_slow())
     }
 
     #[inline(never)]
-    fn answer_now_slow(&mut self, refusal: Option<AcquireError>) -> Answer {
-        let refusal = match refusal.map_or_else(|| self.begin(false), Err) {
+    fn answer_now_slow(&mut self) -> Answer {
+        if let Some(answer) = self.answer_plain() {
+            return answer;
+        }
+        let refusal = match self.begin(false) {
             Ok(Some(token)) => return Ok(token),
             Ok(None) => AcquireError::TimedOut,
             Err(refusal) => refusal,
         };
         self.state.check(self.engine)?;
         Err(refusal)
+    }
+
+    /// The answer, if the lock needs no wait and no request.
+    #[inline(never)]
+    pub(super) fn answer_plain(&mut self) -> Option<Answer> {
+        let (Step::New, None) = (&self.step, &self.target) else {
+            return None;
+        };
+        let answer = self.state.lock_plain(self.engine, self.key, self.mode)?;
+        self.step = Step::Done;
+        Some(answer)
     }
 
     /// Does not panic: after the answer, it stays pending.

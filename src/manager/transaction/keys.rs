@@ -133,12 +133,15 @@ impl TransactionLock<'_, '_> {
 
 impl Asking<'_> {
     #[inline(always)]
-    pub(super) fn wait(mut self, timeout: Option<Duration>) -> Answer {
-        self.answer_fast().unwrap_or_else(|| self.block(timeout))
+    pub(super) fn wait(self, timeout: Option<Duration>) -> Answer {
+        self.answer_or(|this| this.block(timeout))
     }
 
     #[inline(never)]
     fn block(&mut self, timeout: Option<Duration>) -> Answer {
+        if let Some(answer) = self.answer_plain() {
+            return answer;
+        }
         // `None` if the sum overflows: then there is no limit.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let engine = self.engine;
@@ -157,7 +160,7 @@ impl Future for TransactionLock<'_, '_> {
     /// Polls the lock. Does not panic: after it has resolved, it stays pending.
     #[inline]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match self.0.answer_fast() {
+        match self.0.answer_fast().or_else(|| self.0.answer_plain()) {
             Some(answer) => Poll::Ready(answer),
             None => self.0.poll(context),
         }

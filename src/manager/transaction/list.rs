@@ -12,6 +12,8 @@ use crate::types::{Key, Mode};
 pub(super) const FEW: usize = 128;
 /// Room for so many locks is made at first. Common allocators keep blocks of up to 1 KiB at hand.
 const FIRST: usize = 1_024 / size_of::<Lock>();
+/// Then for so many.
+const SECOND: usize = 64;
 // As documented.
 const _: () = assert!(size_of::<Lock>() == 48);
 
@@ -79,7 +81,7 @@ pub(super) struct LockList {
     seen: KeyFilter,
     /// The number of places without a lock.
     holes: usize,
-    /// The places of the keys, if there are many.
+    /// The places of the keys, if there are more than [`FEW`] places.
     #[expect(clippy::box_collection, reason = "most transactions have none")]
     index: Option<Box<HashMap<Key, usize, RandomState>>>,
 }
@@ -127,23 +129,31 @@ impl LockList {
     pub(super) fn push(&mut self, lock: Lock) {
         let (word, bit) = KeyFilter::place(lock.key);
         self.seen.0[word] |= bit;
-        if self.places.len() < self.places.capacity().min(FEW) && self.index.is_none() {
-            self.places.push(lock);
-        } else {
-            self.push_slow(lock);
+        if self.places.len() == self.places.capacity() {
+            self.grow();
+        }
+        self.places.push(lock);
+        if self.places.len() > FEW {
+            self.add_to_index(lock.key);
         }
     }
 
+    #[cold]
     #[inline(never)]
-    fn push_slow(&mut self, lock: Lock) {
+    fn grow(&mut self) {
         if self.places.capacity() == 0 {
             self.places = Vec::with_capacity(FIRST);
+        } else {
+            self.places.reserve(SECOND - FIRST);
         }
-        self.places.push(lock);
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn add_to_index(&mut self, key: Key) {
         match &mut self.index {
-            Some(index) => _ = index.insert(lock.key, self.places.len() - 1),
-            None if self.places.len() > FEW => self.make_index(),
-            None => {}
+            Some(index) => _ = index.insert(key, self.places.len() - 1),
+            None => self.make_index(),
         }
     }
 
@@ -171,8 +181,11 @@ impl LockList {
                 None => {}
             }
         }
+        if first <= FEW {
+            self.index = None;
+        }
         if first == 0 {
-            (self.seen, self.index) = Default::default();
+            self.seen = KeyFilter::default();
         }
     }
 

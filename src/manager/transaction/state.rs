@@ -18,6 +18,7 @@ use super::savepoint::Mark;
 use crate::engine::{Engine, KeyWatch};
 use crate::error::TransactionError;
 use crate::queue::{Acquired, Age, Phase, TransactionCore};
+use crate::sync::hint::unlikely;
 use crate::sync::{Arc, MODELLED};
 use crate::types::{FencingToken, Key, Mode};
 
@@ -98,6 +99,11 @@ impl State {
 
     pub(super) fn rare(&mut self) -> &mut Rare {
         self.rare.get_or_insert_default()
+    }
+
+    #[inline(always)]
+    pub(super) fn is_plain(&self) -> bool {
+        self.is_plain
     }
 
     fn is_shared(&self) -> bool {
@@ -256,10 +262,26 @@ impl State {
         lock: Lock,
         deadline: u64,
     ) -> Result<(), TransactionError> {
+        if self.is_plain {
+            return self.add_plain(engine, lock, deadline);
+        }
         self.push(lock, deadline);
-        if self.is_plain && self.is_valid(engine) {
+        self.add_slow(engine, deadline)
+    }
+
+    /// The same for a transaction that is plain.
+    #[inline(always)]
+    pub(super) fn add_plain(
+        &mut self,
+        engine: &Engine,
+        lock: Lock,
+        deadline: u64,
+    ) -> Result<(), TransactionError> {
+        self.push(lock, deadline);
+        if self.is_valid(engine) {
             return Ok(());
         }
+        unlikely();
         self.add_slow(engine, deadline)
     }
 
