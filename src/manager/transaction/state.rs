@@ -389,7 +389,9 @@ impl State {
     #[inline(always)]
     fn release(&self, engine: &Engine, lock: &Lock, now: &mut u64) -> Result<(), TransactionError> {
         // A transfer changes the bucket, so the fast path fails after it.
-        if engine.release_fast(*now, (lock.handle, None), self.valid_until, lock.token) {
+        if lock.handle.queued_code().is_none()
+            && engine.release_fast(*now, (lock.handle, None), self.valid_until, lock.token)
+        {
             return Ok(());
         }
         let is_light = lock.handle.queued_code().is_some()
@@ -468,7 +470,35 @@ impl State {
         if engine.is_closed() {
             return Err(TransactionError::Closed);
         }
-        let (mut now, mut released, mut moved) = (engine.time.now(), Ok(()), vec![]);
+        let now = engine.time.now();
+        let next = self.release_unchanged(engine, first, now);
+        if next == self.locks.places().len() {
+            return Ok(());
+        }
+        self.release_places_slow(engine, next, now)
+    }
+
+    /// Releases the locks from that place on that need only one step each. Returns the place of the next one.
+    #[inline(always)]
+    fn release_unchanged(&self, engine: &Engine, first: usize, now: u64) -> usize {
+        let locks = self.locks.places()[first..]
+            .iter()
+            .take_while(|it| it.token != 0);
+        if engine.time.is_before(now, self.valid_until) && !self.is_extended.load(Ordering::Relaxed)
+        {
+            return first + engine.release_unchanged(locks.map(|it| (it.handle, it.token)));
+        }
+        first
+    }
+
+    #[inline(never)]
+    fn release_places_slow(
+        &mut self,
+        engine: &Engine,
+        first: usize,
+        mut now: u64,
+    ) -> Result<(), TransactionError> {
+        let (mut released, mut moved) = (Ok(()), vec![]);
         for lock in self.locks.from(first) {
             match self.release(engine, lock, &mut now) {
                 Ok(()) => {}
