@@ -160,7 +160,6 @@ impl Routes {
     /// Counts a lock that has no key, at a position as [`ShardMap::find`] takes it. A split leaves it with the shard of
     /// that position. False if the shard would go above its limit by more than `over`, or there is no shard. Always true
     /// on a node without a limit.
-    #[allow(dead_code, reason = "for the locks of spaces")]
     pub(crate) fn count_at(&self, position: &[u8], over: usize) -> bool {
         let note = |counts: &mut Counts| counts.by_bytes.entry(position.into()).or_default().0 += 1;
         self.limit.is_none()
@@ -169,7 +168,6 @@ impl Routes {
     }
 
     /// Takes a lock off the count that [`count_at`](Self::count_at) has counted.
-    #[allow(dead_code, reason = "for the locks of spaces")]
     pub(crate) fn uncount_at(&self, position: &[u8]) {
         let is_done = self.slot_at(position).is_some_and(|it| it.1.uncount_fast());
         if self.limit.is_some() && !is_done {

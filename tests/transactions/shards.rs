@@ -173,6 +173,38 @@ fn a_range_is_asked_for_within_one_open_shard() {
     assert_eq!(work.commit(), Ok(()));
 }
 
+#[test]
+fn the_locks_of_spaces_count_for_the_limit_of_their_shard_wherever_it_moves() {
+    let (clock, (low, high)) = (ManualClock::new(), halves());
+    let limited = || {
+        Node::builder("test", Routing::Ranges)
+            .locks(on(&clock))
+            .max_leases_per_shard(2)
+    };
+    let [here, there] = [(); 2].map(|()| limited().build().unwrap());
+    let room = |node: &Node, names: [&str; 3]| {
+        let (mut work, space) = (node.transaction(9, HOUR), node.space("other"));
+        let answers = names.map(|name| work.try_lock_bytes(&space, name, Shared));
+        assert_eq!(answers[2], Err(AcquireError::ShardFull { limit: 2 }));
+        // An upgrade takes no room.
+        work.try_lock_bytes(&space, names[0], Exclusive).unwrap();
+        work.len()
+    };
+    here.open(Span::keys("", ""), 1).unwrap();
+    let (mut work, _) = scan(&here);
+    assert_eq!(room(&here, ["a", "b", "z"]), 1);
+    here.split(&low, &high, 2).unwrap();
+    move_shard(&here, &there, &low, 3);
+    let rooms = || [room(&there, ["a", "b", "c"]), room(&here, ["x", "y", "z"])];
+    assert_eq!(rooms(), [1, 1]);
+    there
+        .transaction(1, HOUR)
+        .resume(work.take_moved())
+        .unwrap();
+    assert_eq!(work.commit(), Ok(()));
+    assert_eq!(rooms(), [2, 2]);
+}
+
 /// The file has the upper part of `scan`.
 #[test]
 fn an_export_of_format_2_is_read() {

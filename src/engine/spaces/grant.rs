@@ -160,13 +160,19 @@ impl<L: Layout> LockedSpace<'_, L> {
                 AcquireError::EpochExhausted { epoch }
             })?,
         };
-        let lock = RangeLock {
+        let mut lock = RangeLock {
             transaction: ask.transaction,
             wanted: self.wanted(nanos(plain.ttl)),
             granted: Some(self.now),
             is_numeric: ask.is_numeric,
             ..RangeLock::new(plain.owner, ask.mode, ask.interval.clone(), deadline)
         };
+        if request.upgrade.is_none() && !self.count(&mut lock, 0) {
+            let limit = engine.shards().node().and_then(|it| it.routes.limit);
+            return Err(AcquireError::ShardFull {
+                limit: limit.unwrap_or(0),
+            });
+        }
         // First the new one, so that the key is in use throughout.
         self.begin((plain.key, token), lock);
         if let Some(old) = request.upgrade {

@@ -279,7 +279,8 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     /// Adds a lock, counts it, and emits its grant.
-    fn begin(&mut self, name: LockName, lock: RangeLock) {
+    fn begin(&mut self, name: LockName, mut lock: RangeLock) {
+        self.count(&mut lock, usize::MAX);
         self.thread.counters.add_grant();
         self.emit(EventKind::Granted, contents(name, &lock), None);
         self.state.table.insert(name, lock);
@@ -295,6 +296,7 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     /// Counts the end of a lock that is out of the index, sets its signals, and emits its events.
     fn report_end(&mut self, name: LockName, lock: &mut RangeLock, loss: Loss) {
+        self.uncount(lock);
         let (ended, counters) = (contents(name, lock), &self.thread.counters);
         counters.add_end();
         match loss {

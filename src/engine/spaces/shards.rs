@@ -123,6 +123,8 @@ impl<L: Layout> SpaceHandler<'_, L> {
                     locked
                         .thread
                         .signal_loss(&std::mem::take(&mut lock.watches), Loss::Moved);
+                    locked.uncount(&mut lock);
+                    locked.count(&mut lock, usize::MAX);
                 }
                 locked.state.table.insert(name, lock);
             }
@@ -175,6 +177,28 @@ impl<L: Layout> LockedSpace<'_, L> {
         };
         let fits = is_within || may_straddle && is_one();
         fits.then_some(Some(gate)).ok_or(AcquireError::AcrossShards)
+    }
+
+    /// Counts a lock for the limit of the shard in which it begins, unless it is counted. False if that shard would go
+    /// above its limit by more than `over`.
+    pub(super) fn count(&self, lock: &mut RangeLock, over: usize) -> bool {
+        let limited = self.routes().filter(|it| it.limit.is_some());
+        let (Some(routes), None, [first, ..]) = (limited, &lock.counted_at, lock.intervals())
+        else {
+            return true;
+        };
+        let position = match routes.routing {
+            Routing::Ranges => first.start.to_vec().unwrap_or_default(),
+            slots => slots.slot(self.space.name).to_be_bytes().to_vec(),
+        };
+        lock.counted_at = routes.count_at(&position, over).then(|| position.into());
+        lock.counted_at.is_some()
+    }
+
+    pub(super) fn uncount(&self, lock: &mut RangeLock) {
+        if let Some((routes, position)) = self.routes().zip(lock.counted_at.take()) {
+            routes.uncount_at(&position);
+        }
     }
 
     /// Fails unless the lock is here, in open shards.

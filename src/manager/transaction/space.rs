@@ -35,7 +35,7 @@ use crate::types::{FencingToken, HashSeed, Interval, Key, Mode, ToKey};
 ///   to a position with the newest token of the transaction that covers it.
 /// - **Like other leases**, its locks are in [snapshots](LockManager::snapshot), events,
 ///   [checkpoints](LockManager::checkpoint) and exports, and count for
-///   [`max_keys`](crate::Builder::max_keys). The calls by key and token take their [`key`](Self::key).
+///   [`max_keys`](crate::Builder::max_keys) and for the limit of their shard. The calls by key and token take their [`key`](Self::key).
 ///
 /// # On a node
 ///

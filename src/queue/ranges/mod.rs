@@ -50,6 +50,8 @@ pub(crate) struct RangeLock {
     /// Its transaction knows that a part is elsewhere, and goes on with the rest.
     pub(crate) is_known_in_part: bool,
     pub(crate) was_transferred: bool,
+    /// The position in whose shard it is counted, on a node that limits the leases of each.
+    pub(crate) counted_at: Option<Box<[u8]>>,
     /// The signals that are set when it ends.
     pub(crate) watches: Vec<Weak<Signal>>,
 }
@@ -69,6 +71,7 @@ impl RangeLock {
             parts: None,
             is_known_in_part: false,
             was_transferred: false,
+            counted_at: None,
             watches: vec![],
         }
     }
