@@ -1,7 +1,7 @@
 //! Intervals by the kind of their mode, so that a search meets only those that exclude it.
 //!
 //! Each kind has an interval tree (Cormen et al., "Introduction to Algorithms", on augmenting data structures): an AVL
-//! tree in the order of the starts, in which each node knows the last end below it. A search skips a subtree that ends
+//! tree in the order of the starts, in which each subtree has a note of its last end. A search skips a subtree that ends
 //! before its interval, and stops at the first start behind it.
 
 use std::cmp::Ordering;
@@ -11,7 +11,15 @@ use crate::types::{Interval, KINDS, Mode, Point};
 const LEFT: usize = 0;
 const RIGHT: usize = 1;
 
-type Tree<V> = Option<Box<Node<V>>>;
+type Tree<V> = Option<Subtree<V>>;
+
+/// The summary stands in the parent, so that an operation reads only the nodes on its path.
+#[derive(Debug)]
+struct Subtree<V> {
+    root: Box<Node<V>>,
+    last_end: Point,
+    height: u8,
+}
 
 #[derive(Debug)]
 struct Node<V> {
@@ -19,25 +27,26 @@ struct Node<V> {
     serial: u64,
     value: V,
     children: [Tree<V>; 2],
-    /// Of the subtree.
-    last_end: Point,
-    height: u8,
 }
 
-fn height<V>(tree: &Tree<V>) -> u8 {
-    tree.as_ref().map_or(0, |node| node.height)
+fn height<V>(tree: Option<&Subtree<V>>) -> u8 {
+    tree.map_or(0, |it| it.height)
 }
 
-impl<V> Node<V> {
-    /// Where an interval belongs, as seen from this node.
+impl<V> Subtree<V> {
+    /// Where an interval belongs, as seen from the root.
     fn place_of(&self, interval: &Interval, serial: u64) -> Ordering {
-        (&interval.start, serial).cmp(&(&self.interval.start, self.serial))
+        (&interval.start, serial).cmp(&(&self.root.interval.start, self.root.serial))
     }
 
-    /// Computes the height and the last end from the children, and returns whether either has changed.
+    fn heights(&self) -> [u8; 2] {
+        self.root.children.each_ref().map(|it| height(it.as_ref()))
+    }
+
+    /// Computes the summary from the children, and returns whether it has changed.
     fn update(&mut self) -> bool {
-        let (mut last_end, mut height) = (&self.interval.end, 1);
-        for child in self.children.iter().flatten() {
+        let (mut last_end, mut height) = (&self.root.interval.end, 1);
+        for child in self.root.children.iter().flatten() {
             (last_end, height) = (last_end.max(&child.last_end), height.max(child.height + 1));
         }
         let is_other_end = *last_end != self.last_end;
@@ -46,59 +55,63 @@ impl<V> Node<V> {
         }
         std::mem::replace(&mut self.height, height) != height || is_other_end
     }
-}
 
-/// Makes the child on that side the root.
-fn rotate<V>(root: &mut Box<Node<V>>, side: usize) {
-    if let Some(mut child) = root.children[side].take() {
-        root.children[side] = child.children[1 - side].take();
-        root.update();
-        std::mem::swap(root, &mut child);
-        root.children[1 - side] = Some(child);
-        root.update();
+    /// Makes the child on that side the root.
+    fn rotate(&mut self, side: usize) {
+        if let Some(mut child) = self.root.children[side].take() {
+            self.root.children[side] = child.root.children[1 - side].take();
+            self.update();
+            std::mem::swap(self, &mut child);
+            self.root.children[1 - side] = Some(child);
+            self.update();
+        }
     }
-}
 
-/// Restores the balance after a change of a child, and returns whether the parent has to do so too.
-fn rebalance<V>(root: &mut Box<Node<V>>) -> bool {
-    let [left, right] = root.children.each_ref().map(height);
-    if left.abs_diff(right) < 2 {
-        return root.update();
+    /// Restores the balance after a change of a child, and returns whether the parent has to do so too.
+    fn rebalance(&mut self) -> bool {
+        let [left, right] = self.heights();
+        if left.abs_diff(right) < 2 {
+            return self.update();
+        }
+        let side = if left > right { LEFT } else { RIGHT };
+        if let Some(child) = &mut self.root.children[side]
+            && child.heights()[1 - side] > child.heights()[side]
+        {
+            child.rotate(1 - side);
+        }
+        self.rotate(side);
+        true
     }
-    let side = if left > right { LEFT } else { RIGHT };
-    if let Some(child) = &mut root.children[side]
-        && height(&child.children[1 - side]) > height(&child.children[side])
-    {
-        rotate(child, 1 - side);
-    }
-    rotate(root, side);
-    true
 }
 
 /// Returns whether the parent has to be rebalanced, as the next one does.
-fn insert<V>(tree: &mut Tree<V>, new: Box<Node<V>>) -> bool {
-    let Some(root) = tree else {
-        *tree = Some(new);
+fn insert<V>(tree: &mut Tree<V>, leaf: Box<Node<V>>) -> bool {
+    let Some(subtree) = tree else {
+        *tree = Some(Subtree {
+            last_end: leaf.interval.end.clone(),
+            root: leaf,
+            height: 1,
+        });
         return true;
     };
-    let side = usize::from(root.place_of(&new.interval, new.serial).is_gt());
-    insert(&mut root.children[side], new) && rebalance(root)
+    let side = usize::from(subtree.place_of(&leaf.interval, leaf.serial).is_gt());
+    insert(&mut subtree.root.children[side], leaf) && subtree.rebalance()
 }
 
 fn remove<V>(tree: &mut Tree<V>, interval: &Interval, serial: u64) -> bool {
-    let Some(root) = tree else {
+    let Some(subtree) = tree else {
         return false;
     };
-    let place = root.place_of(interval, serial);
+    let place = subtree.place_of(interval, serial);
     if place.is_ne() {
-        let child = &mut root.children[usize::from(place.is_gt())];
-        return remove(child, interval, serial) && rebalance(root);
+        let child = &mut subtree.root.children[usize::from(place.is_gt())];
+        return remove(child, interval, serial) && subtree.rebalance();
     }
-    let [left, mut right] = std::mem::take(&mut root.children);
+    let [left, mut right] = std::mem::take(&mut subtree.root.children);
     *tree = match take_first(&mut right) {
         Some(mut next) => {
-            next.children = [left, right];
-            rebalance(&mut next);
+            next.root.children = [left, right];
+            next.rebalance();
             Some(next)
         }
         None => left,
@@ -107,28 +120,28 @@ fn remove<V>(tree: &mut Tree<V>, interval: &Interval, serial: u64) -> bool {
 }
 
 fn take_first<V>(tree: &mut Tree<V>) -> Tree<V> {
-    let root = tree.as_mut()?;
-    if let Some(first) = take_first(&mut root.children[LEFT]) {
-        rebalance(root);
+    let subtree = tree.as_mut()?;
+    if let Some(first) = take_first(&mut subtree.root.children[LEFT]) {
+        subtree.rebalance();
         return Some(first);
     }
-    let right = root.children[RIGHT].take();
+    let right = subtree.root.children[RIGHT].take();
     std::mem::replace(tree, right)
 }
 
 fn find<V: Copy, R>(
-    mut tree: &Tree<V>,
+    mut tree: Option<&Subtree<V>>,
     wanted: &Interval,
     look: &mut impl FnMut(V) -> Option<R>,
 ) -> Option<R> {
-    while let Some(node) = tree.as_ref().filter(|it| it.last_end > wanted.start) {
-        let [left, right] = &node.children;
-        if node.interval.start >= wanted.end {
+    while let Some(Subtree { root, .. }) = tree.filter(|it| it.last_end > wanted.start) {
+        let [left, right] = root.children.each_ref().map(Option::as_ref);
+        if root.interval.start >= wanted.end {
             tree = left;
             continue;
         }
-        let overlaps = node.interval.end > wanted.start;
-        let found = find(left, wanted, look).or_else(|| overlaps.then(|| look(node.value))?);
+        let overlaps = root.interval.end > wanted.start;
+        let found = find(left, wanted, look).or_else(|| overlaps.then(|| look(root.value))?);
         if found.is_some() {
             return found;
         }
@@ -155,8 +168,6 @@ impl<V: Copy> Index<V> {
                 serial,
                 value,
                 children: [None, None],
-                last_end: interval.end.clone(),
-                height: 1,
             };
             insert(&mut self.0[mode.kind() as usize], Box::new(leaf));
         }
@@ -177,7 +188,7 @@ impl<V: Copy> Index<V> {
             return None;
         }
         let mut trees = (0..).zip(&self.0).filter(|it| kinds >> it.0 & 1 == 1);
-        trees.find_map(|(_, tree)| find(tree, interval, &mut look))
+        trees.find_map(|(_, tree)| find(tree.as_ref(), interval, &mut look))
     }
 }
 
@@ -190,10 +201,10 @@ mod tests {
     use super::*;
 
     fn assert_balanced(tree: &mut Tree<u64>) {
-        if let Some(node) = tree {
-            node.children.iter_mut().for_each(assert_balanced);
-            let [left, right] = node.children.each_ref().map(height);
-            assert!(left.abs_diff(right) < 2 && !node.update());
+        if let Some(subtree) = tree {
+            subtree.root.children.iter_mut().for_each(assert_balanced);
+            let [left, right] = subtree.heights();
+            assert!(left.abs_diff(right) < 2 && !subtree.update());
         }
     }
 
