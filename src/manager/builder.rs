@@ -128,8 +128,8 @@ impl Builder {
     /// [`CapacityExceeded`](crate::AcquireError::CapacityExceeded), and
     /// [`acquire`](LockManager::acquire) waits for a place. No lease is ever evicted.
     ///
-    /// With this option set, all grants and releases share one counter, and none takes the fast
-    /// path.
+    /// Threads borrow places in batches, so a grant and a release each take one more
+    /// compare-and-swap. The limit is exact.
     pub fn max_keys(mut self, keys: usize) -> Self {
         self.max_keys = Some(keys);
         self

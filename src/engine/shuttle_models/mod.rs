@@ -53,6 +53,8 @@
 //! | `a_waiter_that_leaves_the_line_passes_its_place_on` | cancellation against places | a thread that frees a place serves only the first in line |
 //! | `the_line_is_served_in_order` | order across keys, against `try_acquire` | a new acquisition takes a free place although waiters stand in line |
 //! | `the_line_outlives_a_loss_of_authority` | the same, while the authority is lost and won again, or the block changes | a waiter leaves the line while there is no authority; a thread that gives back a place that it could not use does not look at the line again |
+//! | `a_loan_neither_hides_a_place_nor_adds_one` | the limit on leases, with places that threads have borrowed | no recall before a refusal; a plain store on a loan; a failed grant keeps its place |
+//! | `a_lent_place_and_a_new_waiter_see_each_other` | the same against a waiter that joins the line | no recall before it joins |
 //! | `sharers_take_a_place_each` | the limit on leases, with shared leases and permits | an operation gives a waiter a place that it does not have to spare |
 //! | `a_lease_keeps_its_place_on_its_way_to_the_queue` | the limit on leases, as an owner enters its lease again | what is left of the lease in the table counts as an end |
 //! | `all_at_once` | growth, expiry, renewal, waiters, one of which leaves and one of which shares, and a session, together | a copy is not registered |
@@ -75,6 +77,9 @@
 //! | `a_freeze_leaves_no_waiter_behind` | the same against a request that has to wait | the waiters of a frozen shard are not refused |
 //! | `a_transaction_stops_once_a_lock_is_exported` | the same against a transaction | a freeze is no intervention, or is one before it closes the gate; the transaction does not read the gate, or reads it before the counter |
 //! | `a_range_is_refused_or_exported` | the same against a lock of a space | the freeze is no intervention for its transaction |
+//! | `a_grant_in_a_range_is_refused_or_exported` | the same on a node that routes by ranges | a stale index of the ranges is used |
+//! | `a_name_stays_while_its_key_is_held` | the names of long keys on such a node | a name is dropped without a look at the table |
+//! | `a_shard_has_room_for_exactly_its_limit` | the allowances of slots, against a split and a merge | no recall in a full shard, or at a split; a plain store on an allowance; a failed grant keeps its count |
 //! | `a_keep_alive_is_refused_or_exported` | the same against a session | the freeze leaves no note in the session's book |
 //! | `a_lease_is_never_told_to_be_over_while_its_shard_thaws` | a thaw against a call by token (I3) | the call is not repeated although the gate has opened meanwhile |
 
