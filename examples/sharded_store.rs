@@ -121,7 +121,7 @@ impl Locks<'_> {
             match self.part_for(lock.0).await.resume([lock]) {
                 Ok(()) => _ = self.moved.pop(),
                 Err(TransactionError::Moved { .. } | TransactionError::AuthorityLost) => {
-                    sleep(STEP).await
+                    sleep(STEP).await;
                 }
                 Err(lost) => return Err(lost),
             }

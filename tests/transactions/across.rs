@@ -16,10 +16,9 @@ fn aged(locks: &LockManager, age: u64) -> Transaction<'_> {
     locks.transaction(age, HOUR).with_age(age)
 }
 
-fn too_young(older: u64) -> Answer {
-    Some(Err(AcquireError::TooYoung {
-        older: OwnerId(older),
-    }))
+fn too_young(older: u64) -> Result<FencingToken, AcquireError> {
+    let older = OwnerId(older);
+    Err(AcquireError::TooYoung { older })
 }
 
 #[test]
@@ -29,16 +28,19 @@ fn under_wait_die_a_transaction_waits_only_for_younger_ones() {
     let [mut old, mut middle, mut young, mut youngest] = [1, 2, 3, 4].map(|age| aged(&locks, age));
     young.try_lock("key", Exclusive).unwrap();
     young.try_lock_range(&space, 0..10, Shared).unwrap();
-    assert_eq!(Task::new(youngest.lock("key", Shared)).poll(), too_young(3));
+    assert_eq!(
+        Task::new(youngest.lock("key", Shared)).poll(),
+        Some(too_young(3))
+    );
     assert_eq!(
         Task::new(youngest.lock_at(&space, 5, Exclusive)).poll(),
-        too_young(3)
+        Some(too_young(3))
     );
     let mut waits = Task::pending(old.lock("key", Exclusive));
     // It is older than the holder, but would get the key after the oldest.
     assert_eq!(
         Task::new(middle.lock("key", Exclusive)).poll(),
-        too_young(1)
+        Some(too_young(1))
     );
     assert_eq!(young.commit(), Ok(()));
     granted(waits.poll());
@@ -137,12 +139,12 @@ fn transactions_that_lock_in_any_order_on_two_managers_all_get_through() {
 fn a_detector_of_the_embedder_finds_a_cycle_across_managers_and_fails_a_waiter() {
     let [(here, _), (there, _)] = [(); 2].map(|()| manual());
     let space = there.space("rows");
-    let [mut one_here, mut two_here] = [1, 2].map(|owner| here.transaction(owner, HOUR));
-    let [mut one_there, mut two_there] = [1, 2].map(|owner| there.transaction(owner, HOUR));
-    one_here.try_lock("key", Exclusive).unwrap();
-    two_there.try_lock_range(&space, 0..10, Shared).unwrap();
-    let mut first = Task::pending(one_there.lock_at(&space, 5, Exclusive));
-    let mut second = Task::pending(two_here.lock("key", Shared));
+    let [mut one_local, mut two_local] = [1, 2].map(|owner| here.transaction(owner, HOUR));
+    let [mut one_remote, mut two_remote] = [1, 2].map(|owner| there.transaction(owner, HOUR));
+    one_local.try_lock("key", Exclusive).unwrap();
+    two_remote.try_lock_range(&space, 0..10, Shared).unwrap();
+    let mut first = Task::pending(one_remote.lock_at(&space, 5, Exclusive));
+    let mut second = Task::pending(two_local.lock("key", Shared));
     let edges = [here.waits_for(), there.waits_for()].concat();
     let seen: Vec<_> = edges
         .iter()
@@ -158,10 +160,10 @@ fn a_detector_of_the_embedder_finds_a_cycle_across_managers_and_fails_a_waiter()
 
     assert!(there.fail_waiter(edges[1].key, edges[1].number));
     assert!(first.wakes() == 1 && is_deadlock(&first.poll()));
-    drop((first, one_here));
+    drop((first, one_local));
     granted(second.poll());
     // An old edge does not fail the next wait.
-    let _again = Task::pending(one_there.lock_at(&space, 5, Exclusive));
+    let _again = Task::pending(one_remote.lock_at(&space, 5, Exclusive));
     assert!(!there.fail_waiter(edges[1].key, edges[1].number));
     assert!(!here.fail_waiter(edges[0].key, edges[0].number));
 }

@@ -52,9 +52,10 @@ fn many_transactions_wait_for_one_lock_and_get_it_in_order() {
         let work = |owner: u64| async move {
             let mut work = locks.transaction(owner, HOUR);
             work.try_lock(owner, Exclusive).unwrap();
-            let token = match in_space {
-                true => work.lock_at(space, 5, Exclusive).await,
-                false => work.lock("hot", Exclusive).await,
+            let token = if in_space {
+                work.lock_at(space, 5, Exclusive).await
+            } else {
+                work.lock("hot", Exclusive).await
             };
             (token.unwrap(), work)
         };

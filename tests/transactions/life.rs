@@ -67,9 +67,12 @@ fn a_wait_in_slices_keeps_its_place() {
     for in_space in [false, true] {
         let (locks, _) = manual();
         let (locks, space) = (&locks, &locks.space("rows"));
-        let lock = async |work: &mut Transaction<'_>| match in_space {
-            true => work.lock_at(space, 5, Exclusive).await,
-            false => work.lock(5, Exclusive).await,
+        let lock = async |work: &mut Transaction<'_>| {
+            if in_space {
+                work.lock_at(space, 5, Exclusive).await
+            } else {
+                work.lock(5, Exclusive).await
+            }
         };
         let mut holder = locks.transaction(9, HOUR);
         granted(Task::new(lock(&mut holder)).poll());

@@ -10,7 +10,7 @@ fn the_only_holder_writes_in_its_range_while_a_writer_and_a_reader_wait() {
     let space = locks.space("rows");
     let [mut holder, mut writer, mut reader] = [1, 2, 3].map(|it| locks.transaction(it, HOUR));
     holder.try_lock_range(&space, 0..10, Shared).unwrap();
-    let mut writes = Task::pending(writer.lock_at(&space, 5, Exclusive));
+    let mut inserts = Task::pending(writer.lock_at(&space, 5, Exclusive));
     let mut reads = Task::pending(reader.lock_range(&space, 0..10, Shared));
     // The writer is in the way of the first. Only the reader is in that of the second, and it waits behind the writer.
     for position in [5, 6] {
@@ -18,8 +18,8 @@ fn the_only_holder_writes_in_its_range_while_a_writer_and_a_reader_wait() {
     }
     assert!(locks.deadlocks().is_empty());
     assert_eq!(holder.commit(), Ok(()));
-    granted(writes.poll());
-    drop(writes);
+    granted(inserts.poll());
+    drop(inserts);
     assert!(reads.poll().is_none());
     assert_eq!(writer.commit(), Ok(()));
     granted(reads.poll());
@@ -32,14 +32,14 @@ fn a_later_range_does_not_pass_a_position_when_both_are_woken() {
         let space = locks.space("rows");
         let [mut holder, mut writer, mut scan] = [1, 2, 3].map(|it| locks.transaction(it, HOUR));
         holder.try_lock_at(&space, 5, Shared).unwrap();
-        let mut writes = Task::pending(writer.lock_at(&space, 5, Exclusive));
+        let mut inserts = Task::pending(writer.lock_at(&space, 5, Exclusive));
         let mut scans = Task::pending(scan.lock_range(&space, 0..10, range_mode));
         drop(holder);
-        assert_eq!((writes.wakes(), scans.wakes()), (1, 0));
+        assert_eq!((inserts.wakes(), scans.wakes()), (1, 0));
         // The later one is polled first.
         assert!(scans.poll().is_none());
-        let first = granted(writes.poll());
-        drop(writes);
+        let first = granted(inserts.poll());
+        drop(inserts);
         drop(writer);
         assert!(granted(scans.poll()) > first);
     }

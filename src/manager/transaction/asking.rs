@@ -150,6 +150,10 @@ impl<'t> Asking<'t> {
 
     /// The answer without a wait.
     #[inline(always)]
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "the method is for one lifetime only"
+    )]
     pub(super) fn answer_now(self) -> Answer {
         self.answer_or(|this| this.answer_now_slow())
     }
