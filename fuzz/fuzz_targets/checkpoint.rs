@@ -2,7 +2,8 @@
 //! restored, or is refused with a reason; and what is restored has the leases, and goes on.
 //!
 //! Most inputs are contents of the right shape with any values in them, some of them with bytes changed after
-//! that, under a checksum that was made of them.
+//! that, under a checksum that was made of them. An input that begins as a checkpoint does is one, of any format, and
+//! gets its checksum anew.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run checkpoint -- -max_total_time=60`
 
@@ -12,7 +13,7 @@ use std::collections::BTreeMap;
 use std::hash::Hasher;
 use std::time::Duration;
 
-use arbitrary::Arbitrary;
+use arbitrary::{Arbitrary, Unstructured};
 use libfuzzer_sys::fuzz_target;
 use serde::Serialize;
 use siphasher::sip::SipHasher24;
@@ -20,6 +21,8 @@ use tenure::replica::{Command, Replica};
 use tenure::{
     Checkpoint, FencingToken, Key, LockManager, ManualClock, Mode, OwnerId, RestoreError, Timestamp,
 };
+
+mod spaces;
 
 #[derive(Arbitrary, Debug)]
 enum Input {
@@ -40,6 +43,13 @@ struct Plan {
     /// With the tick of the checkpoint, so that what is restored is the same.
     same_tick: bool,
 }
+
+const AS_IT_WAS: Plan = Plan {
+    grace: None,
+    max_keys: None,
+    now: None,
+    same_tick: true,
+};
 
 /// The same shape as that of the crate's.
 #[derive(Arbitrary, Debug, Serialize)]
@@ -195,23 +205,29 @@ impl Content {
 }
 
 fn sealed(content: &[u8]) -> Vec<u8> {
-    let mut bytes = b"tenureCP\x01\0\0\0".to_vec();
-    bytes.extend(content);
+    with_checksum([b"tenureCP\x01\0\0\0", content].concat())
+}
+
+fn with_checksum(mut bytes: Vec<u8>) -> Vec<u8> {
     let mut hasher = SipHasher24::new();
     hasher.write(&bytes);
     bytes.extend(hasher.finish().to_le_bytes());
     bytes
 }
 
-fuzz_target!(|input: Input| {
+fuzz_target!(|bytes: &[u8]| {
+    if bytes.starts_with(b"tenureCP") {
+        let file = with_checksum(bytes[..bytes.len() - 8].to_vec());
+        let _ = Checkpoint::from_bytes(&file).map(|it| restore(&it, AS_IT_WAS));
+    } else if let Ok(input) = Input::arbitrary_take_rest(Unstructured::new(bytes)) {
+        read(input);
+    }
+});
+
+fn read(input: Input) {
     match input {
         Input::Raw(bytes) => {
-            let plan = Plan {
-                grace: None,
-                max_keys: None,
-                now: None,
-                same_tick: true,
-            };
+            let plan = AS_IT_WAS;
             let _ = Checkpoint::from_bytes(&bytes).map(|it| restore(&it, plan));
             let _ = postcard::from_bytes::<Checkpoint>(&bytes).map(|it| restore(&it, plan));
             let _ = serde_json::from_slice::<Checkpoint>(&bytes).map(|it| restore(&it, plan));
@@ -247,7 +263,7 @@ fuzz_target!(|input: Input| {
             let _ = read.map(|it| restore(&it, plan));
         }
     }
-});
+}
 
 /// Whether a key may have more permits out than it has; which of them counts is the crate's matter.
 fn permits_are_few(content: &Content) -> bool {
@@ -341,7 +357,9 @@ fn as_manager(checkpoint: &Checkpoint, plan: Plan) {
             assert!(lease.token().get() > floor, "I2");
         }
     }
+    let _transactions = spaces::resume_each(&locks);
     use_it(&locks, checkpoint);
+    spaces::replace_each(&locks, checkpoint.floor());
     // What is left ends in time.
     for _ in 0..64 {
         let Some(next) = locks.next_wakeup() else {

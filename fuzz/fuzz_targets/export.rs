@@ -14,6 +14,8 @@ use siphasher::sip::SipHasher24;
 use tenure::node::{Export, Routing, ShardError, Span};
 use tenure::{AcquireError, Holder, Key, LockManager, ManualClock, Mode, Node, Timestamp};
 
+mod spaces;
+
 /// Where an export has these fields.
 const FINGERPRINT: std::ops::Range<usize> = 12..28;
 const CHECKSUM_BYTES: usize = 8;
@@ -96,10 +98,16 @@ fn import(node: &Node, clock: &ManualClock, export: &Export, options: u8) {
     let leases: Vec<_> = node.iter().filter(|it| *it != other).collect();
     assert_eq!(leases.len(), export.len());
     let highest = leases.iter().map(|it| it.token).max();
+    let (ranges, _transactions) = spaces::resume_each(node);
     for (number, lease) in leases.iter().enumerate() {
         assert_eq!(node.validate(lease.key, lease.token).as_ref(), Ok(lease));
         let rivals = leases.iter().filter(|it| it.key == lease.key).count();
-        assert!(lease.mode != Mode::Exclusive || rivals == 1, "I1");
+        let is_range = ranges.contains(&lease.key);
+        // Parts of ranges with the same bounds may lie side by side.
+        assert!(
+            lease.mode != Mode::Exclusive || rivals == 1 || is_range,
+            "I1"
+        );
         if number.is_multiple_of(2) {
             let renewed = node.renew(lease.key, lease.token, TTL);
             assert!(renewed.is_ok(), "{renewed:?}");
@@ -109,6 +117,7 @@ fn import(node: &Node, clock: &ManualClock, export: &Export, options: u8) {
         let mut keys: Vec<Key> = leases.iter().map(|it| it.key).collect();
         keys.sort_unstable();
         keys.dedup();
+        keys.retain(|key| !ranges.contains(key));
         for key in keys {
             node.revoke(key).expect("it is held");
             match node.try_acquire(key, 2, TTL) {
@@ -117,6 +126,9 @@ fn import(node: &Node, clock: &ManualClock, export: &Export, options: u8) {
                 Err(error) => panic!("{error:?}"),
             }
         }
+    }
+    if options & 16 != 0 {
+        spaces::replace_each(node, highest);
     }
     assert_eq!(node.validate(other.key, other.token), Ok(other));
     for _ in 0..options >> 5 {
