@@ -87,8 +87,8 @@ pub(super) struct Table<'r> {
     positions: Vec<Row>,
     /// For each worker, the handle of one of its parts, and whether that has aborted it.
     handles: Vec<Mutex<(Option<TransactionHandle>, bool)>>,
-    /// Whether a cycle may span managers, so that each transaction needs an age.
-    needs_ages: bool,
+    /// Shards move, and a cycle may span managers, so that each transaction needs an age.
+    is_cluster: bool,
     begun: Instant,
 }
 
@@ -101,7 +101,7 @@ impl<'r> Table<'r> {
             keys: rows(),
             positions: rows(),
             handles: (0..2 * args.threads).map(|_| Mutex::default()).collect(),
-            needs_ages: args.shards.is_some(),
+            is_cluster: args.shards.is_some(),
             begun: Instant::now(),
         }
     }
@@ -187,7 +187,7 @@ impl<'r> Worker<'r> {
     /// Runs a transaction, and restarts it until it commits or fails for good.
     fn transaction(&mut self, is_over: &dyn Fn() -> bool) {
         let age = self.table.begun.elapsed().as_micros() as u64;
-        self.age = (self.table.needs_ages || self.rng.random()).then_some(age);
+        self.age = (self.table.is_cluster || self.rng.random()).then_some(age);
         self.is_renewed = self.rng.random();
         while let Err(error) = self.attempt() {
             self.failed(&error);
@@ -221,6 +221,7 @@ impl<'r> Worker<'r> {
                 1..64 => self.unlock()?,
                 64..96 => self.disturb(),
                 96..256 => thread::sleep(BACKOFF),
+                256..288 => thread::sleep(4 * TICK),
                 _ => {}
             }
         }
@@ -354,14 +355,21 @@ impl<'r> Worker<'r> {
                 .lock_range(space, range, mode)
                 .wait_timeout(slice),
         };
-        *promised = promised.iter().copied().chain(transaction.deadline()).min();
         // A grant may have come as the call failed, or have expired before this thread ran again.
         let ttls = begun.elapsed().as_nanos() / table.args.ttl.as_nanos();
         self.tally.counts.unseen += u64::from(answer.is_err()) + ttls as u64;
-        if answer.is_err() && ttls > 0 {
+        // The term of a node, too, may end right after a grant.
+        if let Err(AcquireError::Lapsed { token }) = answer
+            && (ttls > 0 || table.is_cluster)
+            && self.held.iter().all(|it| it.token != token)
+        {
             *promised = Some(Timestamp::ZERO);
         }
         let token = answer?;
+        let deadline = manager
+            .validate(key, token)
+            .map_or(Timestamp::ZERO, |it| it.deadline);
+        *promised = promised.iter().copied().chain([deadline]).min();
         if old == Some(token) {
             return Ok(());
         }
@@ -489,10 +497,8 @@ impl<'r> Worker<'r> {
             self.tally.counts.early_unlocks += 1;
             for part in &mut self.parts {
                 // The rest of a range may meet the shard of a part that is released.
-                let promised = part.promised.replace(Timestamp::ZERO);
-                if !part.transaction.unlock(key)? {
-                    part.promised = promised;
-                }
+                let unlocked = part.transaction.unlock(key);
+                unlocked.inspect_err(|_| part.promised = Some(Timestamp::ZERO))?;
             }
         }
         Ok(())
@@ -537,13 +543,11 @@ impl<'r> Worker<'r> {
 
     /// Counts the error that has ended an attempt, and checks that it has a cause.
     fn failed(&mut self, error: &AcquireError) {
-        let (counts, is_cluster) = (&mut self.tally.counts, self.table.needs_ages);
+        let (counts, is_cluster) = (&mut self.tally.counts, self.table.is_cluster);
         counts.aborts += 1;
         let violation = match error {
-            AcquireError::Lapsed { token } => {
+            AcquireError::Lapsed { .. } => {
                 counts.lost_locks += 1;
-                // The term of a node may end right after a grant.
-                let is_new = is_cluster && self.held.iter().all(|it| it.token != *token);
                 // The term of the next node may be rounded down to one of that node's ticks.
                 let is_due = |it: &Part| {
                     it.promised
@@ -556,7 +560,7 @@ impl<'r> Worker<'r> {
                     )
                 };
                 let has_cause = self.parts.iter().any(|it| is_due(it) || is_aborted(it));
-                (!is_new && !has_cause).then_some(Violation::EarlyExpiry)
+                (!has_cause).then_some(Violation::EarlyExpiry)
             }
             AcquireError::Deadlock { .. }
             | AcquireError::TooYoung { .. }

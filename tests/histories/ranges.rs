@@ -317,12 +317,12 @@ fn history(seed: u64) -> Vec<Step> {
         handles: Mutex::default(),
         record: Mutex::default(),
     };
+    let mut seeds = fastrand::Rng::with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
     let start = Barrier::new(THREADS as usize);
     thread::scope(|scope| {
         for thread in 0..THREADS {
-            let (run, start) = (&run, &start);
+            let (run, start, mut rng) = (&run, &start, seeds.fork());
             scope.spawn(move || {
-                let mut rng = fastrand::Rng::with_seed(seed * THREADS + thread);
                 start.wait();
                 for number in 0..TRANSACTIONS {
                     run.transaction(thread, number * THREADS + thread, &mut rng);

@@ -71,7 +71,7 @@ impl World {
             builder.build().expect("in order")
         };
         let mut world = Self {
-            rng: fastrand::Rng::with_seed(seed),
+            rng: fastrand::Rng::with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15)),
             nodes: (0..NODES).map(node).collect(),
             clock,
             transactions: vec![],

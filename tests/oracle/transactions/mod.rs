@@ -21,7 +21,8 @@ fn transactions_do_what_the_specification_says() {
         None => 0..variable("TENURE_TEST_SEEDS").unwrap_or(count),
     };
     for seed in seeds {
-        let mut rng = fastrand::Rng::with_seed(seed);
+        // Seeds that are close together would make similar choices.
+        let mut rng = fastrand::Rng::with_seed(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         let bytes: Vec<u8> = (0..rng.usize(40..800)).map(|_| rng.u8(..)).collect();
         assert!(catch_unwind(|| world::run(&bytes)).is_ok(), "seed {seed}");
     }
