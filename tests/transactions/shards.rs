@@ -217,3 +217,24 @@ fn an_export_of_format_2_is_read() {
         [true, true, false]
     );
 }
+
+/// I3. An import adds the locks while their shard is still closed.
+#[test]
+fn take_moved_ends_no_range_that_is_on_its_way_back() {
+    const RANGES: usize = 2_000;
+    let ([here, there], all) = (nodes_by_range(), Span::keys("", ""));
+    let (space, mut work) = (here.space("rows"), here.transaction(1, HOUR));
+    for first in 0..RANGES as u64 {
+        work.try_lock_range(&space, first..first + 2, Shared)
+            .unwrap();
+    }
+    move_shard(&here, &there, &all, 2);
+    std::thread::scope(|scope| {
+        let import = scope.spawn(|| move_shard(&there, &here, &all, 3));
+        while here.is_empty() && !import.is_finished() {
+            std::hint::spin_loop();
+        }
+        let _ = work.take_moved();
+    });
+    assert_eq!(here.len(), RANGES);
+}

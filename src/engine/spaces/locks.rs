@@ -215,6 +215,21 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
+    /// Drops the name of a lock that has left. A lock that is on its way back stays: an import adds it before the shard
+    /// opens.
+    pub(in crate::engine) fn forget_left(self, space: &SpaceCore, name: LockName) {
+        self.with(space, |locked| {
+            if locked
+                .state
+                .table
+                .get(name)
+                .is_some_and(RangeLock::has_left)
+            {
+                locked.state.table.remove(name);
+            }
+        });
+    }
+
     /// Gives the lock of a transaction a weaker mode. False if it is lost, or its shard is not open.
     pub(in crate::engine) fn weaken(self, space: &SpaceCore, name: LockName, mode: Mode) -> bool {
         self.with(space, |locked| {

@@ -118,8 +118,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         match spaces.accept_part(&space, name, owner) {
             Ok(_) => Whereabouts::LeftInPart,
             Err(Gone::NotServed(refusal)) if has_left(refusal) => {
-                // Only its name is left here.
-                let _ = spaces.release_owned(&space, name);
+                spaces.forget_left(&space, name);
                 Whereabouts::Left
             }
             Err(_) => Whereabouts::Here,
