@@ -20,6 +20,7 @@ use siphasher::sip::SipHasher24;
 
 use super::content::{FIRST_FORMAT, FORMAT};
 use super::{Checkpoint, Content, RestoreError};
+use crate::types::Key;
 
 const MAGIC: &[u8; 8] = b"tenureCP";
 const FORMAT_BYTES: usize = 4;
@@ -29,6 +30,18 @@ fn checksum(bytes: &[u8]) -> [u8; CHECKSUM_BYTES] {
     let mut hasher = SipHasher24::new();
     hasher.write(bytes);
     hasher.finish().to_le_bytes()
+}
+
+/// Checks the content, and that the key of each range leads to its space. That depends on the seed, which an export lacks.
+fn check(content: &Content) -> Result<(), RestoreError> {
+    content.check()?;
+    for range in &content.ranges {
+        if range.key.space_of_lock() != Some(Key::space(range.space, &content.seed)) {
+            let (key, reason) = (range.key, "is not a key of its space");
+            return Err(RestoreError::Lease { key, reason });
+        }
+    }
+    Ok(())
 }
 
 impl Checkpoint {
@@ -103,7 +116,7 @@ impl Checkpoint {
         if content.format != found {
             return Err(malformed("it has two formats".into()));
         }
-        content.check()?;
+        check(&content)?;
         Ok(Self { content })
     }
 }
@@ -117,7 +130,7 @@ impl Serialize for Checkpoint {
 impl<'de> Deserialize<'de> for Checkpoint {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         let Stored(content) = Stored::deserialize(deserializer)?;
-        content.check().map_err(D::Error::custom)?;
+        check(&content).map_err(D::Error::custom)?;
         Ok(Self { content })
     }
 }

@@ -75,3 +75,22 @@ fn a_handle_reports_a_lock_that_an_unlock_has_found_lost() {
     let lost = transaction.unlock("row").expect_err("it was revoked");
     assert_eq!(handle.keep_alive(), Err(lost));
 }
+
+#[test]
+fn a_checkpoint_with_a_range_under_the_key_of_another_space_is_refused() {
+    let (locks, _clock) = manual();
+    let saved = |name: &str| {
+        let mut transaction = locks.transaction(1, HOUR);
+        transaction
+            .try_lock_range(&locks.space(name), 1..9, Shared)
+            .expect("free");
+        serde_json::to_value(locks.checkpoint()).expect("it can be written")
+    };
+    let (mut one, other) = (saved("one"), saved("other"));
+    one["ranges"][0]["space"] = other["ranges"][0]["space"].clone();
+    let error = serde_json::from_value::<tenure::Checkpoint>(one).expect_err("it is damaged");
+    assert!(
+        error.to_string().contains("not a key of its space"),
+        "{error}"
+    );
+}
