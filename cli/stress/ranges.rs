@@ -5,7 +5,8 @@
 //!
 //! - *Exclusion* (I1): see `occupancy.rs`. A range occupies each of its positions.
 //! - *Tokens rise* (I2): a new token is above each one that was recorded for any of its positions before the call.
-//! - *Never early* (I3): no lock is lost before the deadline that its part has given, unless a part was aborted.
+//! - *Never early* (I3): no lock is lost before the deadline that its part has given, unless a part was aborted,
+//!   or may be on a node that was replaced.
 //! - *No phantoms*: the rows that a confirmed transaction has read under a lock are unchanged, and none of its writes
 //!   was rejected. Rows check tokens, so a holder that writes late excuses nothing.
 //! - *Aborts*: a commit fails after an abort that has returned `true`, and no lock outlives a commit.
@@ -43,6 +44,11 @@ pub(super) trait Managers: Sync {
     fn route(&self, row: u32) -> (usize, usize);
 
     fn manager(&self, number: usize) -> LockManager;
+
+    /// The number of managers that were replaced so far.
+    fn restarts(&self) -> usize {
+        0
+    }
 
     /// The name of the key with that number.
     fn key(&self, row: u32) -> u64 {
@@ -140,6 +146,8 @@ impl<'r> Table<'r> {
 /// A transaction on one manager.
 struct Part {
     number: usize,
+    /// The number of restarts before it began. After another one, its manager may be the one that has crashed.
+    restarts: usize,
     manager: LockManager,
     space: Space,
     transaction: Transaction<'static>,
@@ -244,6 +252,7 @@ impl<'r> Worker<'r> {
         if let Some(at) = self.parts.iter().position(|it| it.number == number) {
             return at;
         }
+        let restarts = self.table.managers.restarts();
         let manager = self.table.managers.manager(number);
         let ttl = self.table.args.ttl;
         let mut transaction = manager.transaction(self.owner, ttl).into_owned();
@@ -258,6 +267,7 @@ impl<'r> Worker<'r> {
         }
         self.parts.push(Part {
             number,
+            restarts,
             space: manager.space("rows"),
             manager,
             transaction,
@@ -559,7 +569,9 @@ impl<'r> Worker<'r> {
                         Err(TransactionError::Aborted { .. })
                     )
                 };
-                let has_cause = self.parts.iter().any(|it| is_due(it) || is_aborted(it));
+                let has_cause = self.parts.iter().any(|it| {
+                    is_due(it) || is_aborted(it) || it.restarts != self.table.managers.restarts()
+                });
                 (!has_cause).then_some(Violation::EarlyExpiry)
             }
             AcquireError::Deadlock { .. }

@@ -27,6 +27,7 @@ pub(super) struct Cluster {
     /// With transactions, shards are ranges of keys, and a slot stands for so many keys.
     width: Option<u32>,
     prevention: Prevention,
+    restarts: AtomicUsize,
 }
 
 impl Cluster {
@@ -35,6 +36,7 @@ impl Cluster {
         let slots = shards * SLOTS_PER_SHARD;
         let mut cluster = Self {
             nodes: vec![],
+            restarts: AtomicUsize::new(0),
             directory: (0..slots).map(|_| AtomicUsize::new(0)).collect(),
             width: args.mode.map(|_| args.keys().div_ceil(slots).max(2)),
             prevention: [Prevention::WaitDie, Prevention::WoundWait][(seed % 2) as usize],
@@ -93,6 +95,7 @@ impl Cluster {
     /// Replaces a node by one that knows nothing. Workers may still be calling the old one.
     pub(super) fn restart(&self, number: usize) -> Result<(), BuildError> {
         self.nodes[number].store(Arc::new(self.start()?));
+        self.restarts.fetch_add(1, SeqCst);
         Ok(())
     }
 }
@@ -101,6 +104,10 @@ impl Managers for Cluster {
     fn route(&self, row: u32) -> (usize, usize) {
         let entry = self.directory[self.slot_of(row) as usize].load(SeqCst);
         (entry % NODES, entry)
+    }
+
+    fn restarts(&self) -> usize {
+        self.restarts.load(SeqCst)
     }
 
     fn manager(&self, number: usize) -> LockManager {
