@@ -36,7 +36,7 @@ use crate::queue::{Acquired, PlainRequest, Request, SessionCore, Terms, WaitPoli
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::table::has_room_for;
-use crate::types::{FencingToken, Mode, OwnerId, ToKey};
+use crate::types::{FencingToken, Key, Mode, OwnerId, ToKey};
 
 impl LockManager {
     /// Waits until `key` is free, and then acquires a lease of length `ttl` on it for `owner`.
@@ -108,13 +108,24 @@ impl LockManager {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> Acquire<'_> {
+        self.acquire_key((key.to_key(&self.engine.seed), key), owner.into(), ttl)
+    }
+
+    /// The same for a caller that has made the key of the name.
+    #[inline(always)]
+    pub(crate) fn acquire_key(
+        &self,
+        (key, named): (Key, impl ToKey),
+        owner: OwnerId,
+        ttl: Duration,
+    ) -> Acquire<'_> {
         let plain = PlainRequest {
-            key: key.to_key(&self.engine.seed),
-            owner: owner.into().0,
+            key,
+            owner: owner.0,
             ttl,
             at_least: 0,
         };
-        Acquire::of_key(EngineRef::Borrowed(&self.engine), plain, &key)
+        Acquire::of_key(EngineRef::Borrowed(&self.engine), plain, &named)
     }
 }
 
@@ -175,11 +186,12 @@ pub struct Acquire<'m> {
     waits: WaitPolicy,
     reentrant: bool,
     terms: Option<Terms>,
-    session: Option<Arc<SessionCore>>,
+    // `drop` empties the last three. So its inlined part is one test, and no call.
+    session: ManuallyDrop<Option<Arc<SessionCore>>>,
     /// All other options, if there are any. Its copies of the fields above are out of date until
     /// [`enter`](Self::enter) is called.
-    options: Option<Box<Request>>,
-    state: State,
+    options: ManuallyDrop<Option<Box<Request>>>,
+    state: ManuallyDrop<State>,
 }
 
 type Answer = Result<Acquired, AcquireError>;
@@ -201,9 +213,9 @@ impl<'m> Acquire<'m> {
             waits: WaitPolicy::default(),
             reentrant: false,
             terms: None,
-            session: None,
-            options,
-            state: State::New,
+            session: ManuallyDrop::new(None),
+            options: ManuallyDrop::new(options),
+            state: ManuallyDrop::new(State::New),
         }
     }
 
@@ -226,16 +238,16 @@ impl<'m> Acquire<'m> {
             waits: request.waits,
             reentrant: request.reentrant,
             terms: Some(request.terms).filter(|terms| *terms != Terms::default()),
-            session: request.session.take(),
-            options: Some(Box::new(request)),
-            state: State::New,
+            session: ManuallyDrop::new(request.session.take()),
+            options: ManuallyDrop::new(Some(Box::new(request))),
+            state: ManuallyDrop::new(State::New),
         }
     }
 
     /// Makes the lease one of that session, which has that lock-delay.
     #[inline(always)]
     pub(super) fn in_session(mut self, session: &Arc<SessionCore>, lock_delay: Duration) -> Self {
-        self.session = Some(Arc::clone(session));
+        *self.session = Some(Arc::clone(session));
         if !lock_delay.is_zero() {
             self.terms().lock_delay = lock_delay;
         }
@@ -252,9 +264,9 @@ impl<'m> Acquire<'m> {
             waits: self.waits,
             reentrant: self.reentrant,
             terms: self.terms,
-            session: self.session.take(),
-            options: self.options.take(),
-            state: std::mem::replace(&mut self.state, State::Done),
+            session: ManuallyDrop::new(self.session.take()),
+            options: ManuallyDrop::new(self.options.take()),
+            state: ManuallyDrop::new(std::mem::replace(&mut *self.state, State::Done)),
         }
     }
 
@@ -266,7 +278,7 @@ impl<'m> Acquire<'m> {
     /// Returns `true` if the acquisition has not begun, and has nothing to drop but its reference to the engine.
     #[inline(always)]
     fn is_bare(&self) -> bool {
-        self.options.is_none() && self.session.is_none() && matches!(self.state, State::New)
+        self.options.is_none() && self.session.is_none() && matches!(*self.state, State::New)
     }
 
     /// Grants the lease if its key is not in use.
@@ -313,7 +325,7 @@ impl<'m> Acquire<'m> {
     fn enter(&mut self, may_wait: bool) -> Result<Entered, Denied> {
         let (engine, mode) = (self.engine.get(), self.mode);
         let is_plain = !self.reentrant && self.options.is_none() && has_room_for(mode);
-        match (&self.session, &self.terms) {
+        match (&*self.session, &self.terms) {
             (Some(session), None) => {
                 if let Some(acquired) = engine.sessions().grant(session, &self.plain, mode) {
                     return Ok(Entered::Granted(acquired));
@@ -329,7 +341,7 @@ impl<'m> Acquire<'m> {
             _ => {}
         }
         let mut plain;
-        let request = if let Some(options) = &mut self.options {
+        let request = if let Some(options) = &mut *self.options {
             options.plain = self.plain;
             &mut **options
         } else {
@@ -338,7 +350,7 @@ impl<'m> Acquire<'m> {
         };
         (request.mode, request.waits) = (self.mode, self.waits);
         (request.reentrant, request.terms) = (self.reentrant, self.terms.unwrap_or_default());
-        request.session.clone_from(&self.session);
+        request.session.clone_from(&*self.session);
         engine.queues().enter(request, may_wait)
     }
 
@@ -548,11 +560,11 @@ impl<'m> Acquire<'m> {
         if self.engine.is_closed() {
             return Err(AcquireError::Closed);
         }
-        if !matches!(self.state, State::New) {
+        if !matches!(*self.state, State::New) {
             // It was polled before. Dropping it gives up its place in the queue.
             return Err(AcquireError::TimedOut);
         }
-        self.state = State::Done;
+        *self.state = State::Done;
         let entered = self.enter(false)?;
         Ok(self.engine.get().queues().granted_now(entered)?)
     }
@@ -642,11 +654,11 @@ impl<'m> Acquire<'m> {
     /// # Ok::<(), AcquireError>(())
     /// ```
     pub fn wait_for(&mut self, timeout: Duration) -> Result<Lease<'m>, AcquireError> {
-        if let State::Done = self.state {
+        if let State::Done = *self.state {
             return Err(AcquireError::TimedOut);
         }
         let waits = self.waits;
-        if timeout.is_zero() && matches!(self.state, State::New) {
+        if timeout.is_zero() && matches!(*self.state, State::New) {
             self.waits = WaitPolicy::ForKey;
         }
         // `None` if the sum overflows: then there is no limit.
@@ -666,7 +678,7 @@ impl<'m> Acquire<'m> {
         if self.engine.is_closed() {
             return None;
         }
-        if let State::Waiting(waiter) = &self.state
+        if let State::Waiting(waiter) = &*self.state
             && waiter.is_answered()
         {
             return None;
@@ -686,7 +698,7 @@ impl<'m> Acquire<'m> {
     }
 
     fn block_until(&mut self, deadline: impl FnOnce() -> Option<Instant>) -> Answer {
-        if let State::New = self.state
+        if let State::New = *self.state
             && let Poll::Ready(answer) = self.begin()
         {
             return answer;
@@ -699,16 +711,27 @@ impl<'m> Acquire<'m> {
 
     /// Grants the lease or joins the queue.
     fn begin(&mut self) -> Poll<Answer> {
-        self.state = State::Done;
+        *self.state = State::Done;
         if self.engine.is_closed() {
             return Poll::Ready(Err(AcquireError::Closed));
         }
         match self.enter(true)? {
             Entered::Waiting(waiter) => {
-                self.state = State::Waiting(waiter);
+                *self.state = State::Waiting(waiter);
                 Poll::Pending
             }
             Entered::Granted(acquired) => Poll::Ready(Ok(acquired)),
+        }
+    }
+
+    /// Leaves the queue, and drops the options.
+    #[inline(never)]
+    fn give_up(&mut self) {
+        let _options = (self.session.take(), self.options.take());
+        if let State::Waiting(waiter) = std::mem::replace(&mut *self.state, State::Done)
+            && !self.engine.is_closed()
+        {
+            self.engine.get().queues().leave(&waiter);
         }
     }
 
@@ -732,12 +755,12 @@ impl<'m> Acquire<'m> {
     #[inline(never)]
     fn poll_slow(&mut self, context: &Context<'_>) -> Poll<Answer> {
         loop {
-            if let State::New = self.state
+            if let State::New = *self.state
                 && let answer @ Poll::Ready(_) = self.begin()
             {
                 return answer;
             }
-            let State::Waiting(waiter) = &self.state else {
+            let State::Waiting(waiter) = &*self.state else {
                 return Poll::Pending;
             };
             // This check comes before the lease is taken. A lease that is over by now never had a
@@ -749,11 +772,11 @@ impl<'m> Acquire<'m> {
                 if !self.engine.is_closed() {
                     self.engine.get().queues().leave(waiter);
                 }
-                self.state = State::New;
+                *self.state = State::New;
                 continue;
             }
             let answer = ready!(waiter.poll(context));
-            self.state = State::Done;
+            *self.state = State::Done;
             return Poll::Ready(match (answer, self.terms) {
                 (Ok(acquired), Some(terms)) if terms.max_hold.is_some() => {
                     Ok(self.start_renewal(&acquired))
@@ -796,7 +819,7 @@ impl<'m> Future for Acquire<'m> {
         };
         let located = if let Some(located) = self.grant_fast(engine) {
             // The old state has nothing to drop.
-            std::mem::forget(std::mem::replace(&mut self.state, State::Done));
+            std::mem::forget(std::mem::replace(&mut *self.state, State::Done));
             located
         } else {
             ready!(self.poll_located(engine, context))?
@@ -808,10 +831,9 @@ impl<'m> Future for Acquire<'m> {
 impl Drop for Acquire<'_> {
     #[inline(always)]
     fn drop(&mut self) {
-        if let State::Waiting(waiter) = &self.state
-            && !self.engine.is_closed()
-        {
-            self.engine.get().queues().leave(waiter);
+        let waits = matches!(*self.state, State::Waiting(_));
+        if waits || self.session.is_some() || self.options.is_some() {
+            self.give_up();
         }
     }
 }
@@ -822,7 +844,7 @@ impl fmt::Debug for Acquire<'_> {
             .field("key", &self.plain.key)
             .field("owner", &self.plain.owner)
             .field("ttl", &self.plain.ttl)
-            .field("waiting", &matches!(self.state, State::Waiting(_)))
+            .field("waiting", &matches!(*self.state, State::Waiting(_)))
             .finish_non_exhaustive()
     }
 }

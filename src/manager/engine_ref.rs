@@ -36,6 +36,7 @@ impl EngineRef<'_> {
     /// Returns `true` if the lease that was granted to a waiter is still in force. The waiter may
     /// take it late. A lease that is not in force is over for good, and there is nothing to
     /// release.
+    #[inline]
     pub(crate) fn still_grants(&self, key: Key, acquired: &Acquired) -> bool {
         let engine = self.get();
         if acquired.handle.queued_code().is_some()
@@ -44,6 +45,12 @@ impl EngineRef<'_> {
         {
             return !self.is_closed();
         }
+        self.still_grants_slow(key, acquired)
+    }
+
+    #[inline(never)]
+    fn still_grants_slow(&self, key: Key, acquired: &Acquired) -> bool {
+        let engine = self.get();
         // A temporary guard, for this check only. It borrows, so it has nothing to drop but the
         // lease, which it does not own.
         let owner = OwnerId::default();

@@ -6,6 +6,7 @@ use std::time::Duration;
 use super::{Node, NotServed, Routing, ShardInfo, ShardStats, Span};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
 use crate::manager::{Acquire, AcquireAll, Lease, Lost, Session, Space, Transaction};
+use crate::routing::SlotGate;
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
@@ -202,22 +203,9 @@ impl<'n> Shard<'n> {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> Result<Lease<'n>, AcquireError> {
-        let (node, slots) = (self.node, self.span.as_slots());
-        let routes = node.handler().routes;
-        let (raw, gate) = if let Some(Range { start, end }) = slots
-            && let Some(gate) = routes.caller_gate(start)
-            && end == start.wrapping_add(1)
-            && !key.is_key_identity()
-        {
-            (node.key(&key).in_slot(start, &node.engine().seed), gate)
-        } else {
-            unlikely();
-            // A copy of the span: the original stays in registers.
-            let span = slots.map_or_else(|| self.span.clone(), Span::slots);
-            let raw = key_in(node, span, &key);
-            (raw, routes.fast_gate(raw))
-        };
-        node.acquire_through(gate, (raw, key), owner.into(), ttl)
+        let (raw, gate) = self.route(&key);
+        self.node
+            .acquire_through(gate, (raw, key), owner.into(), ttl)
     }
 
     /// Waits for a lease, in any mode and with any option, like [`LockManager::acquire`](crate::LockManager::acquire).
@@ -228,7 +216,28 @@ impl<'n> Shard<'n> {
         owner: impl Into<OwnerId>,
         ttl: Duration,
     ) -> Acquire<'n> {
-        self.node.acquire(self.inside(key), owner, ttl)
+        let (raw, _) = self.route(&key);
+        self.node.acquire_key((raw, key), owner.into(), ttl)
+    }
+
+    /// Returns the key of a name in this shard, and its gate. For the calls that are inlined.
+    #[inline(always)]
+    fn route(&self, key: &impl ToKey) -> (Key, SlotGate<'n>) {
+        let (node, slots) = (self.node, self.span.as_slots());
+        let routes = node.handler().routes;
+        if let Some(Range { start, end }) = slots
+            && let Some(gate) = routes.caller_gate(start)
+            && end == start.wrapping_add(1)
+            && !key.is_key_identity()
+        {
+            (node.key(key).in_slot(start, &node.engine().seed), gate)
+        } else {
+            unlikely();
+            // A copy of the span: the original stays in registers.
+            let span = slots.map_or_else(|| self.span.clone(), Span::slots);
+            let raw = key_in(node, span, key);
+            (raw, routes.fast_gate(raw))
+        }
     }
 
     /// Renews a lease by its token, like [`LockManager::renew`](crate::LockManager::renew).

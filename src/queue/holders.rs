@@ -586,7 +586,7 @@ impl Holders {
         &self.lights
     }
 
-    #[inline]
+    #[inline(always)]
     pub(crate) fn insert_light(&mut self, new: Light) {
         if self.lights.len() == light::MOST {
             self.inflate_slow();
@@ -596,7 +596,7 @@ impl Holders {
     }
 
     /// False if there is no such light lease.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn remove_light(&mut self, token: u64) -> bool {
         let old = self.lights.remove(token);
         old.map(|old| self.kinds[old.mode.kind() as usize] -= 1)

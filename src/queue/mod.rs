@@ -585,7 +585,7 @@ impl Queues {
     }
 
     /// Takes out the [`plain_head`](KeyQueue::plain_head), which has its answer.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn remove_head(&self, queue: &mut KeyQueue) {
         queue.waiters.remove_first();
         self.uncount();

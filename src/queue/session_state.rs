@@ -114,7 +114,7 @@ impl Book {
         let in_table = std::mem::take(&mut self.in_table);
         let mut all = Vec::with_capacity(held.len() + in_table.len());
         all.extend(held);
-        all.extend(in_table.iter());
+        in_table.iter().for_each(|lease| all.push(lease));
         all
     }
 

@@ -56,6 +56,7 @@ impl Waiter {
     }
 
     /// Takes the answer. If there is none yet, the context's task is woken when it comes.
+    #[inline]
     pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Result<Acquired, AcquireError>> {
         if !self.is_answered.load(Ordering::Relaxed) {
             // Cloning and dropping a waker runs code of the user's, which must not happen under the lock.
@@ -106,6 +107,7 @@ impl Waiter {
     }
 
     /// Takes the answer, if there is one that was not taken before.
+    #[inline]
     pub(crate) fn take(&self) -> Option<Result<Acquired, AcquireError>> {
         let mut answer = self.answer.lock();
         if matches!(*answer, Answer::Waiting(_)) {

@@ -222,6 +222,41 @@ impl<L: Layout> Table<L> {
         }
     }
 
+    /// The word of the key's bucket, if its chain is the key's mark and a few dead cells. The answer is only a hint, unless a CAS
+    /// on that word succeeds.
+    #[inline(always)]
+    pub(crate) fn only_mark(&self, local: &Local, key: Key, hash: u64) -> Option<BucketWord<L>> {
+        let word = local.array.bucket(hash).load::<L>();
+        if !word.is_normal() || word.cell() == 0 {
+            return None;
+        }
+        let cell = self.cell(word.cell());
+        if cell.state::<L>().tag() != MARK || cell.key() != key {
+            return None;
+        }
+        // The lease that the first waiter has found is usually one of these.
+        let mut at = cell.next();
+        for _ in 0..=DEAD_ALLOWED {
+            if at == 0 || self.cell(at).state::<L>().tag() != DEAD {
+                break;
+            }
+            at = self.cell(at).next();
+        }
+        (at == 0).then_some(word)
+    }
+
+    /// [`issue`](Self::issue) without a walk past leases, for a key that has a mark. `None` if the case is not that simple.
+    #[inline(always)]
+    pub(crate) fn issue_fast(&self, local: &mut Local, ask: &Ask) -> Option<u64> {
+        let word = self.only_mark(local, ask.key, ask.hash)?;
+        let version = self.version_with_token(local, word, ask).ok()??;
+        let token = self.token(local, version, ask).ok()?;
+        let raised = BucketWord::<L>::new(version, word.head());
+        // Publishes the token, as in `issue`.
+        let bucket = local.array.bucket(ask.hash);
+        bucket.change(word, raised).then_some(token)
+    }
+
     /// A token for a lease that the queue holds, greater than every one before. With `mark`, the same CAS
     /// puts the mark. The caller holds the queue's lock, and knows whether the mark stands.
     ///

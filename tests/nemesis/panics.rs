@@ -585,25 +585,32 @@ fn a_key_is_handed_on_though_its_release_is_cut_off() {
     const DOOMED: &str = "doomed";
     const HOUR: Duration = Duration::from_secs(3_600);
     let _scenario = FailScenario::setup();
-    let builder = LockManager::builder().clock(ManualClock::new());
-    let locks = builder.build().unwrap();
-    let mut context = Context::from_waker(Waker::noop());
-    let held = locks.try_acquire(1, 1, HOUR).unwrap();
-    let mut doomed = pin!(locks.acquire(1, 2, HOUR));
-    let mut next = pin!(locks.acquire(1, 3, HOUR));
-    assert!(doomed.as_mut().poll(&mut context).is_pending());
-    assert!(next.as_mut().poll(&mut context).is_pending());
-    drop(held);
-    let Poll::Ready(Ok(doomed)) = doomed.as_mut().poll(&mut context) else {
-        panic!("it is first in the queue");
-    };
-    kill_at("release/unlinked", DOOMED, &Arc::new(AtomicUsize::new(1)));
-    thread::scope(|scope| {
-        let died = spawn(scope, DOOMED, move || drop(doomed)).join();
-        assert!(died.is_err_and(|cause| cause.is::<Killed>()));
-    });
-    assert!(next.as_mut().poll(&mut context).is_ready());
-    assert_eq!(locks.waiting(), 0);
+    // The table holds a shared lease that was handed over, and the queue an exclusive one.
+    for (mode, point) in [
+        (tenure::Mode::Shared, "release/unlinked"),
+        (tenure::Mode::Exclusive, "handover/waking"),
+    ] {
+        let builder = LockManager::builder().clock(ManualClock::new());
+        let locks = builder.build().unwrap();
+        let mut context = Context::from_waker(Waker::noop());
+        let held = locks.try_acquire(1, 1, HOUR).unwrap();
+        let mut doomed = pin!(locks.acquire(1, 2, HOUR).mode(mode));
+        let mut next = pin!(locks.acquire(1, 3, HOUR));
+        assert!(doomed.as_mut().poll(&mut context).is_pending());
+        assert!(next.as_mut().poll(&mut context).is_pending());
+        drop(held);
+        let Poll::Ready(Ok(doomed)) = doomed.as_mut().poll(&mut context) else {
+            panic!("it is first in the queue");
+        };
+        kill_at(point, DOOMED, &Arc::new(AtomicUsize::new(1)));
+        thread::scope(|scope| {
+            let died = spawn(scope, DOOMED, move || drop(doomed)).join();
+            assert!(died.is_err_and(|cause| cause.is::<Killed>()));
+        });
+        assert!(next.as_mut().poll(&mut context).is_ready());
+        assert_eq!(locks.waiting(), 0);
+        fail::remove(point);
+    }
 }
 
 /// An authority with a short term, and few tokens at once.

@@ -306,21 +306,20 @@ impl<L: Layout> Engine<L> {
         if !state.last.is_of(self.time.now_at_most(), plain.ttl) {
             state = self.restamp(state, plain.ttl)?;
         }
-        let LastStamp { now, stamp, .. } = state.last;
-        let ask = plain.ask(self.table.hash(plain.key), stamp.deadline, mode);
-        let Some(granted) = self
+        let ask = plain.ask(self.table.hash(plain.key), state.last.stamp.deadline, mode);
+        let stamp = |local: &Local| local.last.stamp.of_mode(mode);
+        // No refusal is wanted.
+        let answer = self
             .table
-            .grant_if_empty(&mut state, &ask, &stamp.of_mode(mode))
-        else {
-            self.finish(state, now);
-            return None;
-        };
-        let is_watched = Wheel::is_within(granted.wheel, state.last.wheel_bound);
-        thread_state::put_back(state);
-        if !is_watched {
-            self.schedule_slow(granted.handle.cell(), granted.wheel, ask.deadline);
+            .grant_fast(&mut state, &ask, Checks::Inlined, stamp, |_, _| false);
+        match self.conclude(state, answer, false) {
+            Ok(answer) => answer.ok(),
+            Err(state) => {
+                let now = state.last.now;
+                self.finish(state, now);
+                None
+            }
         }
-        Some(self.locate(Acquired::new(&granted, ask.deadline)))
     }
 
     /// Grants the lease if the table can, for an acquisition that would wait.

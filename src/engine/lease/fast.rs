@@ -198,7 +198,7 @@ impl<L: Layout> Engine<L> {
         dropped: bool,
     ) -> Result<(), Ended> {
         unlikely();
-        if handle.is_in_session() || self.observers.is_on() {
+        if handle.is_in_session() || handle.queued_code().is_some() || self.observers.is_on() {
             return self.leases().release_slow(handle, key, token, now, dropped);
         }
         self.release_in_place_or_slow(handle, key, token, now, dropped)

@@ -23,10 +23,15 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// Notes that the entry has no guard any more. The entry stays, and can be left by token.
+    #[inline]
     pub(crate) fn unguard(self, handle: Handle, key: Key, token: u64) {
-        if handle.is_in_session() && self.engine.sessions().unguard(handle, key, token) {
-            return;
+        if !(handle.is_in_session() && self.engine.sessions().unguard(handle, key, token)) {
+            self.unguard_slow(handle, key, token);
         }
+    }
+
+    #[inline(never)]
+    fn unguard_slow(self, handle: Handle, key: Key, token: u64) {
         let name = &Name {
             entry: handle.entry(),
             ..self.engine.name(key, token)

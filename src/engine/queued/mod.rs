@@ -112,7 +112,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
     }
 
     /// Locks the key's queue, within an operation. `hash` is the table's hash of the key.
-    #[inline]
+    #[inline(always)]
     pub(super) fn lock<'a>(
         self,
         thread: &'a mut ThreadState,

@@ -14,7 +14,7 @@
 
 use super::{Entered, LockedKey, LockedQueue, QueueHandler};
 use crate::engine::after_op;
-use crate::engine::grant::{Denied, Hindrance};
+use crate::engine::grant::{Denied, Hindrance, MAX_AT_LEAST};
 use crate::queue::{Acquired, Light, PlainRequest, Request, Waiter};
 use crate::sync::failpoint::failpoint;
 use crate::table::{Ask, FIRST_ENTRY, Handle, Layout};
@@ -56,12 +56,34 @@ impl<L: Layout> QueueHandler<'_, L> {
         plain: &PlainRequest,
         mode: Mode,
     ) -> Result<Acquired, Hindrance> {
-        match self.engine.grant_or_wait(*plain, mode) {
+        let answer = if self.is_for_queue(plain) {
+            Err(Hindrance::Queued)
+        } else {
+            self.ask_table(plain, mode)
+        };
+        match answer {
             Err(Hindrance::Queued) if mode != Mode::Exclusive => {
                 self.share(plain, mode).ok_or(Hindrance::Queued)
             }
             answer => answer,
         }
+    }
+
+    /// Whether the request is valid, and its key's queue seems to hold all leases of the bucket.
+    #[inline(always)]
+    fn is_for_queue(self, plain: &PlainRequest) -> bool {
+        let (engine, key) = (self.engine, plain.key);
+        let hash = engine.table.hash(key);
+        engine
+            .with_fast(|thread| engine.table.only_mark(thread, key, hash))
+            .is_some()
+            && plain.at_least <= MAX_AT_LEAST
+            && engine.time.deadline(engine.time.now(), plain.ttl).is_ok()
+    }
+
+    #[inline(never)]
+    fn ask_table(self, plain: &PlainRequest, mode: Mode) -> Result<Acquired, Hindrance> {
+        self.engine.grant_or_wait(*plain, mode)
     }
 
     /// Grants a valid request beside the crowd that its key's queue holds. `None` if the case is not that simple.
@@ -164,7 +186,11 @@ impl<L: Layout> LockedQueue<'_, L> {
             admitted: true,
             ..plain.ask(self.hash, deadline, mode)
         };
-        let token = engine.table.issue(self.thread, &ask, false).ok()?;
+        let token = match engine.table.issue_fast(self.thread, &ask) {
+            Some(token) => token,
+            // A copy: the original stays in registers.
+            None => engine.table.issue(self.thread, &{ ask }, false).ok()?,
+        };
         let acquired = self.hold_light(&ask, token);
         self.set_timer_by(deadline);
         Some(acquired)

@@ -214,6 +214,7 @@ impl<L: Layout> SessionHandler<'_, L> {
 
     /// Ends a lease together with its session, if the table still holds it. False if it does not, or if there are
     /// observers: then the queue has to emit its event.
+    #[inline]
     pub(super) fn end_in_table(
         self,
         thread: &mut ThreadState,
