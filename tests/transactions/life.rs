@@ -92,6 +92,19 @@ fn a_wait_in_slices_keeps_its_place() {
 }
 
 #[test]
+fn a_lock_that_was_polled_goes_on_as_a_blocking_wait() {
+    let (locks, _) = manual();
+    let held = locks.try_acquire("row", 9, HOUR).unwrap();
+    let mut work = locks.transaction(1, HOUR);
+    let mut lock = work.lock("row", Exclusive);
+    drop(Task::pending(&mut lock));
+    drop(held);
+    lock.wait_timeout(Duration::ZERO).unwrap();
+    assert_eq!(work.commit(), Ok(()));
+    assert_idle(&locks);
+}
+
+#[test]
 fn a_lock_beyond_max_keys_fails_at_once() {
     let (locks, _) = manual_with(LockManager::builder().max_keys(4));
     let (mut work, space) = (locks.transaction(1, HOUR), locks.space("rows"));

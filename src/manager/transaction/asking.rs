@@ -134,18 +134,20 @@ impl<'t> Asking<'t> {
     pub(super) fn answer_or(self, slow: impl FnOnce(&mut Asking<'_>) -> Answer) -> Answer {
         // Only a copy is passed on and dropped, so that this one stays in registers.
         let mut this = ManuallyDrop::new(self);
-        this.answer_fast().unwrap_or_else(
-            #[inline(always)]
-            || {
-                let (key, mode, target) = (this.key, this.mode, this.target.take());
-                slow(&mut Asking::new(
-                    (this.engine, this.state),
-                    key,
-                    mode,
-                    target,
-                ))
-            },
-        )
+        let (engine, key, mode) = (this.engine, this.key, this.mode);
+        if matches!((&this.step, &this.target), (Step::New, None))
+            && let Some(answer) = this.state.lock_fast(engine, key, mode)
+        {
+            return answer;
+        }
+        slow(&mut Asking {
+            target: this.target.take(),
+            step: std::mem::replace(&mut this.step, Step::Done),
+            engine,
+            state: this.state,
+            key,
+            mode,
+        })
     }
 
     /// The answer without a wait.

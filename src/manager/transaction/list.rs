@@ -10,10 +10,8 @@ use crate::types::{Key, Mode};
 
 /// More locks than this have an index. Fewer are searched one by one, if a key may be among them.
 pub(super) const FEW: usize = 128;
-/// Room for so many locks is made at first. Common allocators keep blocks of up to 1 KiB at hand.
-const FIRST: usize = 1_024 / size_of::<Lock>();
-/// Then for so many.
-const SECOND: usize = 64;
+/// Room for so many locks is made at first.
+const FIRST: usize = 16;
 // As documented.
 const _: () = assert!(size_of::<Lock>() == 48);
 
@@ -141,11 +139,7 @@ impl LockList {
     #[cold]
     #[inline(never)]
     fn grow(&mut self) {
-        if self.places.capacity() == 0 {
-            self.places = Vec::with_capacity(FIRST);
-        } else {
-            self.places.reserve(SECOND - FIRST);
-        }
+        self.places.reserve(FIRST);
     }
 
     #[cold]
@@ -193,6 +187,20 @@ impl LockList {
     #[inline(always)]
     pub(super) fn clear(&mut self) {
         self.places.clear();
+    }
+
+    pub(super) fn is_small(&self) -> bool {
+        self.places.capacity() <= FEW
+    }
+
+    /// Returns a new list in the memory of this one.
+    #[inline(always)]
+    pub(super) fn take_memory(&mut self) -> Self {
+        self.places.clear();
+        Self {
+            places: std::mem::take(&mut self.places),
+            ..Self::default()
+        }
     }
 
     /// Closes the holes if they are the greater part, and returns whether it has. `marks` are rising places, which move

@@ -6,7 +6,7 @@
 //! | `keys.rs`, `space.rs` | its locks on keys, and on positions and ranges |
 //! | `savepoint.rs`, `handle.rs`, `resume.rs` | savepoints; other threads; restores and moves |
 //! | `asking.rs` | the state machine of one request |
-//! | `state.rs`, `list.rs` | how a lock is added, checked and released; the list of locks |
+//! | `state.rs`, `list.rs`, `spare.rs` | how a lock is added, checked and released; the list of locks; their memory |
 
 mod asking;
 mod handle;
@@ -15,6 +15,7 @@ mod list;
 mod resume;
 mod savepoint;
 mod space;
+mod spare;
 mod state;
 
 use std::fmt;
@@ -25,6 +26,7 @@ pub use self::keys::TransactionLock;
 use self::list::Lock;
 pub use self::savepoint::Savepoint;
 pub use self::space::{ByteRange, Space, SpaceLock};
+use self::spare::{Recycled, recycled};
 use self::state::State;
 use crate::error::TransactionError;
 use crate::manager::LockManager;
@@ -69,9 +71,10 @@ impl LockManager {
     /// ```
     #[inline(always)]
     pub fn transaction(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Transaction<'_> {
+        let owner = owner.into().0;
         Transaction {
             engine: EngineRef::Borrowed(&self.engine),
-            state: State::new(&self.engine, owner.into().0, ttl),
+            state: recycled(|locks| State::new(&self.engine, owner, ttl, locks)),
         }
     }
 }
@@ -120,7 +123,7 @@ impl LockManager {
 #[must_use = "dropping a transaction releases its locks"]
 pub struct Transaction<'m> {
     engine: EngineRef<'m>,
-    state: State,
+    state: Recycled,
 }
 
 impl Transaction<'_> {
@@ -145,9 +148,11 @@ impl Transaction<'_> {
     /// An owned transaction does not keep the manager running. When the last
     /// [`LockManager`](crate::LockManager) handle is dropped, its calls fail with `Closed`.
     pub fn into_owned(mut self) -> Transaction<'static> {
+        let (owner, ttl) = (self.state.owner, self.state.ttl);
+        let empty = recycled(|locks| State::new(self.engine.get(), owner, ttl, locks));
         Transaction {
             engine: self.engine.to_owned_ref(),
-            state: self.state.take(self.engine.get()),
+            state: std::mem::replace(&mut self.state, empty),
         }
     }
 

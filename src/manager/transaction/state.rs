@@ -71,11 +71,11 @@ pub(super) struct Rare {
 
 impl State {
     #[inline(always)]
-    pub(super) fn new(engine: &Engine, owner: u64, ttl: Duration) -> Self {
+    pub(super) fn new(engine: &Engine, owner: u64, ttl: Duration, locks: LockList) -> Self {
         let mut state = Self {
             owner,
             ttl,
-            locks: LockList::default(),
+            locks,
             slot: None,
             is_plain: !engine.time.has_limit(),
             is_extended: AtomicBool::new(false),
@@ -90,11 +90,6 @@ impl State {
             state.rare().age.number = Some(engine.queues().take_number());
         }
         state
-    }
-
-    /// Leaves a state that has nothing to release.
-    pub(super) fn take(&mut self, engine: &Engine) -> Self {
-        std::mem::replace(self, Self::new(engine, self.owner, self.ttl))
     }
 
     pub(super) fn rare(&mut self) -> &mut Rare {
