@@ -74,9 +74,8 @@ pub(crate) struct Published {
 }
 
 impl TransactionCore {
-    pub(crate) fn holds(&self, key: Key, token: u64) -> bool {
-        let own = self.state.lock().locks.get(&key).copied();
-        own == Some(token)
+    pub(crate) fn token_of(&self, key: Key) -> Option<u64> {
+        self.state.lock().locks.get(&key).copied()
     }
 
     /// Its waiter, if that has no answer yet.

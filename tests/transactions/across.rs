@@ -167,3 +167,23 @@ fn a_detector_of_the_embedder_finds_a_cycle_across_managers_and_fails_a_waiter()
     assert!(!there.fail_waiter(edges[1].key, edges[1].number));
     assert!(!here.fail_waiter(edges[0].key, edges[0].number));
 }
+
+#[test]
+fn a_rule_also_holds_for_a_wait_behind_an_acquisition_without_an_age() {
+    for (rule, ages) in [
+        (Prevention::WaitDie, [1, 2]),
+        (Prevention::WoundWait, [2, 1]),
+    ] {
+        let locks = preventing(rule);
+        let [mut holder, mut reader] = ages.map(|age| aged(&locks, age));
+        holder.try_lock("key", Shared).unwrap();
+        let _writer = Task::pending(locks.acquire("key", 9, HOUR));
+        let mut waits = Task::new(reader.lock("key", Shared));
+        let has_died = waits.poll() == Some(too_young(1));
+        assert_eq!(
+            [has_died, holder.prepare().is_err()],
+            ages.map(|it| it == 1),
+            "{rule:?}"
+        );
+    }
+}

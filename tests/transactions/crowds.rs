@@ -85,3 +85,41 @@ fn each_of_many_sharers_upgrades_its_intention() {
     assert_eq!(holders.len(), all.len());
     assert!(holders.iter().all(|it| it.mode == IntentionExclusive));
 }
+
+#[test]
+fn many_transactions_wait_for_one_position_in_slices() {
+    let (locks, _) = manual();
+    let space = locks.space("rows");
+    let mut holder = locks.transaction(MANY, HOUR);
+    holder.try_lock_at(&space, 5, Exclusive).unwrap();
+    let mut all: Vec<_> = (0..MANY / 10)
+        .map(|it| locks.transaction(it, HOUR))
+        .collect();
+    for work in &mut all {
+        drop(Task::pending(work.lock_at(&space, 5, Exclusive)));
+    }
+    let again = all
+        .iter_mut()
+        .rev()
+        .map(|it| Task::pending(it.lock_at(&space, 5, Exclusive)));
+    let mut waits: Vec<_> = again.collect();
+    drop(holder);
+    granted(waits.last_mut().unwrap().poll());
+}
+
+#[test]
+fn a_search_for_a_cycle_passes_many_sharers_of_one_owner() {
+    let (locks, _) = manual();
+    let mut all: Vec<_> = (0..MANY)
+        .map(|_| locks.transaction(1, HOUR).auto_renew(HOUR))
+        .collect();
+    for sharer in &mut all {
+        sharer.try_lock("table", Shared).unwrap();
+    }
+    let mut writer = locks.transaction(2, HOUR);
+    writer.try_lock("row", Exclusive).unwrap();
+    let _waits = Task::pending(all.last_mut().unwrap().lock("row", Shared));
+    assert!(is_deadlock(
+        &Task::new(writer.lock("table", Exclusive)).poll()
+    ));
+}

@@ -120,3 +120,41 @@ fn a_cycle_through_permits_is_found_within_a_third_of_the_ttl() {
     pass(&locks, &clock, 11);
     assert!(is_deadlock(&first.poll()) != is_deadlock(&at_once.or_else(|| second.poll())));
 }
+
+#[test]
+fn a_cycle_through_a_permit_fails_one_of_its_members_only() {
+    let ((locks, clock), permit) = (manual(), Mode::Permit { of: 1 });
+    let mut reader = locks.transaction(9, HOUR);
+    let mut outside = locks.transaction(3, ms(9));
+    let [mut old, mut young] = [1, 2].map(|it| locks.transaction(it, SHORT).with_age(it));
+    outside.try_lock("other pool", permit).unwrap();
+    old.try_lock("pool", permit).unwrap();
+    for sharer in [&mut reader, &mut young] {
+        sharer.try_lock("row", Shared).unwrap();
+    }
+    let asks = [
+        (&mut old, "row", Exclusive),
+        (&mut young, "pool", permit),
+        (&mut outside, "row", Exclusive),
+    ];
+    let mut waits = asks.map(|(work, key, mode)| Task::pending(work.lock(key, mode)));
+    pass(&locks, &clock, 11);
+    assert_eq!(
+        waits.each_mut().map(|it| is_deadlock(&it.poll())),
+        [false, true, false]
+    );
+}
+
+#[test]
+fn a_timeout_of_zero_closes_no_cycle() {
+    let (locks, _) = manual_with(LockManager::builder().deadlock_victim(Victim::Youngest));
+    let [mut old, mut young] = [1, 2].map(|owner| locks.transaction(owner, HOUR));
+    old.try_lock("a", Exclusive).unwrap();
+    young.try_lock("b", Exclusive).unwrap();
+    let mut waits = Task::pending(young.lock("a", Exclusive));
+    assert_eq!(
+        old.lock("b", Exclusive).wait_timeout(Duration::ZERO),
+        Err(AcquireError::TimedOut)
+    );
+    assert!(waits.poll().is_none());
+}

@@ -262,3 +262,52 @@ fn a_prepared_transaction_takes_no_further_lock() {
     work.restart();
     assert!(locks.is_empty() && work.try_lock("b", Shared).is_ok());
 }
+
+/// All places may be those of transactions that wait.
+#[test]
+fn a_transaction_with_a_lock_does_not_wait_behind_one_that_wants_a_place() {
+    let full = Some(Err(AcquireError::CapacityExceeded { capacity: 2 }));
+    for mode in [Shared, Exclusive] {
+        let (locks, clock) = manual_with(LockManager::builder().max_keys(2));
+        let [mut holder, mut next, mut last, mut work] =
+            [1, 2, 3, 4].map(|it| locks.transaction(it, SHORT));
+        holder.try_lock("b", mode).unwrap();
+        work.try_lock("a", Exclusive).unwrap();
+        let _ahead = [&mut next, &mut last].map(|it| Task::pending(it.lock("b", Shared)));
+        let mut waits = Task::new(work.lock("b", Shared));
+        if mode == Exclusive {
+            assert!(waits.poll().is_none());
+            // Its place is enough for one of the sharers.
+            drop(holder);
+            pass(&locks, &clock, 11);
+        }
+        assert_eq!(waits.poll(), full);
+    }
+}
+
+#[test]
+fn a_grant_is_renewed_automatically_before_its_task_has_seen_it() {
+    let (locks, clock) = manual();
+    let held = locks.try_acquire("row", 9, HOUR).unwrap();
+    let mut work = locks.transaction(1, SHORT).auto_renew(HOUR);
+    work.try_lock("table", IntentionExclusive).unwrap();
+    let mut waits = Task::pending(work.lock("row", Exclusive));
+    drop(held);
+    pass(&locks, &clock, 100);
+    granted(waits.poll());
+}
+
+#[test]
+fn a_full_manager_still_names_the_holder_of_a_key() {
+    let (locks, _) = manual_with(LockManager::builder().max_keys(1));
+    let _held = locks
+        .acquire("row", 9, SHORT)
+        .auto_renew(HOUR)
+        .wait()
+        .unwrap();
+    let refused = locks.transaction(1, HOUR).try_lock("row", Exclusive);
+    assert!(
+        matches!(refused, Err(AcquireError::Held { .. })),
+        "{refused:?}"
+    );
+}

@@ -238,3 +238,45 @@ fn take_moved_ends_no_range_that_is_on_its_way_back() {
     });
     assert_eq!(here.len(), RANGES);
 }
+
+/// I1.
+#[test]
+fn a_resumed_lock_is_lost_when_its_former_transaction_releases_it() {
+    let ([here, there], all) = (nodes_by_range(), Span::keys("", ""));
+    let mut former = here.transaction(1, HOUR);
+    let token = former.try_lock("row", Exclusive).unwrap();
+    move_shard(&here, &there, &all, 2);
+    move_shard(&there, &here, &all, 3);
+    let mut work = here.transaction(1, HOUR);
+    work.resume(former.tokens()).unwrap();
+    work.try_lock("second", Shared).unwrap();
+    drop(former);
+    assert_eq!(
+        work.try_lock("third", Shared),
+        Err(AcquireError::Lapsed { token })
+    );
+}
+
+#[test]
+fn a_grant_is_extended_with_the_term_before_its_task_has_seen_it() {
+    let clock = ManualClock::new();
+    let builder = Node::builder("test", Routing::Hashed { slots: 1 }).locks(on(&clock));
+    let node = builder.with_term().build().unwrap();
+    let extend = || node.extend_term(node.precise_now().saturating_add(SHORT));
+    extend();
+    node.open(0, 1).unwrap();
+    let [mut holder, mut first, mut second] = [1, 2, 3].map(|it| node.transaction(it, HOUR));
+    holder.try_lock("row", Exclusive).unwrap();
+    first.try_lock("a", Shared).unwrap();
+    second.try_lock("b", Shared).unwrap();
+    let mut waits = [first, second]
+        .map(|mut work| Task::pending(async move { work.lock("row", Exclusive).await }));
+    drop(holder);
+    for waits in &mut waits {
+        for _ in 0..5 {
+            pass(&node, &clock, 20);
+            extend();
+        }
+        granted(waits.poll());
+    }
+}

@@ -152,3 +152,15 @@ fn checkpoints_of_format_4_are_read() {
     // The keys of its locks are the same.
     assert_eq!(locks.holders(locks.space("rows").key(10..20)).len(), 1);
 }
+
+#[test]
+fn a_lock_that_another_transaction_is_known_to_have_is_not_resumed() {
+    let (locks, _) = manual();
+    let mut old = scan(&locks, &locks.space("rows"));
+    let _handle = old.handle();
+    for (key, token) in old.tokens() {
+        let resumed = locks.transaction(7, HOUR).resume([(key, token)]);
+        assert_eq!(resumed, Err(TransactionError::Lost { key, token }));
+    }
+    assert_eq!(old.commit(), Ok(()));
+}

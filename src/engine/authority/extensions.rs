@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use super::AuthorityHandler;
 use crate::engine::ticks::nanos;
-use crate::queue::SessionCore;
+use crate::queue::{Request, SessionCore};
 use crate::routing::{NotServed, ShardState};
 use crate::sync::{MODELLED, Mutex, MutexGuard};
 use crate::table::{FIRST_ENTRY, Layout, Name, Unrenewed};
@@ -91,6 +91,17 @@ impl<L: Layout> AuthorityHandler<'_, L> {
             *record = wanted.max(*record);
         }
         (wanted, is_cut)
+    }
+
+    /// The same for the grant to a waiter, if that is a transaction's. It may learn its token only after a term.
+    #[inline(always)]
+    pub(in crate::engine) fn extend_unseen(self, request: &Request, token: u64) {
+        if request.work.is_some() && self.engine.time.has_limit() {
+            self.record_extension(
+                &self.engine.name(request.plain.key, token),
+                request.plain.ttl,
+            );
+        }
     }
 
     /// If the lease is being extended, makes that end `ttl` from now, be that earlier or later.

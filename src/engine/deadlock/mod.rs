@@ -34,7 +34,7 @@ use self::search::{Found, Search};
 use super::observe::metrics;
 use super::{Denied, Engine, Entered};
 use crate::error::{AcquireError, Cycle};
-use crate::queue::{Age, Request, Waiter, Work};
+use crate::queue::{Age, Request, WaitPolicy, Waiter, Work};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, MODELLED, Mutex};
 use crate::table::Layout;
@@ -90,6 +90,13 @@ impl Blocker {
         }
     }
 
+    fn token(&self) -> Option<u64> {
+        match self {
+            Self::Lease { token, .. } => Some(*token),
+            Self::Waiter(_) => None,
+        }
+    }
+
     fn owner(&self) -> u64 {
         match self {
             Self::Lease { owner, .. } => *owner,
@@ -107,7 +114,7 @@ pub(super) enum Ask {
     Knots,
     /// The leases that exclude it, and the waiters right before it.
     Edges,
-    /// The leases that exclude it, and at least those earlier waiters that this rule forbids it to wait for.
+    /// The leases that exclude it or a waiter before it, and at least those earlier waiters that this rule forbids it to wait for.
     Rivals(Prevention),
 }
 
@@ -229,12 +236,23 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
                 Err(error) => _ = self.fail(&waiter, error),
             }
         }
-        self.break_cycles(&waiter);
+        if !self.refuse_place(&waiter) {
+            self.break_cycles(&waiter);
+        }
         drop(postponed);
         match waiter.take_error() {
             Some(error) => Err(Denied::Other(error)),
             None => Ok(Entered::Waiting(waiter)),
         }
+    }
+
+    /// Fails a transaction that has a lock and would wait for a place, behind another waiter. The places may all be those of
+    /// waiting transactions, and no search would see that cycle.
+    pub(super) fn refuse_place(self, waiter: &Arc<Waiter>) -> bool {
+        let capacity = self.engine.capacity.max();
+        waiter.request.waits == WaitPolicy::ForNoPlace
+            && self.engine.queues().is_behind_full(waiter)
+            && self.fail(waiter, AcquireError::CapacityExceeded { capacity })
     }
 
     /// Breaks the cycles through an owner that has got a lease ahead of the key's waiters.
@@ -261,10 +279,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
             if last.replace(numbers) != last {
                 continue;
             }
-            let victim = self.engine.detector.choose(&waiters);
-            let mut cycle = cycle_of(&waiters);
-            cycle.waits.rotate_left(victim);
-            self.fail_victim(&waiters[victim], &cycle);
+            self.break_cycle(&waiters);
         }
     }
 
@@ -297,23 +312,32 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         }
     }
 
-    /// Fails a waiting transaction if it waits only for others that wait, however far that is followed.
+    /// Breaks a cycle through a waiting transaction that no holder of a permit can end.
     ///
     /// A cycle through a permit is no deadlock while another holder can make room. So such a cycle is not looked for when
     /// it closes, but each time that the locks of a waiting holder of a permit are renewed.
     pub(super) fn break_knot(self, waiter: &Arc<Waiter>) {
         let _postponed = postpone();
         let _confirming = self.engine.detector.confirming.lock();
-        let knot = || {
-            Search::new(self, waiter)
-                .find_knot()
-                .map(|it| cycle_of(&it))
-        };
-        if let Some(cycle) = knot()
-            && knot().as_ref() == Some(&cycle)
+        let knot = || Search::new(self, waiter).find_knot();
+        if let Some(waiters) = knot()
+            && knot().is_some_and(|again| {
+                again
+                    .iter()
+                    .map(Arc::as_ptr)
+                    .eq(waiters.iter().map(Arc::as_ptr))
+            })
         {
-            self.fail_victim(waiter, &cycle);
+            self.break_cycle(&waiters);
         }
+    }
+
+    /// Fails one of these waiters, of which each waits for the next.
+    fn break_cycle(self, waiters: &[Arc<Waiter>]) {
+        let victim = self.engine.detector.choose(waiters);
+        let mut cycle = cycle_of(waiters);
+        cycle.waits.rotate_left(victim);
+        self.fail_victim(&waiters[victim], &cycle);
     }
 
     /// Answers a waiter with `Deadlock`, unless it has its answer already.

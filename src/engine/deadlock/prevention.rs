@@ -5,13 +5,14 @@
 //!
 //! | the wait begins when | checked against |
 //! |---|---|
-//! | a transaction joins a queue | the holders that exclude it, and the waiters before it; the waiters behind it, if it is not the last |
+//! | a transaction joins a queue | the holders that exclude it or a waiter before it, and those waiters; the waiters behind it, if it is not the last |
 //! | a transaction is granted a lock, or resumes one | the waiters of that lock |
 //!
 //! The waiter joins, *then* looks for the holder's transaction. The holder publishes its lock, *then* looks for waiters.
 //! Each side writes and reads under the mutexes of the queue and of the transaction, so one of them sees the other.
 
 use super::{Ask, Blocker, WaitHandler};
+use crate::engine::transactions::HolderCache;
 use crate::error::AcquireError;
 use crate::queue::{Rank, TransactionCore, Waiter};
 use crate::sync::Arc;
@@ -26,6 +27,7 @@ impl<L: Layout> WaitHandler<'_, L> {
         let (Some(rule), Some(rank), Some(core)) = (rule, request.rank(), request.core()) else {
             return;
         };
+        let mut holders = HolderCache::default();
         for blocker in self
             .blockers(waiter, Ask::Rivals(rule), usize::MAX)
             .unwrap_or_default()
@@ -33,7 +35,7 @@ impl<L: Layout> WaitHandler<'_, L> {
             let other = match blocker {
                 Blocker::Lease {
                     owner, key, token, ..
-                } => self.engine.transactions.holder_of(owner, key, token),
+                } => holders.get(&self.engine.transactions, owner, (key, token)),
                 Blocker::Waiter(ahead) => ahead.request.core().cloned(),
             };
             if other.is_some_and(|other| !self.allow(rule, waiter, &other)) {

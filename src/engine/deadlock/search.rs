@@ -14,11 +14,12 @@
 //! these at once, and its length does not count. But an earlier waiter outside of a transaction keeps the key until the
 //! other waits of its owner are over, so it leads to those too.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 
 use foldhash::fast::RandomState;
 
 use super::{Ask, Blocker, WaitHandler};
+use crate::engine::transactions::HolderCache;
 use crate::queue::Waiter;
 use crate::sync::Arc;
 use crate::table::Layout;
@@ -48,6 +49,7 @@ pub(super) struct Search<'e, L: Layout> {
     steps: Vec<Step>,
     /// The numbers of the waiters in `steps`, but the first.
     seen: HashSet<u64, RandomState>,
+    holders: HolderCache,
 }
 
 impl<'e, L: Layout> Search<'e, L> {
@@ -62,6 +64,7 @@ impl<'e, L: Layout> Search<'e, L> {
             waits,
             steps: vec![first],
             seen: HashSet::default(),
+            holders: HolderCache::default(),
         }
     }
 
@@ -100,24 +103,63 @@ impl<'e, L: Layout> Search<'e, L> {
         Found::Nothing
     }
 
-    /// All waiters that the first one leads to, if each of them waits for leases, and each of those has a holder that
-    /// waits. Then none of them can ever go on.
+    /// A cycle through the first waiter among those that can never go on. A waiter is *stuck* if a lease that excludes it
+    /// leads to a stuck one, or if all the permits that it waits for do.
     pub(super) fn find_knot(mut self) -> Option<Vec<Arc<Waiter>>> {
-        self.seen.insert(self.steps[0].waiter.number());
+        let first = self.steps[0].waiter.number();
+        self.seen.insert(first);
+        // By the number of a waiter: the waiters that exclude it, and those that each permit leads to.
+        let mut stuck: HashMap<u64, [Vec<Vec<Arc<Waiter>>>; 2]> = HashMap::new();
+        while let Some(step) = self.steps.get(stuck.len()) {
+            let (waiter, mut edges) = (Arc::clone(&step.waiter), [vec![], vec![]]);
+            let blockers = |what| self.blockers(&waiter, what, usize::MAX).unwrap_or_default();
+            let (excluding, all) = (blockers(Ask::Cycles), blockers(Ask::Knots));
+            let tokens: HashSet<_> = excluding.iter().map(Blocker::token).collect();
+            for blocker in all {
+                let is_permit = !tokens.contains(&blocker.token());
+                let (_, next) = self.follow(&waiter, blocker);
+                edges[usize::from(is_permit)].push(next.clone());
+                self.add(next, 0, None, 0);
+            }
+            stuck.insert(waiter.number(), edges);
+        }
+        loop {
+            let leads_on =
+                |next: &Vec<Arc<Waiter>>| next.iter().any(|it| stuck.contains_key(&it.number()));
+            let is_stuck = |[excluding, permits]: &[Vec<_>; 2]| {
+                excluding.iter().any(leads_on)
+                    || !permits.is_empty() && permits.iter().all(leads_on)
+            };
+            let free: Vec<u64> = stuck
+                .iter()
+                .filter(|it| !is_stuck(it.1))
+                .map(|it| *it.0)
+                .collect();
+            if free.is_empty() {
+                break;
+            }
+            for number in free {
+                stuck.remove(&number);
+            }
+        }
+        self.steps.truncate(1);
+        self.seen.clear();
         let mut at = 0;
         while let Some(step) = self.steps.get(at) {
-            let waiter = Arc::clone(&step.waiter);
-            let blockers = self.blockers(&waiter, Ask::Knots, usize::MAX);
-            for blocker in blockers.filter(|it| !it.is_empty())? {
-                let (_, next) = self.follow(&waiter, blocker);
-                if next.is_empty() {
-                    return None;
-                }
-                self.add(next, at, None, 0);
+            let [excluding, permits] = stuck.get(&step.waiter.number())?;
+            let is_stuck = |it: &&Arc<Waiter>| stuck.contains_key(&it.number());
+            let is_full = permits
+                .iter()
+                .all(|next| next.iter().any(|it| is_stuck(&it)));
+            let edges = excluding.iter().chain(permits.iter().filter(|_| is_full));
+            let next: Vec<_> = edges.flatten().filter(is_stuck).cloned().collect();
+            if next.iter().any(|it| it.number() == first) {
+                return Some(self.path(at));
             }
+            self.add(next, at, None, 0);
             at += 1;
         }
-        Some(self.steps.into_iter().map(|step| step.waiter).collect())
+        None
     }
 
     fn add(
@@ -149,7 +191,11 @@ impl<'e, L: Layout> Search<'e, L> {
     }
 
     /// The waiters that a blocker of that waiter leads to, and the earlier waiter through which it does.
-    fn follow(&self, from: &Waiter, blocker: Blocker) -> (Option<Arc<Waiter>>, Vec<Arc<Waiter>>) {
+    fn follow(
+        &mut self,
+        from: &Waiter,
+        blocker: Blocker,
+    ) -> (Option<Arc<Waiter>>, Vec<Arc<Waiter>>) {
         let engine = self.waits.engine;
         let (owner, key, token, behind) = match blocker {
             Blocker::Waiter(waiter) => return (None, vec![waiter]),
@@ -160,7 +206,7 @@ impl<'e, L: Layout> Search<'e, L> {
                 behind,
             } => (owner, key, token, behind),
         };
-        let transaction = engine.transactions.holder_of(owner, key, token);
+        let transaction = self.holders.get(&engine.transactions, owner, (key, token));
         let mut next = vec![];
         // A reentrant acquisition enters its owner's lease, or is told at once that it can't.
         let enters = from.request.reentrant && from.request.plain.owner == owner;

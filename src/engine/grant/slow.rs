@@ -169,13 +169,14 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
             // Ends the key's own leases if they have expired, which makes room.
             let held = self.engine.with(now, |thread| {
                 let held = self.engine.table.in_the_way(thread, ask);
-                let marked =
-                    held.is_none() && self.engine.table.has_mark(thread, ask.key, ask.hash);
+                let marked = held.is_none()
+                    && (self.engine.table.has_mark(thread, ask.key, ask.hash)
+                        || self.engine.table.check_room(thread, ask) == Err(Refused::InSession));
                 held.map(Some).or_else(|| marked.then_some(None))
             });
             match held {
                 Some(Some(held)) => return Err(Denied::held(&self.engine.time, &held, now)),
-                // The key has a queue, which may have a place for this caller.
+                // The key has a queue, which may have a place for this caller, or a lease that only a queue can name.
                 Some(None) => return Ok(None),
                 None => {}
             }

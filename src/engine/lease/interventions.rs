@@ -49,6 +49,8 @@ struct Slot {
     counter: InterventionCounter,
     /// The number of their watches. Without any, an intervention takes no lock.
     watches: AtomicU64,
+    /// Nonzero once one of them has resumed a lock.
+    has_resumed: AtomicU64,
 }
 
 /// The interventions in some leases.
@@ -110,6 +112,19 @@ impl Interventions {
             counter: &slot.counter,
             watches,
         })
+    }
+
+    /// Called before a transaction of that owner looks at the locks that it resumes.
+    pub(crate) fn note_resumed(&self, owner: u64) {
+        self.slot(owner).has_resumed.store(1, Ordering::SeqCst);
+    }
+
+    /// Called before a transaction releases a lock by its token. If that lock has left and returned, another transaction may
+    /// have resumed it. For that one, the release is an intervention.
+    #[inline]
+    pub(crate) fn begin_if_resumed(&self, owner: u64, key: Key) -> Option<Intervention<'_>> {
+        let has_resumed = self.slot(owner).has_resumed.load(Ordering::SeqCst) != 0;
+        has_resumed.then(|| self.begin(owner, key))?
     }
 
     pub(crate) fn watch(&self, owner: u64) -> KeyWatch {

@@ -198,6 +198,11 @@ impl<L: Layout> LockedQueue<'_, L> {
             let offer = |holder: &mut Holder| holder.offer(entry, waiter);
             self.queue.holders.change(acquired.token, offer);
         }
+        if let Ok(acquired) = &answer {
+            self.engine
+                .authority()
+                .extend_unseen(&waiter.request, acquired.token);
+        }
         // The answer comes first: a waiter that is neither in the queue nor answered would wait for ever.
         self.thread.wakes.extend(waiter.answer(answer));
         failpoint!("handover/settled");

@@ -7,7 +7,7 @@ use crate::engine::Seen;
 use crate::engine::deadlock::{Ask, Blocker};
 use crate::engine::observe::metrics;
 use crate::error::{AcquireError, Cycle};
-use crate::queue::{KeyQueue, PlainRequest, Rank, Request, Waiter};
+use crate::queue::{KeyQueue, PlainRequest, Rank, Request, Shortage, Waiter};
 use crate::sync::Arc;
 use crate::table::{Contents, Layout};
 use crate::types::{Key, Mode, OwnerId, Prevention};
@@ -79,6 +79,14 @@ impl<L: Layout> QueueHandler<'_, L> {
         self.read_queue(key, has_other) == Some(true)
     }
 
+    /// Whether the waiter stands behind one that waits for a place within the limit on leases.
+    pub(in crate::engine) fn is_behind_full(self, waiter: &Waiter) -> bool {
+        let wants_place = |queue: &KeyQueue| queue.wants == Some(Shortage::Place);
+        self.engine.capacity.is_limited()
+            && waiter.request.upgrade.is_none()
+            && self.read_queue(waiter.key(), wants_place) == Some(true)
+    }
+
     /// The waiters behind this one that the rule forbids to wait for it.
     pub(in crate::engine) fn behind(
         self,
@@ -94,7 +102,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         behind.unwrap_or_default()
     }
 
-    /// The same for the waiters that a lease excludes.
+    /// The same for the waiters that a lease excludes, or that are behind such a one.
     pub(in crate::engine) fn kept_out_by(
         self,
         (key, token): (Key, u64),
@@ -110,8 +118,11 @@ impl<L: Layout> QueueHandler<'_, L> {
                 .find(|it| it.token == token);
             let in_queue = queued.queue.holders.get(token).map(|it| it.mode);
             let kind = in_queue.or(in_table.map(|it| it.mode.get()))?.kind();
-            let excludes =
-                |it: &&Arc<Waiter>| queued.excluded_by(&it.request, true).0 >> kind & 1 == 1;
+            let is_kept_out =
+                |it: &Arc<Waiter>| queued.excluded_by(&it.request, true).0 >> kind & 1 == 1;
+            let excludes = |it: &&Arc<Waiter>| {
+                is_kept_out(it) || queued.queue.firsts_ahead_of(it).any(is_kept_out)
+            };
             Some(
                 queued
                     .queue
@@ -235,7 +246,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         }
         let (in_table, queue, key) = (self.plain_leases(), &*self.queue, self.key);
         let (mut found, mut named) = (vec![], 0);
-        let follows = matches!(what, Ask::Cycles | Ask::Knots);
+        let follows = !matches!(what, Ask::Edges);
         let ahead = queue.firsts_ahead_of(waiter).take_while(|_| follows);
         for behind in [None].into_iter().chain(ahead.map(Some)) {
             let request = &behind.unwrap_or(waiter).request;

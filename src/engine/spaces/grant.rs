@@ -81,7 +81,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             ask,
             may_wait,
         }: &SpaceRequest,
-        own: impl ExactSizeIterator<Item = LockName>,
+        own: impl ExactSizeIterator<Item = LockName> + Clone,
     ) -> Result<Entered, AcquireError> {
         let (engine, plain) = (self.engine, &request.plain);
         if engine.is_closed() {
@@ -95,7 +95,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         }
         self.gate(&ask.interval, false)?;
         let (table, mut ask) = (&self.state.table, ask.clone());
-        ask.passes = table.has_to_pass(&ask, own);
+        ask.passes = table.has_to_pass(&ask, own.clone());
         let place = request.work.as_ref().and_then(|work| work.place);
         if table.admits(&ask, place.unwrap_or(u64::MAX)) {
             match self.grant(request, &ask) {
@@ -110,7 +110,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         let others = self.state.table.waiters_like(&ask);
         engine.queues().count_waiter(&waiter, others)?;
         let table = &mut self.state.table;
-        table.add_waiter(Arc::clone(&waiter), ask, place.is_some());
+        table.add_waiter(Arc::clone(&waiter), ask, own);
         Ok(Entered::Waiting(waiter))
     }
 

@@ -141,6 +141,13 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
+    /// The id of the lock's transaction, or 0.
+    pub(in crate::engine) fn transaction_of(self, space: &SpaceCore, name: LockName) -> u64 {
+        self.with(space, |locked| {
+            locked.state.table.get(name).map_or(0, |it| it.transaction)
+        })
+    }
+
     /// Whether its transaction has nothing to learn about parts of the lock that have left.
     pub(in crate::engine) fn is_whole_for_holder(self, space: &SpaceCore, name: LockName) -> bool {
         self.with(space, |locked| locked.owned(name, false).is_ok())

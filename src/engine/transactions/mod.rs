@@ -50,17 +50,38 @@ impl Transactions {
         self.0[Self::index(owner) as usize].lock()
     }
 
-    /// The transaction that has published that lock. Takes time in the number of the owner's transactions.
-    pub(super) fn holder_of(
-        &self,
+    fn get(&self, owner: u64, id: u64) -> Option<Arc<TransactionCore>> {
+        self.stripe(owner).cores.get(&(owner, id)).cloned()
+    }
+}
+
+/// The transactions of one owner that have published a lock on one key, by its token. The sharers of a key are asked for one
+/// after the other, and all may have the same owner.
+#[derive(Debug, Default)]
+pub(super) struct HolderCache {
+    of: Option<(u64, Key)>,
+    holders: Vec<(u64, Arc<TransactionCore>)>,
+}
+
+impl HolderCache {
+    /// The transaction that has published that lock. Takes time in the number of the owner's transactions, unless the last
+    /// call was for the same owner and key.
+    pub(super) fn get(
+        &mut self,
+        all: &Transactions,
         owner: u64,
-        key: Key,
-        token: u64,
+        (key, token): (Key, u64),
     ) -> Option<Arc<TransactionCore>> {
-        let stripe = self.stripe(owner);
-        let mut own = stripe.cores.range((owner, 0)..=(owner, u64::MAX));
-        own.find(|it| it.1.holds(key, token))
-            .map(|it| Arc::clone(it.1))
+        if self.of.replace((owner, key)) != self.of {
+            let stripe = all.stripe(owner);
+            let own = stripe.cores.range((owner, 0)..=(owner, u64::MAX));
+            self.holders.clear();
+            self.holders
+                .extend(own.filter_map(|(_, it)| Some((it.token_of(key)?, Arc::clone(it)))));
+            self.holders.sort_unstable_by_key(|it| it.0);
+        }
+        let place = self.holders.binary_search_by_key(&token, |it| it.0).ok()?;
+        Some(Arc::clone(&self.holders[place].1))
     }
 }
 
@@ -93,6 +114,16 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         });
         stripe.cores.insert((owner, core.id), Arc::clone(&core));
         core
+    }
+
+    /// Whether another transaction of the same owner is known to have that lock.
+    pub(crate) fn is_of_another(self, core: &TransactionCore, lock: (Key, u64)) -> bool {
+        let (all, spaces) = (&self.engine.transactions, self.engine.spaces());
+        let holder = match spaces.of(lock.0) {
+            Some(space) => all.get(core.owner, spaces.transaction_of(&space, lock)),
+            None => HolderCache::default().get(all, core.owner, lock),
+        };
+        holder.is_some_and(|it| it.id != core.id)
     }
 
     /// Ends a transaction for other threads, and returns the phase that it was in. Its locks stay.

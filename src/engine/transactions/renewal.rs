@@ -69,7 +69,10 @@ impl<L: Layout> TransactionHandler<'_, L> {
             let state = core.state.lock();
             state.upgrading != Some(key) && state.locks.get(&key) == Some(&token)
         };
-        let renewed = self.renew_all(core.locks(), ttl, is_meant);
+        // A grant that its task has not seen yet is not published. Read first, so that it is in one of the two.
+        let newest = core.state.lock().waiter.upgrade();
+        let unseen = newest.and_then(|it| Some((it.key(), it.untaken()?.token)));
+        let renewed = self.renew_all(core.locks().into_iter().chain(unseen), ttl, is_meant);
         match core.state.lock().phase {
             Phase::Aborted(by) => Err(TransactionError::Aborted { by }),
             Phase::Ended => Err(TransactionError::Ended),
@@ -97,13 +100,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
     }
 
     pub(in crate::engine) fn timer_fired(self, thread: &mut ThreadState, owner: u64, id: u64) {
-        let found = self
-            .engine
-            .transactions
-            .stripe(owner)
-            .cores
-            .get(&(owner, id))
-            .cloned();
+        let found = self.engine.transactions.get(owner, id);
         thread.wakes.extend(found.map(|core| {
             let engine = self.engine.weak_share();
             Waker::from(Arc::new(Renewal { engine, core }))
@@ -148,7 +145,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         };
         match (waiter, lost) {
             (Some(waiter), Some(error)) => _ = self.engine.waits().fail(waiter, error),
-            (Some(waiter), None) if has_permit => self.engine.waits().break_knot(waiter),
+            (Some(waiter), None) if !self.engine.waits().refuse_place(waiter) && has_permit => {
+                self.engine.waits().break_knot(waiter);
+            }
             _ => {}
         }
     }

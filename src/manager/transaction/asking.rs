@@ -160,8 +160,12 @@ impl<'t> Asking<'t> {
         self.answer_or(|this| this.answer_now_slow())
     }
 
+    pub(super) fn is_new(&self) -> bool {
+        matches!(self.step, Step::New)
+    }
+
     #[inline(never)]
-    fn answer_now_slow(&mut self) -> Answer {
+    pub(super) fn answer_now_slow(&mut self) -> Answer {
         if let Some(answer) = self.answer_plain() {
             return answer;
         }

@@ -142,6 +142,12 @@ impl Asking<'_> {
         if let Some(answer) = self.answer_plain() {
             return answer;
         }
+        if timeout == Some(Duration::ZERO) && self.is_new() {
+            return self.answer_now_slow().map_err(|refusal| match refusal {
+                AcquireError::Held { .. } | AcquireError::Delayed { .. } => AcquireError::TimedOut,
+                other => other,
+            });
+        }
         // `None` if the sum overflows: then there is no limit.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         let engine = self.engine;

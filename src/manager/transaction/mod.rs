@@ -42,15 +42,15 @@ impl LockManager {
     ///
     /// A transaction has an identity of its own: two of one owner exclude each other and wait for each
     /// other like any two. Still, give each its own owner id if you can. Errors, snapshots and
-    /// [`waits_for`](Self::waits_for) name only the owner, and a wait takes time in the number of the
-    /// holder's transactions that have waited.
+    /// [`waits_for`](Self::waits_for) name only the owner, and a search for a cycle looks at all
+    /// transactions of a holder's owner.
     ///
     /// A lock that closes a cycle of transactions fails with
     /// [`Deadlock`](crate::AcquireError::Deadlock), however long the cycle is.
     /// [`deadlock_victim`](crate::Builder::deadlock_victim) sets which of them gives way. A cycle through
     /// a wait for a permit is found within a third of the TTL.
     /// [`deadlock_detection`](crate::Builder::deadlock_detection) also finds cycles with acquisitions
-    /// outside of transactions.
+    /// outside of transactions, but needs an owner id for each transaction.
     ///
     /// # Examples
     ///

@@ -17,9 +17,13 @@ impl Transaction<'_> {
     /// returned. The locks keep their modes and tokens. Of a range that a split has divided, the transaction
     /// gets the parts that this node serves: resume it on each node that has one.
     ///
+    /// Do not pass a lock that another transaction of this manager still lists: only that one may go on with it, and its end
+    /// releases it. `take_moved` takes a lock off the list.
+    ///
     /// # Errors
     ///
-    /// [`Lost`](TransactionError::Lost) if one is over, was transferred, or is of another owner, and
+    /// [`Lost`](TransactionError::Lost) if one is over, was transferred, is of another owner, or is known to be in use by
+    /// another transaction, and
     /// [`Moved`](TransactionError::Moved) if its shard is not open here. The other errors are those of
     /// [`keep_alive`](Self::keep_alive). The transaction then gets none of them.
     ///
@@ -54,6 +58,7 @@ impl Transaction<'_> {
         names.sort_unstable();
         names.dedup();
         let (engine, state) = (self.engine.get(), &mut self.state);
+        engine.interventions.note_resumed(state.owner);
         let mut new: Vec<Lock> = vec![];
         for &(key, token) in &names {
             let seen = engine
@@ -69,6 +74,12 @@ impl Transaction<'_> {
                 // One transaction can't have had both.
                 Some(_) => return Err(TransactionError::Lost { key, token }),
                 None => {}
+            }
+            if engine
+                .transactions()
+                .is_of_another(state.core(engine), (key, token.get()))
+            {
+                return Err(TransactionError::Lost { key, token });
             }
             let acquired = Acquired {
                 // The former transaction may still exist, so this one releases by token.

@@ -47,7 +47,7 @@ use crate::types::{FencingToken, HashSeed, Interval, Key, Mode, ToKey};
 /// # Cost
 ///
 /// A space has one mutex. A lock takes time in the logarithm of the number of the space's locks and
-/// waiters, and in the number of those that exclude it.
+/// waiters, and in the number of those that exclude it, or would if they were of another transaction.
 #[derive(Clone)]
 pub struct Space {
     core: Arc<SpaceCore>,

@@ -495,6 +495,7 @@ impl State {
     ) -> Result<(), TransactionError> {
         let (mut released, mut moved) = (Ok(()), vec![]);
         for lock in self.locks.from(first) {
+            let _intervention = engine.interventions.begin_if_resumed(self.owner, lock.key);
             match self.release(engine, lock, &mut now) {
                 Ok(()) => {}
                 Err(TransactionError::Moved { key, token }) => moved.push((key, token)),

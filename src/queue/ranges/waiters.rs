@@ -9,7 +9,7 @@
 //!
 //! Waiters for the same interval in the same mode form a *group*, in which only the first can be next. So the end of a
 //! lock takes time in the number of groups that it has kept out, however long these are. A waiter that passes is a
-//! group by itself. So is one that has come back to its old place, since one behind it may hold the lock in its way.
+//! group by itself. So is one whose own transaction has a lock that would exclude the others of its group.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -197,11 +197,20 @@ impl RangeTable {
         group.map_or(0, |group| group.members.len())
     }
 
-    /// Adds a waiter, which has its number. It `is_back` if that is an old one.
-    pub(crate) fn add_waiter(&mut self, waiter: Arc<Waiter>, ask: RangeAsk, is_back: bool) {
+    /// Adds a waiter, which has its number. `own` has the names of its transaction's locks.
+    pub(crate) fn add_waiter(
+        &mut self,
+        waiter: Arc<Waiter>,
+        ask: RangeAsk,
+        own: impl Iterator<Item = LockName>,
+    ) {
+        let meets = |it: &Interval| it.within(&ask.interval).is_some();
+        let excludes =
+            |it: &RangeLock| !it.mode.is_compatible(ask.mode) && it.intervals().iter().any(meets);
+        let is_alone = ask.passes || own.filter_map(|name| self.get(name)).any(excludes);
         let waiters = &mut self.waiters;
         waiters.serial += 1;
-        let id = if ask.passes || is_back {
+        let id = if is_alone {
             waiters.serial
         } else {
             let like = waiters.open.entry((ask.interval.clone(), ask.mode));
