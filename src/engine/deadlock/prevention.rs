@@ -27,20 +27,25 @@ impl<L: Layout> WaitHandler<'_, L> {
         let (Some(rule), Some(rank), Some(core)) = (rule, request.rank(), request.core()) else {
             return;
         };
-        let mut holders = HolderCache::default();
-        for blocker in self
-            .blockers(waiter, Ask::Rivals(rule), usize::MAX)
-            .unwrap_or_default()
-        {
-            let other = match blocker {
+        let is_indirect = |it: &Blocker| {
+            matches!(
+                it,
                 Blocker::Lease {
-                    owner, key, token, ..
-                } => holders.get(&self.engine.transactions, owner, (key, token)),
-                Blocker::Waiter(ahead) => ahead.request.core().cloned(),
-            };
-            if other.is_some_and(|other| !self.allow(rule, waiter, &other)) {
-                return;
-            }
+                    behind: Some(_),
+                    ..
+                }
+            )
+        };
+        let rivals = || {
+            self.blockers(waiter, Ask::Rivals(rule), usize::MAX)
+                .unwrap_or_default()
+        };
+        let (indirect, direct): (Vec<_>, _) = rivals().into_iter().partition(is_indirect);
+        // The waiters before it may be gone after the first step, and with them the wait for what keeps those out.
+        let may_wait = self.allow_waits(rule, waiter, direct)
+            && (indirect.is_empty() || self.allow_waits(rule, waiter, rivals()));
+        if !may_wait {
+            return;
         }
         let is_back = request.work.as_ref().is_some_and(|it| it.place.is_some());
         if is_back || request.upgrade.is_some() {
@@ -51,6 +56,18 @@ impl<L: Layout> WaitHandler<'_, L> {
             };
             self.allow_all(rule, &behind, core);
         }
+    }
+
+    /// False if the waiter has failed.
+    fn allow_waits(self, rule: Prevention, waiter: &Arc<Waiter>, blockers: Vec<Blocker>) -> bool {
+        let mut holders = HolderCache::default();
+        let mut others = blockers.into_iter().filter_map(|blocker| match blocker {
+            Blocker::Lease {
+                owner, key, token, ..
+            } => holders.get(&self.engine.transactions, owner, (key, token)),
+            Blocker::Waiter(ahead) => ahead.request.core().cloned(),
+        });
+        others.all(|other| self.allow(rule, waiter, &other))
     }
 
     /// Checks the waits for a lock that the transaction has just published.

@@ -197,7 +197,15 @@ impl Spec {
                 }
                 _ => false,
             };
-        self.blockers(at, waits)
+        let mut blockers = self.blockers(at, waits);
+        // It also waits for the holders that keep out the waiters of its key before it.
+        let own = self.transactions[at].request.as_ref();
+        if let Some(own) = own.filter(|it| it.cover & KEYS != 0 && waits == Waits::Possible) {
+            let before = self.waiters_before(at, own, waits);
+            let before = self.requests().filter(|it| before.contains(&it.0));
+            blockers.extend(before.flat_map(|it| self.holders_against(it.0, it.1)));
+        }
+        blockers
             .into_iter()
             .flatten()
             .filter(is_forbidden)
