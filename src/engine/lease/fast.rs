@@ -118,22 +118,24 @@ impl<L: Layout> Engine<L> {
             || self.release_in_place_only(handle, token, now)
     }
 
-    /// Releases the first of these live leases, as long as each bucket is as its grant left it. Returns their number.
+    /// Releases the first of these live leases, as long as each bucket is as its grant left it and no token is 0.
+    /// Returns their number.
     #[inline(always)]
     pub(crate) fn release_unchanged(&self, leases: impl Iterator<Item = (Handle, u64)>) -> usize {
         let Some(mut state) = self.take_fast() else {
             return 0;
         };
-        let is_unlimited = !state.is_limited;
-        let release = |&(handle, token): &(Handle, u64)| {
-            let cell = self.table.cell(handle.cell());
-            Table::<L>::release_by_grant_word(&mut state, handle, token, cell)
-        };
-        let released = if is_unlimited {
-            leases.take_while(release).count()
-        } else {
-            0
-        };
+        let mut released = 0;
+        if !state.is_limited {
+            for (handle, token) in leases {
+                let cell = self.table.cell(handle.cell());
+                if token == 0 || !Table::<L>::release_by_grant_word(&mut state, handle, token, cell)
+                {
+                    break;
+                }
+                released += 1;
+            }
+        }
         thread_state::put_back(state);
         released
     }

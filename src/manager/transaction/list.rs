@@ -193,14 +193,10 @@ impl LockList {
         self.places.capacity() <= FEW
     }
 
-    /// Returns a new list in the memory of this one.
+    /// Makes a small list that was cleared a new one. It has no index.
     #[inline(always)]
-    pub(super) fn take_memory(&mut self) -> Self {
-        self.places.clear();
-        Self {
-            places: std::mem::take(&mut self.places),
-            ..Self::default()
-        }
+    pub(super) fn reset(&mut self) {
+        (self.seen, self.holes) = Default::default();
     }
 
     /// Closes the holes if they are the greater part, and returns whether it has. `marks` are rising places, which move

@@ -26,8 +26,7 @@ pub use self::keys::TransactionLock;
 use self::list::Lock;
 pub use self::savepoint::Savepoint;
 pub use self::space::{ByteRange, Space, SpaceLock};
-use self::spare::{Recycled, recycled};
-use self::state::State;
+use self::spare::Recycled;
 use crate::error::TransactionError;
 use crate::manager::LockManager;
 use crate::manager::engine_ref::EngineRef;
@@ -71,10 +70,9 @@ impl LockManager {
     /// ```
     #[inline(always)]
     pub fn transaction(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Transaction<'_> {
-        let owner = owner.into().0;
         Transaction {
             engine: EngineRef::Borrowed(&self.engine),
-            state: recycled(|locks| State::new(&self.engine, owner, ttl, locks)),
+            state: spare::begin(&self.engine, owner.into().0, ttl),
         }
     }
 }
@@ -149,7 +147,7 @@ impl Transaction<'_> {
     /// [`LockManager`](crate::LockManager) handle is dropped, its calls fail with `Closed`.
     pub fn into_owned(mut self) -> Transaction<'static> {
         let (owner, ttl) = (self.state.owner, self.state.ttl);
-        let empty = recycled(|locks| State::new(self.engine.get(), owner, ttl, locks));
+        let empty = spare::begin(self.engine.get(), owner, ttl);
         Transaction {
             engine: self.engine.to_owned_ref(),
             state: std::mem::replace(&mut self.state, empty),

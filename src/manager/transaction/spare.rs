@@ -2,36 +2,31 @@
 //! small enough to be moved in registers.
 
 use std::cell::Cell;
+use std::time::Duration;
 
 use scopeguard::ScopeGuard;
 
-use super::list::LockList;
 use super::state::State;
+use crate::engine::Engine;
 
 thread_local! {
     static SPARE: Cell<Option<Box<State>>> = const { Cell::new(None) };
 }
 
-/// A state whose memory goes to the thread that drops it. Its transaction has ended by then.
+/// A state whose memory goes to the thread that drops it, unless a panic has cut its end short.
 pub(super) type Recycled = ScopeGuard<Box<State>, fn(Box<State>)>;
 
-/// `new` gets an empty list.
 #[inline(always)]
-pub(super) fn recycled(new: impl FnOnce(LockList) -> State) -> Recycled {
+pub(super) fn begin(engine: &Engine, owner: u64, ttl: Duration) -> Recycled {
     let spare = SPARE.try_with(Cell::take).ok().flatten();
-    let state = match spare {
-        Some(mut state) => {
-            *state = new(state.locks.take_memory());
-            state
-        }
-        None => Box::new(new(LockList::default())),
-    };
+    let mut state = spare.unwrap_or_default();
+    state.begin(engine, owner, ttl);
     scopeguard::guard(state, keep)
 }
 
 #[inline]
 fn keep(state: Box<State>) {
-    if state.locks.is_small() {
+    if state.has_ended() && state.locks.is_small() {
         // A thread that is ending frees it.
         let _ = SPARE.try_with(|spare| spare.set(Some(state)));
     }

@@ -26,7 +26,7 @@ use crate::types::{FencingToken, Key, Mode};
 const UNWATCHED: usize = if MODELLED { 1 } else { FEW };
 
 /// See the head of this file.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) owner: u64,
     pub(super) ttl: Duration,
@@ -70,26 +70,32 @@ pub(super) struct Rare {
 }
 
 impl State {
+    /// Begins a transaction in a state that is new, or whose transaction has ended.
     #[inline(always)]
-    pub(super) fn new(engine: &Engine, owner: u64, ttl: Duration, locks: LockList) -> Self {
-        let mut state = Self {
-            owner,
-            ttl,
+    pub(super) fn begin(&mut self, engine: &Engine, owner: u64, ttl: Duration) {
+        // The end has left neither a shared part nor a rare one.
+        let Self {
+            owner: own_owner,
+            ttl: own_ttl,
             locks,
-            slot: None,
-            is_plain: !engine.time.has_limit(),
-            is_extended: AtomicBool::new(false),
-            validated: engine.interventions.counter(owner).version(),
-            valid_until: u64::MAX,
-            begun: engine.time.now(),
-            core: None,
-            published: 0,
-            rare: None,
-        };
+            slot,
+            is_plain,
+            is_extended,
+            validated,
+            valid_until,
+            begun,
+            core: _,
+            published,
+            rare: _,
+        } = self;
+        (*own_owner, *own_ttl, *slot, *published) = (owner, ttl, None, 0);
+        (*is_plain, *is_extended.get_mut()) = (!engine.time.has_limit(), false);
+        *validated = engine.interventions.counter(owner).version();
+        (*valid_until, *begun) = (u64::MAX, engine.time.now());
+        locks.reset();
         if engine.detector.goes_by_age() {
-            state.rare().age.number = Some(engine.queues().take_number());
+            self.rare().age.number = Some(engine.queues().take_number());
         }
-        state
     }
 
     pub(super) fn rare(&mut self) -> &mut Rare {
@@ -476,9 +482,7 @@ impl State {
     /// Releases the locks from that place on that need only one step each. Returns the place of the next one.
     #[inline(always)]
     fn release_unchanged(&self, engine: &Engine, first: usize, now: u64) -> usize {
-        let locks = self.locks.places()[first..]
-            .iter()
-            .take_while(|it| it.token != 0);
+        let locks = self.locks.places()[first..].iter();
         if engine.time.is_before(now, self.valid_until) && !self.is_extended.load(Ordering::Relaxed)
         {
             return first + engine.release_unchanged(locks.map(|it| (it.handle, it.token)));
@@ -516,13 +520,27 @@ impl State {
     }
 
     /// Ends the transaction, and releases all locks. Fails unless each was in force until now.
-    #[inline(never)]
+    #[inline]
     pub(super) fn end(&mut self, engine: &Engine) -> Result<(), TransactionError> {
+        if self.core.is_some() || self.rare.is_some() || engine.is_closed() {
+            return self.end_slow(engine, 0);
+        }
+        let next = self.release_unchanged(engine, 0, engine.time.now());
+        if next < self.locks.places().len() {
+            return self.end_slow(engine, next);
+        }
+        self.locks.clear();
+        Ok(())
+    }
+
+    /// The locks before the place `first` are released.
+    #[inline(never)]
+    fn end_slow(&mut self, engine: &Engine, first: usize) -> Result<(), TransactionError> {
         let phase = self
             .core
             .take()
             .map(|core| engine.transactions().end(&core));
-        let released = self.release_places(engine, 0);
+        let released = self.release_places(engine, first);
         self.locks.clear();
         let Some(rare) = self.rare.take() else {
             return released;
