@@ -197,7 +197,7 @@ impl Builder {
     /// The names are those of [`ToKey::name`](crate::ToKey).
     ///
     /// With this option set, no operation takes the fast path: a grant and its release take locks,
-    /// and some 600 ns. Each lease takes some 120 more bytes, with a name of 29 bytes.
+    /// and several times as long. Each lease takes some 120 more bytes, with a name of 29 bytes.
     pub fn introspection(mut self, introspection: bool) -> Self {
         self.introspection = introspection;
         self
