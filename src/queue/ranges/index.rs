@@ -1,158 +1,144 @@
 //! Intervals by the kind of their mode, so that a search meets only those that exclude it.
 //!
-//! Each kind has an interval tree (Cormen et al., "Introduction to Algorithms", on augmenting data structures): an AVL
-//! tree in the order of the starts, in which each subtree has a note of its last end. A search skips a subtree that ends
-//! before its interval, and stops at the first start behind it.
+//! Each kind has an interval tree (Cormen et al., "Introduction to Algorithms", on augmenting data structures): a B+ tree
+//! in the order of the starts, in which each subtree has a note of its last end. A search skips a subtree that ends before
+//! its interval, and stops at the first start behind it. A binary tree would miss the cache on most of its levels.
 
-use std::cmp::Ordering;
+#[cfg(test)]
+mod tests;
 
-use crate::types::{Interval, KINDS, Mode, Point};
+use crate::types::{Interval, KINDS, Mode};
 
-const LEFT: usize = 0;
-const RIGHT: usize = 1;
+/// A node with so many entries is split.
+const FULL: usize = 16;
+/// A node with fewer entries is joined with its neighbour, unless it is the root.
+const LEAST: usize = FULL / 4;
 
-type Tree<V> = Option<Subtree<V>>;
+/// In the order of their starts and serial numbers. All leaves are at one depth, and a root that is no leaf has two entries
+/// or more.
+type Node<V> = Vec<Entry<V>>;
 
-/// The summary stands in the parent, so that an operation reads only the nodes on its path.
+/// An interval, or a subtree. That has the start and the serial number of its first interval, and the last end of all.
 #[derive(Debug)]
-struct Subtree<V> {
-    root: Box<Node<V>>,
-    last_end: Point,
-    height: u8,
-}
-
-#[derive(Debug)]
-struct Node<V> {
+struct Entry<V> {
     interval: Interval,
     serial: u64,
-    value: V,
-    children: [Tree<V>; 2],
+    below: Below<V>,
 }
 
-fn height<V>(tree: Option<&Subtree<V>>) -> u8 {
-    tree.map_or(0, |it| it.height)
+#[derive(Debug)]
+enum Below<V> {
+    Value(V),
+    Node(Node<V>),
 }
 
-impl<V> Subtree<V> {
-    /// Where an interval belongs, as seen from the root.
-    fn place_of(&self, interval: &Interval, serial: u64) -> Ordering {
-        (&interval.start, serial).cmp(&(&self.root.interval.start, self.root.serial))
-    }
-
-    fn heights(&self) -> [u8; 2] {
-        self.root.children.each_ref().map(|it| height(it.as_ref()))
-    }
-
-    /// Computes the summary from the children, and returns whether it has changed.
-    fn update(&mut self) -> bool {
-        let (mut last_end, mut height) = (&self.root.interval.end, 1);
-        for child in self.root.children.iter().flatten() {
-            (last_end, height) = (last_end.max(&child.last_end), height.max(child.height + 1));
-        }
-        let is_other_end = *last_end != self.last_end;
-        if is_other_end {
-            self.last_end = last_end.clone();
-        }
-        std::mem::replace(&mut self.height, height) != height || is_other_end
-    }
-
-    /// Makes the child on that side the root.
-    fn rotate(&mut self, side: usize) {
-        if let Some(mut child) = self.root.children[side].take() {
-            self.root.children[side] = child.root.children[1 - side].take();
-            self.update();
-            std::mem::swap(self, &mut child);
-            self.root.children[1 - side] = Some(child);
-            self.update();
+impl<V> Entry<V> {
+    /// The subtree of a node that is not empty.
+    fn over(node: Node<V>) -> Self {
+        let first = &node[0];
+        let ends = node.iter().map(|it| &it.interval.end);
+        let interval = Interval {
+            start: first.interval.start.clone(),
+            end: ends.fold(&first.interval.end, Ord::max).clone(),
+        };
+        Self {
+            interval,
+            serial: first.serial,
+            below: Below::Node(node),
         }
     }
 
-    /// Restores the balance after a change of a child, and returns whether the parent has to do so too.
-    fn rebalance(&mut self) -> bool {
-        let [left, right] = self.heights();
-        if left.abs_diff(right) < 2 {
-            return self.update();
+    /// Leaves a subtree empty.
+    fn take_node(&mut self) -> Node<V> {
+        match &mut self.below {
+            Below::Node(node) => std::mem::take(node),
+            Below::Value(_) => vec![],
         }
-        let side = if left > right { LEFT } else { RIGHT };
-        if let Some(child) = &mut self.root.children[side]
-            && child.heights()[1 - side] > child.heights()[side]
-        {
-            child.rotate(1 - side);
-        }
-        self.rotate(side);
-        true
     }
 }
 
-/// Returns whether the parent has to be rebalanced, as the next one does.
-fn insert<V>(tree: &mut Tree<V>, leaf: Box<Node<V>>) -> bool {
-    let Some(subtree) = tree else {
-        *tree = Some(Subtree {
-            last_end: leaf.interval.end.clone(),
-            root: leaf,
-            height: 1,
-        });
-        return true;
+/// The number of entries up to the place of that interval.
+fn place_of<V>(node: &[Entry<V>], interval: &Interval, serial: u64) -> usize {
+    node.partition_point(|it| (&it.interval.start, it.serial) <= (&interval.start, serial))
+}
+
+/// Takes the later half off a node that is full.
+fn split<V>(node: &mut Node<V>) -> Option<Entry<V>> {
+    (node.len() >= FULL).then(|| {
+        let later = node.split_off(node.len() / 2);
+        node.shrink_to(FULL);
+        Entry::over(later)
+    })
+}
+
+/// Makes `child` the subtree at that place, or two if it is full.
+fn set_child<V>(parent: &mut Node<V>, at: usize, mut child: Node<V>) {
+    if let Some(later) = split(&mut child) {
+        parent.insert(at + 1, later);
+    }
+    parent[at] = Entry::over(child);
+}
+
+/// May leave the node full.
+fn insert<V>(node: &mut Node<V>, new: Entry<V>) {
+    let place = place_of(node, &new.interval, new.serial);
+    let at = place.saturating_sub(1);
+    let Some(Entry {
+        interval: all,
+        below: Below::Node(child),
+        ..
+    }) = node.get_mut(at)
+    else {
+        return node.insert(place, new);
     };
-    let side = usize::from(subtree.place_of(&leaf.interval, leaf.serial).is_gt());
-    insert(&mut subtree.root.children[side], leaf) && subtree.rebalance()
+    let is_within = place > 0 && new.interval.end <= all.end;
+    insert(child, new);
+    if !is_within || child.len() >= FULL {
+        let child = std::mem::take(child);
+        set_child(node, at, child);
+    }
 }
 
-fn remove<V>(tree: &mut Tree<V>, interval: &Interval, serial: u64) -> bool {
-    let Some(subtree) = tree else {
-        return false;
+/// May leave the node with too few entries.
+fn remove<V>(node: &mut Node<V>, interval: &Interval, serial: u64) {
+    let Some(at) = place_of(node, interval, serial).checked_sub(1) else {
+        return;
     };
-    let place = subtree.place_of(interval, serial);
-    if place.is_ne() {
-        let child = &mut subtree.root.children[usize::from(place.is_gt())];
-        return remove(child, interval, serial) && subtree.rebalance();
-    }
-    let [left, mut right] = std::mem::take(&mut subtree.root.children);
-    *tree = match take_first(&mut right) {
-        Some(mut next) => {
-            next.root.children = [left, right];
-            next.rebalance();
-            Some(next)
+    let entry = &mut node[at];
+    let is_first = entry.serial == serial && entry.interval.start == interval.start;
+    let Below::Node(child) = &mut entry.below else {
+        if is_first {
+            node.remove(at);
         }
-        None => left,
+        return;
     };
-    true
-}
-
-fn take_first<V>(tree: &mut Tree<V>) -> Tree<V> {
-    let subtree = tree.as_mut()?;
-    if let Some(first) = take_first(&mut subtree.root.children[LEFT]) {
-        subtree.rebalance();
-        return Some(first);
+    remove(child, interval, serial);
+    if child.len() < LEAST {
+        let at = at.saturating_sub(1);
+        let mut both = node[at].take_node();
+        both.append(&mut node.remove(at + 1).take_node());
+        set_child(node, at, both);
+    } else if is_first || entry.interval.end == interval.end {
+        *entry = Entry::over(std::mem::take(child));
     }
-    let right = subtree.root.children[RIGHT].take();
-    std::mem::replace(tree, right)
 }
 
 fn find<V: Copy, R>(
-    mut tree: Option<&Subtree<V>>,
+    node: &[Entry<V>],
     wanted: &Interval,
     look: &mut impl FnMut(V) -> Option<R>,
 ) -> Option<R> {
-    while let Some(Subtree { root, .. }) = tree.filter(|it| it.last_end > wanted.start) {
-        let [left, right] = root.children.each_ref().map(Option::as_ref);
-        if root.interval.start >= wanted.end {
-            tree = left;
-            continue;
-        }
-        let overlaps = root.interval.end > wanted.start;
-        let found = find(left, wanted, look).or_else(|| overlaps.then(|| look(root.value))?);
-        if found.is_some() {
-            return found;
-        }
-        tree = right;
-    }
-    None
+    let not_before = node.iter().filter(|it| it.interval.end > wanted.start);
+    let mut overlapping = not_before.take_while(|it| it.interval.start < wanted.end);
+    overlapping.find_map(|entry| match &entry.below {
+        Below::Value(value) => look(*value),
+        Below::Node(child) => find(child, wanted, look),
+    })
 }
 
 /// Intervals with values. Equal intervals differ by a serial number.
 #[derive(Debug)]
-pub(super) struct Index<V>([Tree<V>; KINDS]);
+pub(super) struct Index<V>([Node<V>; KINDS]);
 
 impl<V> Default for Index<V> {
     fn default() -> Self {
@@ -162,19 +148,29 @@ impl<V> Default for Index<V> {
 
 impl<V: Copy> Index<V> {
     pub(super) fn insert(&mut self, mode: Mode, interval: &Interval, serial: u64, value: V) {
-        if !interval.is_empty() {
-            let leaf = Node {
-                interval: interval.clone(),
-                serial,
-                value,
-                children: [None, None],
-            };
-            insert(&mut self.0[mode.kind() as usize], Box::new(leaf));
+        if interval.is_empty() {
+            return;
+        }
+        let root = &mut self.0[mode.kind() as usize];
+        let new = Entry {
+            interval: interval.clone(),
+            serial,
+            below: Below::Value(value),
+        };
+        insert(root, new);
+        if let Some(later) = split(root) {
+            *root = vec![Entry::over(std::mem::take(root)), later];
         }
     }
 
     pub(super) fn remove(&mut self, mode: Mode, interval: &Interval, serial: u64) {
-        remove(&mut self.0[mode.kind() as usize], interval, serial);
+        let root = &mut self.0[mode.kind() as usize];
+        remove(root, interval, serial);
+        if let [only] = root.as_mut_slice()
+            && let Below::Node(child) = &mut only.below
+        {
+            *root = std::mem::take(child);
+        }
     }
 
     /// Shows the values of the intervals that overlap this one, in these kinds of modes, until `look` returns something.
@@ -187,48 +183,7 @@ impl<V: Copy> Index<V> {
         if interval.is_empty() {
             return None;
         }
-        let mut trees = (0..).zip(&self.0).filter(|it| kinds >> it.0 & 1 == 1);
-        trees.find_map(|(_, tree)| find(tree.as_ref(), interval, &mut look))
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::ops::Bound::{Excluded, Included};
-
-    use proptest::prelude::*;
-
-    use super::*;
-
-    fn assert_balanced(tree: &mut Tree<u64>) {
-        if let Some(subtree) = tree {
-            subtree.root.children.iter_mut().for_each(assert_balanced);
-            let [left, right] = subtree.heights();
-            assert!(left.abs_diff(right) < 2 && !subtree.update());
-        }
-    }
-
-    proptest! {
-        #[test]
-        fn an_index_finds_what_a_list_does(steps in prop::collection::vec((0..90_u64, 0..20_u64, 0..200_usize), 0..200)) {
-            let (mut index, mut list) = (Index::default(), Vec::<(Interval, u64)>::new());
-            for (serial, (first, length, gone)) in (0..).zip(steps) {
-                let (new, mut found) = (Interval::of_numbers(Included(first), Excluded(first + length)), vec![]);
-                index.find(u64::MAX, &new, |it| {
-                    found.push(it);
-                    None::<()>
-                });
-                found.sort_unstable();
-                let overlapping = list.iter().filter(|it| it.0.within(&new).is_some());
-                prop_assert_eq!(found, overlapping.map(|it| it.1).collect::<Vec<_>>());
-                index.insert(Mode::Shared, &new, serial, serial);
-                list.push((new, serial));
-                if gone < list.len() {
-                    let (interval, serial) = list.remove(gone);
-                    index.remove(Mode::Shared, &interval, serial);
-                }
-                index.0.iter_mut().for_each(assert_balanced);
-            }
-        }
+        let mut roots = (0..).zip(&self.0).filter(|it| kinds >> it.0 & 1 == 1);
+        roots.find_map(|(_, root)| find(root, interval, &mut look))
     }
 }
