@@ -218,7 +218,7 @@ impl<'t> Asking<'t> {
                     if is_upgrade {
                         self.state.announce_upgrade(None);
                     }
-                    return Poll::Ready(Err(error));
+                    return Poll::Ready(Err(self.explain(error)));
                 }
             }
         }
@@ -256,8 +256,20 @@ impl<'t> Asking<'t> {
                 if own.is_some() {
                     self.state.announce_upgrade(None);
                 }
-                Err(error)
+                Err(self.explain(error))
             }
+        }
+    }
+
+    /// An upgrade also finds its lock gone if an abort has released it just now.
+    fn explain(&self, error: AcquireError) -> AcquireError {
+        match error {
+            AcquireError::Lapsed { .. } => self
+                .state
+                .check_running(self.engine)
+                .err()
+                .map_or(error, Into::into),
+            other => other,
         }
     }
 
