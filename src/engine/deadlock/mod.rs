@@ -8,6 +8,14 @@
 //! | `prevention.rs` | wait-die and wound-wait |
 //! | `edges.rs` | the graph, for a detector of the embedder's |
 //!
+//! A cycle is broken in the first of these ways that applies:
+//!
+//! | the cycle has | then |
+//! |---|---|
+//! | a wait that wait-die or wound-wait forbids, and that its own thread has yet to check | the rule is applied |
+//! | a waiter in a space that is only behind another one | it passes, and none fails. PostgreSQL reorders its queues too |
+//! | neither | a victim fails with `Deadlock` |
+//!
 //! # Races
 //!
 //! A waiter joins its queue, *then* is published, *then* searches. It is published under a mutex, in its transaction or
@@ -332,12 +340,29 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         }
     }
 
-    /// Fails one of these waiters, of which each waits for the next.
+    /// Breaks the cycle of these waiters, of which each waits for the next; see the head of this file.
     fn break_cycle(self, waiters: &[Arc<Waiter>]) {
+        if self.prevent_in(waiters) || self.reorder(waiters) {
+            return;
+        }
         let victim = self.engine.detector.choose(waiters);
         let mut cycle = cycle_of(waiters);
         cycle.waits.rotate_left(victim);
         self.fail_victim(&waiters[victim], &cycle);
+    }
+
+    /// Lets a waiter of the cycle pass those before it in its space. False if that would break none of its waits.
+    fn reorder(self, cycle: &[Arc<Waiter>]) -> bool {
+        let spaces = self.engine.spaces();
+        let is_behind = |(waiter, next): (&Arc<Waiter>, _)| {
+            waiter.request.is_in_space() && spaces.is_only_behind(waiter, next)
+        };
+        let is_behind: Vec<_> = waits_of(cycle).map(is_behind).collect();
+        // Of several in a row, the one whose lock is awaited.
+        let is_first =
+            |&at: &usize| is_behind[at] && !is_behind[(at + cycle.len() - 1) % cycle.len()];
+        let first = (0..cycle.len()).find(is_first);
+        first.map(|at| spaces.let_pass(&cycle[at])).is_some()
     }
 
     /// Answers a waiter with `Deadlock`, unless it has its answer already.
@@ -375,6 +400,11 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
             self.engine.queues().blockers(waiter, what, most)
         }
     }
+}
+
+/// Each waiter of a cycle with the next.
+fn waits_of(cycle: &[Arc<Waiter>]) -> impl Iterator<Item = (&Arc<Waiter>, &Arc<Waiter>)> {
+    cycle.iter().zip(cycle.iter().cycle().skip(1))
 }
 
 /// What each of them waits for.

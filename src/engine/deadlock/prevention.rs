@@ -10,11 +10,12 @@
 //!
 //! The waiter joins, *then* looks for the holder's transaction. The holder publishes its lock, *then* looks for waiters.
 //! Each side writes and reads under the mutexes of the queue and of the transaction, so one of them sees the other.
+//! Until then a search of a third thread may find a cycle with the forbidden wait. It applies the rule in their place.
 
-use super::{Ask, Blocker, WaitHandler};
+use super::{Ask, Blocker, WaitHandler, waits_of};
 use crate::engine::transactions::HolderCache;
 use crate::error::AcquireError;
-use crate::queue::{Rank, TransactionCore, Waiter};
+use crate::queue::{Phase, Rank, TransactionCore, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::table::Layout;
@@ -86,6 +87,25 @@ impl<L: Layout> WaitHandler<'_, L> {
             None => self.engine.queues().kept_out_by(lock, rule, rank),
         };
         self.allow_all(rule, &waiters, core);
+    }
+
+    /// Ends a wait of the cycle that the rule forbids. False if it has none.
+    pub(super) fn prevent_in(self, cycle: &[Arc<Waiter>]) -> bool {
+        let Some(rule) = self.engine.detector.policy.prevention else {
+            return false;
+        };
+        waits_of(cycle).any(|(waiter, next)| {
+            let Some(other) = next.request.core() else {
+                return false;
+            };
+            let may_wait = self.allow(rule, waiter, other);
+            let phase = other.state.lock().phase;
+            // The thread that has aborted it may not have come that far.
+            if let Phase::Aborted(by) = phase {
+                self.fail(next, AcquireError::Aborted { by });
+            }
+            !may_wait || waiter.is_answered() || next.is_answered()
+        })
     }
 
     fn allow_all(self, rule: Prevention, waiters: &[Arc<Waiter>], other: &Arc<TransactionCore>) {

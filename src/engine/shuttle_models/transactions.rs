@@ -51,6 +51,31 @@ fn shuttle_an_abort_leaves_no_lock_and_no_waiter() {
     });
 }
 
+/// An abort against the last step of a transaction: its commit, or the upgrade of a lock that the abort releases.
+#[test]
+fn shuttle_an_abort_is_reported_as_such() {
+    check(|| {
+        let (world, in_space, commits) = (World::new(), toss(), toss());
+        let (mut work, space) = (world.locks.transaction(1, LONG), world.locks.space(KEY));
+        let handle = work.handle();
+        let mut lock = |mode| match in_space {
+            true => work.lock_at(&space, KEY, mode).wait(),
+            false => work.lock(KEY, mode).wait(),
+        };
+        lock(Mode::Shared).expect("free");
+        let aborter = world.spawn(move |_| handle.abort());
+        if !commits && let Err(error) = lock(Mode::Exclusive) {
+            assert_eq!(error, AcquireError::Aborted { by: None });
+        }
+        let error = work.commit().err();
+        assert_eq!(
+            error,
+            join(aborter).then_some(TransactionError::Aborted { by: None })
+        );
+        world.settle();
+    });
+}
+
 /// Two transactions close a cycle at the same time (`engine/deadlock`).
 #[test]
 fn shuttle_a_cycle_has_exactly_one_victim() {
@@ -65,6 +90,40 @@ fn shuttle_a_cycle_has_exactly_one_victim() {
             .map(|(mut work, next)| world.spawn(move |world| lock(world, &mut work, next).is_ok()));
         let [one, other] = threads.map(join);
         assert!(one != other, "{one} and {other}");
+        world.settle();
+    });
+}
+
+/// The same with ages: the rule breaks the cycle, whichever thread finds it.
+#[test]
+fn shuttle_no_deadlock_is_reported_among_ages() {
+    check(|| {
+        let deadlocks = Policy {
+            prevention: Some(either(Prevention::WaitDie, Prevention::WoundWait)),
+            ..Policy::default()
+        };
+        let world = World::of(|plain| Options { deadlocks, ..plain });
+        let both = [(KEY, toss()), (OTHER, toss())];
+        let ready = [(0, 1), (1, 2)].map(|(at, age)| {
+            let mut work = world
+                .locks
+                .transaction(age, LONG)
+                .with_age(age)
+                .into_owned();
+            lock(&world, &mut work, both[at]).expect("free");
+            (work, both[1 - at])
+        });
+        let threads =
+            ready.map(|(mut work, next)| world.spawn(move |world| lock(world, &mut work, next)));
+        let [older, younger] = threads.map(join);
+        older.expect("the older one gets through");
+        assert!(
+            matches!(
+                younger,
+                Err(AcquireError::TooYoung { .. } | AcquireError::Aborted { .. })
+            ),
+            "{younger:?}"
+        );
         world.settle();
     });
 }

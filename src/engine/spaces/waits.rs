@@ -2,7 +2,7 @@
 
 use super::{SpaceCore, SpaceHandler};
 use crate::engine::deadlock::{Ask, Blocker};
-use crate::queue::{LockName, Waiter};
+use crate::queue::{LockName, RangeLock, Waiter};
 use crate::sync::Arc;
 use crate::table::Layout;
 
@@ -39,6 +39,30 @@ impl<L: Layout> SpaceHandler<'_, L> {
             found.extend(ahead.into_iter().cloned().map(Blocker::Waiter));
             found
         })
+    }
+
+    /// Whether the waiter waits for that one because it came later, and for no lock of its transaction.
+    pub(in crate::engine) fn is_only_behind(
+        self,
+        waiter: &Arc<Waiter>,
+        ahead: &Arc<Waiter>,
+    ) -> bool {
+        let is_only_behind = self.with_waiter(waiter, |locked, ask| {
+            let table = &locked.state.table;
+            let nearest = table.nearest_ahead(ask, waiter.number());
+            let of_ahead = ahead.request.core().map(|core| core.id);
+            let is_its = |_, lock: &RangeLock| (Some(lock.transaction) == of_ahead).then_some(());
+            nearest.iter().any(|it| Arc::ptr_eq(it.0, ahead))
+                && table.find_conflict(ask, is_its).is_none()
+        });
+        is_only_behind == Some(true)
+    }
+
+    /// From now on the waiter waits for locks only, and not for earlier waiters.
+    pub(in crate::engine) fn let_pass(self, waiter: &Arc<Waiter>) {
+        self.with_waiter(waiter, |locked, _| {
+            locked.state.table.let_pass(waiter.number());
+        });
     }
 
     /// The later waiters that this one keeps out.

@@ -5,7 +5,8 @@
 //!
 //! There is one exception, as for the upgrade of a key. A waiter in the way of a request may itself wait for a lock of
 //! the same transaction, directly or behind other waiters. Then each would wait for the other. So such a request
-//! *passes* all waiters. That is decided when it arrives: a transaction gets no lock while it waits.
+//! *passes* all waiters. That is decided when it arrives. A cycle that closes later, or through the waits of other
+//! transactions, is found by the search for deadlocks, which then lets a waiter pass (`engine/deadlock`).
 //!
 //! Waiters for the same interval in the same mode form a *group*, in which only the first can be next. So the end of a
 //! lock takes time in the number of groups that it has kept out, however long these are. A waiter that passes is a
@@ -197,13 +198,13 @@ impl RangeTable {
         group.map_or(0, |group| group.members.len())
     }
 
-    /// Adds a waiter, which has its number. `own` has the names of its transaction's locks.
+    /// Adds a waiter, which has its number, and returns its group. `own` has the names of its transaction's locks.
     pub(crate) fn add_waiter(
         &mut self,
         waiter: Arc<Waiter>,
         ask: RangeAsk,
         own: impl Iterator<Item = LockName>,
-    ) {
+    ) -> u64 {
         let meets = |it: &Interval| it.within(&ask.interval).is_some();
         let excludes =
             |it: &RangeLock| !it.mode.is_compatible(ask.mode) && it.intervals().iter().any(meets);
@@ -227,6 +228,17 @@ impl RangeTable {
         });
         waiters.by_number.insert(waiter.number(), id);
         group.members.insert(waiter.number(), (waiter, ask));
+        id
+    }
+
+    /// Lets the waiter with that number pass from now on.
+    pub(crate) fn let_pass(&mut self, number: u64) {
+        if let Some((waiter, mut ask)) = self.waiter(number).cloned() {
+            ask.passes = true;
+            self.remove_waiter(number, false);
+            let id = self.add_waiter(waiter, ask, std::iter::empty());
+            self.waiters.candidates.insert((0, id));
+        }
     }
 
     /// The waiter with that number, and its request.

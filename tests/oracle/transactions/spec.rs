@@ -182,6 +182,23 @@ impl Spec {
         (has_to || stuck.is_empty()).then_some(has_to)
     }
 
+    /// Each request in a space that is in a cycle may go ahead of the waiters from now on.
+    pub(crate) fn loosen_cycles(&mut self) {
+        let may_pass = |(at, it): &(usize, &Request)| {
+            it.cover & KEYS == 0
+                && it.passes == Some(false)
+                && self.is_in_cycle(*at, Waits::Possible)
+        };
+        let all: Vec<_> = self.requests().filter(may_pass).map(|it| it.0).collect();
+        for at in all {
+            self.transactions[at]
+                .request
+                .as_mut()
+                .expect("it waits")
+                .passes = None;
+        }
+    }
+
     fn rank(&self, at: usize) -> Option<(u64, u64)> {
         let transaction = &self.transactions[at];
         Some((transaction.options.age?, transaction.owner))
@@ -324,7 +341,7 @@ impl Spec {
                     && self.locks.iter().any(is_named)
             }
             AcquireError::Deadlock { cycle } => {
-                self.is_in_cycle(at, Waits::Possible) && self.is_victim(at, cycle, requester)
+                self.is_in_cycle(at, Waits::Certain) && self.is_victim(at, cycle, requester)
             }
             AcquireError::TooYoung { older } => {
                 let forbidden = self.forbidden(at, Waits::Possible);

@@ -326,9 +326,13 @@ impl World {
         };
         request.passes = self.spec.passes(at, &request);
         self.spec.transactions[at].request = Some(request);
-        // A request that is refused as it joins a queue has waited.
-        if may_wait && !matches!(answer, Some(Ok(_))) {
+        // A request that is answered as it joins a queue has waited.
+        let is_kept_out = !self.spec.blockers(at, Waits::Certain).is_empty();
+        if may_wait && (is_kept_out || !matches!(answer, Some(Ok(_)))) {
             self.slots[at].given_up = None;
+        }
+        if may_wait {
+            self.spec.loosen_cycles();
         }
         if target.is_range() {
             let own = self
