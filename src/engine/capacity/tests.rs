@@ -1,0 +1,81 @@
+use super::*;
+use std::time::Duration;
+
+use crate::error::AcquireError;
+use crate::reservation::{Block, Memory};
+use crate::{LockManager, ManualClock};
+
+/// A queue whose first waiter has just been given a place, before the others of the same key are served.
+#[test]
+fn a_stale_entry_in_line_does_not_lift_the_limit() {
+    let (capacity, key) = (Capacity::new(Some(2), usize::MAX), crate::Key::from_raw(1));
+    let wanted = Wanted { key, hash: 1 };
+    for (number, place) in [(1, Some(true)), (2, Some(true)), (3, None)] {
+        let mut in_line = Some(0);
+        let taken = capacity.take_turn(number, wanted, false, &mut in_line);
+        assert_eq!(taken, place);
+        assert_eq!(in_line, place.is_none().then_some(number));
+    }
+    assert!(capacity.is_full() && capacity.is_awaited());
+    capacity.leave(3);
+    assert!(capacity.is_full() && !capacity.is_awaited());
+    assert_eq!(capacity.out.load(Ordering::Relaxed), 2);
+}
+
+/// I7: the authority is lost and won again, and a new acquisition comes before the line has been served.
+#[test]
+fn the_line_stands_while_the_authority_is_away() {
+    let builder = LockManager::builder().clock(ManualClock::new());
+    let locks = builder.reservation(Memory::new()).max_keys(2).build();
+    let locks = locks.expect("in order");
+    let engine = locks.engine();
+    let hour = Duration::from_secs(3_600);
+    let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+    let held = [1_u64, 2].map(|key| locks.try_acquire(key, 1, hour).expect("there is room"));
+    // One waits for a place, and comes too late for one; another waits for a key.
+    let mut line = [3_u64, 1].map(|key| Box::pin(locks.acquire(key, 2, hour)));
+    assert!(
+        line.iter_mut()
+            .all(|it| it.as_mut().poll(&mut context).is_pending())
+    );
+    engine.authority().close_to_grants();
+    drop(held);
+    // This one comes meanwhile.
+    let mut late = Box::pin(locks.acquire(4_u64, 2, hour));
+    assert!(late.as_mut().poll(&mut context).is_pending());
+    let block = Block::after(1_000, std::num::NonZeroU64::new(1_000).expect("some"));
+    assert!(
+        engine
+            .authority()
+            .open_to_grants(block.expect("in range"), u64::MAX)
+    );
+    let new = locks.try_acquire(5_u64, 3, hour).map(drop);
+    assert_eq!(new, Err(AcquireError::CapacityExceeded { capacity: 2 }));
+    let granted = line.each_mut().map(|it| it.as_mut().poll(&mut context));
+    assert!(granted.iter().all(std::task::Poll::is_ready), "I7");
+    assert!(late.as_mut().poll(&mut context).is_pending());
+    drop(granted);
+    assert!(late.as_mut().poll(&mut context).is_ready());
+}
+
+/// I9: a key that was waited for and never held leaves neither a queue nor its name.
+#[test]
+fn a_waiter_that_leaves_the_line_leaves_nothing_behind() {
+    let builder = LockManager::builder().clock(ManualClock::new());
+    let builder = builder.driver(false).introspection(true).max_keys(1);
+    let locks = builder.build().expect("in order");
+    let hour = Duration::from_secs(3_600);
+    let held = locks.try_acquire("held", 1, hour).expect("there is room");
+    let cells = locks.engine().cells();
+    for key in 0..2_000 {
+        let key = format!("key {key}");
+        let mut waits = Box::pin(locks.acquire(&*key, 2, hour).shared());
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        assert!(waits.as_mut().poll(&mut context).is_pending());
+        assert_eq!(locks.engine().observers.names(), 2);
+    }
+    assert_eq!((locks.engine().observers.names(), locks.waiting()), (1, 0));
+    assert!(locks.engine().cells() < cells + 500, "marks are given back");
+    drop(held);
+    assert_eq!(locks.engine().observers.names(), 0);
+}
