@@ -164,3 +164,27 @@ fn a_lock_that_another_transaction_is_known_to_have_is_not_resumed() {
     }
     assert_eq!(old.commit(), Ok(()));
 }
+
+/// I1. The manager does not know that the former transaction lists the lock.
+#[test]
+fn a_resumed_lock_is_lost_in_whichever_way_its_former_transaction_releases_it() {
+    let ways: [fn(&mut Option<Transaction<'_>>); 3] = [
+        |former| assert_eq!(former.take().unwrap().commit(), Ok(())),
+        |former| assert_eq!(former.as_mut().unwrap().unlock("row"), Ok(true)),
+        |former| former.as_mut().unwrap().restart(),
+    ];
+    for (way, release) in ways.into_iter().enumerate() {
+        let (locks, _) = manual();
+        let [mut former, mut work] = [7, 7].map(|owner| locks.transaction(owner, HOUR));
+        let (key, token) = (locks.key("row"), former.try_lock("row", Exclusive).unwrap());
+        work.resume(former.tokens()).unwrap();
+        let mut former = Some(former);
+        release(&mut former);
+        let _next = locks.try_acquire("row", 8, HOUR).unwrap();
+        assert_eq!(
+            work.prepare(),
+            Err(TransactionError::Lost { key, token }),
+            "{way}"
+        );
+    }
+}

@@ -14,6 +14,13 @@
 //! The counter changes before the lease does, and the transaction reads it after its grant. So a grant that follows
 //! the loss of a lock sees the change.
 //!
+//! # Resumed locks
+//!
+//! A transaction may resume a lock that the former one still lists. Then the former's release is an intervention for the new
+//! one. So resumptions are counted by owner too, before the locks are looked at. A transaction that has seen another one's
+//! resumption since it began makes each release an intervention. A release that has begun before the resumption is none:
+//! the new transaction finds that loss only when it renews or commits.
+//!
 //! # Large transactions
 //!
 //! Needless validations would make a large transaction quadratic. So at its first one it registers a [`KeyWatch`]: its
@@ -49,8 +56,8 @@ struct Slot {
     counter: InterventionCounter,
     /// The number of their watches. Without any, an intervention takes no lock.
     watches: AtomicU64,
-    /// Nonzero once one of them has resumed a lock.
-    has_resumed: AtomicU64,
+    /// The number of their calls of `resume`.
+    resumptions: AtomicU64,
 }
 
 /// The interventions in some leases.
@@ -95,7 +102,7 @@ impl Interventions {
     }
 
     /// Begins an intervention in a lease of that owner, which the caller has found.
-    pub(in crate::engine) fn begin(&self, owner: u64, key: Key) -> Option<Intervention<'_>> {
+    pub(crate) fn begin(&self, owner: u64, key: Key) -> Option<Intervention<'_>> {
         self.slots.get()?;
         let slot = self.slot(owner);
         slot.counter.begin();
@@ -114,17 +121,14 @@ impl Interventions {
         })
     }
 
-    /// Called before a transaction of that owner looks at the locks that it resumes.
-    pub(crate) fn note_resumed(&self, owner: u64) {
-        self.slot(owner).has_resumed.store(1, Ordering::SeqCst);
+    /// Called before a transaction of that owner looks at the locks that it resumes. Returns the count before.
+    pub(crate) fn count_resumption(&self, owner: u64) -> u64 {
+        self.slot(owner).resumptions.fetch_add(1, Ordering::SeqCst)
     }
 
-    /// Called before a transaction releases a lock by its token. If that lock has left and returned, another transaction may
-    /// have resumed it. For that one, the release is an intervention.
     #[inline]
-    pub(crate) fn begin_if_resumed(&self, owner: u64, key: Key) -> Option<Intervention<'_>> {
-        let has_resumed = self.slot(owner).has_resumed.load(Ordering::SeqCst) != 0;
-        has_resumed.then(|| self.begin(owner, key))?
+    pub(crate) fn resumptions(&self, owner: u64) -> u64 {
+        self.slot(owner).resumptions.load(Ordering::SeqCst)
     }
 
     pub(crate) fn watch(&self, owner: u64) -> KeyWatch {

@@ -58,7 +58,7 @@ impl Transaction<'_> {
         names.sort_unstable();
         names.dedup();
         let (engine, state) = (self.engine.get(), &mut self.state);
-        engine.interventions.note_resumed(state.owner);
+        state.note_resumption(engine);
         let mut new: Vec<Lock> = vec![];
         for &(key, token) in &names {
             let seen = engine

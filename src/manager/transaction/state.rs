@@ -40,6 +40,8 @@ pub(super) struct State {
     is_extended: AtomicBool,
     /// The version of its owner's interventions before all locks were last found in force.
     validated: u64,
+    /// Its owner's count of resumptions, as long as there were none but its own since it began.
+    resumptions: u64,
     /// No lock expires before this tick.
     valid_until: u64,
     /// No lock was granted before this reading of the clock.
@@ -82,6 +84,7 @@ impl State {
             is_plain,
             is_extended,
             validated,
+            resumptions,
             valid_until,
             begun,
             core: _,
@@ -91,6 +94,7 @@ impl State {
         (*own_owner, *own_ttl, *slot, *published) = (owner, ttl, None, 0);
         (*is_plain, *is_extended.get_mut()) = (!engine.time.has_limit(), false);
         *validated = engine.interventions.counter(owner).version();
+        *resumptions = engine.interventions.resumptions(owner);
         (*valid_until, *begun) = (u64::MAX, engine.time.now());
         locks.reset();
         if engine.detector.goes_by_age() {
@@ -386,9 +390,23 @@ impl State {
         }
     }
 
+    /// Called before it looks at the locks that it resumes.
+    pub(super) fn note_resumption(&mut self, engine: &Engine) {
+        let before = engine.interventions.count_resumption(self.owner);
+        self.resumptions += u64::from(before == self.resumptions);
+    }
+
+    /// Whether another transaction may have resumed one of its locks (`engine/lease/interventions.rs`).
+    #[inline(always)]
+    fn may_be_resumed(&self, engine: &Engine) -> bool {
+        engine.interventions.resumptions(self.owner) != self.resumptions
+    }
+
     /// Releases a lock at the clock reading `now`. Fails unless it was in force.
     #[inline(always)]
     fn release(&self, engine: &Engine, lock: &Lock, now: &mut u64) -> Result<(), TransactionError> {
+        let intervene = || engine.interventions.begin(self.owner, lock.key);
+        let _intervention = self.may_be_resumed(engine).then(intervene);
         // A transfer changes the bucket, so the fast path fails after it.
         if lock.handle.queued_code().is_none()
             && engine.release_fast(*now, (lock.handle, None), self.valid_until, lock.token)
@@ -483,7 +501,9 @@ impl State {
     #[inline(always)]
     fn release_unchanged(&self, engine: &Engine, first: usize, now: u64) -> usize {
         let locks = self.locks.places()[first..].iter();
-        if engine.time.is_before(now, self.valid_until) && !self.is_extended.load(Ordering::Relaxed)
+        if engine.time.is_before(now, self.valid_until)
+            && !self.is_extended.load(Ordering::Relaxed)
+            && !self.may_be_resumed(engine)
         {
             return first + engine.release_unchanged(locks.map(|it| (it.handle, it.token)));
         }
@@ -499,7 +519,6 @@ impl State {
     ) -> Result<(), TransactionError> {
         let (mut released, mut moved) = (Ok(()), vec![]);
         for lock in self.locks.from(first) {
-            let _intervention = engine.interventions.begin_if_resumed(self.owner, lock.key);
             match self.release(engine, lock, &mut now) {
                 Ok(()) => {}
                 Err(TransactionError::Moved { key, token }) => moved.push((key, token)),
