@@ -123,3 +123,17 @@ fn a_search_for_a_cycle_passes_many_sharers_of_one_owner() {
         &Task::new(writer.lock("table", Exclusive)).poll()
     ));
 }
+
+#[test]
+fn a_transaction_waits_for_each_of_its_many_positions() {
+    let (locks, _) = manual();
+    let (space, mut work) = (locks.space("rows"), locks.transaction(1, HOUR));
+    for at in 0..MANY {
+        let mut holder = locks.transaction(2, HOUR);
+        holder.try_lock_at(&space, at, Exclusive).unwrap();
+        let mut waits = Task::pending(work.lock_at(&space, at, Exclusive));
+        drop(holder);
+        granted(waits.poll());
+    }
+    assert_eq!(locks.len() as u64, MANY);
+}

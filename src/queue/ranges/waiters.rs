@@ -23,6 +23,9 @@ use crate::sync::Arc;
 use crate::sync::shrink::shrink;
 use crate::types::{Interval, Mode};
 
+/// A waiter looks at so many locks of its transaction one by one.
+const FEW_LOCKS: usize = 16;
+
 /// What a transaction asks of a space.
 #[derive(Clone, Debug)]
 pub(crate) struct RangeAsk {
@@ -182,11 +185,7 @@ impl RangeTable {
             let own = own.flat_map(|lock| lock.intervals().iter().map(|it| (it, lock.mode)));
             return own.flat_map(|it| self.waiters.excluding(it)).collect();
         }
-        let is_kept_out = |group: &Group| {
-            let is_own = |name| self.get(name).filter(|it| it.transaction == transaction);
-            let kinds = group.mode.excluded_kinds();
-            self.held.find(kinds, &group.interval, is_own).is_some()
-        };
+        let is_kept_out = |it: &Group| self.has_lock_against(transaction, (&it.interval, it.mode));
         let all = groups.iter().map(|(&id, group)| (id, group));
         all.filter(|it| is_kept_out(it.1)).collect()
     }
@@ -198,17 +197,33 @@ impl RangeTable {
         group.map_or(0, |group| group.members.len())
     }
 
+    /// Whether a lock of the request's transaction would exclude it, were it another one's. Starts from these locks if they
+    /// are few, and else from those that exclude it.
+    fn meets_own(&self, ask: &RangeAsk, own: impl ExactSizeIterator<Item = LockName>) -> bool {
+        if own.len() > FEW_LOCKS {
+            return self.has_lock_against(ask.transaction, (&ask.interval, ask.mode));
+        }
+        let meets = |it: &Interval| it.within(&ask.interval).is_some();
+        let excludes =
+            |it: &RangeLock| !it.mode.is_compatible(ask.mode) && it.intervals().iter().any(meets);
+        own.filter_map(|name| self.get(name)).any(excludes)
+    }
+
+    fn has_lock_against(&self, transaction: u64, (interval, mode): (&Interval, Mode)) -> bool {
+        let is_own = |name| self.get(name).filter(|it| it.transaction == transaction);
+        self.held
+            .find(mode.excluded_kinds(), interval, is_own)
+            .is_some()
+    }
+
     /// Adds a waiter, which has its number, and returns its group. `own` has the names of its transaction's locks.
     pub(crate) fn add_waiter(
         &mut self,
         waiter: Arc<Waiter>,
         ask: RangeAsk,
-        own: impl Iterator<Item = LockName>,
+        own: impl ExactSizeIterator<Item = LockName>,
     ) -> u64 {
-        let meets = |it: &Interval| it.within(&ask.interval).is_some();
-        let excludes =
-            |it: &RangeLock| !it.mode.is_compatible(ask.mode) && it.intervals().iter().any(meets);
-        let is_alone = ask.passes || own.filter_map(|name| self.get(name)).any(excludes);
+        let is_alone = ask.passes || self.meets_own(&ask, own);
         let waiters = &mut self.waiters;
         waiters.serial += 1;
         let id = if is_alone {
