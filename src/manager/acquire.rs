@@ -740,8 +740,9 @@ impl<'m> Acquire<'m> {
         Lease::with_engine(self.engine.clone(), key, OwnerId(owner), acquired)
     }
 
-    /// [`poll_slow`](Self::poll_slow) with the address of the cell. This result has a tag of its own, so the caller copies an error as a whole. With
-    /// the tag inside the error, it would write the guard in pieces on the fast path too.
+    /// [`poll_slow`](Self::poll_slow) with the address of the cell. This result has a tag of its own, so the
+    /// caller copies an error as a whole. With the tag inside the error, it would write the guard in pieces on the fast
+    /// path too.
     #[inline(never)]
     fn poll_located(
         &mut self,

@@ -2,7 +2,8 @@
 //!
 //! A queue grants one to a waiter for an exclusive lease, and to each further sharer of a crowded key. Most are only released.
 //! Any other operation on the key first *inflates* all of them: it makes a [`Holder`] of each. That happens to a lease once
-//! at most. So only the grant, the release and `serve` know of light leases, and all of it is under the lock of the queue.
+//! at most. So only the grant, the release, `serve` and the search for deadlocks know of light leases, all under the lock of
+//! the queue.
 
 use std::collections::VecDeque;
 

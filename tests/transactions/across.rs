@@ -112,7 +112,11 @@ fn transactions_that_lock_in_any_order_on_two_managers_all_get_through() {
                 let mut parts = nodes.each_ref().map(|node| aged(node, age));
                 random.shuffle(&mut rows);
                 while let Err(error) = lock(&mut parts, &rows[..3]) {
-                    assert!(error.needs_restart(), "{rule:?}: {error}");
+                    let is_by_rule = matches!(
+                        error,
+                        AcquireError::TooYoung { .. } | AcquireError::Aborted { .. }
+                    );
+                    assert!(is_by_rule && error.needs_restart(), "{rule:?}: {error}");
                     parts.iter_mut().for_each(Transaction::restart);
                     thread::yield_now();
                 }

@@ -65,7 +65,8 @@
 //! | `a_range_and_positions_exclude_each_other` | the locks of a space (`engine/spaces`) | a position does not look at the ranges |
 //! | `an_abort_leaves_no_lock_and_no_waiter` | an abort against a grant, a wait and a commit | a lock is published, or a wait begins, although the transaction is aborted |
 //! | `an_abort_is_reported_as_such` | an abort against a commit or an upgrade | a commit ignores the phase; an upgrade takes the released lock for lapsed |
-//! | `no_deadlock_is_reported_among_ages` | a search against the check of wait-die or wound-wait | the search does not apply the rule |
+//! | `a_cycle_of_the_order_has_no_victim` | waits in a space that close such a cycle together | the search lets no waiter pass |
+//! | `no_deadlock_is_reported_among_ages` | a search against the check of wait-die or wound-wait | the search does not apply the rule, or fails a victim that is being aborted (in 250,000 runs) |
 //! | `a_cycle_has_exactly_one_victim` | two transactions that close a cycle together | a waiter searches before it is published; a cycle is confirmed without the lock |
 //! | `no_wait_escapes_wait_die_or_wound_wait` | a waiter against a grant to another transaction | a new holder does not look for waiters |
 //! | `a_lost_lock_is_noticed_by_the_next_one` | a transaction against interventions | a validation is trusted, or a watch covers a lock, although an intervention was under way |

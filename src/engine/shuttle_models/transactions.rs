@@ -94,7 +94,31 @@ fn shuttle_a_cycle_has_exactly_one_victim() {
     });
 }
 
-/// The same with ages: the rule breaks the cycle, whichever thread finds it.
+/// A scan and two transactions in ascending order begin to wait at the same time. Only the order of arrival can close a cycle.
+#[test]
+fn shuttle_a_cycle_of_the_order_has_no_victim() {
+    check(|| {
+        let world = World::new();
+        let space = world.locks.space(KEY);
+        let [first, second] = [(1, Mode::Exclusive), (2, Mode::Shared)].map(|(at, mode)| {
+            let mut work = world.locks.transaction(at, LONG).into_owned();
+            work.try_lock_at(&space, at, mode).expect("free");
+            (work, at + 1)
+        });
+        let scan = world.spawn(move |world| {
+            let mut scan = world.locks.transaction(3, LONG);
+            scan.lock_range(&space, 1..=3, Mode::Shared).wait()
+        });
+        let others = [second, first]
+            .map(|(mut work, next)| world.spawn(move |world| lock(world, &mut work, (next, true))));
+        for answer in others.map(join).into_iter().chain([join(scan)]) {
+            answer.expect("no deadlock");
+        }
+        world.settle();
+    });
+}
+
+/// A cycle of two with ages: the rule breaks the cycle, whichever thread finds it.
 #[test]
 fn shuttle_no_deadlock_is_reported_among_ages() {
     check(|| {
