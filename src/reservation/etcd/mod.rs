@@ -276,23 +276,4 @@ impl fmt::Debug for EtcdOptions {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn what_is_printed_names_the_shard_and_no_password() {
-        let connect = ConnectOptions::new().with_user("me", "hunter2");
-        let options =
-            Etcd::options(["me:hunter2@127.0.0.1:2379"], "orders/7").user("me", "hunter2");
-        let options = options.name("node 3").connect_options(connect);
-        let etcd = Etcd {
-            session: Box::new(options.clone().session().unwrap()),
-        };
-        for printed in [format!("{options:?}"), format!("{etcd:?}")] {
-            for part in ["Etcd", "127.0.0.1:2379", "orders/7", "node 3"] {
-                assert!(printed.contains(part), "{printed} does not say {part}");
-            }
-            assert!(!printed.contains("hunter2"), "{printed}");
-        }
-    }
-}
+mod tests;
