@@ -14,26 +14,54 @@
 //!
 //! ## Time
 //!
-//! The leader reads its clock when it *proposes* a command, and stores the reading in the log with
-//! the command. Every replica applies the command at that time, and reads no clock.
+//! The leader stores a time in the log with each command that it *proposes*. Every replica applies
+//! the command at that time, and reads no clock. A replica's time is monotonic: it applies a
+//! command with an earlier time at the latest time so far.
 //!
-//! The clock of a new leader may be behind that of the old one. A replica's time is monotonic:
-//! it applies such a command at the latest time so far. So leases may last longer by the
-//! difference, and never shorter (I3).
+//! A new leader continues from the last committed time. Once it has applied all entries of earlier
+//! terms, it notes [`Replica::now`] and its monotonic clock. For the rest of its term, it proposes
+//! that time plus the time that has elapsed on its clock. So a failover makes leases longer, by the
+//! time from the last committed command to the takeover, and never shorter (I3).
 //!
-//! The clock of a new leader may also be ahead. Leases that are held then end earlier by the
-//! difference, as their holders see it. So let holders subtract the maximum clock skew between two
-//! leaders from their deadlines. Let the leader refuse to propose a reading that is far
-//! ahead of [`Replica::now`], since a jump can't be undone.
+//! ```
+//! use std::time::{Duration, Instant};
+//! use tenure::replica::{Command, Replica};
+//! use tenure::{HashSeed, OwnerId, Timestamp};
 //!
-//! Time counts in nanoseconds from an origin of your choice, and ends at [`Replica::end`]. With the
-//! default tick of 1 ms, Unix time works until the year 2106.
+//! // An entry of the last leader.
+//! let mut replica = Replica::new(HashSeed::new(7))?;
+//! let acquire = Command::acquire(replica.key("a"), OwnerId(1), Duration::from_secs(3600));
+//! replica.apply(&acquire, Timestamp::from_nanos(500), 1)?;
+//!
+//! // Once a term, at the takeover.
+//! let (committed, takeover) = (replica.now(), Instant::now());
+//! // For each proposal of that term.
+//! let time = committed.saturating_add(takeover.elapsed());
+//!
+//! replica.apply(&Command::Advance, time, 2)?;
+//! assert!(replica.holder("a").is_some());
+//! # Ok::<(), Box<dyn std::error::Error>>(())
+//! ```
+//!
+//! Never propose the reading of a clock, or a time that was computed in an earlier term. Either may
+//! be ahead of the log. Leases would then end early by the difference, and a jump can't be undone.
+//!
+//! The log's time falls behind real time with each failover, so a holder can't compare a deadline
+//! with its own clock. It counts the TTL from the moment it sent the request, less a margin for
+//! clock drift.
+//!
+//! Time counts in nanoseconds from zero, and ends at [`Replica::end`]: after 136 years, with the
+//! default tick of 1 ms.
 //!
 //! ## Expiry
 //!
-//! A lease is over for every command with a time at its deadline or later. If there are no other
-//! commands, let the leader propose [`Command::Advance`] periodically, which frees the memory
-//! of expired leases.
+//! A lease is over for every command with a time at its deadline or later. While leases are held
+//! and there are no other commands, let the leader propose [`Command::Advance`] periodically. A
+//! failover loses the time that was not committed, so repeated elections could otherwise keep a
+//! lease from ending. The command also frees the memory of expired leases.
+//!
+//! Lock-delays and minimum holds run on the same time, but [`Replica::is_empty`] does not count
+//! them. If you use them, propose the command even when no lease is held.
 //!
 //! ## Tokens
 //!

@@ -4,6 +4,7 @@
 #![cfg(feature = "serde")]
 
 mod edges;
+mod failover;
 mod oracle;
 
 use std::collections::HashMap;
