@@ -7,7 +7,14 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 pub(crate) use tenure::redact::{HIDDEN, redact};
 
 /// The flags whose values may contain a password.
-const FLAGS: [&str; 5] = ["--password", "--postgres", "--server", "--store", "--user"];
+const FLAGS: [&str; 6] = [
+    "--group-secret",
+    "--password",
+    "--postgres",
+    "--server",
+    "--store",
+    "--user",
+];
 
 /// The same error about these arguments, without what may be a password.
 pub(crate) fn redact_error(mut error: clap::Error, arguments: &[OsString]) -> clap::Error {

@@ -6,6 +6,8 @@ mod signals;
 use std::io::{self, Write};
 
 use tenure::server::{self, ServerError};
+use tracing_subscriber::filter::{LevelFilter, Targets};
+use tracing_subscriber::prelude::*;
 
 pub(crate) use self::options::Flags;
 use self::options::{Log, Options};
@@ -26,14 +28,8 @@ pub(crate) fn run(flags: &Flags, out: &mut impl Write) -> io::Result<bool> {
         )
         .exit(),
     };
-    // The subscriber reports a failed write with `eprintln!`, which panics if standard error is closed.
-    let log = tracing_subscriber::fmt()
-        .with_writer(io::stderr)
-        .log_internal_errors(false);
-    match options.log {
-        Log::Text => log.init(),
-        Log::Json => log.json().init(),
-    }
+    start_log(options.log);
+    raise_descriptor_limit();
     for warning in &options.warnings {
         tracing::warn!("{warning}");
     }
@@ -41,7 +37,7 @@ pub(crate) fn run(flags: &Flags, out: &mut impl Write) -> io::Result<bool> {
         .worker_threads(options.threads.into())
         .enable_all()
         .build()?;
-    // Before the directory is opened: a signal that killed the process during the recovery would count as a crash.
+    // Before the directory is opened: a signal that killed the process during the recovery would not be a graceful shutdown.
     let shutdown = {
         let _runtime = runtime.enter();
         signals::listen()?
@@ -58,6 +54,37 @@ pub(crate) fn run(flags: &Flags, out: &mut impl Write) -> io::Result<bool> {
     Ok(true)
 }
 
+fn start_log(form: Log) {
+    // The server reports what matters of Raft. `openraft` itself logs each heartbeat that fails.
+    let filter = Targets::new()
+        .with_default(LevelFilter::INFO)
+        .with_target("openraft", LevelFilter::OFF);
+    // The subscriber reports a failed write with `eprintln!`, which panics if standard error is closed.
+    let log = tracing_subscriber::fmt()
+        .with_writer(io::stderr)
+        .log_internal_errors(false);
+    match form {
+        Log::Text => log.finish().with(filter).init(),
+        Log::Json => log.json().finish().with(filter).init(),
+    }
+}
+
+/// The usual soft limit of 1,024 is for programs that use `select`. If this fails, the server takes fewer clients.
+fn raise_descriptor_limit() {
+    #[cfg(any(target_os = "linux", target_os = "android", target_vendor = "apple"))]
+    {
+        use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+        let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
+        let _ = setrlimit(
+            Resource::Nofile,
+            Rlimit {
+                current: maximum.or(current.map(|it| it.max(10_240))),
+                maximum,
+            },
+        );
+    }
+}
+
 /// Standard output may be closed, which is no reason to stop.
 async fn serve(
     options: &Options,
@@ -69,7 +96,7 @@ async fn serve(
     if !wait.is_zero() {
         let _ = writeln!(
             out,
-            "recovering from a crash: no new locks for {wait:?}, the longest TTL that a client may still hold"
+            "recovering: no new locks for {wait:?}, the longest TTL that a client may still hold"
         );
     }
     // Programs that start a Redis wait for the second line.

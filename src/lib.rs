@@ -92,6 +92,7 @@ pub mod manual {
     page!(command_line, "../docs/command-line.md");
     page!(contributing, "../docs/contributing.md");
     page!(fencing, "../docs/fencing.md");
+    page!(groups, "../docs/groups.md");
     page!(guarantees, "../docs/guarantees.md");
     page!(guide, "../docs/guide.md");
     page!(performance, "../docs/performance.md");

@@ -12,6 +12,7 @@
 //! layer.rs         the texts of one source, and their merge
 //! values.rs        numbers, durations, sizes, booleans, paths, addresses
 //! cluster.rs       the values of a cluster node
+//! group.rs         the values of a group's node
 //! credentials.rs   users and passwords
 //! storage.rs       mistakes by which a server would forget its tokens and locks
 //! ```
@@ -23,6 +24,7 @@ mod declaration;
 mod error;
 mod file;
 mod flags;
+mod group;
 mod layer;
 mod storage;
 #[cfg(test)]

@@ -1,7 +1,7 @@
-//! Signals. By default each of these would kill the process, and the next start would have to recover from a crash.
+//! Signals. By default each of these would kill the process, without a hand-over to other nodes.
 //!
 //! The handlers stay until the process ends. So a signal during the start-up takes effect after it, and a second signal
-//! does not interrupt the last snapshot.
+//! does not interrupt the shutdown.
 
 use std::io;
 

@@ -86,7 +86,7 @@ impl ServerBuilder {
         self
     }
 
-    /// The time between two snapshots of all locks in a data directory; 10 seconds by default.
+    /// Has no effect, since every change is in the log. Zero is refused.
     pub fn snapshot_every(mut self, interval: Duration) -> Self {
         self.config.snapshot_every = interval.min(MAX_DURATION);
         self
@@ -98,9 +98,17 @@ impl ServerBuilder {
         self
     }
 
-    /// The limit of connected clients; 10,000 by default.
+    /// The limit of connected clients; 10,000 by default. It is lowered to what the limit of open files allows.
     pub fn max_clients(mut self, count: usize) -> Self {
         self.config.max_clients = count as u64;
+        self
+    }
+
+    /// The limit of the memory for locks, in bytes. Beyond it, new locks get the error `OOM`.
+    ///
+    /// Zero, the default, means half of the memory that the process may use, where the system tells that.
+    pub fn max_memory(mut self, bytes: usize) -> Self {
+        self.config.max_memory = bytes.min(MAX_SIZE);
         self
     }
 
@@ -130,7 +138,7 @@ impl ServerBuilder {
 
     /// Binds the addresses, opens the storage, and serves clients in tasks of the current Tokio runtime.
     ///
-    /// Clients can connect when it returns. A cluster node takes over its shards afterwards.
+    /// Clients can connect when it returns. A node finds its group's leader, or takes over its shards, afterwards.
     ///
     /// # Errors
     ///
@@ -152,7 +160,7 @@ impl ServerBuilder {
                 "there is no Tokio runtime: start the server within one",
             )
         })?;
-        // In a task: a start that was cancelled half-way would count as a crash.
+        // In a task: a start that was cancelled half-way would leave threads behind.
         let started = runtime.spawn(Server::start(backend, self.config));
         started.await.map_err(ServerError::task)?
     }

@@ -6,11 +6,7 @@ use std::time::Duration;
 
 use super::credentials::Credentials;
 use super::error::ServerError;
-use super::keyspace::MAX_LEASE;
-use crate::{Builder, LockManager, SystemClock};
-
-/// How often the entries of expired locks are dropped. Whether a lock exists does not depend on it.
-pub(super) const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+use super::limits;
 
 #[derive(Clone, Debug)]
 pub(super) struct Config {
@@ -21,7 +17,10 @@ pub(super) struct Config {
     /// The files of the certificates and of the private key.
     pub(super) tls: Option<(PathBuf, PathBuf)>,
     pub(super) credentials: Credentials,
+    /// It has no effect, but zero is still refused.
     pub(super) snapshot_every: Duration,
+    /// Zero until [`fit`](Self::fit) has chosen the default.
+    pub(super) max_memory: usize,
     pub(super) databases: u32,
     pub(super) max_clients: u64,
     pub(super) max_waiting: usize,
@@ -41,6 +40,7 @@ impl Default for Config {
             tls: None,
             credentials: Credentials::default(),
             snapshot_every: Duration::from_secs(10),
+            max_memory: 0,
             databases: 16,
             max_clients: 10_000,
             max_waiting: 100_000,
@@ -113,15 +113,18 @@ impl Config {
         self.max_argument.saturating_mul(16)
     }
 
-    /// The lock manager of a shard, without its reservation.
-    pub(super) fn manager(&self) -> Builder {
-        LockManager::builder()
-            // Clients measure their locks with clocks of their own. A coarse clock that is behind would end them early.
-            .clock(SystemClock::new())
-            .keep_expired(true)
-            .max_ttl(MAX_LEASE)
-            .max_waiters_per_key(self.max_waiting)
-            .max_waiters(self.max_waiting)
+    /// Adapts the limits to those of the process. A client takes `descriptors` of them.
+    pub(super) fn fit(&mut self, descriptors: u64) {
+        if self.max_memory == 0 {
+            self.max_memory = limits::default_memory();
+        }
+        let possible = (limits::spare_descriptors() / descriptors).max(1);
+        if possible < self.max_clients {
+            tracing::warn!(
+                "the limit of open files allows only {possible} clients: raise it, or lower max-clients"
+            );
+            self.max_clients = possible;
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::{fmt, io};
 
-/// Why a server could not start, had to stop, or could not save its locks. Its text says what to do, and never has a
+/// Why a server could not start, had to stop, or could not shut down gracefully. Its text says what to do, and never has a
 /// password or a private key.
 #[derive(Debug)]
 pub struct ServerError {
@@ -27,7 +27,7 @@ pub enum ErrorKind {
     Damaged,
     /// The data directory can't be read or written.
     Storage,
-    /// The cluster's store can't be reached, or has other settings than this node.
+    /// The cluster's store can't be reached, or the cluster or group has other settings than this node.
     Cluster,
     /// There is no Tokio runtime, or it has shut down.
     Runtime,
@@ -66,17 +66,6 @@ impl ServerError {
         }
     }
 
-    /// An error of the data directory.
-    #[expect(clippy::needless_pass_by_value, reason = "for `map_err`")]
-    pub(super) fn storage(error: io::Error) -> Self {
-        match error.kind() {
-            io::ErrorKind::ResourceBusy => {
-                Self::new(ErrorKind::InUse, error.to_string()).about("data")
-            }
-            _ => Self::new(ErrorKind::Storage, error.to_string()),
-        }
-    }
-
     /// The error of a task that was cancelled. A panic of the task goes on in the caller.
     pub(super) fn task(error: tokio::task::JoinError) -> Self {
         match error.try_into_panic() {
@@ -85,6 +74,19 @@ impl ServerError {
                 ErrorKind::Runtime,
                 "the server's runtime has shut down: shut the server down first",
             ),
+        }
+    }
+}
+
+/// An error of the data directory.
+#[doc(hidden)]
+impl From<io::Error> for ServerError {
+    fn from(error: io::Error) -> Self {
+        match error.kind() {
+            io::ErrorKind::ResourceBusy => {
+                Self::new(ErrorKind::InUse, error.to_string()).about("data")
+            }
+            _ => Self::new(ErrorKind::Storage, error.to_string()),
         }
     }
 }

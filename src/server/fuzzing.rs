@@ -1,8 +1,10 @@
 //! The properties that the fuzz targets check of private parts. Each function panics if one does not hold.
 
 use super::command::glob;
-use super::log::format::{Change, HEADER, Manifest, Replay, Snapshot, frame, header};
+use super::legacy::format::{Manifest, Replay, Snapshot};
+use super::log::Entry;
 use super::resp::{Limits, Parsed, parse, unquote};
+use super::table::{BatchWriter, Header, Table};
 
 const LIMITS: Limits = Limits {
     arguments: 16,
@@ -57,26 +59,28 @@ pub fn requests(data: &[u8]) {
     }
 }
 
-/// Any bytes in a file of the data directory, and after `offset` bytes of a synced frame: that frame is read, or
-/// reported as damage.
-pub fn files(offset: u8, data: &[u8]) {
+/// Any bytes in a file of the data directory, and as the effects of a batch: the table that they build survives a
+/// rewrite. `stripes` chooses its layout.
+pub fn files(stripes: u8, data: &[u8]) {
     let _ = (
         Snapshot::read(data),
         Manifest::read(data),
         Replay::read(data),
+        Entry::from_bytes(0, data),
     );
-
-    let changes = [Change::Gone {
-        db: 1,
-        name: b"name".into(),
-        value: b"value".into(),
-    }];
-    let frame = frame(&changes).expect("in memory");
-    let header = header((HEADER + frame.len()) as u64).expect("in memory");
-    let kept = &frame[..frame.len().min(offset.into())];
-    let replay = Replay::read(&[&header, kept, data].concat());
-    assert!(replay.changes.starts_with(&changes) || replay.damage == Some(HEADER));
-    assert!(kept != frame || replay.damage.is_none());
+    let (mut table, mut copy) = (Table::new(usize::from(stripes % 4)), Table::new(1));
+    let _ = table.apply(data);
+    let _ = table.apply(&[&BatchWriter::default().finish(Header::default()), data].concat());
+    for batch in table.to_batches() {
+        copy.apply(&batch).expect("a rewrite can be read");
+    }
+    let summary = |it: &Table| {
+        (
+            it.held_and_blocked(),
+            it.earliest().map(|(_, record)| record.deadline()),
+        )
+    };
+    assert_eq!(summary(&copy), summary(&table));
 }
 
 #[cfg(test)]

@@ -1,30 +1,28 @@
-//! The life of a server: its start, its periodic work, and its shutdown.
+//! The life of a server: its start and its shutdown.
 
-use std::io;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{oneshot, watch};
 use tokio::task::{JoinHandle, JoinSet, spawn_blocking};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::timeout;
 
-use super::config::{Config, SWEEP_INTERVAL};
-use super::error::{ErrorKind, ServerError};
-use super::net::{self, Listeners, Shutdown};
+use super::config::Config;
+use super::error::ServerError;
+use super::keyspace::Shards;
+use super::lifecycle::{Steps, lifecycle};
+use super::net::{self, Listeners};
 use super::node::Node;
 use super::storage::Backend;
 
-/// How often the leases of locks without a TTL are renewed. Far shorter than those leases.
-const RENEW_INTERVAL: Duration = Duration::from_secs(24 * 3600);
 /// How long clients have to read their last replies at a shutdown.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(5);
 
 /// A running lock server. The [module](super) has an example.
 ///
-/// Dropping it begins a graceful shutdown in the background. If the runtime ends before that is complete, the next
-/// start recovers as from a crash. So await [`shutdown`](Self::shutdown) before the program ends,
+/// Dropping it begins a graceful shutdown in the background. If the runtime ends before that is complete, no lock
+/// is lost, but clients lose replies, and other nodes have to notice the failure. So await [`shutdown`](Self::shutdown) before the program ends,
 /// and before another server starts with the same address or directory.
 #[derive(Debug)]
 #[must_use = "the server shuts down when this is dropped"]
@@ -50,13 +48,16 @@ impl Server {
             None => None,
         }
         .unzip();
-        let opened = backend.open(&mut config, local_addr).await?;
-        let (node, failures) = Node::new(config, opened.router);
-        let node = Arc::new(node);
+        config.fit(backend.descriptors());
+        let (shards, (steps, lifecycle)) = (Arc::new(Shards::new(config.max_memory)), lifecycle());
+        let (placement, work) = backend
+            .open(&mut config, local_addr, Arc::clone(&shards), lifecycle)
+            .await?;
+        let recovery_wait = shards.with(0, |it| it.recovery_wait()).unwrap_or_default();
+        let node = Arc::new(Node::new(config, placement, shards));
 
         let (shutdown, signal) = watch::channel(false);
         let mut background = JoinSet::new();
-        background.spawn(maintain(Arc::clone(&node), signal.clone()));
         if let Some(listener) = metrics {
             background.spawn(net::serve_metrics(listener, Arc::clone(&node), signal));
         }
@@ -66,13 +67,13 @@ impl Server {
             listeners,
             background,
             shutdown,
-            failures,
-            leave: opened.leave,
+            storage: tokio::spawn(work),
+            steps,
         };
         Ok(Self {
             local_addr,
             metrics_addr,
-            recovery_wait: opened.recovery_wait,
+            recovery_wait,
             stop,
             task: tokio::spawn(supervisor.run(stopped)),
         })
@@ -90,8 +91,8 @@ impl Server {
         self.metrics_addr
     }
 
-    /// The time after the start for which no lock is granted, since clients may hold locks from before a crash. Zero if
-    /// there is no such wait.
+    /// The time after the start for which no lock is granted. It is zero, except after a repair or a crash of a version
+    /// without a log.
     #[must_use]
     pub fn recovery_wait(&self) -> Duration {
         self.recovery_wait
@@ -99,14 +100,17 @@ impl Server {
 
     /// Shuts the server down gracefully, and waits until that is complete.
     ///
-    /// A cluster node first hands its shards over. Clients have up to 5 seconds to read their last replies, and waiting
-    /// clients are disconnected. Then the locks are saved. When this returns, the addresses and the data directory are
-    /// free for another server.
+    /// A node first hands its leadership or its shards over. Clients have up to 5 seconds to read their last replies, and
+    /// waiting clients are disconnected. When this returns, the addresses and the data directory are free for another
+    /// server.
     ///
     /// # Errors
     ///
-    /// [`ErrorKind::Storage`] if the locks can't be saved, or a disk failure has stopped the server earlier.
-    /// [`ErrorKind::Runtime`] if the server's runtime has shut down. The next start then recovers as from a crash.
+    /// No acknowledged lock is lost in any of these cases:
+    ///
+    /// - [`Storage`](super::ErrorKind::Storage) if a disk failure has stopped the server.
+    /// - [`Cluster`](super::ErrorKind::Cluster) if the shards could not be handed over.
+    /// - [`Runtime`](super::ErrorKind::Runtime) if the server's runtime has shut down.
     ///
     /// # Cancel safety
     ///
@@ -117,7 +121,7 @@ impl Server {
 
     /// Serves until `signal` completes, and then [shuts down](Self::shutdown).
     ///
-    /// Returns earlier if the server has to stop: when the disk fails while a transaction commits.
+    /// Returns earlier if the server has to stop: when its log can't be written or synced.
     ///
     /// # Errors
     ///
@@ -146,77 +150,43 @@ struct Supervisor {
     /// Each of these ends at `shutdown`.
     background: JoinSet<()>,
     shutdown: watch::Sender<bool>,
-    failures: mpsc::Receiver<io::Error>,
-    leave: Pin<Box<dyn Future<Output = ()> + Send>>,
+    storage: JoinHandle<Result<(), ServerError>>,
+    steps: Steps,
 }
 
 impl Supervisor {
     async fn run(mut self, stopped: oneshot::Receiver<()>) -> Result<(), ServerError> {
         let (node, mut connections) = (self.node, JoinSet::new());
-        let failure = tokio::select! {
+        let Steps { leave, left, stop } = self.steps;
+        // Other nodes still connect during the hand-over.
+        let handed_over = async {
+            let _ = stopped.await;
+            drop(leave);
+            let _ = left.await;
+        };
+        let failed = tokio::select! {
             never = self.listeners.accept(&node, self.shutdown.subscribe(), &mut connections) => match never {},
-            failure = self.failures.recv() => failure,
-            _ = stopped => None,
+            ended = &mut self.storage => Some(ended),
+            () = handed_over => None,
         };
         drop(self.listeners);
-        // While clients are still connected, so that they are redirected.
-        self.leave.await;
 
         // Each connection finishes the commands that it has read, and closes.
         self.shutdown.send_replace(true);
         let closed = async { while connections.join_next().await.is_some() {} };
         let _ = timeout(SHUTDOWN_GRACE, closed).await;
-        // A client that does not read its replies may still be connected.
-        node.router.default_shard().close();
         connections.shutdown().await;
         while self.background.join_next().await.is_some() {}
 
-        // This is the last reference. Its drop frees the directory, and waits for the threads of the manager.
-        let saved = spawn_blocking(move || match failure {
-            None => node
-                .router
-                .default_shard()
-                .keyspace
-                .save(true)
-                .map_err(ServerError::storage),
-            Some(error) => {
-                let cause = format!(
-                    "a transaction can't be stored, so the server has stopped: check the disk: {error}"
-                );
-                tracing::error!("{cause}");
-                Err(ServerError::new(ErrorKind::Storage, cause))
-            }
-        });
-        saved.await.map_err(ServerError::task)?
+        drop(stop);
+        let ended = match failed {
+            Some(ended) => ended,
+            None => self.storage.await,
+        };
+        // To free a large table takes a while.
+        spawn_blocking(move || drop(node))
+            .await
+            .map_err(ServerError::task)?;
+        ended.map_err(ServerError::task)?
     }
 }
-
-/// Sweeps expired locks, renews long leases, and takes snapshots.
-async fn maintain(node: Arc<Node>, mut shutdown: Shutdown) {
-    let every = |period| {
-        let mut ticks = interval(period);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        ticks
-    };
-    let shard = node.router.default_shard();
-    let (mut sweep, mut renew) = (every(SWEEP_INTERVAL), every(RENEW_INTERVAL));
-    let mut snapshot = every(node.config.snapshot_every);
-    // The first tick comes at once.
-    snapshot.tick().await;
-    loop {
-        tokio::select! {
-            _ = shutdown.changed() => return,
-            _ = sweep.tick() => shard.keyspace.sweep(),
-            _ = renew.tick() => shard.keyspace.renew_long_leases(),
-            _ = snapshot.tick() => {
-                let shard = Arc::clone(shard);
-                if let Ok(Err(error)) = spawn_blocking(move || shard.keyspace.save(false)).await {
-                    tracing::error!(%error, "snapshot failed, and will be retried");
-                }
-            }
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests;

@@ -20,26 +20,26 @@
 //! The server logs through `tracing`. It installs no subscriber and no signal handler, prints nothing, reads no
 //! environment variable, and never exits the process. A process can run several servers.
 //!
-//! In this version, commands run on the runtime's worker threads. A command blocks its thread for a disk sync if it
-//! changes a lock without a TTL, or asks for a longer TTL than any recent one. If your other tasks can't afford that,
-//! give the server a runtime of its own. [The manual](crate::manual::server) describes the commands, and what a crash
-//! costs.
+//! Commands run on the runtime's worker threads and never wait for the disk: the log has a thread of its own.
+//! [The manual](crate::manual::server) describes the commands.
 
 // Each module uses only those below it, and the crate's public API. `.ci/layers` checks that there is no cycle.
 //
 // builder       the options of the public API, and their checks
 // handle        `Server`: start and graceful shutdown
-// storage       `Storage`: opens the keyspace, or joins the cluster
-// net/          listeners, TLS, connections, Prometheus metrics
+// storage       `Storage`: opens a single server, a group's node or a cluster's node
+// net/          listeners, TLS, connections, metrics and probes
 // command/      the command table, dispatch, and the handlers
 // node          the state that all connections share
-// cluster/      membership, and the hand-over of shards
+// cluster/      shards from `node::cluster`, and their logs in its store
 // router        finds the shard of a command's keys
-// shard         a keyspace behind the gate that isolates transactions
-// recovery      opens and repairs a data directory
-// keyspace/     names, values and their leases
-// log/          the files of the data directory
-// config, credentials, error, resp, scripts, syntax/
+// group/        Raft: leadership, members, forwarding
+// standalone    a single server
+// recovery      opens, migrates and repairs a data directory; legacy/ reads the old formats
+// log/          the write-ahead log of a data directory
+// keyspace/     a table that is served: grants, waiters, group commit
+// table/        locks as data, and the effects that change them
+// config, credentials, error, lifecycle, limits, resp, scripts, stats, syntax/, topology
 
 mod builder;
 #[cfg(feature = "cluster")]
@@ -51,8 +51,12 @@ mod error;
 #[cfg(any(fuzzing, test))]
 #[doc(hidden)]
 pub mod fuzzing;
+mod group;
 mod handle;
 mod keyspace;
+mod legacy;
+mod lifecycle;
+mod limits;
 mod log;
 mod net;
 mod node;
@@ -60,15 +64,19 @@ mod recovery;
 mod resp;
 mod router;
 mod scripts;
-mod shard;
+mod standalone;
+mod stats;
 mod storage;
 #[doc(hidden)]
 pub mod syntax;
+mod table;
+mod topology;
 
 pub use self::builder::ServerBuilder;
 #[cfg(feature = "cluster")]
 pub use self::cluster::ClusterOptions;
 pub use self::error::{ErrorKind, ServerError};
+pub use self::group::GroupOptions;
 pub use self::handle::Server;
 #[doc(hidden)]
 pub use self::recovery::repair;

@@ -1,91 +1,86 @@
 //! The state that all connections of a server share.
 
-use std::io;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::Arc;
 use std::time::Instant;
 
-use tokio::sync::mpsc;
-
 use super::config::Config;
-use super::router::Router;
+use super::keyspace::{Access, LockError, Room, Shards};
+use super::router::{Placement, Router};
 use super::scripts::Scripts;
+use super::stats::Stats;
+
+/// The error for a command of a single server whose keyspace has closed.
+pub(super) const CLOSED: &str = "TRYAGAIN the shard is moving, or the server is shutting down";
 
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) config: Config,
     pub(super) router: Router,
+    pub(super) shards: Arc<Shards>,
     pub(super) scripts: Scripts,
-    pub(super) stats: Stats,
+    pub(super) stats: Arc<Stats>,
     pub(super) started: Instant,
-    failures: mpsc::Sender<io::Error>,
 }
 
-/// The counters of `INFO` and of the metrics.
+/// The state of the keyspaces that are served here.
 #[derive(Debug, Default)]
-pub(super) struct Stats {
-    /// Connections since the start. It also numbers the clients.
-    pub(super) connections: Counter,
-    pub(super) clients: Counter,
-    pub(super) waiting: Counter,
-    pub(super) commands: Counter,
-    pub(super) granted: Counter,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct Counter(AtomicU64);
-
-impl Counter {
-    pub(super) fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
-    }
-
-    /// Returns the value before.
-    pub(super) fn add(&self, count: u64) -> u64 {
-        self.0.fetch_add(count, Ordering::Relaxed)
-    }
-
-    /// Adds 1 until the guard is dropped. Also returns the value before.
-    pub(super) fn enter(&self) -> (u64, impl Drop) {
-        let before = self.add(1);
-        (
-            before,
-            scopeguard::guard(self, |it| _ = it.0.fetch_sub(1, Ordering::Relaxed)),
-        )
-    }
+pub(super) struct Census {
+    pub(super) shards: usize,
+    pub(super) held: usize,
+    pub(super) blocked: usize,
+    pub(super) memory: u64,
+    pub(super) is_recovering: bool,
+    pub(super) is_low_on_disk: bool,
+    refusal: Option<&'static str>,
 }
 
 impl Node {
-    /// The receiver gets the error that forces the server to stop.
-    pub(super) fn new(config: Config, router: Router) -> (Self, mpsc::Receiver<io::Error>) {
-        let (failures, failed) = mpsc::channel(1);
-        let node = Self {
+    pub(super) fn new(config: Config, placement: Placement, shards: Arc<Shards>) -> Self {
+        Self {
+            router: Router::new(placement, &config.token_suffix),
             config,
-            router,
+            stats: Arc::clone(&shards.stats),
+            shards,
             scripts: Scripts::new(),
-            stats: Stats::default(),
             started: Instant::now(),
-            failures,
+        }
+    }
+
+    pub(super) fn census(&self, access: &Access<'_>) -> Census {
+        let group = self.router.group();
+        let (held, memory) = group.map_or((0, 0), |it| it.held());
+        let mut census = Census {
+            held,
+            memory: self.stats.memory.get() + memory as u64,
+            is_low_on_disk: group.is_some_and(|it| it.is_low_on_disk()),
+            ..Census::default()
         };
-        (node, failed)
+        for keyspace in access.inspect() {
+            let (held, blocked) = keyspace.table().held_and_blocked();
+            (census.shards, census.held, census.blocked) = (
+                census.shards + 1,
+                census.held + held,
+                census.blocked + blocked,
+            );
+            census.is_recovering |= !keyspace.recovery_wait().is_zero();
+            census.is_low_on_disk |= keyspace.room() != Room::Plenty && !self.router.is_cluster();
+            census.refusal = census.refusal.or(keyspace.refusal());
+        }
+        census
     }
 
-    /// Stops the server without a final snapshot. The caller has closed the shard.
-    pub(super) fn fail(&self, error: io::Error) {
-        // One error is enough.
-        let _ = self.failures.try_send(error);
-    }
-
-    /// The numbers of locks that have expired, and that are held.
-    pub(super) fn expired_and_held(&self) -> (u64, usize) {
-        let shards = self.router.shards();
-        let stats = shards.iter().map(|shard| shard.keyspace.manager.stats());
-        stats.fold((0, 0), |(expired, held), it| {
-            (expired + it.expired, held + it.leases)
-        })
-    }
-
-    /// Whether the recovery wait lasts.
-    pub(super) fn is_recovering(&self) -> bool {
-        self.router.default_shard().keyspace.is_recovering()
+    /// Why clients should not be sent here, if there is a reason. A server that refuses only new locks for lack of room is
+    /// ready: its holders have to renew and release.
+    pub(super) fn outage(&self, census: &Census) -> Option<String> {
+        let refusal = census
+            .refusal
+            .or(census.is_recovering.then(|| LockError::Recovering.reply()));
+        refusal
+            .map(str::to_owned)
+            .or_else(|| match &self.router.placement {
+                Placement::Standalone => (census.shards == 0).then(|| CLOSED.to_owned()),
+                Placement::Group(group) => group.outage(),
+                Placement::Cluster(cluster) => cluster.outage(),
+            })
     }
 }

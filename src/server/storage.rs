@@ -4,16 +4,16 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 #[cfg(feature = "cluster")]
-use super::cluster::{ClusterConfig, ClusterOptions, Membership};
+use super::cluster::{self, ClusterConfig, ClusterOptions};
 use super::config::Config;
 use super::error::ServerError;
-use super::keyspace::Keyspace;
-use super::recovery;
-use super::router::{Cluster, Router};
-use super::shard::{Gate, Shard};
+use super::group::{self, GroupConfig, GroupOptions};
+use super::keyspace::Shards;
+use super::lifecycle::Lifecycle;
+use super::router::Placement;
+use super::standalone;
 use super::syntax::{check_literal_path, check_plain_path};
 
 /// Where a server keeps its tokens and locks.
@@ -26,12 +26,13 @@ pub struct Storage(Choice);
 enum Choice {
     Memory,
     Directory(PathBuf),
+    Group(PathBuf, GroupOptions),
     #[cfg(feature = "cluster")]
     Cluster(ClusterOptions),
 }
 
 impl Storage {
-    /// A data directory, which is created if it is missing. Tokens never go back, and locks survive a graceful restart.
+    /// A data directory, which is created if it is missing. A lock that was acknowledged survives any crash, with its token.
     ///
     /// One server at a time can use it. A path that does not exist is refused if it is empty or looks unexpanded, such
     /// as `~/locks` or `$DATA`.
@@ -40,13 +41,20 @@ impl Storage {
         Self(Choice::Directory(path.into()))
     }
 
+    /// The server is a node of a [replicated group](crate::manual::groups), with that [directory](Self::directory). Locks
+    /// are served while a majority of the nodes runs.
+    #[must_use]
+    pub fn group(directory: impl Into<PathBuf>, options: GroupOptions) -> Self {
+        Self(Choice::Group(directory.into(), options))
+    }
+
     /// No persistence, for tests. After a restart all locks are free and **tokens start again**, so they fence nothing.
     #[must_use]
     pub fn in_memory() -> Self {
         Self(Choice::Memory)
     }
 
-    /// The server is a node of a [cluster](crate::manual::clusters), whose store has the tokens. Needs the feature
+    /// The server is a node of a [cluster](crate::manual::clusters), whose store has the locks. Needs the feature
     /// `cluster`.
     #[cfg(feature = "cluster")]
     #[must_use]
@@ -57,88 +65,72 @@ impl Storage {
     pub(super) fn check(self) -> Result<Backend, ServerError> {
         Ok(match self.0 {
             Choice::Memory => Backend::Memory,
-            Choice::Directory(path) => {
-                // However odd its name, a directory that is in use must be found again.
-                if let Some(text) = path.to_str().filter(|_| !path.exists()) {
-                    let checked = check_literal_path(text).and_then(|()| check_plain_path(text));
-                    checked.map_err(|cause| {
-                        ServerError::invalid(
-                            "data",
-                            format!("the data directory is refused: {cause}"),
-                        )
-                    })?;
-                }
-                Backend::Directory(path)
-            }
+            Choice::Directory(path) => Backend::Directory(check_directory(path)?),
+            Choice::Group(path, options) => Backend::Group(options.check(check_directory(path)?)?),
             #[cfg(feature = "cluster")]
             Choice::Cluster(options) => Backend::Cluster(options.check()?),
         })
     }
 }
 
+fn check_directory(path: PathBuf) -> Result<PathBuf, ServerError> {
+    // However odd its name, a directory that is in use must be found again.
+    if let Some(text) = path.to_str().filter(|_| !path.exists()) {
+        let checked = check_literal_path(text).and_then(|()| check_plain_path(text));
+        checked.map_err(|cause| {
+            ServerError::invalid("data", format!("the data directory is refused: {cause}"))
+        })?;
+    }
+    Ok(path)
+}
+
 /// A [`Storage`] that was checked.
 pub(super) enum Backend {
     Memory,
     Directory(PathBuf),
+    Group(GroupConfig),
     #[cfg(feature = "cluster")]
     Cluster(ClusterConfig),
 }
 
-/// A storage that is open.
-pub(super) struct Opened {
-    pub(super) router: Router,
-    pub(super) recovery_wait: Duration,
-    /// Hands the shards of a cluster node over to the others.
-    pub(super) leave: Pin<Box<dyn Future<Output = ()> + Send>>,
-}
+/// The work of an open storage. It ends after the last step of its lifecycle, or earlier with an error.
+pub(super) type Work = Pin<Box<dyn Future<Output = Result<(), ServerError>> + Send>>;
 
 impl Backend {
+    /// The descriptors that a client takes. A node of a group has a second one to forward its commands.
+    pub(super) fn descriptors(&self) -> u64 {
+        1 + u64::from(matches!(self, Self::Group(_)))
+    }
+
     /// Opens the storage of a server that has bound `address`.
     #[cfg_attr(not(feature = "cluster"), expect(unused_variables))]
     pub(super) async fn open(
         self,
         config: &mut Config,
         address: SocketAddr,
-    ) -> Result<Opened, ServerError> {
-        let gate = Gate::default();
-        let opened = |config: &Config,
-                      (keyspace, recovery_wait),
-                      cluster: Option<Arc<dyn Cluster>>| Opened {
-            router: Router::new(
-                Shard::new(keyspace, Arc::clone(&gate)),
-                cluster,
-                &config.token_suffix,
+        shards: Arc<Shards>,
+        lifecycle: Lifecycle,
+    ) -> Result<(Placement, Work), ServerError> {
+        Ok(match self {
+            Self::Memory => (
+                Placement::Standalone,
+                Box::pin(standalone::in_memory(shards, lifecycle.stop)),
             ),
-            recovery_wait,
-            leave: Box::pin(async {}),
-        };
-        match self {
-            Self::Memory => Ok(opened(config, in_memory(config)?, None)),
-            Self::Directory(path) => {
-                let copy = config.clone();
-                let recovered = tokio::task::spawn_blocking(move || recovery::open(&path, &copy));
-                Ok(opened(
-                    config,
-                    recovered.await.map_err(ServerError::task)??,
-                    None,
-                ))
+            Self::Directory(path) => (
+                Placement::Standalone,
+                Box::pin(standalone::open(path, shards, lifecycle.stop).await?),
+            ),
+            Self::Group(options) => {
+                let (group, work) = group::open(options, config, shards, lifecycle).await?;
+                (Placement::Group(group), Box::pin(work))
             }
             #[cfg(feature = "cluster")]
-            Self::Cluster(cluster) => {
+            Self::Cluster(options) => {
                 config.databases = 1;
-                let membership =
-                    Arc::new(Membership::join(&cluster, config, address, Arc::clone(&gate)).await?);
-                let mut opened = opened(config, in_memory(config)?, Some(membership.clone()));
-                opened.leave = Box::pin(membership.start());
-                Ok(opened)
+                let (member, work) =
+                    cluster::join(options, config, address, shards, lifecycle).await?;
+                (Placement::Cluster(member), Box::pin(work))
             }
-        }
+        })
     }
-}
-
-/// An empty keyspace, which has no recovery wait.
-fn in_memory(config: &Config) -> Result<(Keyspace, Duration), ServerError> {
-    let manager = config.manager().build();
-    let manager = manager.map_err(|error| ServerError::storage(std::io::Error::other(error)))?;
-    Ok((Keyspace::new(manager, Duration::ZERO), Duration::ZERO))
 }

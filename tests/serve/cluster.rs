@@ -1,4 +1,4 @@
-//! Nodes of a cluster that coordinate through a real store: locks go with their shards, whatever an old node has left there.
+//! Nodes of a cluster that coordinate through a real store: locks go with their shards, and survive their nodes.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -6,9 +6,6 @@ use std::time::{Duration, Instant};
 use super::servers::{Etcd, Postgres, unique};
 use super::transactions::transact;
 use super::{Array, Client, Error, Nil, Number, Reply, Server, text};
-
-const LOCKS: usize = 20;
-const SHARDS: usize = 4;
 
 /// The reply of a node that serves all shards, or will do so soon.
 pub(super) fn ask(client: &mut Client, command: &str) -> Reply {
@@ -25,107 +22,136 @@ pub(super) fn ask(client: &mut Client, command: &str) -> Reply {
     }
 }
 
-/// All locks are held, under higher tokens than before. Returns those.
-fn check(server: &Server, tokens: &[i64]) -> Vec<i64> {
-    let mut client = server.client();
-    let held = tokens.iter().enumerate().map(|(number, before)| {
-        let granted = ask(&mut client, &format!("SET lock-{number} other NX PX 60000"));
-        assert_eq!(granted, Nil, "lock-{number} is held");
-        assert_eq!(client.ask(&format!("GET lock-{number}")), text("mine"));
-        let token = client.token(&format!("TENURE.TOKEN lock-{number} mine"));
-        assert!(token > *before, "I2");
-        token
-    });
-    held.collect()
+/// Takes 20 locks of these TTLs, and returns their tokens.
+pub(super) fn take(server: &Server) -> Vec<Reply> {
+    let (mut client, ttls) = (server.client(), ["", " PX 30000", " PX 3600000"]);
+    let take = |number: usize| {
+        assert_eq!(
+            ask(
+                &mut client,
+                &format!("SET lock-{number} mine NX{}", ttls[number % 3])
+            ),
+            text("OK")
+        );
+        ask(&mut client, &format!("TENURE.TOKEN lock-{number} mine"))
+    };
+    (0..20).map(take).collect()
 }
 
-/// `leave` has an old node write into the store, under these names.
-fn locks_go_with_their_shards(store: &str, leave: impl FnOnce(&[String])) {
-    let directory = tempfile::tempdir().expect("a directory");
-    let name = unique("cluster");
+/// All these locks are held, with their tokens.
+pub(super) fn check(server: &Server, tokens: &[Reply]) {
+    let mut client = server.client();
+    for (number, token) in tokens.iter().enumerate() {
+        assert_eq!(
+            ask(&mut client, &format!("SET lock-{number} other NX PX 60000")),
+            Nil,
+            "lock-{number} is held"
+        );
+        assert_eq!(
+            ask(&mut client, &format!("TENURE.TOKEN lock-{number} mine")),
+            *token
+        );
+    }
+}
+
+fn locks_survive_moves_and_crashes(store: &str) {
+    let (directory, name) = (
+        tempfile::tempdir().expect("a directory"),
+        unique("a/cluster"),
+    );
     let start = || {
-        let shards = SHARDS.to_string();
-        let options = ["--cluster", &name, "--store", store, "--shards", &shards];
-        Server::start(directory.path(), &options)
+        Server::start(
+            directory.path(),
+            &[
+                "--cluster",
+                &name,
+                "--store",
+                store,
+                "--shards",
+                "4",
+                "--term",
+                "3",
+            ],
+        )
     };
     let first = start();
-    let mut client = first.client();
-    let take = |number| {
-        let taken = ask(&mut client, &format!("SET lock-{number} mine NX PX 600000"));
-        assert_eq!(taken, text("OK"));
-        client.token(&format!("TENURE.TOKEN lock-{number} mine"))
-    };
-    let tokens: Vec<i64> = (0..LOCKS).map(take).collect();
+    let tokens = take(&first);
+    // A batch of more than a megabyte has several parts, and makes a rewrite due.
+    let (mut client, value) = (first.client(), "v".repeat(60_000));
+    let commands: Vec<_> = (0..30)
+        .map(|it| format!("SET {{large}}{} {it}{value}", it % 2))
+        .collect();
+    assert!(matches!(
+        transact(
+            &mut client,
+            &commands.iter().map(String::as_str).collect::<Vec<_>>()
+        ),
+        Array(_)
+    ));
+    assert_eq!(client.ask("DEL {large}0"), Number(1));
 
     let second = start();
     first.end();
-    let tokens = check(&second, &tokens);
-
-    let stale = (0..SHARDS).flat_map(|shard| {
-        let opening = format!("{:020}", 1);
-        [
-            format!("{name}/opened/{shard}/{opening}"),
-            format!("{name}/moved/{shard}/{opening}/000000"),
-        ]
-    });
-    leave(&stale.collect::<Vec<_>>());
-    // Nobody serves them for a moment.
-    second.end();
+    check(&second, &tokens);
+    // The store never gets this one, and its token is not given again.
+    let short = ask(&mut second.client(), "TENURE.LOCK short a PX 300");
     let third = start();
+    second.kill();
     check(&third, &tokens);
-    // Returns when it has done all that belongs to an opening.
+    assert!(
+        matches!((short, ask(&mut third.client(), "TENURE.LOCK short b PX 300")), (Number(old), Number(new)) if new > old),
+        "I2"
+    );
+    assert_eq!(
+        ask(&mut third.client(), "MGET {large}0 {large}1"),
+        Array(vec![Nil, text(&format!("29{value}"))])
+    );
     third.end();
+    check(&start(), &tokens);
 }
 
-#[test]
-fn locks_go_with_their_shards_in_postgres() {
-    let server = Postgres::shared();
+pub(super) fn postgres_url(server: &Postgres) -> String {
     let config: tokio_postgres::Config = server.config().parse().expect("an address");
     let (port, user) = (config.get_ports()[0], config.get_user().expect("a name"));
-    let database = config.get_dbname().expect("a name");
-    let store = format!("postgres://{user}@127.0.0.1:{port}/{database}");
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let (client, connection) = runtime
-        .block_on(config.connect(tokio_postgres::NoTls))
-        .expect("it runs");
-    runtime.spawn(connection);
-    let mut names = vec![];
-    locks_go_with_their_shards(&store, |stale| {
-        for name in stale {
-            let put = "INSERT INTO tenure_cluster VALUES ($1, 'stale')";
-            let put = runtime.block_on(client.execute(put, &[name]));
-            assert_eq!(put.expect("the nodes have made the table"), 1);
-        }
-        names = stale.to_vec();
-    });
-    let left = "SELECT name FROM tenure_cluster WHERE name = ANY($1)";
-    let left = runtime.block_on(client.query(left, &[&names]));
-    assert_eq!(
-        left.expect("the table").len(),
-        0,
-        "the next opening removes them"
-    );
+    format!(
+        "postgres://{user}@127.0.0.1:{port}/{}",
+        config.get_dbname().expect("a name")
+    )
 }
 
 #[test]
-fn locks_go_with_their_shards_in_etcd() {
-    let server = Etcd::shared();
-    let store = server.endpoint().replace("http://", "etcd://");
-    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
-    let client = runtime.block_on(etcd_client::Client::connect([server.endpoint()], None));
-    let mut client = client.expect("it runs").kv_client();
-    let mut names = vec![];
-    locks_go_with_their_shards(&store, |stale| {
-        for name in stale {
-            let put = runtime.block_on(client.put(name.as_str(), "stale", None));
-            put.expect("it runs");
-        }
-        names = stale.to_vec();
-    });
-    for name in names {
-        let left = runtime.block_on(client.get(name, None)).expect("it runs");
-        assert_eq!(left.count(), 0, "the next opening removes them");
-    }
+fn locks_survive_moves_and_crashes_in_postgres() {
+    locks_survive_moves_and_crashes(&postgres_url(&Postgres::shared()));
+}
+
+#[test]
+fn locks_survive_moves_and_crashes_in_etcd() {
+    locks_survive_moves_and_crashes(&Etcd::shared().endpoint());
+}
+
+#[test]
+fn a_lock_that_ends_within_the_term_moves_with_its_shard() {
+    let (etcd, name, directory) = (
+        Etcd::shared(),
+        unique("cluster"),
+        tempfile::tempdir().expect("a directory"),
+    );
+    let options = [
+        "--cluster",
+        &name,
+        "--store",
+        &etcd.endpoint(),
+        "--shards",
+        "1",
+        "--term",
+        "120",
+    ];
+    let first = Server::start(directory.path(), &options);
+    ask(&mut first.client(), "SET stored a");
+    let token = first.client().ask("TENURE.LOCK short a PX 60000");
+    let second = Server::start(directory.path(), &options);
+    first.end();
+    assert_eq!(ask(&mut second.client(), "TENURE.TOKEN short a"), token);
 }
 
 #[test]
@@ -172,11 +198,44 @@ fn a_transaction_has_one_slot_and_its_watch_ends_when_the_shard_moves() {
 
 /// I1: the suffix decides which shard has a lock whose name ends in it.
 #[test]
-fn a_node_with_another_token_suffix_is_refused() {
+fn a_node_with_other_settings_is_refused() {
     let (etcd, name) = (Etcd::shared(), unique("cluster"));
     let store = etcd.endpoint();
-    let node = || super::options::Launch::after("").flags(&["--cluster", &name, "--store", &store]);
-    node().start().end();
-    let other = node().flags(&["--token-suffix", ":fence"]);
-    other.exits(1, r#"has the token suffix ":token""#);
+    let node = |flags: &[&str]| {
+        super::options::flags(&["--cluster", &name, "--store", &store]).flags(flags)
+    };
+    let _first = node(&["--password", "secret"]).start();
+    node(&["--password", "secret", "--token-suffix", ":fence"])
+        .exits(1, r#"has the token suffix ":token""#);
+    node(&["--password", "secret", "--term", "9"]).exits(1, "--term: the cluster has a term of 5s");
+    node(&[]).exits(1, "the other nodes run with passwords");
+}
+
+#[test]
+fn a_redirect_to_an_ipv6_address_has_no_brackets() {
+    let (etcd, name) = (Etcd::shared(), unique("cluster"));
+    let store = etcd.endpoint();
+    let node = |address| {
+        super::options::flags(&[
+            "--cluster",
+            &name,
+            "--store",
+            &store,
+            "--shards",
+            "1",
+            "--announce",
+            address,
+        ])
+        .start()
+    };
+    let first = node("[::1]:7001");
+    ask(&mut first.client(), "GET foo");
+    let second = node("[::1]:7002");
+    assert_eq!(
+        second.client().ask("GET foo"),
+        Error("MOVED 12182 ::1:7001".to_owned())
+    );
+    assert!(
+        matches!(second.client().ask("COMMAND INFO GET"), Array(all) if matches!(&all[..], [Array(fields)] if fields.len() == 10))
+    );
 }

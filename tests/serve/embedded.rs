@@ -11,7 +11,7 @@ use std::time::Duration;
 use tenure::server::{ErrorKind, Server, ServerBuilder, ServerError, Storage, repair};
 use tokio::runtime::{Builder, Runtime};
 
-use super::options::eventually;
+use super::eventually;
 use super::{Client, Error, Nil, Number, Text, text};
 
 const SECRET: &str = "hunter2";
@@ -97,7 +97,7 @@ fn a_shutdown_frees_addresses_and_directory_for_a_restart() {
         let (mut holder, mut waiter) = (client(&server), client(&server));
         assert_eq!(holder.ask("EXISTS lock"), Number((round > 0).into()));
         let token = holder.token("TENURE.LOCK lock mine PX 600000");
-        assert!(token > last, "I2");
+        assert!(round == 0 || token == last, "the token never changes");
         last = token;
         assert_eq!(
             start(&runtime, &data).expect_err("in use").kind(),
@@ -206,7 +206,7 @@ fn a_cancelled_start_is_no_crash() {
 }
 
 #[test]
-fn a_runtime_that_ends_first_is_a_crash() {
+fn a_runtime_that_ends_first_costs_no_lock() {
     let (first, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
     let server = start(&first, directory.path()).expect("it starts");
     assert_eq!(
@@ -218,7 +218,7 @@ fn a_runtime_that_ends_first_is_a_crash() {
     let error = second.block_on(server.shutdown()).expect_err("too late");
     assert_eq!(error.kind(), ErrorKind::Runtime);
     let server = start(&second, directory.path()).expect("it recovers");
-    assert!(server.recovery_wait() >= Duration::from_secs(600));
+    assert_eq!(server.recovery_wait(), Duration::ZERO);
     assert_eq!(client(&server).ask("SET lock other NX PX 1000"), Nil, "I1");
 }
 
@@ -236,7 +236,7 @@ fn a_damaged_directory_is_refused_until_it_is_repaired() {
     );
     runtime.block_on(server.shutdown()).expect("saved");
 
-    fs::remove_file(path.join("tokens")).expect("removed");
+    fs::remove_dir_all(path.join("log")).expect("removed");
     let error = start(&runtime, path).expect_err("tokens would restart");
     assert_eq!(error.kind(), ErrorKind::Damaged);
     assert!(error.to_string().contains("--repair"), "{error}");
@@ -247,7 +247,7 @@ fn a_damaged_directory_is_refused_until_it_is_repaired() {
         ErrorKind::Damaged
     );
     let report = repair(path, Duration::ZERO, Some(before.cast_unsigned())).expect("repaired");
-    assert!(report.contains("tokens is missing"), "{report}");
+    assert!(report.contains("entries.db is missing"), "{report}");
     let server = start(&runtime, path).expect("it starts");
     assert!(
         client(&server).token("TENURE.LOCK lock next PX 1 WAIT 30000") > before,

@@ -72,7 +72,7 @@ fn take(address: SocketAddr, grants: &Mutex<Vec<Grant>>) -> io::Result<()> {
 #[test]
 fn a_killed_server_forgets_no_token_and_grants_no_lock_twice() {
     let data = tempfile::tempdir().expect("a directory");
-    let start = || Server::start(data.path(), &["--snapshot-every", "1"]);
+    let start = || Server::start(data.path(), &[]);
     let (grants, is_over) = (Mutex::new(vec![]), AtomicBool::new(false));
     let address = Mutex::new(None);
     let mut of_lives = vec![];

@@ -3,8 +3,10 @@
 #[cfg(feature = "cluster")]
 mod cluster;
 mod embedded;
+mod group;
 mod killed;
 mod like_redis;
+mod limits;
 mod options;
 #[cfg(feature = "quorum-servers")]
 mod quorum;
@@ -15,6 +17,8 @@ mod released_cluster;
 #[path = "../common/servers.rs"]
 mod servers;
 mod signals;
+#[cfg(feature = "cluster")]
+mod stores;
 mod transactions;
 
 use std::io::{BufRead, BufReader, Read, Write};
@@ -38,6 +42,23 @@ use Reply::{Array, Error, Nil, Number, Text};
 
 fn text(text: &str) -> Reply {
     Text(text.to_owned())
+}
+
+fn is_error(reply: &Reply, code: &str) -> bool {
+    matches!(reply, Error(why) if why.starts_with(code))
+}
+
+/// Polls until there is a value, for a minute at most.
+#[track_caller]
+fn eventually<T>(mut poll: impl FnMut() -> Option<T>) -> T {
+    let began = Instant::now();
+    loop {
+        if let Some(value) = poll() {
+            return value;
+        }
+        assert!(began.elapsed().as_secs() < 60, "it does not happen");
+        thread::sleep(Duration::from_millis(20));
+    }
 }
 
 struct Client {
@@ -91,6 +112,35 @@ impl Client {
         self.read()
     }
 
+    /// Sends all commands before it reads a reply.
+    fn pipeline(&mut self, commands: impl Iterator<Item = String>) -> Vec<Reply> {
+        let text: String = commands.map(|command| command + "\r\n").collect();
+        self.replies
+            .get_mut()
+            .write_all(text.as_bytes())
+            .expect("it is connected");
+        text.lines().map(|_| self.read()).collect()
+    }
+
+    /// Whether the server closes the connection without another reply.
+    fn is_closed(&mut self) -> bool {
+        match self.replies.read(&mut [0]) {
+            Err(error) => error.kind() == std::io::ErrorKind::ConnectionReset,
+            Ok(count) => count == 0,
+        }
+    }
+
+    /// A value of `INFO`, or of another command that replies in that form.
+    fn field(&mut self, command: &str, name: &str) -> String {
+        let Text(info) = self.ask(command) else {
+            panic!("{command}: no text")
+        };
+        let value = info
+            .lines()
+            .find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
+        value.unwrap_or_default().to_owned()
+    }
+
     fn token(&mut self, command: &str) -> i64 {
         match self.ask(command) {
             Number(token) => token,
@@ -133,14 +183,18 @@ impl Server {
         Client::connect(self.address)
     }
 
+    fn signal(&self, signal: rustix::process::Signal) {
+        rustix::process::kill_process(rustix::process::Pid::from_child(&self.process), signal)
+            .expect("it runs");
+    }
+
     fn kill(mut self) {
         self.process.kill().expect("it runs");
         self.process.wait().expect("it has ended");
     }
 
     fn end(mut self) {
-        let id = rustix::process::Pid::from_child(&self.process);
-        rustix::process::kill_process(id, rustix::process::Signal::TERM).expect("it runs");
+        self.signal(rustix::process::Signal::TERM);
         assert!(self.process.wait().expect("it has ended").success());
         // `drop` has nothing left to kill.
     }
@@ -151,6 +205,37 @@ impl Drop for Server {
         let _ = self.process.kill();
         let _ = self.process.wait();
     }
+}
+
+/// An address for a server that has to come back at the same one. Its host is of this test alone, so no other can take it.
+fn own_address() -> String {
+    let host = format!(
+        "127.{}.{}.{}",
+        fastrand::u8(1..),
+        fastrand::u8(..),
+        fastrand::u8(1..255)
+    );
+    let listener = std::net::TcpListener::bind((&*host, 0))
+        .or_else(|_| std::net::TcpListener::bind("127.0.0.1:0"));
+    listener
+        .and_then(|it| it.local_addr())
+        .expect("a port")
+        .to_string()
+}
+
+/// The whole response of the port for metrics and probes.
+fn http_get(address: &str, path: &str) -> String {
+    let mut stream = TcpStream::connect(address).expect("it listens");
+    write!(stream, "GET {path} HTTP/1.1\r\n\r\n").expect("it is connected");
+    std::io::read_to_string(stream).expect("text")
+}
+
+fn metric(address: &str, name: &str) -> f64 {
+    let text = http_get(address, "/metrics");
+    let value = text
+        .lines()
+        .find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+    value.unwrap_or_else(|| panic!("no {name} in {text}"))
 }
 
 fn with_server(options: &[&str], test: impl FnOnce(&Server)) {
@@ -335,65 +420,35 @@ fn locks_can_be_shared() {
     });
 }
 
-/// After a crash no lock is granted twice, whether a snapshot has it or not, and no token goes back.
 #[test]
-fn a_killed_server_forgets_no_lock_and_no_token() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let server = Server::start(directory.path(), &[]);
-    let mut client = server.client();
-    let ttl = Duration::from_secs(2);
-    let token = client.token("TENURE.LOCK short mine PX 2000");
-    assert_eq!(client.ask("SET endless mine NX"), text("OK"));
-    assert_eq!(client.ask("SET gone mine NX"), text("OK"));
-    assert_eq!(client.ask("DEL gone"), Number(1));
-    let granted = Instant::now();
-    server.kill();
-    let server = Server::start(directory.path(), &[]);
-    let mut client = server.client();
-    assert_eq!(client.ask("GET endless"), text("mine"));
-    assert_eq!(client.ask("SET endless yours NX PX 1000"), Nil);
-    assert!(
-        matches!(client.ask("SET short yours PX 1000"), Error(why) if why.starts_with("LOADING"))
-    );
-    let next = loop {
-        match client.ask("TENURE.LOCK short yours PX 1000") {
-            Nil => thread::sleep(Duration::from_millis(5)),
-            Number(token) => break token,
-            other => panic!("{other:?}"),
+fn a_request_that_is_repeated_while_it_waits_gets_the_same_grant() {
+    with_server(&[], |server| {
+        let [mut holder, mut first, mut other, mut again] = [(); 4].map(|()| server.client());
+        holder.token("TENURE.LOCK job holder PX 60000");
+        for (count, (client, value)) in [(&mut first, "a"), (&mut other, "b"), (&mut again, "a")]
+            .into_iter()
+            .enumerate()
+        {
+            client.send(&format!("TENURE.LOCK job {value} PX 60000 WAIT 30000"));
+            eventually(|| {
+                (holder.field("INFO", "blocked_clients") == (count + 1).to_string()).then_some(())
+            });
         }
-    };
-    assert!(granted.elapsed() >= ttl, "its holder may be at work");
-    assert!(next > token, "I2");
-    assert_eq!(client.ask("SET gone yours NX PX 1000"), text("OK"));
+        holder.ask("TENURE.UNLOCK job holder");
+        let token = holder.token("TENURE.TOKEN job a");
+        assert_eq!([first.read(), again.read()], [Number(token), Number(token)]);
+        assert_eq!(holder.ask("TENURE.UNLOCK job a"), Number(1));
+        assert!(matches!(other.read(), Number(next) if next > token));
+    });
 }
 
-/// A lock that only its client knows of is waited for by all processes after the crash, not only by the first.
-#[test]
-fn a_crash_is_waited_out_over_further_restarts() {
-    let directory = tempfile::tempdir().expect("a directory");
-    let server = Server::start(directory.path(), &[]);
-    let granted = server.client().ask("SET a mine NX PX 60000");
-    assert_eq!(granted, text("OK"));
-    server.kill();
-    let server = Server::start(directory.path(), &["--snapshot-every", "1"]);
-    thread::sleep(Duration::from_millis(1_200));
-    server.kill();
-    Server::start(directory.path(), &[]).end();
-    let server = Server::start(directory.path(), &[]);
-    let mut client = server.client();
-    assert_eq!(client.ask("SET a yours NX PX 1000"), Nil);
-    assert_eq!(client.ask("TENURE.LOCK a yours PX 1000"), Nil);
-}
-
-/// The changes of locks without a TTL are replayed after the snapshot, however often the server is killed.
 #[test]
 fn a_lock_that_changed_hands_is_its_last_holders_after_crashes() {
     let directory = tempfile::tempdir().expect("a directory");
-    let server = Server::start(directory.path(), &["--snapshot-every", "1"]);
+    let server = Server::start(directory.path(), &[]);
     let mut client = server.client();
     assert_eq!(client.ask("SET a one NX PX 60000"), text("OK"));
     assert_eq!(client.ask("SET b one NX"), text("OK"));
-    thread::sleep(Duration::from_millis(1_200));
     assert_eq!(client.ask("DELIFEQ a one"), Number(1));
     assert_eq!(client.ask("SET a two NX"), text("OK"));
     assert_eq!(client.ask("DELIFEQ b one"), Number(1));
@@ -409,7 +464,6 @@ fn a_lock_that_changed_hands_is_its_last_holders_after_crashes() {
     }
 }
 
-/// A lock that is over in this moment may be in the snapshot.
 #[test]
 fn a_server_starts_again_whatever_was_about_to_expire() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -423,7 +477,6 @@ fn a_server_starts_again_whatever_was_about_to_expire() {
     }
 }
 
-/// After an orderly end the locks are there at once, and nobody has to wait for those that may be out.
 #[test]
 fn a_server_that_is_told_to_end_takes_its_locks_along() {
     let directory = tempfile::tempdir().expect("a directory");

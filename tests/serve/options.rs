@@ -11,9 +11,8 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::thread;
-use std::time::{Duration, Instant};
 
-use super::{Error, Server, text};
+use super::{Error, Server, eventually, text};
 
 const SECRET: &str = "hunter2";
 
@@ -69,7 +68,7 @@ impl Launch {
     }
 
     /// The server, or the exit code and the output of a process that did not listen.
-    fn run(&mut self) -> Result<Server, (Option<i32>, String)> {
+    pub(super) fn run(&mut self) -> Result<Server, (Option<i32>, String)> {
         let mut process = self.command.spawn().expect("a shell");
         let mut lines = BufReader::new(process.stdout.take().expect("it is piped")).lines();
         let mut output = String::new();
@@ -126,21 +125,6 @@ fn variable(name: &str, value: impl AsRef<OsStr>) -> Launch {
 
 fn file(content: impl AsRef<[u8]>) -> Launch {
     flags(&[]).file(content)
-}
-
-/// Polls until there is an answer.
-pub(super) fn eventually<T>(mut answer: impl FnMut() -> Option<T>) -> T {
-    let began = Instant::now();
-    loop {
-        if let Some(answer) = answer() {
-            return answer;
-        }
-        assert!(
-            began.elapsed() < Duration::from_secs(60),
-            "it never happened"
-        );
-        thread::sleep(Duration::from_millis(5));
-    }
 }
 
 #[test]

@@ -5,19 +5,24 @@ use std::io::{BufRead, BufReader};
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
 use super::transactions::transact;
-use super::{Array, Client, Error, Nil, Number, Server, text};
+use super::{Array, Client, Nil, Number, Server, eventually, is_error, metric, own_address, text};
 
 /// The script with which redis-py renews a lock.
 const RENEW: &str = "1cac51482acf5858da00f6d685d68f886cd6b6b2";
 
+/// Also those of its folders.
 fn files(path: &Path) -> Vec<PathBuf> {
-    let entries = fs::read_dir(path).expect("a directory");
+    let entries = fs::read_dir(path)
+        .expect("a directory")
+        .map(|entry| entry.expect("an entry").path());
     entries
-        .map(|entry| entry.expect("an entry").path())
+        .flat_map(|it| if it.is_dir() { files(&it) } else { vec![it] })
         .collect()
 }
 
@@ -30,7 +35,12 @@ fn name_of(file: &Path) -> &str {
 fn copy(path: &Path) -> TempDir {
     let copy = tempfile::tempdir().expect("a directory");
     for file in files(path) {
-        fs::copy(&file, copy.path().join(name_of(&file))).expect("copied");
+        let to = copy
+            .path()
+            .join(file.strip_prefix(path).expect("it is in there"));
+        fs::create_dir_all(to.parent().expect("a folder"))
+            .and_then(|()| fs::copy(&file, &to))
+            .expect("copied");
     }
     copy
 }
@@ -68,7 +78,7 @@ fn run(data: &Path, options: &[&str]) -> Result<(), String> {
     }
 }
 
-/// Returns a new token, when the wait after a crash is over.
+/// Returns a new token, when the recovery wait is over.
 fn await_service(client: &mut Client) -> i64 {
     client.token(&format!(
         "TENURE.LOCK {} v PX 100 WAIT 30000",
@@ -82,14 +92,11 @@ fn assert_unconfirmed(client: &mut Client, name: &str) {
         ("MGET @ @:token", Array(vec![Nil, Nil])),
         ("TENURE.TOKEN @ a", Nil),
         ("TENURE.RENEW @ a PX 100", Number(0)),
-        ("TENURE.LOCK @ a PX 100", Nil),
         (&format!("EVALSHA {RENEW} 1 @ a 100"), Number(0)),
         ("PEXPIRE @ 100", Number(0)),
         ("PERSIST @", Number(0)),
         ("SET @ a XX PX 100", Nil),
         ("SET @ a IFEQ a PX 100", Nil),
-        ("SET @ c NX PX 100", Nil),
-        ("TENURE.LOCK @ c PX 100 WAIT 10", Nil),
     ] {
         assert_eq!(
             client.ask(&command.replace('@', name)),
@@ -98,77 +105,127 @@ fn assert_unconfirmed(client: &mut Client, name: &str) {
         );
     }
     client.ask(&format!("WATCH {name}"));
-    assert!(matches!(transact(client, &["PING"]), Error(why) if why.starts_with("LOADING")));
-    for options in ["", " GET", " NX GET"] {
-        let reply = client.ask(&format!("SET {name} a PX 100{options}"));
-        assert!(
-            matches!(&reply, Error(why) if why.starts_with("LOADING")),
-            "{reply:?}"
-        );
+    assert!(is_error(&transact(client, &["PING"]), "LOADING"));
+    // Nil would say that another client holds it; after `NX GET`, that this one does.
+    for command in [
+        "SET @ a PX 100",
+        "SET @ c NX",
+        "SET @ a NX GET",
+        "TENURE.LOCK @ a PX 100",
+        "TENURE.LOCK @ c PX 100 WAIT 10",
+    ] {
+        let reply = client.ask(&command.replace('@', name));
+        assert!(is_error(&reply, "LOADING"), "{command}: {reply:?}");
     }
 }
 
-/// A server whose snapshot has the lock `job` of the client `a`.
-fn with_saved_lock(data: &Path, ttl: u64) -> Server {
-    let server = Server::start(data, &[]);
-    server
-        .client()
-        .token(&format!("TENURE.LOCK job a PX {ttl}"));
-    server.end();
-    Server::start(data, &[])
-}
-
 #[test]
-fn a_holder_that_expired_before_a_crash_is_never_confirmed_renewed_or_given_a_token() {
+fn after_any_restart_held_locks_keep_their_tokens_and_all_others_are_granted_at_once() {
     let data = tempfile::tempdir().expect("a directory");
-    let mut server = with_saved_lock(data.path(), 3_600_000);
-    assert_eq!(server.client().ask("PEXPIRE job 1"), Number(1));
-    let second = server.client().token("TENURE.LOCK job b PX 300 WAIT 30000");
+    let mut server = Server::start(data.path(), &[]);
+    let mut client = server.client();
+    let first = client.token("TENURE.LOCK job a PX 50");
+    let mut held = vec![(
+        "job b",
+        client.token("TENURE.LOCK job b PX 3600000 WAIT 30000"),
+    )];
+    for (holder, mode) in [
+        ("pool a", "PERMITS 1"),
+        ("pool b", "PERMITS 2"),
+        ("read a", "SHARED"),
+        ("read b", "SHARED"),
+    ] {
+        held.push((
+            holder,
+            client.token(&format!("TENURE.LOCK {holder} PX 600000 {mode}")),
+        ));
+    }
+    client.ask("SET endless a NX");
+    held.push(("endless a", client.token("TENURE.TOKEN endless a")));
+    let mut last = first;
     for stop in [Server::kill, Server::end, Server::kill] {
+        let token = server.client().token("TENURE.LOCK released a PX 3600000");
+        assert!(token > last, "I2");
+        last = token;
+        assert_eq!(server.client().ask("TENURE.UNLOCK released a"), Number(1));
         stop(server);
         server = Server::start(data.path(), &[]);
         let mut client = server.client();
-        assert_unconfirmed(&mut client, "job");
-        await_service(&mut client);
-        assert_unconfirmed(&mut client, "job");
+        assert_eq!(client.ask("GET released"), Nil);
+        assert_eq!(
+            client.ask(&format!(
+                "TENURE.RENEW job a PX 9000 TOKEN {first} ATLEAST 1"
+            )),
+            Number(0)
+        );
+        assert_eq!(client.ask("TTL endless"), Number(-1));
+        assert_eq!(client.ask("TENURE.LOCK pool c PX 9000 PERMITS 2"), Nil);
+        for (holder, token) in &held {
+            assert_eq!(client.token(&format!("TENURE.TOKEN {holder}")), *token);
+        }
+        let renewal = format!(
+            "TENURE.RENEW job b PX 3600000 TOKEN {} ATLEAST 1",
+            held[0].1
+        );
+        assert_eq!(client.ask(&renewal), Number(1));
     }
-    let mut client = server.client();
-    assert_eq!(client.ask("TENURE.UNLOCK job b"), Number(0));
-    assert_unconfirmed(&mut client, "job");
-    assert_eq!(client.ask("TENURE.UNLOCK job a"), Number(0));
-    assert!(client.token("TENURE.LOCK job c PX 100") > second, "I2");
 }
 
+#[cfg(target_os = "linux")]
 #[test]
-fn a_lock_that_was_deleted_before_a_crash_is_not_confirmed_and_ends_at_its_deadline() {
+fn the_time_for_which_a_server_is_down_counts_and_no_lock_ends_early() {
     let data = tempfile::tempdir().expect("a directory");
-    let server = with_saved_lock(data.path(), 3_000);
-    server.client().ask("DEL job");
+    let (server, sent) = (Server::start(data.path(), &[]), Instant::now());
+    server.client().token("TENURE.LOCK short a PX 1000");
+    server.client().token("TENURE.LOCK long a PX 2500");
     server.kill();
+    thread::sleep(Duration::from_millis(1100));
     let server = Server::start(data.path(), &[]);
-    assert_eq!(server.client().ask("GET job"), Nil);
-    server.client().token("TENURE.LOCK job b PX 100 WAIT 30000");
+    assert_eq!(server.client().ask("GET short"), Nil);
+    server
+        .client()
+        .token("TENURE.LOCK long b PX 100 WAIT 30000");
+    assert!(sent.elapsed() >= Duration::from_millis(2500), "I1");
 }
 
-/// Nil would say that the name was free, and is the client's now.
 #[test]
-fn set_nx_get_does_not_answer_nil_for_a_lock_that_it_has_not_granted() {
-    let data = released("killed-early");
-    let server = Server::start(data.path(), &[]);
-    assert_unconfirmed(&mut server.client(), "hour");
+fn a_log_is_compacted_while_clients_go_on_and_survives_a_kill_at_that_time() {
+    let (data, metrics, value) = (
+        tempfile::tempdir().expect("a directory"),
+        own_address(),
+        "v".repeat(2000),
+    );
+    for life in 0..3 {
+        let server = Server::start(data.path(), &["--metrics", &metrics]);
+        let mut client = server.client();
+        assert_eq!(
+            client.ask("DBSIZE"),
+            Number(if life == 0 { 0 } else { 500 })
+        );
+        while metric(&metrics, "tenure_compactions_total") < 2.0 {
+            let tokens = client
+                .pipeline((0..500).map(|it| format!("TENURE.LOCK lock{it} {value} PX 600000")));
+            assert!(tokens.into_iter().eq((1..=500).map(Number)));
+        }
+        server.kill();
+    }
+    // More than 54 MB were written.
+    let size = fs::metadata(data.path().join("log/entries.db"))
+        .expect("it is there")
+        .len();
+    assert!(size < 30_000_000, "{size}");
 }
 
-/// The directory of a killed server with 100 locks in its journal, and its highest token.
-fn used_directory() -> (TempDir, i64) {
+/// A directory with 100 locks, and its highest token.
+fn used_directory(stop: fn(Server)) -> (TempDir, i64) {
     let data = tempfile::tempdir().expect("a directory");
-    with_saved_lock(data.path(), 3_600_000).end();
-    let server = Server::start(data.path(), &["--snapshot-every", "3600"]);
+    let server = Server::start(data.path(), &[]);
     let mut client = server.client();
     for number in 0..100 {
         assert_eq!(client.ask(&format!("SET lock{number:02} a NX")), text("OK"));
     }
     let token = client.token("TENURE.TOKEN lock99 a");
-    server.kill();
+    stop(server);
     (data, token)
 }
 
@@ -180,108 +237,198 @@ fn flip(file: &Path, at: impl FnOnce(&[u8]) -> usize) {
 }
 
 #[test]
-fn one_bad_bit_in_the_journal_stops_the_start_and_the_repair_keeps_the_other_locks_blocked() {
-    let (data, _) = used_directory();
-    let journals = files(data.path())
-        .into_iter()
-        .filter(|it| name_of(it).starts_with("endless"));
-    let journal = journals.max().expect("a journal");
-    flip(&journal, |bytes| {
-        bytes
-            .windows(6)
-            .position(|it| it == b"lock10")
+fn one_bad_bit_stops_the_start_with_its_place_and_the_repair_keeps_the_other_locks_blocked() {
+    for (stop, name, kept) in [
+        (Server::kill as fn(_), "log/entries.db-wal", 10),
+        (Server::end, "log/entries.db", 100),
+    ] {
+        let ((data, token), mut bit) = (used_directory(stop), 0);
+        let file = data.path().join(name);
+        flip(&file, |bytes| {
+            // The log has the record in each later frame too. The database may have a stale copy before it.
+            let mut copies = bytes
+                .windows(6)
+                .enumerate()
+                .filter(|(_, it)| it == b"lock10");
+            bit = if kept == 10 {
+                copies.next()
+            } else {
+                copies.next_back()
+            }
             .expect("its record")
-    });
-    let why = run(data.path(), &[]).expect_err("it is damaged");
-    // The header, and ten records of 27 bytes.
-    assert!(
-        why.contains(&format!("{} is damaged at offset 287\n", journal.display())),
-        "{why}"
-    );
-    assert!(
-        why.contains("Stop all clients that hold locks without a TTL"),
-        "{why}"
-    );
-    run(data.path(), &["--repair", "1"]).expect("as advised");
-    let server = Server::start(data.path(), &[]);
-    let mut client = server.client();
-    await_service(&mut client);
-    for number in (0..100).filter(|number| *number != 10) {
-        assert_eq!(client.ask(&format!("SET lock{number:02} b NX")), Nil);
+            .0;
+            bit
+        });
+        let why = run(data.path(), &[]).expect_err("it is damaged");
+        let fault = why
+            .lines()
+            .find(|it| it.contains(&format!("{} is damaged", file.display())));
+        let offset = fault.and_then(|it| {
+            it.split_once("at offset ")?
+                .1
+                .split(' ')
+                .next()?
+                .parse::<usize>()
+                .ok()
+        });
+        assert!(
+            offset.is_some_and(|it| (it..it + 10_000).contains(&bit)),
+            "{bit}: {why}"
+        );
+        assert!(
+            why.contains("Stop all clients that hold locks without a TTL"),
+            "{why}"
+        );
+        run(data.path(), &["--repair", "1"]).expect("as advised");
+        let server = Server::start(data.path(), &[]);
+        let mut client = server.client();
+        assert!(await_service(&mut client) > token, "I2");
+        for number in (0..kept).filter(|number| *number != 10) {
+            assert!(
+                is_error(&client.ask(&format!("SET lock{number:02} b NX")), "LOADING"),
+                "{number}"
+            );
+        }
+        assert_unconfirmed(&mut client, "lock09");
+        assert_eq!(client.ask("DEL lock09"), Number(0));
+        server.kill();
+        Server::start(data.path(), &[])
+            .client()
+            .token("TENURE.LOCK lock09 b PX 100");
     }
-    assert_unconfirmed(&mut client, "lock11");
-    client.ask("DEL lock11");
-    server.kill();
-    let server = Server::start(data.path(), &[]);
-    server
-        .client()
-        .token("TENURE.LOCK lock11 b PX 100 WAIT 20000");
 }
 
 #[test]
-fn any_damaged_or_missing_file_stops_the_start_until_it_is_repaired() {
-    let (used, token) = used_directory();
-    let harms: [fn(&Path); 5] = [
+fn a_log_that_is_missing_cut_off_or_old_stops_the_start_until_it_is_repaired() {
+    let (used, token) = used_directory(Server::kill);
+    let harms: [fn(&Path); 3] = [
         |file| fs::remove_file(file).expect("removed"),
         |file| fs::write(file, "").expect("written"),
-        |file| flip(file, |_| 0),
-        |file| flip(file, |bytes| bytes.len() - 2),
         |file| {
             let bytes = fs::read(file).expect("it is there");
             fs::write(file, &bytes[..bytes.len() / 2]).expect("written");
         },
     ];
-    let all = files(used.path());
-    assert!(all.len() >= 5, "{all:?}");
-    for name in all.iter().map(|file| name_of(file)) {
-        // The content of the lock file does not matter.
-        for harm in &harms[..if name == "tokens.lock" {
-            1
-        } else {
-            harms.len()
-        }] {
-            let data = copy(used.path());
-            harm(&data.path().join(name));
-            for _ in 0..2 {
-                let why = run(data.path(), &[]).expect_err(name);
-                assert!(
-                    why.contains(&format!("/{name} is ")) && why.contains("--repair"),
-                    "{why}"
-                );
-                assert_eq!(why.contains("--tokens-above"), name == "tokens", "{why}");
-            }
-            if let Err(why) = run(data.path(), &["--repair", "3600"]) {
-                assert_eq!(name, "tokens", "{why}");
-                run(
-                    data.path(),
-                    &["--repair", "3600", "--tokens-above", &token.to_string()],
-                )
-                .expect("as advised");
-            }
-            let server = Server::start(data.path(), &[]);
-            assert_unconfirmed(&mut server.client(), "job");
-            assert_eq!(server.client().ask("SET any b NX PX 100"), Nil);
+    let cases = [
+        ("entries.db", &harms[..2]),
+        ("entries.db-wal", &harms),
+        ("synced", &harms),
+    ];
+    for (name, harm) in cases
+        .into_iter()
+        .flat_map(|(name, harms)| harms.iter().map(move |it| (name, it)))
+    {
+        let data = copy(used.path());
+        harm(&data.path().join("log").join(name));
+        for _ in 0..2 {
+            let why = run(data.path(), &[]).expect_err(name);
+            assert!(
+                why.contains(&format!("/{name} is ")) && why.contains("--repair"),
+                "{why}"
+            );
+            assert_eq!(why.contains("--tokens-above"), name == "synced", "{why}");
         }
+        if let Err(why) = run(data.path(), &["--repair", "100ms"]) {
+            assert_eq!(name, "synced", "{why}");
+            run(data.path(), &["--repair", "100ms", "--tokens-above", "1"])
+                .expect("the log has a better bound");
+        }
+        assert!(
+            await_service(&mut Server::start(data.path(), &[]).client()) > token,
+            "I2"
+        );
     }
 }
 
 #[test]
-fn tokens_do_not_restart_when_their_files_are_removed_or_old() {
-    let (removed, token) = used_directory();
-    let (old, first) = (copy(removed.path()), released("terminated"));
-    fs::copy(first.path().join("tokens"), old.path().join("tokens")).expect("copied");
-    for name in ["tokens", "tokens.lock"] {
-        fs::remove_file(removed.path().join(name)).expect("removed");
-    }
-    for data in [removed, old] {
-        for options in [&[][..], &["--repair", "1"]] {
-            let why = run(data.path(), options).expect_err("the tokens are lost");
-            assert!(why.contains("--tokens-above"), "{why}");
+fn a_flipped_bit_anywhere_is_refused_or_costs_no_lock() {
+    let mut random = fastrand::Rng::with_seed(7);
+    for stop in [Server::kill as fn(_), Server::end] {
+        let (used, _) = used_directory(stop);
+        let logs: Vec<_> = files(used.path())
+            .into_iter()
+            .filter(|it| name_of(it).starts_with("entries"))
+            .collect();
+        for _ in 0..20 {
+            let data = copy(used.path());
+            let file = data
+                .path()
+                .join("log")
+                .join(name_of(&logs[random.usize(..logs.len())]));
+            flip(&file, |bytes| random.usize(..bytes.len()));
+            let options = ["--data", data.path().to_str().expect("text")];
+            match super::options::flags(&options).run() {
+                Ok(server) => {
+                    let values = server
+                        .client()
+                        .pipeline((0..100).map(|it| format!("GET lock{it:02}")));
+                    assert_eq!(values, vec![text("a"); 100]);
+                }
+                Err((code, why)) => assert!(code == Some(1) && why.contains("entries.db"), "{why}"),
+            }
         }
-        run(data.path(), &["--repair", "1", "--tokens-above", "1"])
-            .expect("the snapshot has a better bound");
-        let server = Server::start(data.path(), &[]);
-        assert!(server.client().token("TENURE.TOKEN lock99 a") > token, "I2");
+    }
+}
+
+/// What a loss of power leaves of a write that was not synced.
+#[test]
+fn a_torn_end_is_no_damage() {
+    let (data, token) = used_directory(Server::kill);
+    let log = data.path().join("log/entries.db-wal");
+    let bytes = fs::read(&log).expect("it is there");
+    fs::write(
+        &log,
+        [&bytes, &bytes[bytes.len() - 4120..][..3000]].concat(),
+    )
+    .expect("written");
+    flip(&data.path().join("log/synced"), |_| 9);
+    assert_eq!(
+        Server::start(data.path(), &[])
+            .client()
+            .token("TENURE.TOKEN lock99 a"),
+        token
+    );
+}
+
+#[test]
+fn tokens_of_a_released_server_do_not_restart_when_their_files_are_removed() {
+    let data = released("terminated");
+    for name in ["tokens", "tokens.lock"] {
+        fs::remove_file(data.path().join(name)).expect("removed");
+    }
+    for options in [&[][..], &["--repair", "1"]] {
+        let why = run(data.path(), options).expect_err("the tokens are lost");
+        assert!(why.contains("--tokens-above"), "{why}");
+    }
+    run(
+        data.path(),
+        &["--repair", "1", "--tokens-above", "5000000000"],
+    )
+    .expect("as advised");
+    assert!(
+        Server::start(data.path(), &[])
+            .client()
+            .token("TENURE.TOKEN endless a")
+            > 5_000_000_000,
+        "I2"
+    );
+}
+
+#[test]
+fn a_migration_that_was_interrupted_is_finished_or_repeated() {
+    let migrated = released("terminated");
+    Server::start(migrated.path(), &[]).end();
+    for is_marked in [false, true] {
+        let (data, source) = (released("terminated"), copy(migrated.path()));
+        fs::rename(source.path().join("log"), data.path().join("log.new")).expect("renamed");
+        if is_marked {
+            fs::rename(source.path().join("tokens"), data.path().join("tokens")).expect("renamed");
+        }
+        assert_eq!(
+            Server::start(data.path(), &[]).client().ask("GET endless"),
+            text("a")
+        );
+        assert!(!data.path().join("locks").exists());
     }
 }
 
@@ -289,7 +436,6 @@ fn tokens_do_not_restart_when_their_files_are_removed_or_old() {
 fn a_directory_in_use_is_neither_served_twice_nor_repaired() {
     let data = tempfile::tempdir().expect("a directory");
     let _server = Server::start(data.path(), &[]);
-    fs::remove_file(data.path().join("tokens.lock")).expect("removed");
     for options in [&[][..], &["--repair", "1"]] {
         let why = run(data.path(), options).expect_err("it is in use");
         assert!(why.contains("another server"), "{why}");
@@ -311,7 +457,9 @@ fn data_files_are_private() {
             & 0o777
     };
     for data in [&*new, old.path()] {
-        with_saved_lock(data, 60_000).kill();
+        Server::start(data, &[])
+            .client()
+            .token("TENURE.LOCK job a PX 60000");
         for file in files(data) {
             assert_eq!(mode(&file), 0o600, "{file:?}");
         }
@@ -359,7 +507,7 @@ fn a_released_server_that_was_killed_has_left_its_locks_and_its_wait() {
         server.client().ask("MGET endless released"),
         Array(vec![text("a"), Nil])
     );
-    assert_eq!(server.client().ask("SET hour b NX PX 100"), Nil);
+    assert_unconfirmed(&mut server.client(), "hour");
     server.end();
     run(data.path(), &["--repair", "1"]).expect("it shortens the wait");
     let server = Server::start(data.path(), &[]);
@@ -388,103 +536,43 @@ fn a_repair_does_not_take_a_missing_file_for_a_graceful_shutdown() {
     assert_unconfirmed(&mut Server::start(data.path(), &[]).client(), "hour");
 }
 
-#[test]
-fn holders_that_differ_in_the_number_of_permits_all_survive_a_restart() {
-    let data = tempfile::tempdir().expect("a directory");
-    let server = Server::start(data.path(), &[]);
-    for holder in ["a PX 500000 PERMITS 1", "b PX 600000 PERMITS 2"] {
-        server.client().token(&format!("TENURE.LOCK pool {holder}"));
-    }
-    server.end();
-    Server::start(data.path(), &[]).kill();
-    let server = Server::start(data.path(), &[]);
-    let mut client = server.client();
-    assert_eq!(client.ask("TENURE.LOCK pool c PX 600000 PERMITS 2"), Nil);
-    client.token("TENURE.LOCK pool c PX 600000 PERMITS 3");
-    server.end();
-    // The last holder is restored first.
-    let server = Server::start(data.path(), &[]);
-    assert_eq!(
-        server.client().ask("TENURE.LOCK pool d PX 100 PERMITS 3"),
-        Nil
-    );
-}
-
 #[cfg(target_os = "linux")]
 #[test]
-fn a_command_that_can_not_be_stored_has_no_effect() {
+fn a_write_that_fails_stops_the_server_and_is_not_acknowledged() {
     use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
     let data = tempfile::tempdir().expect("a directory");
-    let server = Server::start(data.path(), &["--snapshot-every", "3600"]);
+    let mut server = Server::start(data.path(), &[]);
     let mut client = server.client();
-    for number in 0..20 {
-        client.ask(&format!("SET short{number} a PX 600000"));
-    }
-    client.ask("SET endless a");
-    let full = Rlimit {
+    client.ask("SET kept a");
+    let none = Rlimit {
         current: Some(0),
         maximum: Some(0),
     };
     prlimit(
         Some(Pid::from_child(&server.process)),
         Resource::Fsize,
-        full,
+        none,
     )
     .expect("it is a child");
-    let is_refused = |reply: &_| matches!(reply, Error(why) if why.starts_with("MISCONF"));
-    for command in [
-        "DEL short0 endless",
-        "FLUSHALL",
-        "SET new a",
-        "PERSIST short0",
-    ] {
-        assert!(is_refused(&client.ask(command)), "{command}");
-        assert!(matches!(transact(&mut client, &[command]), Array(all) if is_refused(&all[0])));
-        assert_eq!(client.ask("DBSIZE"), Number(21), "{command}");
-    }
-}
-
-#[cfg(target_os = "linux")]
-#[test]
-fn a_disk_that_fills_up_changes_all_holders_of_a_lock_or_none() {
-    use rustix::process::{Pid, Resource, Rlimit, prlimit};
-
-    let data = tempfile::tempdir().expect("a directory");
-    let server = Server::start(data.path(), &["--snapshot-every", "3600"]);
-    let mut client = server.client();
-    for holder in ["a", "b", "c"] {
-        client.token(&format!("TENURE.LOCK table {holder} PX 600000 SHARED"));
-    }
-    for size in (0..1000).step_by(5) {
-        let limit = Rlimit {
-            current: Some(size),
-            maximum: None,
-        };
-        let pid = Pid::from_child(&server.process);
-        prlimit(Some(pid), Resource::Fsize, limit).expect("it is a child");
-        let is_stored = client.ask("PERSIST table") == Number(1);
-        assert_eq!(client.ask("PTTL table") == Number(-1), is_stored, "{size}");
-        if is_stored {
-            return;
-        }
-    }
-    panic!("it was never stored");
-}
-
-/// As python-redis-lock does: it waits for a signal after a refusal, and no release will give one.
-#[test]
-fn a_client_that_waits_for_a_signal_after_a_crash_is_woken_when_locks_are_granted_again() {
-    let data = tempfile::tempdir().expect("a directory");
-    let server = Server::start(data.path(), &[]);
-    server.client().ask("SET other a NX PX 2000");
-    server.kill();
-    let server = Server::start(data.path(), &[]);
-    let mut client = server.client();
-    while client.ask("SET lock:job a NX") == Nil {
-        assert!(matches!(client.ask("BLPOP lock-signal:job 0"), Array(_)));
-    }
-    assert_eq!(client.ask("GET lock:job"), text("a"));
+    let queued = client.pipeline(
+        ["MULTI", "SET lost a", "DEL kept"]
+            .into_iter()
+            .map(String::from),
+    );
+    assert_eq!(queued[2], text("QUEUED"));
+    client.send("EXEC");
+    assert!(client.is_closed());
+    assert_eq!(
+        eventually(|| server.process.try_wait().expect("it is a child")).code(),
+        Some(1)
+    );
+    assert_eq!(
+        Server::start(data.path(), &[])
+            .client()
+            .ask("MGET kept lost"),
+        Array(vec![text("a"), Nil])
+    );
 }
 
 #[test]
@@ -492,7 +580,7 @@ fn the_advised_repair_runs_in_a_shell() {
     let parent = tempfile::tempdir().expect("a directory");
     let data = parent.path().join("Ann's data");
     Server::start(&data, &[]).end();
-    fs::remove_file(data.join("locks")).expect("it is there");
+    fs::remove_file(data.join("log/entries.db")).expect("it is there");
     let advice = run(&data, &[]).expect_err("a file is missing");
     let command = advice.lines().find_map(|it| it.strip_prefix("  tenure "));
     let command = command.expect("a command").replace("LONGEST_TTL", "1s");

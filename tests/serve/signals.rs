@@ -7,7 +7,8 @@ use std::process::Child;
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::options::{Launch, eventually, flags};
+use super::eventually;
+use super::options::{Launch, flags};
 use super::{Error, Server, text};
 
 fn send(process: &Child, signal: Signal) {

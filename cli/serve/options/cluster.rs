@@ -33,12 +33,6 @@ impl fmt::Debug for StoreUrl {
     }
 }
 
-pub(super) fn name<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
-    with(from, |text| {
-        syntax::check_cluster_name(text).map(|()| Some(text.to_owned()))
-    })
-}
-
 /// An empty text leaves the option unset.
 pub(super) fn announce<'de, D: Deserializer<'de>>(from: D) -> Result<Option<String>, D::Error> {
     with(from, |text| match text {

@@ -5,12 +5,13 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Arg, Args, Command};
-use tenure::server::{ErrorKind, Server, ServerBuilder, ServerError, Storage};
+use tenure::server::{ErrorKind, GroupOptions, Server, ServerBuilder, ServerError, Storage};
 
 #[cfg(feature = "cluster")]
 use super::cluster::{self, StoreUrl};
 use super::credentials::{self, Password, User};
 use super::error::Error;
+use super::group::{self, Secret};
 use super::values::{self, Log};
 
 /// Run a lock server that Redis clients can use
@@ -64,11 +65,11 @@ pub(crate) struct Options {
     #[arg(long, value_name = "LONGEST_TTL", value_parser = values::parse_duration)]
     #[serde(default, deserialize_with = "values::duration")]
     pub(crate) repair: Option<Duration>,
-    /// With --repair, if the file of tokens is lost: a number above every token that was granted
-    #[arg(long, value_name = "TOKEN", requires = "repair")]
+    /// With --repair or --cluster, if the tokens are lost: a number above every token that was granted
+    #[arg(long, value_name = "TOKEN")]
     #[serde(default, deserialize_with = "values::number::<_, _, 0, { u64::MAX }>")]
     pub(crate) tokens_above: Option<u64>,
-    /// The time between two snapshots of all locks
+    /// Has no effect, since every change is in the log
     #[arg(
         long,
         value_name = "DURATION",
@@ -77,10 +78,22 @@ pub(crate) struct Options {
     )]
     #[serde(deserialize_with = "values::seconds::<_, 1, { u64::MAX }>")]
     snapshot_every: u64,
+    /// Replicate the locks, as a node of the group of that name
+    #[arg(long, value_name = "NAME", env = "TENURE_GROUP")]
+    #[serde(default, deserialize_with = "group::name")]
+    group: Option<String>,
+    /// The secret by which the nodes of the group know each other: 16 or more random characters
+    #[arg(long, value_name = "PASSWORD", env = "TENURE_GROUP_SECRET")]
+    #[serde(default, deserialize_with = "values::parsed")]
+    pub(super) group_secret: Option<Secret>,
+    /// The nodes of a new group, this one included, with commas between them. A node without them waits to be added
+    #[arg(long, value_name = "HOST:PORT,…", env = "TENURE_PEERS")]
+    #[serde(default, deserialize_with = "group::peers")]
+    peers: Vec<String>,
     /// Share the locks with other servers, as a node of the cluster of that name
     #[cfg(feature = "cluster")]
     #[arg(long, value_name = "NAME", env = "TENURE_CLUSTER")]
-    #[serde(default, deserialize_with = "cluster::name")]
+    #[serde(default, deserialize_with = "group::name")]
     cluster: Option<String>,
     /// The store through which the nodes coordinate: `etcd://HOST:PORT,HOST:PORT` or `postgres://USER@HOST/DATABASE`
     #[cfg(feature = "cluster")]
@@ -178,6 +191,10 @@ pub(crate) struct Options {
     )]
     #[serde(deserialize_with = "values::number::<_, _, 0, { u64::MAX }>")]
     max_waiting: usize,
+    /// The limit of the memory for locks, such as 2g [default: half of what the process may use]
+    #[arg(long, value_name = "SIZE", env = "TENURE_MAX_MEMORY")]
+    #[serde(default, deserialize_with = "values::optional_size")]
+    max_memory: Option<usize>,
     /// The longest name, value or script: bytes, or a number with k (1024), m or g
     #[arg(
         long,
@@ -233,6 +250,25 @@ impl Options {
             ("--cluster", self.cluster.is_some()),
             ("--store", self.store.is_some()),
         )?;
+        pair(
+            ("--group", self.group.is_some()),
+            ("--group-secret", self.group_secret.is_some()),
+        )?;
+        if self.group.is_none() && !self.peers.is_empty() {
+            return Err(Error::invalid("--peers", "--group is required with it"));
+        }
+        if self.group.is_some() && (self.in_memory || self.is_node() || self.repair.is_some()) {
+            return Err(Error::invalid(
+                "--group",
+                "it can't be combined with --in-memory, --cluster or --repair",
+            ));
+        }
+        if self.tokens_above.is_some() && self.repair.is_none() && !self.is_node() {
+            return Err(Error::invalid(
+                "--tokens-above",
+                "--repair or --cluster is required with it",
+            ));
+        }
         if self.repair.is_some() && (self.in_memory || self.is_node()) {
             return Err(Error::invalid(
                 "--repair",
@@ -260,13 +296,19 @@ impl Options {
         if let (Some(name), Some(store)) = (&self.cluster, &self.store) {
             let mut cluster = tenure::server::ClusterOptions::new(name, store.reveal())
                 .shards(self.shards)
-                .term(Duration::from_secs(self.term));
+                .term(Duration::from_secs(self.term))
+                .tokens_above(self.tokens_above.unwrap_or(0));
             if let Some(address) = &self.announce {
                 cluster = cluster.announce(address);
             }
             return Storage::cluster(cluster);
         }
-        if self.in_memory {
+        if let (Some(name), Some(secret)) = (&self.group, &self.group_secret) {
+            Storage::group(
+                &self.data,
+                GroupOptions::new(name, secret.reveal()).peers(&self.peers),
+            )
+        } else if self.in_memory {
             Storage::in_memory()
         } else {
             Storage::directory(&self.data)
@@ -280,6 +322,7 @@ impl Options {
             .snapshot_every(Duration::from_secs(self.snapshot_every))
             .databases(self.databases)
             .max_clients(usize::try_from(self.max_clients).unwrap_or(usize::MAX))
+            .max_memory(self.max_memory.unwrap_or(0))
             .max_waiting(self.max_waiting)
             .max_argument(self.max_argument)
             .idle_timeout(Duration::from_secs(self.idle_timeout))

@@ -9,7 +9,7 @@ use clap::{Arg, ArgMatches, Args, Command, FromArgMatches};
 use super::credentials;
 use super::declaration::Options;
 use super::error::Error;
-use super::layer::{Layer, is_list};
+use super::layer::Layer;
 
 /// The flags of `tenure serve`, as texts. They are parsed after the merge, where errors can leave secrets out.
 pub(crate) struct Flags(ArgMatches);
@@ -30,7 +30,7 @@ impl Flags {
             let mut texts = vec![];
             for text in self.0.get_raw(id).into_iter().flatten() {
                 match text.to_str() {
-                    Some(list) if is_list(option) && credentials::reads_as_list(list) => {
+                    Some(list) if id == "users" && credentials::reads_as_list(list) => {
                         warnings.push(format!(
                             "{flag} is read as several users: if a comma is part of a password, put the user in the file"
                         ));

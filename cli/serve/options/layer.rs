@@ -119,7 +119,7 @@ pub(super) fn is_secret(option: &Arg) -> bool {
 }
 
 pub(super) fn is_list(option: &Arg) -> bool {
-    option.get_id() == "users"
+    option.get_id() == "users" || option.get_id() == "peers"
 }
 
 /// The option with this name, in which `_` stands for `-`.

@@ -27,6 +27,9 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("data", "one", r#"data: "one""#, "two"),
     ("in-memory", "true", "in_memory: true", "false"),
     ("snapshot-every", "7", "snapshot_every: 7", "8"),
+    ("group", "007", r#"group: Some("007")"#, "two"),
+    ("group-secret", "0070070070070070", "admits 007: true", "7007007007007007"),
+    ("peers", "one:1,two", r#"peers: ["one:1", "two:7379"]"#, "three:3"),
     #[cfg(feature = "cluster")] ("cluster", "007", r#"cluster: Some("007")"#, "two"),
     #[cfg(feature = "cluster")] ("store", "etcd://one:1", "store: Some(etcd://one:1)", "etcd://two:2"),
     #[cfg(feature = "cluster")] ("announce", "one:1", r#"announce: Some("one:1")"#, "two:2"),
@@ -42,6 +45,7 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("databases", "7", "databases: 7", "8"),
     ("max-clients", "7", "max_clients: 7", "8"),
     ("max-waiting", "7", "max_waiting: 7", "8"),
+    ("max-memory", "7m", "max_memory: Some(7340032)", "8m"),
     ("max-argument", "7", "max_argument: 7", "8"),
     ("idle-timeout", "7", "idle_timeout: 7", "8"),
     ("token-suffix", "/t", r#"token_suffix: "/t""#, "/u"),
@@ -63,13 +67,21 @@ fn parse(given: &[(Way, &str, &str)]) -> Result<Options, String> {
         }
     }
     let required = match given.first().map(|it| it.1) {
+        Some("group") => Some("--group-secret=0123456789abcdef"),
+        Some("group-secret") => Some("--group=name"),
+        Some("peers") => Some("--group=name --group-secret=0123456789abcdef"),
         Some("tls-cert") => Some("--tls-key=key"),
         Some("tls-key") => Some("--tls-cert=cert"),
         Some("cluster") => Some("--store=etcd://store"),
         Some("store") => Some("--cluster=name"),
         _ => None,
     };
-    arguments.extend(required.map(str::to_owned));
+    arguments.extend(
+        required
+            .into_iter()
+            .flat_map(str::split_whitespace)
+            .map(str::to_owned),
+    );
     let file = tempfile::NamedTempFile::new().expect("a file");
     if !lines.is_empty() {
         fs::write(&file, lines.join("\n")).expect("written");
@@ -87,7 +99,11 @@ fn gives(given: &[(Way, &str, &str)], field: &str) -> bool {
     let admits = options
         .password
         .as_ref()
-        .is_some_and(|it| it.reveal() == "007");
+        .is_some_and(|it| it.reveal() == "007")
+        || options
+            .group_secret
+            .as_ref()
+            .is_some_and(|it| it.reveal().starts_with("007"));
     format!("{options:?} admits 007: {admits},").contains(&format!(" {field},"))
 }
 

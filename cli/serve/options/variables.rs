@@ -1,7 +1,7 @@
 //! Options from the environment.
 //!
 //! Other programs also set variables that begin with `TENURE_`, so an unknown one is only a warning. But it stops the
-//! start if the server would be unsafe without it: if it looks like credentials, TLS, the file of options, or a cluster.
+//! start if the server would be unsafe without it: if it looks like credentials, TLS, the file of options, a group or a cluster.
 
 use std::ffi::{OsStr, OsString};
 
@@ -32,9 +32,11 @@ const STEMS: [&str; 15] = [
     "USER",
 ];
 /// A name is suspicious if it is within this edit distance of one of these.
-const GUARDED: [(&str, usize); 9] = [
+const GUARDED: [(&str, usize); 11] = [
     ("TENURE_CLUSTER", 1),
     ("TENURE_CONFIG", 2),
+    ("TENURE_GROUP", 1),
+    ("TENURE_GROUP_NAME", 0),
     ("TENURE_KEY_FILE", 0),
     ("TENURE_PASSWORD", 3),
     ("TENURE_STORE", 1),

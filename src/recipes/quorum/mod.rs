@@ -75,7 +75,7 @@ const PAUSES: (Duration, Duration) = (Duration::from_millis(20), Duration::from_
 ///   servers with `--in-memory`. A node that has lost its tokens must stay out for ever: with
 ///   [`FileOptions::create(false)`](crate::reservation::FileOptions::create), it does.
 /// - **Delayed restarts.** A restarted manager has lost its leases. Start it when the longest TTL
-///   has passed. Lock servers wait by themselves.
+///   has passed. Lock servers keep their locks, and need no delay.
 /// - **Fixed membership.** A node can't be added or replaced while clients are active.
 /// - For speed, the same [`hash_seed`](crate::Builder::hash_seed) in all managers. Their tokens then agree, and an
 ///   acquisition takes one round trip instead of two.

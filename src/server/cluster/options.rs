@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::server::error::ServerError;
 use crate::server::syntax::store_url::StoreUrl;
-use crate::server::syntax::{Address, Host, check_cluster_name, parse_announce};
+use crate::server::syntax::{Address, Host, check_cluster_name, check_token_bound, parse_announce};
 
 /// The cluster that a server joins: see [`Storage::cluster`](crate::server::Storage::cluster).
 ///
@@ -24,6 +24,7 @@ pub struct ClusterOptions {
     announce: Option<String>,
     shards: u16,
     term: Duration,
+    tokens_above: u64,
 }
 
 impl ClusterOptions {
@@ -36,6 +37,7 @@ impl ClusterOptions {
             announce: None,
             shards: 24,
             term: Duration::from_secs(5),
+            tokens_above: 0,
         }
     }
 
@@ -54,8 +56,16 @@ impl ClusterOptions {
     }
 
     /// The time until others serve the shards of a failed node, in whole seconds from 2 to 3,600; 5 by default.
+    /// All nodes need the same.
     pub fn term(mut self, term: Duration) -> Self {
         self.term = term;
+        self
+    }
+
+    /// Makes all tokens of this node higher than that one, which is 2^62 at most. After the loss of a store, give all nodes
+    /// a number above every token that was granted.
+    pub fn tokens_above(mut self, token: u64) -> Self {
+        self.tokens_above = token;
         self
     }
 
@@ -74,6 +84,7 @@ impl ClusterOptions {
                 "the term must be a whole number of seconds from 2 to 3600",
             ));
         }
+        check_token_bound(self.tokens_above).map_err(invalid("tokens-above"))?;
         let announce = self.announce.as_deref().map(parse_announce).transpose();
         Ok(ClusterConfig {
             store: self.store.parse().map_err(invalid("store"))?,
@@ -81,6 +92,7 @@ impl ClusterOptions {
             name: self.name,
             shards: self.shards,
             term: self.term,
+            tokens_above: self.tokens_above,
         })
     }
 }
@@ -104,6 +116,7 @@ pub(crate) struct ClusterConfig {
     announce: Option<Address>,
     pub(super) shards: u16,
     pub(super) term: Duration,
+    pub(super) tokens_above: u64,
 }
 
 impl ClusterConfig {

@@ -1,16 +1,17 @@
 //! A row of the command table, and what its handler works with.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
-use std::time::Duration;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use super::arguments::{integer, upper};
 use super::error::CommandError;
-use crate::server::keyspace::{View, Watch};
+use crate::server::group::Request;
+use crate::server::keyspace::{Access, LockError, Tickets, View, Wait, Want, Watch};
 use crate::server::node::Node;
 use crate::server::resp::Replies;
-use crate::server::shard::Shard;
-use crate::{Mode, OwnerId};
+use crate::server::table::Kind;
 
 pub(super) type CommandResult = Result<(), CommandError>;
 /// Writes the reply, or returns an error, which replaces all that it has written.
@@ -21,10 +22,14 @@ pub(super) type Flags = u8;
 pub(super) const NO_AUTH: Flags = 1;
 /// Runs at once between `MULTI` and `EXEC`.
 pub(super) const NO_QUEUE: Flags = 1 << 1;
-/// The handler takes the gate itself, exclusively.
-pub(super) const EXCLUSIVE: Flags = 1 << 2;
+/// It needs the locks, or a group's leader, even if it names no key.
+pub(super) const USES_LOCKS: Flags = 1 << 2;
 /// `COMMAND` reports it as blocking.
 pub(super) const BLOCKING: Flags = 1 << 3;
+
+/// `MGET` and `EXEC` stop at a reply of this size.
+pub(super) const MAX_REPLY: usize = 64 << 20;
+pub(super) const REPLY_TOO_LARGE: &str = "OOM the reply takes more than 64 MiB: split the request";
 
 /// Errors quote at most this many bytes of a request.
 const EXCERPT: usize = 128;
@@ -63,6 +68,10 @@ impl Command {
 
     pub(super) fn has(&self, flag: Flags) -> bool {
         self.flags & flag != 0
+    }
+
+    pub(super) fn uses_locks(&self) -> bool {
+        self.keys != Keys::None || self.has(USES_LOCKS)
     }
 
     pub(super) fn named(table: &'static [Self], name: &[u8]) -> Option<&'static Self> {
@@ -138,20 +147,22 @@ fn unknown(words: &[&[u8]]) -> CommandError {
 
 /// One execution of a command.
 pub(super) struct Call<'a> {
-    pub(super) node: &'a Node,
-    /// The shard that has the command's keys.
-    pub(super) shard: &'a Arc<Shard>,
+    pub(super) node: &'a Arc<Node>,
+    pub(super) access: &'a Access<'a>,
+    /// The shard that has the command's keys. If there are any, it is served.
+    pub(super) shard: usize,
     pub(super) client: &'a mut Client,
     pub(super) table: &'static [Command],
     pub(super) command: &'static Command,
     /// The words after the name of the command. The name of a subcommand is the first.
     pub(super) args: &'a [&'a [u8]],
     pub(super) replies: &'a mut Replies,
+    /// It is a part of `EXEC`, and so must not wait.
+    pub(super) is_queued: bool,
     pub(super) next: Next,
 }
 
 impl<'a> Call<'a> {
-    /// Runs the handler. The caller holds the gate, unless the command is [`EXCLUSIVE`].
     pub(super) fn execute(mut self) -> Next {
         let before = self.replies.bytes.len();
         if let Err(CommandError(text)) = (self.command.handler)(&mut self) {
@@ -165,28 +176,39 @@ impl<'a> Call<'a> {
         self.command.keys(self.args)
     }
 
-    pub(super) fn owner(&self) -> OwnerId {
-        OwnerId(self.client.id)
-    }
-
-    /// Locks the keys of the command.
+    /// The client's database in the shard of the keys. A handler has one view at a time.
     pub(super) fn view(&self) -> View<'a> {
-        self.view_of(self.shard, self.keys())
+        View::new(
+            self.access
+                .keyspace(self.shard)
+                .expect("dispatch has checked it"),
+            self.client.db,
+        )
     }
 
-    /// Locks these names, and for each `name:token` the lock `name`.
-    pub(super) fn view_of<'v>(&self, shard: &'v Shard, names: &'v [&'v [u8]]) -> View<'v> {
-        let (router, db) = (&self.node.router, self.client.db);
-        if let [name] = names
-            && router.lock_of(name).len() == name.len()
-        {
-            return shard.keyspace.view_one(db, name);
+    /// Has the connection wait for the command's keys.
+    pub(super) fn wait(
+        &mut self,
+        view: &mut View<'_>,
+        want: &Want,
+        ttl: Duration,
+        timeout: Option<Duration>,
+    ) -> CommandResult {
+        if self.node.stats.waiting.get() >= self.node.config.max_waiting as u64 {
+            return Err(LockError::Waiters.into());
         }
-        let with_lock = |name: &'v &'v [u8]| {
-            let lock = router.lock_of(name);
-            std::iter::once(*name).chain((lock.len() < name.len()).then_some(lock))
-        };
-        shard.keyspace.view(db, names.iter().flat_map(with_lock))
+        let words = [self.command.name.as_bytes()]
+            .into_iter()
+            .chain(self.args.iter().copied());
+        self.next = Next::Wait(Box::new(Waiting {
+            shard: self.shard,
+            wait: view.wait(self.keys(), want, ttl),
+            timeout,
+            since: Instant::now(),
+            is_for_signal: want.kind == Kind::Signal,
+            words: words.map(<[u8]>::to_vec).collect(),
+        }));
+        Ok(())
     }
 
     /// The name that `GET name` reads. A real value takes precedence over the token of another lock.
@@ -203,6 +225,8 @@ pub(crate) struct Client {
     pub(crate) id: u64,
     pub(crate) db: u32,
     pub(crate) authenticated: bool,
+    /// Another node has commands of this client that are not answered yet. No command may run here before they are.
+    pub(crate) is_forwarding: bool,
     pub(super) name: Vec<u8>,
     pub(super) transaction: Transaction,
 }
@@ -213,6 +237,7 @@ impl Client {
             id,
             db: 0,
             authenticated: !node.config.credentials.are_required(),
+            is_forwarding: false,
             name: vec![],
             transaction: Transaction::default(),
         }
@@ -221,34 +246,54 @@ impl Client {
 
 /// The transaction of a connection, and its watched keys. `transaction.rs` has its methods.
 #[derive(Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct Transaction {
     pub(super) is_open: bool,
     pub(super) is_aborted: bool,
+    /// With all their words.
     pub(super) queue: Vec<(&'static Command, Vec<Vec<u8>>)>,
-    /// By database and name. A watch must not keep a shard from moving, so the shard is held weakly.
-    pub(super) watches: HashMap<(u32, Vec<u8>), (Weak<Shard>, Watch)>,
+    /// By database and name, with the shard.
+    pub(super) watches: HashMap<(u32, Vec<u8>), (usize, Watch)>,
+    /// The leader of a group has watches of this client.
+    pub(super) is_watching_remotely: bool,
     /// A key could not be watched, so it counts as changed.
     pub(super) is_dirty: bool,
     pub(super) bytes: usize,
 }
 
+/// Gives a reply, and what that has to wait for.
+pub(crate) type Task = Pin<Box<dyn Future<Output = (Replies, Tickets)> + Send>>;
+
 /// What a connection has to do after a command.
-#[derive(Debug)]
 pub(crate) enum Next {
     /// The reply is written.
     Continue,
     Close,
-    WaitForLock(Arc<Shard>, LockRequest),
-    /// Wait for a signal of one of the names, up to a timeout.
-    WaitForSignal(Arc<Shard>, Vec<Vec<u8>>, Option<Duration>),
+    /// Close without sending any reply.
+    Abort,
+    Wait(Box<Waiting>),
+    Await(Task),
+    /// This node of a group is not the leader. The command has not run.
+    Forward(Box<Forward>),
+    /// The command has not run. Try it again when those that were forwarded are answered.
+    Retry,
 }
 
-/// A lock that a client waits for.
+/// A client in the queue of a lock or of signals.
 #[derive(Debug)]
-pub(crate) struct LockRequest {
-    pub(crate) name: Vec<u8>,
-    pub(crate) value: Vec<u8>,
-    pub(crate) ttl: Duration,
-    pub(crate) mode: Mode,
-    pub(crate) timeout: Duration,
+pub(crate) struct Waiting {
+    pub(crate) shard: usize,
+    pub(crate) wait: Wait,
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) since: Instant,
+    pub(crate) is_for_signal: bool,
+    /// The command, for the next leader.
+    pub(crate) words: Vec<Vec<u8>>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Forward {
+    pub(crate) request: Request,
+    /// It may change the state of the connection, so nothing is sent behind it.
+    pub(crate) is_transaction: bool,
 }

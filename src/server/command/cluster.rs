@@ -2,7 +2,8 @@
 
 use super::call::{Call, CommandResult};
 use super::error::CommandError;
-use crate::server::router::{Member, SLOTS, Topology, slot};
+use crate::server::resp::Replies;
+use crate::server::topology::{Member, SLOTS, Topology, host_and_port, slot};
 
 fn topology(call: &Call<'_>) -> Result<Topology, CommandError> {
     call.node.router.topology().ok_or_else(|| DISABLED.into())
@@ -11,14 +12,14 @@ fn topology(call: &Call<'_>) -> Result<Topology, CommandError> {
 const DISABLED: &str = "ERR This instance has cluster support disabled";
 
 fn require_cluster(call: &Call<'_>) -> CommandResult {
-    if call.node.router.is_cluster() {
+    if call.node.router.is_cluster() || call.node.router.group().is_some() {
         Ok(())
     } else {
         Err(DISABLED.into())
     }
 }
 
-/// `ASKING`, `READONLY` and `READWRITE` have no effect, since there are no replicas and shards move as a whole.
+/// `ASKING`, `READONLY` and `READWRITE` have no effect, since no replica serves reads, and shards move as a whole.
 pub(super) fn acknowledge(call: &mut Call<'_>) -> CommandResult {
     require_cluster(call)?;
     call.replies.ok();
@@ -33,7 +34,8 @@ pub(super) fn keyslot(call: &mut Call<'_>) -> CommandResult {
 
 pub(super) fn myid(call: &mut Call<'_>) -> CommandResult {
     let topology = topology(call)?;
-    call.replies.text(&id(&topology.members[0].address));
+    let myself = topology.members.iter().find(|it| it.is_myself);
+    call.replies.text(&id(myself.map_or("", |it| &it.address)));
     Ok(())
 }
 
@@ -55,39 +57,44 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-fn host_and_port(address: &str) -> (&str, i64) {
-    let (host, port) = address.rsplit_once(':').unwrap_or((address, "0"));
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    (host, port.parse().unwrap_or(0))
-}
-
 /// The ID of a node. Clients expect 40 characters.
 fn id(address: &str) -> String {
     sha1_smol::Sha1::from(address).digest().to_string()
 }
 
+fn replicas(topology: &Topology) -> Vec<&str> {
+    topology
+        .members
+        .iter()
+        .filter(|it| it.is_replica)
+        .map(|it| &*it.address)
+        .collect()
+}
+
 pub(super) fn slots(call: &mut Call<'_>) -> CommandResult {
     let (topology, replies) = (topology(call)?, &mut *call.replies);
-    let ranges = topology.ranges();
+    let (ranges, replicas) = (topology.ranges(), replicas(&topology));
     replies.array(ranges.len());
-    for (address, (first, last)) in ranges {
-        let (host, port) = host_and_port(address);
-        replies.array(3);
+    for (owner, (first, last)) in ranges {
+        replies.array(3 + replicas.len());
         replies.count(first);
         replies.count(last);
-        replies.array(3);
-        replies.text(host);
-        replies.number(port);
-        replies.text(&id(address));
+        for address in [owner].iter().chain(&replicas) {
+            let (host, port) = host_and_port(address);
+            replies.array(3);
+            replies.text(host);
+            replies.number(port.into());
+            replies.text(&id(address));
+        }
     }
     Ok(())
 }
 
 pub(super) fn shards(call: &mut Call<'_>) -> CommandResult {
     let (topology, replies) = (topology(call)?, &mut *call.replies);
-    let (members, ranges) = (&topology.members, topology.ranges());
-    replies.array(members.len());
-    for member in members {
+    let (ranges, replicas) = (topology.ranges(), replicas(&topology));
+    replies.array(topology.members.len() - replicas.len());
+    for member in topology.members.iter().filter(|it| !it.is_replica) {
         let own = ranges
             .iter()
             .filter(|(address, _)| *address == member.address);
@@ -99,44 +106,59 @@ pub(super) fn shards(call: &mut Call<'_>) -> CommandResult {
             replies.count(first);
             replies.count(last);
         }
-        let (host, port) = host_and_port(&member.address);
         replies.text("nodes");
-        replies.array(1);
-        replies.map(7);
-        replies.text("id");
-        replies.text(&id(&member.address));
-        replies.text("port");
-        replies.number(port);
-        for (name, value) in [
-            ("ip", host),
-            ("endpoint", host),
-            ("role", "master"),
-            ("health", "online"),
-        ] {
-            replies.text(name);
-            replies.text(value);
+        replies.array(1 + replicas.len());
+        describe(&member.address, "master", replies);
+        for address in &replicas {
+            describe(address, "replica", replies);
         }
-        replies.text("replication-offset");
-        replies.number(0);
     }
     Ok(())
+}
+
+fn describe(address: &str, role: &str, replies: &mut Replies) {
+    let (host, port) = host_and_port(address);
+    replies.map(7);
+    replies.text("id");
+    replies.text(&id(address));
+    replies.text("port");
+    replies.number(port.into());
+    for (name, value) in [
+        ("ip", host),
+        ("endpoint", host),
+        ("role", role),
+        ("health", "online"),
+    ] {
+        replies.text(name);
+        replies.text(value);
+    }
+    replies.text("replication-offset");
+    replies.number(0);
 }
 
 pub(super) fn nodes(call: &mut Call<'_>) -> CommandResult {
     let topology = topology(call)?;
     let ranges = topology.ranges();
+    let leader = ranges
+        .first()
+        .map_or("-".to_owned(), |(address, _)| id(address));
     let line = |(index, member): (usize, &Member)| {
         let address = &member.address;
-        let (_, port) = host_and_port(address);
-        let myself = if index == 0 { "myself," } else { "" };
+        let (host, port) = host_and_port(address);
+        let myself = if member.is_myself { "myself," } else { "" };
+        let (role, master) = if member.is_replica {
+            ("slave", &*leader)
+        } else {
+            ("master", "-")
+        };
         let own = ranges.iter().filter(|(owner, _)| owner == address);
         let own: Vec<String> = own
             .map(|(_, (first, last))| format!(" {first}-{last}"))
             .collect();
-        let own = own.concat();
         format!(
-            "{} {address}@{port} {myself}master - 0 0 {index} connected{own}\n",
-            id(address)
+            "{} {host}:{port}@{port} {myself}{role} {master} 0 0 {index} connected{}\n",
+            id(address),
+            own.concat()
         )
     };
     let lines: String = topology.members.iter().enumerate().map(line).collect();

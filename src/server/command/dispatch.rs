@@ -1,14 +1,19 @@
 //! The path of a request: look it up, authenticate, route, and then queue or execute it.
 
-use super::call::{Call, Client, Command, EXCLUSIVE, NO_AUTH, Next};
-use super::error::{CLOSED, CommandError};
+use std::sync::Arc;
+
+use super::call::{Call, Client, Command, NO_AUTH, Next, USES_LOCKS};
+use super::error::{CommandError, unserved};
+use super::forward;
 use super::table::COMMANDS;
+use crate::server::keyspace::Access;
 use crate::server::node::Node;
 use crate::server::resp::Replies;
 
 /// Answers a request of a client.
 pub(crate) fn dispatch(
-    node: &Node,
+    node: &Arc<Node>,
+    access: &Access<'_>,
     client: &mut Client,
     words: &[&[u8]],
     replies: &mut Replies,
@@ -16,8 +21,15 @@ pub(crate) fn dispatch(
     let Some(name) = words.first() else {
         return Next::Continue;
     };
+    if client.is_forwarding {
+        if !Command::find(COMMANDS, words).is_ok_and(super::call::Command::uses_locks) {
+            return Next::Retry;
+        }
+        node.stats.commands.add(1);
+        return forward::command(client, replies.is_resp3, words);
+    }
     node.stats.commands.add(1);
-    try_dispatch(node, client, words, replies).unwrap_or_else(|CommandError(text)| {
+    try_dispatch(node, access, client, words, replies).unwrap_or_else(|CommandError(text)| {
         // A web page can make a browser send a request to this port. The lines of its body would be commands.
         let is_host = name
             .get(..5)
@@ -27,8 +39,7 @@ pub(crate) fn dispatch(
                 client = client.id,
                 "closed a connection that sent an HTTP request"
             );
-            replies.bytes.clear();
-            return Next::Close;
+            return Next::Abort;
         }
         replies.error(&text);
         Next::Continue
@@ -36,7 +47,8 @@ pub(crate) fn dispatch(
 }
 
 fn try_dispatch(
-    node: &Node,
+    node: &Arc<Node>,
+    access: &Access<'_>,
     client: &mut Client,
     words: &[&[u8]],
     replies: &mut Replies,
@@ -47,28 +59,51 @@ fn try_dispatch(
     if !client.authenticated && !command.has(NO_AUTH) {
         return Err(transaction.reject(name, "NOAUTH Authentication required.".into()));
     }
-    let shard = node.router.route(command.keys(args).iter().copied());
-    let shard = shard.map_err(|redirect| transaction.reject(name, CommandError(redirect)))?;
-    if transaction.defers(command) {
-        transaction.enqueue(command, args)?;
+    let (is_deferred, mut shard) = (transaction.defers(command), 0);
+    // A group decides at `EXEC` which node runs a transaction.
+    let is_routed = command.uses_locks() && (!is_deferred || node.router.is_cluster());
+    let keys = command.keys(args).iter().copied();
+    if is_routed
+        && let Some(route) = node
+            .router
+            .route(keys)
+            .map_err(|error| transaction.reject(name, error.into()))?
+    {
+        // The node that has the watches has to get the `EXEC`. `WATCH` within a transaction is an error on any node.
+        let stays_remote = transaction.is_watching_remotely && command.name == "WATCH";
+        match access
+            .keyspace(route.shard)
+            .map(drop)
+            .map_err(|cause| unserved(node, cause, route))
+        {
+            _ if transaction.is_open && command.name == "WATCH" => {}
+            Ok(()) if !stays_remote => shard = route.shard,
+            Ok(()) | Err(None) => return Ok(forward::command(client, replies.is_resp3, words)),
+            Err(Some(error)) => return Err(transaction.reject(name, error)),
+        }
+    }
+    // A command for all shards must not leave one out.
+    if command.has(USES_LOCKS)
+        && let Some(refusal) = access.refusal().filter(|_| !is_deferred)
+    {
+        return Err(refusal.into());
+    }
+    if is_deferred {
+        transaction.enqueue(command, words, node.config.max_memory)?;
         replies.simple("QUEUED");
         return Ok(Next::Continue);
     }
-    let shard = shard.as_ref().unwrap_or(node.router.default_shard());
     let call = Call {
         node,
+        access,
         shard,
         client,
         table: COMMANDS,
         command,
         args,
         replies,
+        is_queued: false,
         next: Next::Continue,
     };
-    if command.has(EXCLUSIVE) {
-        return Ok(call.execute());
-    }
-    shard
-        .while_open(|| call.execute())
-        .ok_or_else(|| CLOSED.into())
+    Ok(call.execute())
 }

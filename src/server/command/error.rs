@@ -1,16 +1,13 @@
 //! Error replies. The first word of each is a code that clients match.
 
-use crate::server::keyspace::{LockError, WrongType};
-use crate::{AcquireError, RenewError};
+use crate::server::keyspace::{LockError, Unserved, WrongType};
+use crate::server::node::{CLOSED, Node};
+use crate::server::router::{Placement, Route};
 
 pub(super) const SYNTAX: &str = "ERR syntax error";
 pub(super) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
-pub(crate) const CLOSED: &str = "TRYAGAIN the shard is moving, or the server is shutting down";
-pub(crate) const WRONG_TYPE: &str =
+pub(super) const WRONG_TYPE: &str =
     "WRONGTYPE Operation against a key holding the wrong kind of value";
-/// For a command that would overwrite a lock which a client may hold from before a crash.
-pub(super) const RECOVERING: &str =
-    "LOADING recovering from a crash: a client may still hold this lock";
 
 /// An error reply.
 pub(super) struct CommandError(pub(super) String);
@@ -38,23 +35,18 @@ impl From<WrongType> for CommandError {
 
 impl From<LockError> for CommandError {
     fn from(error: LockError) -> Self {
-        Self(reply_text(&error))
+        error.reply().into()
     }
 }
 
-/// The reply for an error. Its code tells the client whether a retry can help.
-pub(crate) fn reply_text(error: &LockError) -> String {
-    let code = match error {
-        LockError::Held
-        | LockError::Acquire(
-            AcquireError::TokensNotReserved { .. } | AcquireError::AuthorityLost,
-        )
-        | LockError::Renew(RenewError::TokensNotReserved { .. } | RenewError::AuthorityLost) => {
-            "TRYAGAIN"
+/// The error for a command whose shard is not served here. `None` if a group's leader has to run it.
+pub(super) fn unserved(node: &Node, cause: Unserved, route: Route) -> Option<CommandError> {
+    match (cause, &node.router.placement) {
+        (Unserved::Refused(refusal), _) => Some(refusal.into()),
+        (Unserved::Absent, Placement::Standalone) => Some(CLOSED.into()),
+        (Unserved::Absent, Placement::Cluster(cluster)) => {
+            Some(CommandError(cluster.redirect(route)))
         }
-        LockError::Storage(_) => "MISCONF",
-        LockError::Acquire(AcquireError::CapacityExceeded { .. }) => "OOM",
-        LockError::Acquire(_) | LockError::Renew(_) => "ERR",
-    };
-    format!("{code} {error}")
+        (Unserved::Absent, Placement::Group(_)) => None,
+    }
 }

@@ -18,10 +18,11 @@ pub(super) fn mode(node: &Node) -> &'static str {
 
 pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
     let (node, stats) = (call.node, &call.node.stats);
-    let (expired, held) = node.expired_and_held();
+    let census = node.census(call.access);
     let info = format!(
         "# Server\r\nredis_version:{REDIS_VERSION}\r\ntenure_version:{}\r\nredis_mode:{}\r\narch_bits:{}\r\nprocess_id:{}\r\nuptime_in_seconds:{}\r\n\r\n\
          # Clients\r\nconnected_clients:{}\r\nblocked_clients:{}\r\n\r\n\
+         # Memory\r\nused_memory:{}\r\nmaxmemory:{}\r\nmaxmemory_policy:noeviction\r\n\r\n\
          # Persistence\r\nloading:0\r\n\r\n\
          # Stats\r\ntotal_commands_processed:{}\r\ntenure_granted:{}\r\ntenure_expired:{}\r\ntenure_quiet:{}\r\ntenure_unconfirmed:{}\r\n\r\n\
          # Replication\r\nrole:master\r\nconnected_slaves:0\r\n\r\n\
@@ -34,13 +35,15 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
         node.started.elapsed().as_secs(),
         stats.clients.get(),
         stats.waiting.get(),
+        census.memory,
+        node.config.max_memory,
         stats.commands.get(),
         stats.granted.get(),
-        expired,
-        u8::from(node.is_recovering()),
-        node.router.default_shard().keyspace.unconfirmed_names(),
-        u8::from(node.router.is_cluster()),
-        held,
+        stats.expired.get(),
+        u8::from(census.is_recovering),
+        census.blocked,
+        u8::from(node.router.is_cluster() || node.router.group().is_some()),
+        census.held,
     );
     call.replies.verbatim(&sections(&info, call.args));
     Ok(())
@@ -75,6 +78,7 @@ pub(super) fn config_get(call: &mut Call<'_>) -> CommandResult {
     let mut settings = vec![
         ("databases", config.databases.into()),
         ("maxclients", config.max_clients),
+        ("maxmemory", config.max_memory as u64),
         ("timeout", config.idle_timeout.as_secs()),
     ];
     settings.retain(|(name, _)| {

@@ -3,8 +3,8 @@
 //! `table.rs` has one row for each command: name, arity, keys, flags and handler. Dispatch, cluster routing and
 //! `COMMAND` all read it, so a new command is a row and a handler.
 //!
-//! A handler is atomic ([`View`](super::keyspace::View)) and never waits. `TENURE.LOCK … WAIT` and `BLPOP` tell the
-//! connection what to wait for ([`Next`]).
+//! A handler runs under the mutex of the shards, and never waits. A command that takes time tells the connection what to
+//! wait for ([`Next`]).
 
 #![expect(clippy::unnecessary_wraps, reason = "all handlers have one type")]
 
@@ -14,7 +14,9 @@ mod cluster;
 mod connection;
 mod dispatch;
 mod error;
+mod forward;
 pub(super) mod glob;
+mod group;
 mod introspection;
 mod keys;
 mod lock;
@@ -23,8 +25,7 @@ mod set;
 mod table;
 mod transaction;
 
-pub(super) use self::call::{Client, LockRequest, Next};
+pub(super) use self::call::{Client, Forward, Next, Task, Waiting};
 pub(super) use self::dispatch::dispatch;
-pub(super) use self::error::{CLOSED, WRONG_TYPE, reply_text};
+pub(super) use self::forward::command as forward;
 pub(super) use self::keys::reply_signal;
-pub(super) use self::lock::reply_granted;

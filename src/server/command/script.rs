@@ -2,16 +2,14 @@
 
 use std::time::Duration;
 
-use smallvec::SmallVec;
-
 use super::arguments::{integer, invalid_expiry, is_flush_mode, milliseconds, positive, to_millis};
 use super::call::{Call, CommandResult};
 use super::error::CommandError;
 use super::keys::ttl_millis;
-use crate::server::keyspace::{LockError, Record, View};
+use super::set::is_granted;
+use crate::server::keyspace::View;
 use crate::server::scripts::{self, Answer, Does, Meaning};
-use crate::server::shard::Shard;
-use crate::{Mode, OwnerId};
+use crate::server::table::{Cursor, Kind, NEVER, Record};
 
 const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
 
@@ -55,10 +53,7 @@ fn run(call: &mut Call<'_>, meaning: Result<Meaning, CommandError>) -> CommandRe
         parts.ok_or("ERR Number of keys can't be greater than number of args")?;
     let meaning = meaning?;
     if meaning.does == Does::ResetAll {
-        // Not atomic, unlike the others: locks that are taken meanwhile may stay.
-        let shards = call.node.router.shards();
-        let removed = shards.iter().map(|shard| reset_all(call, shard));
-        let removed = removed.sum::<Result<_, _>>()?;
+        let removed = reset_all(call);
         call.replies.count(removed);
         return Ok(());
     }
@@ -74,7 +69,7 @@ fn script(
     let Some(&key) = keys.first() else {
         return Err("ERR this script has at least one key".into());
     };
-    let mut view = call.view_of(call.shard, keys);
+    let mut view = call.view();
     if meaning.does == Does::Values {
         call.replies.array(2);
         call.replies
@@ -136,28 +131,33 @@ fn script(
             let signal = keys.get(1).ok_or("ERR this script has two keys")?;
             let ttl = milliseconds(argument(arguments, 1)?, "pexpire")?;
             let value = (meaning.does == Does::Unlock).then_some(value);
-            let removed = view.remove(key, value)?;
-            if removed > 0 || value.is_none() {
+            let removed = view.remove(key, value);
+            if removed || value.is_none() {
                 view.signal(signal, ttl);
             }
-            match removed {
-                0 => Outcome::Other,
-                _ => Outcome::done(&keys[..1]),
+            if removed {
+                Outcome::done(&keys[..1])
+            } else {
+                Outcome::Other
             }
         }
         Does::Renew => {
             let held = view.first(key)?.filter(|held| held.value() == value);
             match held.map(Record::deadline) {
-                Some(Some(_)) => {
+                Some(NEVER) => Outcome::Other,
+                Some(_) => {
                     let number = integer(argument(arguments, 1)?)?;
                     expire(&mut view, Does::ExpireSeconds, &keys[..1], value, number)?
                 }
-                Some(None) => Outcome::Other,
                 None => Outcome::Free,
             }
         }
         _ => take(call, &mut view, meaning.does, keys, arguments)?,
     };
+    reply(call, meaning, outcome)
+}
+
+fn reply(call: &mut Call<'_>, meaning: Meaning, outcome: Outcome) -> CommandResult {
     let (answer, count) = match outcome {
         Outcome::Done(count) => (meaning.done, count),
         Outcome::Other => (meaning.other, 0),
@@ -174,20 +174,24 @@ fn script(
     Ok(())
 }
 
-fn reset_all(call: &Call<'_>, shard: &Shard) -> Result<usize, CommandError> {
-    let mut removed = 0;
-    for name in shard.keyspace.names(call.client.db) {
-        if let Some(args) = name.strip_prefix(b"lock:") {
-            let signal = [b"lock-signal:", args].concat();
-            let names: [&[u8]; 2] = [&name, &signal];
-            let mut view = call.view_of(shard, &names);
-            if view.remove(names[0], None)? > 0 {
-                view.signal(names[1], Duration::from_secs(1));
-                removed += 1;
-            }
+fn reset_all(call: &Call<'_>) -> usize {
+    let (db, mut removed) = (call.client.db, 0);
+    for keyspace in call.access.keyspaces() {
+        let (mut names, mut cursor) = (vec![], Cursor::at(db.into()));
+        while keyspace.scan(db, &mut cursor, |name| {
+            names.extend(name.strip_prefix(b"lock:").map(<[u8]>::to_vec));
+        }) {}
+        let mut view = View::new(keyspace, db);
+        for name in &names {
+            view.remove(&[b"lock:", &name[..]].concat(), None);
+            view.signal(
+                &[b"lock-signal:", &name[..]].concat(),
+                Duration::from_secs(1),
+            );
         }
+        removed += names.len();
     }
-    Ok(removed)
+    removed
 }
 
 /// The scripts that take free keys.
@@ -204,7 +208,6 @@ fn take(
         (Does::Obtain, _) => Some(milliseconds(argument(arguments, 2)?, "set")?),
         (_, millis) => Some(milliseconds(millis, "set")?),
     };
-    let owner = call.owner();
     // A lock is the client's if this many bytes of the values are equal.
     let compared = match does {
         Does::Take | Does::TakeForever => 0,
@@ -216,25 +219,21 @@ fn take(
             held.iter().take(compared).eq(value.iter().take(compared))
         })?;
         if all_mine {
-            for key in keys {
-                let is_same = view.first(key)?.is_some_and(|held| held.value() == value);
-                if is_same {
-                    if !view.set_ttl(key, value, ttl)? {
-                        return Ok(Outcome::Other);
-                    }
-                } else {
-                    view.replace(key, value, owner, ttl)?;
-                }
+            let mut others = keys.to_vec();
+            others.retain(|key| {
+                view.first(key)
+                    .is_ok_and(|held| held.is_none_or(|it| it.value() != value))
+            });
+            if !others.is_empty() {
+                view.replace(&others, value, ttl)?;
             }
+            renew_all(view, keys, value, ttl);
             return Ok(Outcome::done(keys));
         }
     }
     let is_requested =
         does != Does::TakeIfYes || arguments.get(2).is_some_and(|it| **it == *b"yes");
-    if !is_requested
-        || call.shard.keyspace.is_recovering()
-        || !take_all(view, keys, value, owner, ttl)?
-    {
+    if !is_requested || !is_granted(view.grant(keys, value, ttl, Kind::Exclusive))? {
         return Ok(Outcome::Other);
     }
     call.node.stats.granted.add(keys.len() as u64);
@@ -330,7 +329,7 @@ fn delete(
     value: &[u8],
 ) -> Result<Outcome, CommandError> {
     if let [key] = keys {
-        if view.remove(key, Some(value))? > 0 {
+        if view.remove(key, Some(value)) {
             return Ok(Outcome::Done(1));
         }
         let other = view.first(key)?.is_some();
@@ -343,7 +342,10 @@ fn delete(
     for key in keys {
         view.first(key)?;
     }
-    let removed = view.remove_all(keys, Some(value))?;
+    let removed = keys
+        .iter()
+        .map(|key| i64::from(view.remove(key, Some(value))))
+        .sum();
     Ok(match (removed, before) {
         (0, Outcome::Done(_)) => Outcome::Free,
         (0, before) => before,
@@ -365,51 +367,17 @@ fn expire(
         _ => (1, "pexpire"),
     };
     match (positive(to_millis(number, unit)?), does) {
-        (ttl @ Some(_), _) | (ttl, Does::ExpireOrPersist) => renew_all(view, keys, value, ttl),
+        (ttl @ Some(_), _) | (ttl, Does::ExpireOrPersist) => Ok(renew_all(view, keys, value, ttl)),
         (_, Does::ExpireIfPositive | Does::ExtendIfPositive) => Ok(Outcome::done(keys)),
         (_, Does::SetAgain) => Err(invalid_expiry("set")),
         _ => delete(view, Does::DeleteAll, keys, value),
     }
 }
 
-fn renew_all(
-    view: &mut View<'_>,
-    keys: &[&[u8]],
-    value: &[u8],
-    ttl: Option<Duration>,
-) -> Result<Outcome, CommandError> {
-    let locks: SmallVec<[_; 1]> = keys.iter().map(|key| (*key, value)).collect();
-    if view.set_ttls(&locks, ttl)? < keys.len() {
-        return Ok(Outcome::Free);
+/// The client has all keys.
+fn renew_all(view: &mut View<'_>, keys: &[&[u8]], value: &[u8], ttl: Option<Duration>) -> Outcome {
+    for key in keys {
+        view.set_ttl(key, value, ttl);
     }
-    Ok(Outcome::done(keys))
-}
-
-/// Takes all keys, or none.
-fn take_all(
-    view: &mut View<'_>,
-    keys: &[&[u8]],
-    value: &[u8],
-    owner: OwnerId,
-    ttl: Option<Duration>,
-) -> Result<bool, CommandError> {
-    if keys.iter().any(|key| view.exists(key)) {
-        return Ok(false);
-    }
-    for (at, key) in keys.iter().enumerate() {
-        // A key may be named twice.
-        if !keys[..at].contains(key)
-            && let Err(error) = view.grant(key, value, owner, ttl, Mode::Exclusive)
-        {
-            for key in &keys[..at] {
-                view.remove(key, Some(value))?;
-            }
-            // A waiting client has just been granted the key, or it has an unconfirmed lock.
-            return match error {
-                LockError::Held => Ok(false),
-                error => Err(error.into()),
-            };
-        }
-    }
-    Ok(true)
+    Outcome::done(keys)
 }

@@ -4,32 +4,31 @@ use std::time::Duration;
 
 use super::arguments::{integer, invalid_expiry, positive, to_millis, unix_millis, upper};
 use super::call::{Call, CommandResult};
-use super::error::{CommandError, RECOVERING, SYNTAX, WRONG_TYPE};
+use super::error::{CommandError, SYNTAX, WRONG_TYPE};
 use crate::server::keyspace::{LockError, WrongType};
-use crate::{FencingToken, Mode};
+use crate::server::table::{Entry, Kind};
 
 pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
     let (name, value) = (call.args[0], call.args[1]);
     let options = SetOptions::parse(&call.args[2..])?;
     let mut view = call.view();
-    let owner = call.owner();
     let mut old = None;
     let is_set = if options.if_free && !options.get && options.ttl != Some(Duration::ZERO) {
-        // What most clients send. During the recovery wait, the lock may be held.
-        !call.shard.keyspace.is_recovering()
-            && is_granted(view.grant(name, value, owner, options.ttl, Mode::Exclusive))?
+        // What most clients send.
+        is_granted(view.grant(&[name], value, options.ttl, Kind::Exclusive))?
     } else {
         let (held, exists) = match view.holders(name) {
-            Ok(held) => (held, !held.is_empty()),
+            Ok(held) => (held, held.is_some()),
             Err(WrongType) if options.get => return Err(WRONG_TYPE.into()),
-            Err(WrongType) => (&[][..], true),
+            Err(WrongType) => (None, true),
         };
-        let before = held.first();
+        let before = held.map(Entry::first);
         if options.get {
             old = before.map(|held| held.value().to_vec());
         }
         // A client that writes the present value again keeps the lock and its token.
-        let is_mine = held.len() == 1 && before.is_some_and(|held| held.value() == value);
+        let is_mine = held.is_some_and(|it| it.count() == 1)
+            && before.is_some_and(|held| held.value() == value);
         let is_unmet = options.if_free && exists
             || options.if_exists && !exists
             || options
@@ -47,18 +46,18 @@ pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
         } else if is_mine && options.keeps_ttl {
             view.touch(name);
             true
-        } else if view.is_unconfirmed(name) {
-            return Err(RECOVERING.into());
+        } else if view.is_blocked(name) {
+            return Err(LockError::Recovering.into());
         } else if ttl == Some(Duration::ZERO) {
-            view.remove(name, None)?;
+            view.remove(name, None);
             view.touch(name);
             true
         } else if options.if_free {
-            view.grant(name, value, owner, ttl, Mode::Exclusive)?;
+            view.grant(&[name], value, ttl, Kind::Exclusive)?;
             true
         } else {
-            if !(is_mine && view.set_ttl(name, value, ttl)?) {
-                view.replace(name, value, owner, ttl)?;
+            if !(is_mine && view.set_ttl(name, value, ttl)) {
+                view.replace(&[name], value, ttl)?;
             }
             true
         }
@@ -110,15 +109,15 @@ fn expire_in(call: &mut Call<'_>, unit: (i64, &str)) -> CommandResult {
     let changed = !is_unmet
         && view.exists(call.args[0])
         && match positive(millis) {
-            None => view.remove(call.args[0], None)? > 0,
-            ttl => view.set_ttl_of_all(call.args[0], ttl)?,
+            None => view.remove(call.args[0], None),
+            ttl => view.set_ttl_of_all(call.args[0], ttl),
         };
     call.replies.number(i64::from(changed));
     Ok(())
 }
 
 /// False if another client has the lock.
-fn is_granted(granted: Result<FencingToken, LockError>) -> Result<bool, LockError> {
+pub(super) fn is_granted(granted: Result<u64, LockError>) -> Result<bool, LockError> {
     match granted {
         Ok(_) => Ok(true),
         Err(LockError::Held) => Ok(false),

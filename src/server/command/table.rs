@@ -1,7 +1,7 @@
 //! The command table. A command is checked against its row, and is then routed, queued or run by it.
 
-use super::call::{BLOCKING, Command, EXCLUSIVE, Flags, Handler, Keys, NO_AUTH, NO_QUEUE};
-use super::{cluster, connection, introspection, keys, lock, script, set, transaction};
+use super::call::{BLOCKING, Command, Flags, Handler, Keys, NO_AUTH, NO_QUEUE, USES_LOCKS};
+use super::{cluster, connection, group, introspection, keys, lock, script, set, transaction};
 
 /// Name, arity, keys, flags and handler. The search is linear, so the frequent commands come first.
 #[rustfmt::skip]
@@ -32,7 +32,7 @@ pub(super) static COMMANDS: &[Command] = &[
     row("WATCH",         -2, Keys::All,        NO_QUEUE,             transaction::watch),
     row("UNWATCH",        1, Keys::None,       0,                    transaction::unwatch),
     row("MULTI",          1, Keys::None,       NO_QUEUE,             transaction::multi),
-    row("EXEC",           1, Keys::None,       NO_QUEUE | EXCLUSIVE, transaction::exec),
+    row("EXEC",           1, Keys::None,       NO_QUEUE,             transaction::exec),
     row("DISCARD",        1, Keys::None,       NO_QUEUE,             transaction::discard),
     row("SCRIPT",        -2, Keys::None,       0,                    introspection::help).with(&[
         sub("LOAD",       3, script::load),
@@ -40,10 +40,10 @@ pub(super) static COMMANDS: &[Command] = &[
         sub("FLUSH",     -2, script::flush),
         sub("KILL",       2, script::kill),
     ]),
-    row("KEYS",           2, Keys::None,       0,                    keys::keys),
-    row("DBSIZE",         1, Keys::None,       0,                    keys::dbsize),
-    row("FLUSHDB",       -1, Keys::None,       0,                    keys::flushdb),
-    row("FLUSHALL",      -1, Keys::None,       0,                    keys::flushall),
+    row("KEYS",           2, Keys::None,       USES_LOCKS,           keys::keys),
+    row("DBSIZE",         1, Keys::None,       USES_LOCKS,           keys::dbsize),
+    row("FLUSHDB",       -1, Keys::None,       USES_LOCKS,           keys::flushdb),
+    row("FLUSHALL",      -1, Keys::None,       USES_LOCKS,           keys::flushall),
     row("PING",          -1, Keys::None,       0,                    connection::ping),
     row("ECHO",           2, Keys::None,       0,                    connection::ping),
     row("SELECT",         2, Keys::None,       0,                    connection::select),
@@ -75,6 +75,12 @@ pub(super) static COMMANDS: &[Command] = &[
         sub("INFO",       2, cluster::info),
         sub("MYID",       2, cluster::myid),
         sub("KEYSLOT",    3, cluster::keyslot),
+    ]),
+    row("TENURE.GROUP",  -2, Keys::None,       0,                    introspection::help).with(&[
+        sub("STATUS",     2, group::status),
+        row("ADD",        3, Keys::None,       USES_LOCKS,           group::add),
+        row("REMOVE",     3, Keys::None,       USES_LOCKS,           group::remove),
+        row("REPLACE",   -3, Keys::None,       USES_LOCKS,           group::replace),
     ]),
     row("ASKING",         1, Keys::None,       0,                    cluster::acknowledge),
     row("READONLY",       1, Keys::None,       0,                    cluster::acknowledge),

@@ -6,25 +6,18 @@
 //! | open | checked and queued | runs the queue, unless a watched key has changed |
 //! | aborted: a command was rejected | checked and dropped | is an error |
 //!
-//! Three things make `EXEC` atomic:
-//!
-//! - It holds the [gate](crate::server::shard::Gate) exclusively. Every other command, and every grant to a waiter,
-//!   holds it shared.
-//! - It pins the locks that it watches or names, so that none expires between the check and a command. Clients take a
-//!   successful `EXEC` as proof that their `PEXPIRE` has renewed the lock.
-//! - Its changes are one frame of the journal.
-//!
-//! `tests/model/clusters/transaction.pml` fails if one of them is left out.
+//! `EXEC` is one access to the shards. So no other command runs meanwhile, no lock expires between the check of the watches
+//! and a command, and its effects are in one batch.
 
 use std::mem::take;
-use std::sync::Arc;
 
-use super::call::{Call, Command, CommandResult, NO_QUEUE, Next, Transaction};
-use super::error::{CLOSED, CommandError, RECOVERING};
+use super::call::{
+    Call, Command, CommandResult, MAX_REPLY, NO_QUEUE, Next, REPLY_TOO_LARGE, Transaction,
+};
+use super::error::{CommandError, unserved};
+use super::forward;
+use crate::server::keyspace::{Access, LockError, View, max_batch};
 
-/// The memory for the queued commands and the watched keys of one connection.
-const LIMIT: usize = 64 << 20;
-const TOO_LARGE: &str = "OOM the transaction takes more than 64 MiB: split it";
 /// The approximate memory for a word, beside its bytes.
 const OVERHEAD: usize = 64;
 
@@ -37,23 +30,29 @@ impl Transaction {
     pub(super) fn enqueue(
         &mut self,
         command: &'static Command,
-        args: &[&[u8]],
+        words: &[&[u8]],
+        max_memory: usize,
     ) -> Result<(), CommandError> {
         if !self.is_aborted {
-            self.charge(args)
+            self.charge(words, max_memory)
                 .map_err(|error| self.reject(command.name.as_bytes(), error))?;
             self.queue
-                .push((command, args.iter().map(|word| word.to_vec()).collect()));
+                .push((command, words.iter().map(|word| word.to_vec()).collect()));
         }
         Ok(())
     }
 
-    fn charge(&mut self, words: &[&[u8]]) -> Result<(), CommandError> {
+    /// The queued commands and the watched keys of one connection may take as much as a batch.
+    fn charge(&mut self, words: &[&[u8]], max_memory: usize) -> Result<(), CommandError> {
         self.bytes += words
             .iter()
             .fold(OVERHEAD, |sum, word| sum + OVERHEAD + word.len());
-        if self.bytes > LIMIT {
-            return Err(TOO_LARGE.into());
+        let limit = max_batch(max_memory);
+        if self.bytes > limit {
+            return Err(CommandError(format!(
+                "OOM the transaction takes more than {} MiB: split it",
+                limit >> 20
+            )));
         }
         Ok(())
     }
@@ -104,11 +103,11 @@ pub(super) fn watch(call: &mut Call<'_>) -> CommandResult {
             let transaction = &mut call.client.transaction;
             if !transaction.watches.contains_key(&key) {
                 transaction
-                    .charge(&[name])
+                    .charge(&[name], call.node.config.max_memory)
                     .inspect_err(|_| transaction.is_dirty = true)?;
                 transaction
                     .watches
-                    .insert(key, (Arc::downgrade(call.shard), view.watch(name)));
+                    .insert(key, (call.shard, view.watch(name)));
             }
         }
     }
@@ -117,7 +116,7 @@ pub(super) fn watch(call: &mut Call<'_>) -> CommandResult {
 }
 
 pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
-    let (node, table) = (call.node, call.table);
+    let (node, access, table) = (call.node, call.access, call.table);
     let (client, replies) = (&mut *call.client, &mut *call.replies);
     if !client.transaction.is_open {
         return Err("ERR EXEC without MULTI".into());
@@ -129,73 +128,82 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
     let keys = transaction
         .queue
         .iter()
-        .flat_map(|(command, args)| command.keys(args));
-    let shard = node
-        .router
-        .route(keys.clone().map(Vec::as_slice))
-        .map_err(CommandError)?;
-    let shard = shard.as_ref().unwrap_or(call.shard);
-
-    let exclusive = shard.exclusive().ok_or(CLOSED)?;
-    let watches = transaction.watches.iter().map(|(key, (shard, watch))| {
-        Some((shard.upgrade().filter(|shard| shard.is_open())?, key, watch))
-    });
-    let watches: Option<Vec<_>> = watches.collect();
-    let Some(watches) = watches.filter(|_| !transaction.is_dirty) else {
+        .flat_map(|(command, words)| command.keys(&words[1..]));
+    let route = node.router.route(keys.map(Vec::as_slice))?;
+    let is_served = match route.map(|it| {
+        access
+            .keyspace(it.shard)
+            .map(drop)
+            .map_err(|cause| unserved(node, cause, it))
+    }) {
+        Some(Err(Some(error))) => return Err(error),
+        Some(Err(None)) => false,
+        Some(Ok(())) | None => true,
+    };
+    if !is_unchanged(&transaction, access)? {
         replies.nil_array();
         return Ok(());
-    };
-    let mut pins: Vec<_> = keys
-        .map(|name| shard.keyspace.pin(client.db, name))
-        .collect();
-    for (shard, (db, name), watch) in &watches {
-        pins.push(shard.keyspace.pin(*db, name));
-        let mut view = shard.keyspace.view_one(*db, name);
-        if view.has_changed(name, watch) {
-            replies.nil_array();
-            return Ok(());
-        }
-        // The client has seen a free name, and takes a successful `EXEC` as proof of that.
-        if view.is_unconfirmed(name) {
-            return Err(RECOVERING.into());
-        }
     }
-    let before = replies.bytes.len();
+    if !is_served || transaction.is_watching_remotely {
+        let queue = transaction.queue.iter().map(|(_, words)| &words[..]);
+        call.next = forward::transaction(
+            client,
+            replies.is_resp3,
+            queue,
+            transaction.is_watching_remotely,
+        );
+        return Ok(());
+    }
+    let limit = replies.bytes.len() + MAX_REPLY;
     replies.array(transaction.queue.len());
-    let committed = shard.keyspace.atomically(|| {
-        for (command, args) in &transaction.queue {
-            let words: Vec<&[u8]> = args.iter().map(Vec::as_slice).collect();
-            let queued = Call {
-                node,
-                shard,
-                client,
-                table,
-                command,
-                args: &words,
-                replies,
-                next: Next::Continue,
-            };
-            // A command that would wait times out at once.
-            match queued.execute() {
-                Next::WaitForLock(..) => replies.nil(),
-                Next::WaitForSignal(..) => replies.nil_array(),
-                Next::Continue | Next::Close => {}
-            }
-            // It may have granted or shortened a lock.
-            pins.extend(
-                command
-                    .keys(args)
-                    .iter()
-                    .map(|name| shard.keyspace.pin(client.db, name)),
-            );
+    for (command, words) in &transaction.queue {
+        if replies.bytes.len() > limit {
+            replies.error(REPLY_TOO_LARGE);
+            continue;
+        } else if route
+            .is_some_and(|it| access.keyspace(it.shard).is_ok_and(|it| it.is_overloaded()))
+        {
+            replies.error("OOM the transaction changes too much: split it");
+            continue;
         }
-    });
-    if let Err(error) = committed {
-        // The changes can't be undone, and no client has seen them yet. To clients, this is a crash.
-        exclusive.close();
-        replies.bytes.truncate(before);
-        call.next = Next::Close;
-        node.fail(error);
+        let args: Vec<&[u8]> = words[1..].iter().map(Vec::as_slice).collect();
+        let shard = route.map_or(0, |it| it.shard);
+        Call {
+            node,
+            access,
+            shard,
+            client,
+            table,
+            command,
+            args: &args,
+            replies,
+            is_queued: true,
+            next: Next::Continue,
+        }
+        .execute();
     }
     Ok(())
+}
+
+/// Whether all keys that are watched here are as they were. One whose shard has gone counts as changed.
+fn is_unchanged(transaction: &Transaction, access: &Access<'_>) -> Result<bool, LockError> {
+    // They would not be checked together with those of the leader.
+    if transaction.is_dirty || transaction.is_watching_remotely && !transaction.watches.is_empty() {
+        return Ok(false);
+    }
+    for ((db, name), (shard, watch)) in &transaction.watches {
+        let Ok(keyspace) = access.keyspace(*shard) else {
+            return Ok(false);
+        };
+        // This also drops the name's locks that have expired.
+        let is_blocked = View::new(keyspace, *db).is_blocked(name);
+        if watch.has_changed() {
+            return Ok(false);
+        }
+        // The client has seen a free name, and takes a successful `EXEC` as proof of that.
+        if is_blocked {
+            return Err(LockError::Recovering);
+        }
+    }
+    Ok(true)
 }

@@ -1,47 +1,45 @@
 //! Why the keyspace refuses an operation.
 
-use std::{fmt, io};
-
-use crate::{AcquireError, RenewError};
-
 /// The name's value is of another type.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WrongType;
 
-/// Why a lock was not granted, or not changed.
-#[derive(Debug)]
+/// Why a lock was not granted. Nothing has changed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LockError {
-    /// Another client has it, or may have it.
+    /// Another client has it, or waits for it.
     Held,
-    Acquire(AcquireError),
-    Renew(RenewError),
-    Storage(io::Error),
+    /// A client may hold it by a grant that the log lacks.
+    Recovering,
+    Memory,
+    TooManyHolders,
+    Disk,
+    Waiters,
+    Tokens,
+    /// A client has asked for tokens far above the present ones.
+    RaiseTooFar,
 }
 
-impl fmt::Display for LockError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+impl LockError {
+    /// The error reply. Its first word tells the client whether a retry can help.
+    pub(crate) fn reply(self) -> &'static str {
         match self {
-            Self::Held => f.write_str("the lock is held"),
-            Self::Acquire(error) => error.fmt(f),
-            Self::Renew(error) => error.fmt(f),
-            Self::Storage(error) => {
-                write!(f, "the lock can't be saved, and was not granted: {error}")
+            Self::Held => "TRYAGAIN the lock is held",
+            Self::Recovering => {
+                "LOADING recovering from a crash: a client may still hold this lock"
             }
-        }
-    }
-}
-
-impl From<io::Error> for LockError {
-    fn from(error: io::Error) -> Self {
-        Self::Storage(error)
-    }
-}
-
-impl From<AcquireError> for LockError {
-    fn from(error: AcquireError) -> Self {
-        match error {
-            AcquireError::Held { .. } | AcquireError::Delayed { .. } => Self::Held,
-            error => Self::Acquire(error),
+            Self::Memory => {
+                "OOM the locks have reached the memory limit: release some, or raise max-memory"
+            }
+            Self::Disk => "MISCONF the disk is nearly full, so no new lock is granted: make room",
+            Self::TooManyHolders => {
+                "OOM the holders of this name take too much memory: use several names"
+            }
+            Self::Waiters => "OOM too many waiting clients",
+            Self::Tokens => "ERR the fencing tokens are used up",
+            Self::RaiseTooFar => {
+                "ERR the token is more than 2^48 above those of this server: check where it comes from"
+            }
         }
     }
 }

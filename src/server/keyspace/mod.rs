@@ -1,23 +1,39 @@
-//! The names and values of all locks. The leases behind them are the manager's.
+//! A table that is being served: the rules of grants, the waiters, and the effects that have yet to commit.
 //!
-//! A lock has a name, a value that its client has chosen, and a lease. The key of the lease is made of the database and
-//! the name. The manager decides whether a lock exists: an entry whose lease has ended is ignored, and is removed by
-//! the next sweep or lookup.
+//! A command runs under one mutex ([`Shards`]), changes the table at once, and appends its effects to the open batch. It
+//! never waits for the disk, so it is judged at its arrival. Its reply is held back by a [`Ticket`] until all that it has
+//! seen has committed. That holds for reads and refusals too.
 //!
-//! Each command holds the mutexes of the stripes of its names ([`View`]), so it is atomic. Only a waiter is granted its
-//! lease without them. Until [`Keyspace::adopt`] has run, its key is held and has no value.
+//! | a keyspace | commands | its tickets |
+//! |---|---|---|
+//! | is open | run | wait for their batches |
+//! | is closed | are refused, redirected or forwarded | wait for their batches |
+//! | has ended | the same | are lost unless they have committed: their clients are disconnected |
+//!
+//! A keyspace is never opened again. If it ends with effects that have not committed, its table is dropped too, and the
+//! next one is read from the log.
+//!
+//! The server does not keep its locks in a `LockManager`. A follower would have to import them all before it could lead,
+//! and a manager grants to waiters outside of the order of a log.
 
+mod commit;
 mod error;
-mod pin;
-mod record;
-mod signals;
+mod journal;
+mod shards;
 mod state;
-mod unconfirmed;
+#[cfg(test)]
+mod tests;
+mod ticket;
 mod view;
+mod waiters;
 mod watch;
 
+pub(super) use self::commit::{Sink, serve};
 pub(super) use self::error::{LockError, WrongType};
-pub(super) use self::record::Record;
-pub(super) use self::state::{Keyspace, MAX_LEASE};
+pub(super) use self::journal::Policy;
+pub(super) use self::shards::{Access, Shards, Unserved};
+pub(super) use self::state::{Clock, Keyspace, Room, max_batch, random};
+pub(super) use self::ticket::{Ticket, Tickets};
 pub(super) use self::view::View;
+pub(super) use self::waiters::{Served, Wait, Want};
 pub(super) use self::watch::Watch;

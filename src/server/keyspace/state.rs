@@ -1,426 +1,484 @@
-//! The keyspace: its stripes, and the operations on all keys.
+//! The keyspace: every change of its table, and its work in the background.
 
-use std::collections::{HashMap, VecDeque};
-use std::hash::BuildHasher;
-use std::io;
+use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use foldhash::fast::RandomState;
-use hashbrown::HashTable;
-use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::Notify;
 
 use super::error::LockError;
-use super::record::{Entry, Fields, Record, releases_of, to_saved};
-use super::unconfirmed::Unconfirmed;
+use super::journal::{Closed, Journal, Policy};
+use super::ticket::Ticket;
+use super::waiters::{QueueKey, Waiters};
 use super::watch::Watches;
-use crate::reservation::Authority;
-use crate::server::log::{Change, Directory, Locks, Saved, millis_up};
-use crate::{AcquireError, FencingToken, Key, LockManager, Mode, OwnerId, Timestamp};
+use crate::server::stats::Stats;
+use crate::server::table::{
+    BLOCKED, Db, Entry, Header, Kind, MAX_TOKEN, NEVER, Record, Table, millis_up,
+};
 
-const STRIPES: usize = 64;
-/// The highest number of permits that a manager accepts.
-const MAX_PERMITS: u32 = (1 << 30) - 1;
+/// While locks with a TTL are out, the time is committed this often, in milliseconds. Else a server that restarts again
+/// and again would never let them end.
+const TICK: u64 = 1000;
+/// Unless a client waits, expired locks are dropped together at this interval. No command sees them meanwhile.
+const SWEEP_INTERVAL: Duration = Duration::from_millis(100);
+/// The expired locks that are dropped in one step.
+const SWEEP_STEP: usize = 500;
+/// Locks that are not logged have tokens up to this far above the last committed one. The next keyspace skips as many.
+const UNLOGGED_TOKENS: u64 = 1 << 24;
+/// The most by which one command raises the tokens, so that a mistake does not use them up.
+const MAX_RAISE: u64 = 1 << 48;
+/// The garbage that is worth a rewrite on a disk that is nearly full.
+const LOW_SLACK: usize = 256 << 10;
 
-/// A lock without a TTL has a lease of this length, which is renewed in time.
-pub(crate) const MAX_LEASE: Duration = Duration::from_secs(360 * 24 * 3600);
-/// The lease of a lock with a longer TTL is renewed daily.
-const RENEW_ABOVE: Duration = Duration::from_secs(358 * 24 * 3600);
+/// The most that a transaction, the records of one name, or the open batch at the start of a command may take. A batch is
+/// copied about ten times on its way to the disk and to two other nodes.
+pub(crate) fn max_batch(max_memory: usize) -> usize {
+    (max_memory / 16).clamp(4 << 20, 64 << 20)
+}
 
-pub(super) type Stripe = HashTable<Entry>;
+/// A monotonic clock.
+pub(crate) struct Clock(pub(crate) Box<dyn Fn() -> Duration + Send + Sync>);
 
-/// All locks.
+impl Clock {
+    pub(crate) fn system() -> Self {
+        let start = Instant::now();
+        Self(Box::new(move || start.elapsed()))
+    }
+}
+
+impl std::fmt::Debug for Clock {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Clock")
+    }
+}
+
+/// What the log can take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Room {
+    Plenty,
+    /// Renewals and releases, but no new locks.
+    Low,
+    /// Nothing. All commands get this error.
+    None(&'static str),
+}
+
+/// A number above zero that no other keyspace or node has.
+pub(crate) fn random() -> u64 {
+    RandomState::new().hash_one(0_u8).max(1)
+}
+
 #[derive(Debug)]
 pub(crate) struct Keyspace {
-    pub(crate) manager: LockManager,
-    pub(super) stripes: Box<[Mutex<Stripe>]>,
-    /// Clients choose the names, so they must not be able to predict collisions.
-    hasher: RandomState,
-    directory: Option<Directory>,
-    pub(super) watches: Arc<Watches>,
-    pub(super) unconfirmed: Unconfirmed,
-    /// Signals that no client has taken at once, with their deadlines.
-    pub(super) signals: Mutex<VecDeque<(Duration, Key)>>,
-    /// Clients that wait for a signal.
-    pub(super) waiting: Mutex<HashMap<Key, VecDeque<oneshot::Sender<()>>>>,
-    /// Until then, clients may hold any lock from before a crash.
-    recovery_end: Option<Timestamp>,
-    /// A lock is not granted if its lease would be shorter than this and its TTL. That happens
-    /// while the authority over a shard can't be renewed.
-    pub(crate) min_lease: Duration,
+    pub(super) table: Table,
+    /// `None` for a server in memory.
+    pub(super) journal: Option<Journal>,
+    pub(super) waiters: Waiters,
+    /// The queues that the present command may have unblocked.
+    pub(super) unblocked: Vec<QueueKey>,
+    pub(super) watches: Watches,
+    pub(super) stats: Arc<Stats>,
+    pub(crate) writer: u64,
+    clock: Clock,
+    /// A reading of the clock, and the table's time then.
+    origin: (Duration, Duration),
+    /// The table's time. It stands still during a command, or a transaction.
+    pub(super) now: Duration,
+    last_token: u64,
+    /// That of the last committed batch.
+    committed_token: u64,
+    /// The end of a cluster node's lease on this shard. Locks that end by then are not logged.
+    horizon: Option<u64>,
+    pub(super) room: Room,
+    pub(super) is_closed: bool,
+    max_memory: usize,
+    /// This table's part of the sum in `stats`.
+    memory: usize,
+    /// The timer has to be woken for a deadline before this one.
+    alarm: u64,
+    pub(super) timer: Arc<Notify>,
+    /// The waiters have yet to be told that the recovery wait is over.
+    was_recovering: bool,
 }
 
 impl Keyspace {
-    pub(crate) fn new(manager: LockManager, recovery_wait: Duration) -> Self {
-        let until = manager.now().saturating_add(recovery_wait);
-        let unconfirmed = Unconfirmed::default();
-        if !recovery_wait.is_zero() {
-            unconfirmed.wake_at(until);
-        }
-        Self {
-            recovery_end: (!recovery_wait.is_zero()).then_some(until),
-            manager,
-            stripes: (0..STRIPES).map(|_| Mutex::default()).collect(),
-            hasher: RandomState::default(),
-            signals: Mutex::default(),
-            waiting: Mutex::default(),
-            directory: None,
-            watches: Arc::default(),
-            unconfirmed,
-            min_lease: Duration::ZERO,
-        }
-    }
-
-    /// Turns persistence on. The directory already has the present locks.
-    pub(crate) fn persist_in(&mut self, directory: Directory) {
-        self.directory = Some(directory);
-    }
-
-    /// The time of the manager's clock. Not a [`Timestamp`], which ends after 584 years: clients may ask for more.
-    pub(super) fn now(&self) -> Duration {
-        Duration::from_nanos(self.manager.now().as_nanos())
-    }
-
-    /// The time until a deadline, if there is one.
-    pub(super) fn remaining(&self, deadline: Option<Duration>) -> Option<Duration> {
-        deadline.map(|deadline| deadline.saturating_sub(self.now()))
-    }
-
-    /// Whether the recovery wait lasts: no lock may be granted.
-    pub(crate) fn is_recovering(&self) -> bool {
-        !self.recovery_wait().is_zero()
-    }
-
-    fn recovery_wait(&self) -> Duration {
-        let remaining = |until: Timestamp| until.saturating_duration_since(self.manager.now());
-        self.recovery_end.map_or(Duration::ZERO, remaining)
-    }
-
-    /// The key of a lock's lease.
-    pub(crate) fn key(&self, db: u32, name: &[u8]) -> Key {
-        match db {
-            // A key of one part never equals a key of two.
-            0 => self.manager.key(name),
-            _ => self.manager.key((db, name)),
-        }
-    }
-
-    pub(super) fn hash(&self, key: Key) -> u64 {
-        self.hasher.hash_one(key.as_raw())
-    }
-
-    pub(super) fn hash_of(&self, entry: &Entry) -> u64 {
-        let (db, name) = entry.name();
-        self.hash(self.key(db, name))
-    }
-
-    /// The tables take the other bits.
-    pub(super) fn stripe_of(hash: u64) -> usize {
-        (hash >> 40) as usize % STRIPES
-    }
-
-    /// Refuses a lock that would end too early, before anything has changed.
-    pub(super) fn check_authority(&self, length: Duration) -> Result<(), LockError> {
-        let minimum = length.min(self.min_lease);
-        let standing = (!minimum.is_zero())
-            .then(|| self.manager.standing())
-            .flatten();
-        match standing.map(|standing| standing.authority) {
-            Some(Authority::For(remaining)) if remaining < minimum => {
-                Err(LockError::Acquire(AcquireError::AuthorityLost))
-            }
-            _ => Ok(()),
-        }
-    }
-
-    /// The earliest acceptable deadline of a lease that is granted now, if there is one.
-    pub(super) fn min_deadline(&self, length: Duration) -> Option<Timestamp> {
-        let minimum = length.min(self.min_lease);
-        (!minimum.is_zero()).then(|| self.manager.now().saturating_add(minimum))
-    }
-
-    /// Wakes all clients that wait for a signal.
-    pub(crate) fn wake_all(&self) {
-        self.waiting.lock().clear();
-    }
-
-    /// Drops the entries of leases that have expired. Called periodically.
-    pub(crate) fn sweep(&self) {
-        for lease in self.manager.take_expired() {
-            let hash = self.hash(lease.key);
-            let mut stripe = self.stripes[Self::stripe_of(hash)].lock();
-            let is_selected = |lock: &Record| lock.token() == lease.token;
-            self.unconfirmed
-                .remove(&self.manager, lease.key, is_selected);
-            let found = stripe.find_entry(hash, |entry| {
-                let (db, name) = entry.name();
-                entry
-                    .locks()
-                    .is_some_and(|locks| locks.iter().any(is_selected))
-                    && self.key(db, name) == lease.key
-            });
-            if let Ok(mut found) = found
-                && !found.get_mut().retain(|lock| !is_selected(lock))
-            {
-                found.remove();
-            }
-        }
-        self.expire_signals();
-        if self.unconfirmed.should_wake(self.manager.now()) {
-            self.wake_all();
-        }
-    }
-
-    /// Drops expired signals. Called periodically.
-    fn expire_signals(&self) {
-        loop {
-            let now = self.now();
-            let next = {
-                let mut queue = self.signals.lock();
-                let is_over = queue.front().is_some_and(|(until, _)| *until <= now);
-                if is_over { queue.pop_front() } else { None }
-            };
-            let Some((_, key)) = next else {
-                return;
-            };
-            let hash = self.hash(key);
-            let mut stripe = self.stripes[Self::stripe_of(hash)].lock();
-            let found = stripe.find_entry(hash, |entry| {
-                let (db, name) = entry.name();
-                entry.is_signal() && self.key(db, name) == key
-            });
-            if let Ok(found) = found
-                && !self.is_present(found.get())
-            {
-                found.remove();
-            }
-        }
-    }
-
-    /// Blocks the name of that lock for its remaining TTL.
-    pub(crate) fn restore_unconfirmed(&self, saved: &Saved) -> Result<(), LockError> {
-        let fields = Fields {
-            db: saved.db,
-            mode: saved.mode.into(),
-            name: &saved.name,
-            value: &saved.value,
+    /// Serves the table from its last committed time on.
+    pub(super) fn new(
+        table: Table,
+        policy: Option<Policy>,
+        clock: Clock,
+        max_memory: usize,
+        stats: Arc<Stats>,
+    ) -> Self {
+        let now = Duration::from_millis(table.header.time);
+        let mut keyspace = Self {
+            journal: policy.map(Journal::new),
+            waiters: Waiters::default(),
+            unblocked: vec![],
+            watches: Watches::default(),
+            stats,
+            writer: random(),
+            origin: (clock.0(), now),
+            clock,
+            now,
+            last_token: table.header.last_token,
+            committed_token: 0,
+            horizon: None,
+            room: Room::Plenty,
+            is_closed: false,
+            max_memory,
+            memory: 0,
+            alarm: NEVER,
+            timer: Arc::default(),
+            was_recovering: table.header.recovery_end > table.header.time,
+            table,
         };
-        let token = self.lease_for(saved)?;
-        let lock = Record::new(fields, token, saved.ttl().map(|ttl| self.now() + ttl));
-        self.unconfirmed
-            .insert(self.key(fields.db, fields.name), lock);
+        keyspace.finish();
+        keyspace
+    }
+
+    /// Returns the table, and whether the log has all of it. Replies that still wait for a commit are lost.
+    pub(crate) fn end(mut self) -> (Table, bool) {
+        let is_settled = self.journal.as_ref().is_none_or(Journal::is_settled);
+        (
+            std::mem::replace(&mut self.table, Table::new(1)),
+            is_settled,
+        )
+    }
+
+    pub(crate) fn table(&self) -> &Table {
+        &self.table
+    }
+
+    pub(crate) fn room(&self) -> Room {
+        self.room
+    }
+
+    pub(crate) fn is_overloaded(&self) -> bool {
+        self.journal
+            .as_ref()
+            .is_some_and(|it| it.size() > max_batch(self.max_memory))
+    }
+
+    /// The error for all commands, if there is one.
+    pub(crate) fn refusal(&self) -> Option<&'static str> {
+        match self.room {
+            Room::None(refusal) => Some(refusal),
+            _ => self.is_overloaded().then_some("TRYAGAIN the log is behind"),
+        }
+    }
+
+    /// Whether commands should wait before they add to the open batch.
+    pub(super) fn is_congested(&self) -> bool {
+        self.journal.as_ref().is_some_and(|it| it.size() > 1 << 20)
+    }
+
+    /// Refuses all later commands, and sends the waiters away. The effects so far still commit, with the present time.
+    pub(crate) fn close(&mut self) {
+        if std::mem::replace(&mut self.is_closed, true) {
+            return;
+        }
+        (self.waiters, self.watches) = Default::default();
+        if let Some(horizon) = self.horizon.take() {
+            let ending = self.table.ending_by(horizon);
+            let records = ending.flat_map(|(db, entry)| entry.iter().map(move |it| (db, it)));
+            let unlogged: Vec<_> = records
+                .filter(|(_, it)| !it.is_logged())
+                .map(|(db, it)| (db, it.clone()))
+                .collect();
+            for (db, record) in unlogged {
+                self.put(db, record);
+            }
+        }
+        if let Some(journal) = &mut self.journal {
+            journal.write_soon();
+        }
+        self.timer.notify_one();
+    }
+
+    /// Serves until that reading of the clock. Until then no other server can open the table, so a lock that ends earlier
+    /// need not be logged.
+    #[cfg(any(feature = "cluster", test))]
+    pub(crate) fn set_horizon(&mut self, reading: Duration) {
+        if self.is_closed {
+            return;
+        }
+        if self.horizon.is_none()
+            && let Some(journal) = &mut self.journal
+        {
+            self.last_token = self.last_token.saturating_add(UNLOGGED_TOKENS);
+            // Every reply waits for this first batch, which fails if a later keyspace has been opened meanwhile.
+            journal.change();
+        }
+        let horizon = (self.origin.1 + reading.saturating_sub(self.origin.0)).as_millis() as u64;
+        self.horizon = self.horizon.max(Some(horizon));
+    }
+
+    /// Reads the clock. False if the keyspace serves no more commands.
+    pub(super) fn begin(&mut self) -> bool {
+        self.now = self
+            .now
+            .max(self.origin.1 + self.clock.0().saturating_sub(self.origin.0));
+        !self.is_closed && self.horizon.is_none_or(|horizon| self.millis() < horizon)
+    }
+
+    /// Ends a command: serves the waiters that it has unblocked.
+    pub(super) fn finish(&mut self) {
+        while let Some(key) = self.unblocked.pop() {
+            self.serve_queue(&key);
+        }
+        self.stats
+            .memory
+            .update(&mut self.memory, self.table.memory());
+    }
+
+    pub(super) fn ticket(&mut self) -> Option<Ticket> {
+        self.journal.as_mut()?.ticket()
+    }
+
+    pub(super) fn millis(&self) -> u64 {
+        self.now.as_millis() as u64
+    }
+
+    pub(super) fn deadline(&self, ttl: Option<Duration>) -> u64 {
+        ttl.map_or(NEVER, |ttl| millis_up(self.now.saturating_add(ttl)))
+    }
+
+    /// The rest of the time for which clients may hold locks that the table lacks.
+    pub(crate) fn recovery_wait(&self) -> Duration {
+        Duration::from_millis(self.table.header.recovery_end).saturating_sub(self.now)
+    }
+
+    /// The holders of a name. Those that have expired are dropped first.
+    pub(super) fn entry(&mut self, db: Db, name: &[u8]) -> Option<&Entry> {
+        loop {
+            let record = self.table.get(db, name)?.earliest();
+            if record.deadline() > self.millis() {
+                return self.table.get(db, name);
+            }
+            self.expire(db, name, record.token());
+        }
+    }
+
+    fn expire(&mut self, db: Db, name: &[u8], token: u64) {
+        if self
+            .remove(db, name, token)
+            .is_some_and(|it| it.kind().is_lock())
+        {
+            self.stats.expired.add(1);
+        }
+    }
+
+    /// Whether there is room for new records of that many bytes.
+    pub(super) fn admit(&self, size: usize) -> Result<(), LockError> {
+        let others = (self.stats.memory.get() as usize).saturating_sub(self.memory);
+        if self.room != Room::Plenty {
+            Err(LockError::Disk)
+        } else if others + self.table.memory() + size > self.max_memory
+            || size > max_batch(self.max_memory)
+        {
+            Err(LockError::Memory)
+        } else if self.last_token >= MAX_TOKEN - UNLOGGED_TOKENS {
+            Err(LockError::Tokens)
+        } else {
+            Ok(())
+        }
+    }
+
+    /// The same for records that join those of a name. One command may have to log all of them.
+    pub(super) fn admit_to(&self, db: Db, name: &[u8], size: usize) -> Result<(), LockError> {
+        if self
+            .table
+            .get(db, name)
+            .is_some_and(|it| it.size() + size > max_batch(self.max_memory))
+        {
+            return Err(LockError::TooManyHolders);
+        }
+        self.admit(size)
+    }
+
+    /// Adds a holder with the next token, and returns that.
+    pub(super) fn insert(
+        &mut self,
+        db: Db,
+        name: &[u8],
+        value: &[u8],
+        kind: Kind,
+        deadline: u64,
+    ) -> u64 {
+        self.last_token += 1;
+        self.put(
+            db,
+            Record::new(name, value, kind, self.last_token, deadline),
+        );
+        self.last_token
+    }
+
+    /// Makes all later tokens higher than `minimum`.
+    pub(super) fn raise_tokens(&mut self, minimum: u64) -> Result<(), LockError> {
+        if minimum > self.last_token.saturating_add(MAX_RAISE) {
+            return Err(LockError::RaiseTooFar);
+        }
+        if minimum > self.last_token {
+            self.last_token = minimum;
+            self.journal.as_mut().map(Journal::change);
+        }
         Ok(())
     }
 
-    /// Whether a client may hold the name by a grant from before a crash.
-    pub(super) fn is_unconfirmed(&self, key: Key) -> bool {
-        self.is_recovering()
-            || self
-                .unconfirmed
-                .remove(&self.manager, key, |lock| !self.is_live(key, lock))
-    }
-
-    /// The number of names with unconfirmed locks.
-    pub(crate) fn unconfirmed_names(&self) -> usize {
-        self.unconfirmed.names()
-    }
-
-    /// Renews the leases of locks that last longer than their leases. Called periodically.
-    pub(crate) fn renew_long_leases(&self) {
-        self.renew_longer_than(RENEW_ABOVE);
-    }
-
-    /// Renews the lease of each lock that has more than `time` left, up to the lock's deadline or the longest lease.
-    pub(crate) fn renew_longer_than(&self, time: Duration) {
-        let renew = |key, lock: &Record| {
-            let remaining = self.remaining(lock.deadline());
-            if remaining.is_none_or(|remaining| remaining > time) {
-                // If the lease has ended, so has the lock.
-                let _ = self.manager.renew(key, lock.token(), lease_ttl(remaining));
-            }
+    /// Adds a holder, or gives one another deadline.
+    pub(super) fn put(&mut self, db: Db, mut record: Record) {
+        let is_short = self
+            .horizon
+            .is_some_and(|horizon| record.deadline() <= horizon)
+            && self.last_token < self.committed_token.saturating_add(UNLOGGED_TOKENS);
+        // Once the log has a lock, it needs every change of it.
+        let was_logged = || {
+            let old = self
+                .table
+                .get(db, record.name())
+                .and_then(|it| it.with_value(record.value()));
+            old.is_some_and(Record::is_logged)
         };
-        self.for_each_lock(renew);
-        self.unconfirmed.for_each(renew);
-    }
-
-    fn for_each_lock(&self, mut visit: impl FnMut(Key, &Record)) {
-        for stripe in &self.stripes {
-            for entry in &*stripe.lock() {
-                let (db, name) = entry.name();
-                for lock in entry.locks().unwrap_or_default() {
-                    visit(self.key(db, name), lock);
-                }
-            }
+        record.set_logged(!is_short || was_logged());
+        if let Some(journal) = self.journal.as_mut().filter(|_| record.is_logged()) {
+            journal.change().put(db, &record);
         }
-    }
-
-    /// Saves all locks. If this snapshot `is_final`, no command may run any more.
-    pub(crate) fn save(&self, is_final: bool) -> io::Result<()> {
-        let collect = || {
-            let mut unconfirmed = vec![];
-            self.unconfirmed
-                .for_each(|key, lock| unconfirmed.extend(self.saved(key, lock)));
-            Locks {
-                held: self.collect(),
-                unconfirmed,
-            }
-        };
-        match &self.directory {
-            Some(directory) => directory.save(collect, self.recovery_wait(), is_final),
-            None => Ok(()),
+        if record.deadline() < self.alarm {
+            self.alarm = record.deadline();
+            self.timer.notify_one();
         }
+        self.touch(db, record.name());
+        self.table.put(db, record);
     }
 
-    pub(crate) fn collect(&self) -> Vec<Saved> {
-        let mut saved = vec![];
-        self.for_each_lock(|key, lock| saved.extend(self.saved(key, lock)));
-        saved
-    }
-
-    /// `None` if the lock has ended.
-    fn saved(&self, key: Key, lock: &Record) -> Option<Saved> {
-        self.is_live(key, lock).then(|| Saved {
-            left: self.remaining(lock.deadline()).map(millis_up),
-            ..to_saved(lock)
-        })
-    }
-
-    pub(super) fn lease_for(&self, saved: &Saved) -> Result<FencingToken, LockError> {
-        // Clients may differ in the number of permits. Checked again, and in another order, some would be refused.
-        let mode = match saved.mode.into() {
-            Mode::Permit { .. } => Mode::Permit { of: MAX_PERMITS },
-            mode => mode,
-        };
-        let acquire = self.manager.acquire(
-            self.key(saved.db, &saved.name),
-            OwnerId(0),
-            lease_ttl(saved.ttl()),
-        );
-        Ok(acquire.mode(mode).try_now()?.detach())
-    }
-
-    pub(super) fn is_live(&self, key: Key, lock: &Record) -> bool {
-        self.manager.validate(key, lock.token()).is_ok()
-    }
-
-    /// The names of a database. Takes linear time.
-    pub(crate) fn names(&self, db: u32) -> Vec<Box<[u8]>> {
-        let mut names = vec![];
-        for stripe in &self.stripes {
-            for entry in &*stripe.lock() {
-                let (of, name) = entry.name();
-                if of == db && self.is_present(entry) {
-                    names.push(name.into());
-                }
-            }
+    pub(super) fn remove(&mut self, db: Db, name: &[u8], token: u64) -> Option<Record> {
+        let record = self.table.remove(db, name, token)?;
+        if let Some(journal) = self.journal.as_mut().filter(|_| record.is_logged()) {
+            journal.change().remove(db, &record);
         }
-        names
+        self.touch(db % BLOCKED, name);
+        Some(record)
     }
 
-    /// Whether the entry has a value that has not expired.
-    pub(super) fn is_present(&self, entry: &Entry) -> bool {
-        if let Entry::Boxed(boxed) = entry
-            && let Some(deadline) = boxed.deadline
-        {
-            return self.now() < deadline;
+    /// Tells the watches and the waiters of a name about a change.
+    pub(super) fn touch(&mut self, db: Db, name: &[u8]) {
+        self.watches.touch(db, name);
+        if !self.waiters.is_empty() {
+            let keys = [false, true].map(|is_signal| (db, name.to_vec(), is_signal));
+            self.unblocked
+                .extend(keys.into_iter().filter(|key| self.waiters.has(key)));
         }
-        let (db, name) = entry.name();
-        let key = self.key(db, name);
-        let locks = entry.locks();
-        locks.is_none_or(|locks| locks.iter().any(|lock| self.is_live(key, lock)))
     }
 
     /// Deletes everything in a database, or in all.
-    pub(crate) fn clear(&self, db: Option<u32>) -> Result<(), LockError> {
-        // In the order in which every command locks them.
-        let mut stripes: Vec<_> = self.stripes.iter().map(Mutex::lock).collect();
-        let is_selected = |of: u32| db.is_none_or(|db| db == of);
-        let (mut changes, mut unconfirmed) = (vec![], vec![]);
-        self.unconfirmed.for_each(|key, lock| {
-            if is_selected(lock.fields().db) {
-                changes.extend(releases_of(std::slice::from_ref(lock), None));
-                unconfirmed.push(key);
-            }
-        });
-        let entries = stripes.iter().flat_map(|stripe| stripe.iter());
-        for entry in entries.filter(|entry| is_selected(entry.name().0)) {
-            changes.extend(releases_of(entry.locks().unwrap_or_default(), None));
-        }
-        self.log_all(|| changes)?;
-        for key in unconfirmed {
-            self.unconfirmed.remove(&self.manager, key, |_| true);
-        }
-        for stripe in &mut stripes {
-            for entry in stripe.extract_if(|entry| is_selected(entry.name().0)) {
-                let (db, name) = entry.name();
-                for lock in entry.locks().unwrap_or_default() {
-                    self.release(self.key(db, name), lock);
-                }
-            }
-        }
-        Ok(())
-    }
-
-    /// False if the lease had already ended.
-    pub(super) fn release(&self, key: Key, lock: &Record) -> bool {
-        self.manager.release(key, lock.token()).is_ok()
-    }
-
-    /// Called before a lock is granted or renewed, under the mutex of its name's stripe.
-    pub(super) fn record_ttl(&self, ttl: Option<Duration>) -> io::Result<()> {
-        match (&self.directory, ttl) {
-            (Some(directory), Some(ttl)) => directory.record_ttl(ttl),
-            _ => Ok(()),
-        }
-    }
-
-    pub(super) fn log(&self, change: impl FnOnce() -> Change) -> io::Result<()> {
-        self.log_all(|| vec![change()])
-    }
-
-    /// Called before the changes are made: if it fails, nothing has happened.
-    pub(super) fn log_all(&self, changes: impl FnOnce() -> Vec<Change>) -> io::Result<()> {
-        match self
-            .directory
-            .as_ref()
-            .map(|directory| (directory, changes()))
+    pub(crate) fn clear(&mut self, db: Option<u32>) {
+        let is_selected = |of: Db| db.is_none_or(|db| of % BLOCKED == Db::from(db));
+        self.watches
+            .touch_all(|of, name| is_selected(of) && self.table.get(of, name).is_some());
+        for of in self
+            .table
+            .databases()
+            .filter(|of| is_selected(*of))
+            .collect::<Vec<_>>()
         {
-            Some((directory, changes)) if !changes.is_empty() => directory.append(changes),
-            _ => Ok(()),
+            self.table.clear(of);
+            if let Some(journal) = &mut self.journal {
+                journal.change().clear(of);
+            }
+        }
+        self.unblocked.extend(self.waiters.keys().cloned());
+    }
+
+    /// Drops some of the expired locks. True if there may be more.
+    pub(crate) fn sweep(&mut self) -> bool {
+        for _ in 0..SWEEP_STEP {
+            let Some((db, record)) = self
+                .table
+                .earliest()
+                .filter(|(_, it)| it.deadline() <= self.millis())
+            else {
+                return false;
+            };
+            let (name, token) = (record.name().to_vec(), record.token());
+            self.expire(db, &name, token);
+        }
+        true
+    }
+
+    /// Does the work that is due. Returns the time until there is more.
+    pub(super) fn maintain(&mut self) -> Duration {
+        if !self.begin() || matches!(self.room, Room::None(_)) || self.is_congested() {
+            return SWEEP_INTERVAL;
+        }
+        let has_more = self.sweep();
+        if self.was_recovering && self.recovery_wait().is_zero() {
+            self.was_recovering = false;
+            self.unblocked.extend(self.waiters.keys().cloned());
+            self.journal.as_mut().map(Journal::write_soon);
+        }
+        self.finish();
+        if self.is_tick_due() {
+            self.journal.as_mut().map(Journal::write_soon);
+        }
+        let earliest = self.table.earliest().map_or(NEVER, |(_, it)| it.deadline());
+        let recovery_end = if self.was_recovering {
+            self.table.header.recovery_end
+        } else {
+            NEVER
+        };
+        self.alarm = earliest.min(recovery_end).min(self.millis() + TICK);
+        let pause = Duration::from_millis(self.alarm).saturating_sub(self.now);
+        if has_more || !self.waiters.is_empty() {
+            pause
+        } else {
+            pause.max(SWEEP_INTERVAL)
         }
     }
 
-    /// Runs commands of which a crash leaves all changes or none. No other command may run meanwhile.
-    /// After an error, no client may see the keyspace again.
-    pub(crate) fn atomically(&self, commands: impl FnOnce()) -> io::Result<()> {
-        if let Some(directory) = &self.directory {
-            return directory.atomically(commands);
-        }
-        commands();
-        Ok(())
+    fn is_tick_due(&self) -> bool {
+        let age = self.millis().saturating_sub(self.table.header.time);
+        // A cluster's store keeps every write for a while. So there a lock may grow by an eighth of its rest.
+        let interval = match self.horizon {
+            Some(horizon) => self
+                .table
+                .deadline_after(horizon)
+                .map(|it| it.saturating_sub(self.millis()) / 8),
+            None => (self.was_recovering || self.table.earliest().is_some()).then_some(0),
+        };
+        interval.is_some_and(|interval| age >= interval.max(TICK))
     }
 
-    #[cfg(test)]
-    pub(crate) fn fail_commits(&self) {
-        self.directory.iter().for_each(Directory::fail_commits);
+    /// Closes the open batch, if it is needed.
+    pub(super) fn next_batch(&mut self) -> Option<(Closed, u64)> {
+        self.begin();
+        let header = Header {
+            writer: self.writer,
+            time: self.millis(),
+            last_token: self.last_token,
+            recovery_end: self.table.header.recovery_end,
+            ..Header::default()
+        };
+        let journal = self.journal.as_mut()?;
+        let slack = if self.room == Room::Plenty {
+            journal.policy.slack
+        } else {
+            LOW_SLACK
+        };
+        let batch = journal.close(&mut self.table, header, (!self.is_closed).then_some(slack))?;
+        Some((batch, self.table.header.last_token))
+    }
+
+    /// The log has the batches up to that number, and the last of them has that token.
+    pub(super) fn committed(&mut self, number: u64, last_token: u64) {
+        self.committed_token = last_token;
+        if let Some(journal) = &mut self.journal {
+            journal.committed(number);
+        }
     }
 }
 
-/// Refuses a lease that ends too early.
-pub(super) fn check_deadline(
-    minimum: Option<Timestamp>,
-    deadline: impl FnOnce() -> Timestamp,
-) -> Result<(), LockError> {
-    match minimum {
-        Some(minimum) if deadline() < minimum => {
-            Err(LockError::Acquire(AcquireError::AuthorityLost))
-        }
-        _ => Ok(()),
+impl Drop for Keyspace {
+    fn drop(&mut self) {
+        self.stats.memory.update(&mut self.memory, 0);
     }
-}
-
-/// The TTL of the lease for a lock with that TTL.
-pub(super) fn lease_ttl(ttl: Option<Duration>) -> Duration {
-    ttl.map_or(MAX_LEASE, |ttl| ttl.min(MAX_LEASE))
 }

@@ -1,80 +1,55 @@
-//! Watches detect any change of a name, for `WATCH`.
-//!
-//! A watched name has a version, which each write raises. A deletion or an expiry does not, but it lowers the number of
-//! holders, which only a write can raise again. So a name is unchanged if both numbers are.
-//!
-//! A watch begins, and a write is recorded, under the mutex of the name's stripe. That mutex orders them, also for the
-//! relaxed flag by which writes skip the map while it is empty.
+//! Watches detect any change of a name, for `WATCH`. They are read and written under the mutex of the shards.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use parking_lot::Mutex;
+use crate::server::table::Db;
 
-use crate::Key;
-
-/// The watched names of a keyspace.
-#[derive(Debug, Default)]
-pub(super) struct Watches {
-    has_any: AtomicBool,
-    names: Mutex<HashMap<Key, Watched>>,
-}
-
-#[derive(Debug, Default)]
-struct Watched {
-    watchers: usize,
-    version: u64,
-}
-
-impl Watches {
-    /// Begins to watch a name that has this number of holders.
-    pub(super) fn watch(self: &Arc<Self>, key: Key, holders: usize) -> Watch {
-        let mut names = self.names.lock();
-        self.has_any.store(true, Ordering::Relaxed);
-        let watched = names.entry(key).or_default();
-        watched.watchers += 1;
-        Watch {
-            all: Arc::clone(self),
-            key,
-            version: watched.version,
-            holders,
-        }
-    }
-
-    /// Records a write.
-    pub(super) fn touch(&self, key: Key) {
-        if self.has_any.load(Ordering::Relaxed)
-            && let Some(watched) = self.names.lock().get_mut(&key)
-        {
-            watched.version += 1;
-        }
-    }
-}
-
-/// A name as a client has seen it. It is watched until this is dropped.
-#[derive(Debug)]
-pub(crate) struct Watch {
-    all: Arc<Watches>,
-    key: Key,
-    version: u64,
-    holders: usize,
-}
+/// Is set by the next change of its name, or by the end of its keyspace.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Watch(Arc<AtomicBool>);
 
 impl Watch {
-    /// Whether the name has changed between the two watches.
-    pub(super) fn differs_from(&self, other: &Self) -> bool {
-        (self.version, self.holders) != (other.version, other.holders)
+    pub(crate) fn has_changed(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    fn set(&self) {
+        self.0.store(true, Ordering::Relaxed);
     }
 }
 
-impl Drop for Watch {
-    fn drop(&mut self) {
-        let mut names = self.all.names.lock();
-        match names.get_mut(&self.key) {
-            Some(watched) if watched.watchers > 1 => watched.watchers -= 1,
-            _ => _ = names.remove(&self.key),
+#[derive(Debug, Default)]
+pub(super) struct Watches(HashMap<(Db, Vec<u8>), Watch>);
+
+impl Watches {
+    pub(super) fn watch(&mut self, db: Db, name: &[u8]) -> Watch {
+        // Before the map grows, drop the watches that no client has any more. It grows anyway if that frees little.
+        if self.0.len() == self.0.capacity() {
+            self.0.retain(|_, watch| Arc::strong_count(&watch.0) > 1);
+            self.0.reserve(self.0.len());
         }
-        self.all.has_any.store(!names.is_empty(), Ordering::Relaxed);
+        self.0.entry((db, name.to_vec())).or_default().clone()
+    }
+
+    pub(super) fn touch(&mut self, db: Db, name: &[u8]) {
+        if !self.0.is_empty()
+            && let Some(watch) = self.0.remove(&(db, name.to_vec()))
+        {
+            watch.set();
+        }
+    }
+
+    pub(super) fn touch_all(&mut self, is_changed: impl Fn(Db, &[u8]) -> bool) {
+        for (_, watch) in self.0.extract_if(|(db, name), _| is_changed(*db, name)) {
+            watch.set();
+        }
+    }
+}
+
+impl Drop for Watches {
+    fn drop(&mut self) {
+        self.0.values().for_each(Watch::set);
     }
 }

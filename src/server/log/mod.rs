@@ -1,28 +1,23 @@
-//! Persistence of tokens and locks.
+//! The write-ahead log of a data directory. A single server and a node of a group have the same files:
 //!
-//! The directory has these files:
+//! | file | content |
+//! |---|---|
+//! | `log/entries.db`, `log/entries.db-wal` | the entries and the [`State`], in `SQLite`; each has a checksum of its own |
+//! | `log/synced` | how far the log was synced, so that a lost end is not taken for a torn one |
+//! | `log/reserve` | room for renewals and releases on a full disk |
+//! | `tokens` | a line that keeps earlier versions from taking the directory for a new one |
 //!
-//! | file | content | written |
-//! |---|---|---|
-//! | `tokens` | the reservation of the tokens (`tenure::reservation::File`) | ahead of use |
-//! | `locks` | a snapshot of all locks | at the start, periodically, and at shutdown |
-//! | `endless-N` | the changes of locks without a TTL since the N-th snapshot | before the reply |
-//! | `longest` | the longest TTL since the last snapshot, and the last journal | before the reply |
-//!
-//! After a crash, a client may hold a lock that is in none of these files. It was granted after the last snapshot, with
-//! a TTL. So the next process grants no lock before the longest such TTL has passed. It saves what is left of that time
-//! as the longest TTL, for the process after it. After a graceful shutdown outside of that wait, `longest` is 0.
-//!
-//! Each file names another, so a missing one is noticed (`contents.rs`). A journal is created before `longest`
-//! names it, and is named before it has a change.
+//! `SQLite` overwrites its own log in place. A sync of that is faster than one of a file that grows, which is what the log
+//! crates `raft-log` and `raft-engine` do. It also runs on Windows, and goes on after a full disk.
 
-mod contents;
+mod database;
 mod directory;
-mod files;
-pub(super) mod format;
-mod journal;
+mod entry;
+mod mark;
+mod writer;
 
-pub(super) use self::contents::{Contents, Lost, reserved};
-pub(super) use self::directory::{Directory, DirectoryLock};
-pub(super) use self::files::{TOKENS, TOKENS_LOCK};
-pub(super) use self::format::{Change, Locks, Saved, SavedMode, millis_up};
+pub(super) use self::database::{Database, Found, Write};
+pub(super) use self::directory::{Directory, TOKENS, about};
+pub(super) use self::entry::{Base, Content, Entry, GroupState, Members, Position, State, Vote};
+pub(super) use self::mark::Mark;
+pub(super) use self::writer::Log;

@@ -18,13 +18,50 @@ use super::tls;
 use super::unix::Socket;
 use crate::server::config::Config;
 use crate::server::error::{ErrorKind, ServerError};
+use crate::server::group::{self, PREAMBLE};
 use crate::server::node::Node;
+use crate::server::stats::{Stats, Task};
 
 /// The idle time after which TCP keepalive probes begin.
 const KEEPALIVE: Duration = Duration::from_secs(60);
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause after a failed `accept`.
 const BACKOFF: Duration = Duration::from_millis(100);
+
+/// A node of a group takes this many connections beyond its limit of clients, since they may be of other nodes. Each has
+/// that time to show it.
+const SPARE_CONNECTIONS: u64 = 32;
+const SPARE_TIMEOUT: Duration = Duration::from_millis(500);
+const TOO_MANY: &[u8] = b"-ERR max number of clients reached\r\n";
+
+/// Counts as a client until it is dropped. It is taken before any handshake, so that those can't use up the descriptors.
+struct Admission {
+    stats: Arc<Stats>,
+    is_spare: bool,
+}
+
+impl Admission {
+    fn new(node: &Node, spare: u64) -> Option<Self> {
+        let others = node.stats.clients.add(1);
+        let admission = Self {
+            stats: Arc::clone(&node.stats),
+            is_spare: others >= node.config.max_clients,
+        };
+        (others < node.config.max_clients.saturating_add(spare)).then_some(admission)
+    }
+}
+
+impl Drop for Admission {
+    fn drop(&mut self) {
+        self.stats.clients.subtract(1);
+    }
+}
+
+fn refuse(stream: &SockRef<'_>, node: &Node) {
+    node.stats
+        .fail(Task::Accept, "refused a connection: too many clients");
+    let _ = stream.send(TOO_MANY);
+}
 
 /// Binds the address of that option, and returns it with its actual port.
 pub(crate) async fn bind(
@@ -99,16 +136,35 @@ impl Listeners {
             let (node, shutdown) = (Arc::clone(node), shutdown.clone());
             match accepted {
                 Ok(Accepted::Tcp(stream, peer)) => {
-                    connections.spawn(serve_tcp(stream, peer, self.tls.clone(), node, shutdown));
+                    let spare = node.router.group().map_or(0, |_| SPARE_CONNECTIONS);
+                    match Admission::new(&node, spare) {
+                        Some(admission) => {
+                            _ = connections.spawn(serve_tcp(
+                                stream,
+                                peer,
+                                self.tls.clone(),
+                                node,
+                                shutdown,
+                                admission,
+                            ));
+                        }
+                        None => refuse(&SockRef::from(&stream), &node),
+                    }
                 }
                 #[cfg(unix)]
-                Ok(Accepted::Unix(stream)) => {
-                    connections
-                        .spawn(async move { serve(stream, "the socket", &node, shutdown).await });
-                }
+                Ok(Accepted::Unix(stream)) => match Admission::new(&node, 0) {
+                    Some(admission) => {
+                        connections.spawn(async move {
+                            serve(stream, &node, shutdown, false).await;
+                            drop(admission);
+                        });
+                    }
+                    None => refuse(&SockRef::from(&stream), &node),
+                },
                 Err(error) => {
                     // Most likely there are no file descriptors, until some clients disconnect.
-                    tracing::warn!(%error, "accept failed");
+                    node.stats
+                        .fail(Task::Accept, format_args!("accept failed: {error}"));
                     sleep(BACKOFF).await;
                 }
             }
@@ -136,7 +192,8 @@ async fn serve_tcp(
     peer: SocketAddr,
     tls: Option<TlsAcceptor>,
     node: Arc<Node>,
-    shutdown: Shutdown,
+    mut shutdown: Shutdown,
+    admission: Admission,
 ) {
     // A reply is sent as a whole.
     let _ = stream.set_nodelay(true);
@@ -145,12 +202,43 @@ async fn serve_tcp(
         .with_time(KEEPALIVE)
         .with_interval(KEEPALIVE / 6);
     let _ = SockRef::from(&stream).set_tcp_keepalive(&keepalive);
-    match tls {
-        None => serve(stream, peer, &node, shutdown).await,
-        Some(tls) => match timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
-            Ok(Ok(stream)) => serve(stream, peer, &node, shutdown).await,
+    if let Some(group) = node.router.group() {
+        let (mut first, is_spare) = ([0], admission.is_spare);
+        let limit = match node.config.idle_timeout {
+            _ if is_spare => SPARE_TIMEOUT,
+            _ if tls.is_some() => HANDSHAKE_TIMEOUT,
+            Duration::ZERO => Duration::MAX,
+            idle => idle,
+        };
+        let has_spoken = tokio::select! {
+            peeked = timeout(limit, stream.peek(&mut first)) => matches!(peeked, Ok(Ok(1))),
+            _ = shutdown.wait_for(|it| *it) => false,
+        };
+        if first[0] == PREAMBLE[0] {
+            let forwarded = tokio::select! {
+                forwarded = Box::pin(group::accept(group, stream, admission, !is_spare)) => forwarded,
+                _ = shutdown.wait_for(|it| *it) => None,
+            };
+            if let Some((stream, _admission)) = forwarded {
+                Box::pin(serve(stream, &node, shutdown, true)).await;
+            }
+            return;
+        } else if is_spare {
+            return refuse(&SockRef::from(&stream), &node);
+        } else if !has_spoken {
+            return;
+        }
+    }
+    let Some(tls) = tls else {
+        return serve(stream, &node, shutdown, false).await;
+    };
+    // In a box, so that a connection without TLS does not have room for it.
+    Box::pin(async {
+        match timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
+            Ok(Ok(stream)) => serve(stream, &node, shutdown, false).await,
             Ok(Err(error)) => tracing::info!(from = %peer, %error, "TLS handshake failed"),
             Err(_) => {}
-        },
-    }
+        }
+    })
+    .await;
 }

@@ -1,4 +1,4 @@
-//! Prometheus metrics. The port has no password and no TLS, so it shows counts only: no name, value or option.
+//! Prometheus metrics, and the probes. The port has no password and no TLS, so it shows counts only: no name, value or option.
 
 use std::fmt::Write;
 use std::io;
@@ -12,6 +12,7 @@ use tokio::time::timeout;
 
 use super::connection::Shutdown;
 use crate::server::node::Node;
+use crate::server::stats::{Histogram, Task};
 
 /// No request for the metrics is longer.
 const MAX_REQUEST: usize = 8 * 1024;
@@ -38,7 +39,13 @@ pub(crate) async fn serve_metrics(listener: TcpListener, node: Arc<Node>, mut sh
                 requests.spawn(async move { _ = timeout(TIMEOUT, respond(stream, &node)).await });
             }
             // No file descriptors, most likely.
-            Err(_) => tokio::time::sleep(TIMEOUT / 50).await,
+            Err(error) => {
+                node.stats.fail(
+                    Task::Accept,
+                    format_args!("accept failed for the metrics: {error}"),
+                );
+                tokio::time::sleep(TIMEOUT / 50).await;
+            }
         }
     }
 }
@@ -50,11 +57,27 @@ async fn respond(mut stream: TcpStream, node: &Node) -> io::Result<()> {
             return Ok(());
         }
     }
-    let after_path = request.strip_prefix(b"GET /metrics");
-    let (status, body) = if matches!(after_path, Some([b' ' | b'?', ..] | [b'/', b' ', ..])) {
-        ("200 OK", text(node))
-    } else {
-        ("404 Not Found", "the metrics are at /metrics\n".to_owned())
+    let target = request.strip_prefix(b"GET /").unwrap_or_default();
+    let path = target
+        .split(|byte| b" ?".contains(byte))
+        .next()
+        .unwrap_or_default();
+    let (status, body) = match path.strip_suffix(b"/").unwrap_or(path) {
+        b"metrics" => ("200 OK", text(node)),
+        // This takes the mutex of the commands, on the threads that run them.
+        b"livez" => ("200 OK", (node.shards.access(), "ok\n".to_owned()).1),
+        b"readyz" => match node.outage(&node.census(&node.shards.access())) {
+            // Only the code: the rest may name other nodes.
+            Some(outage) => (
+                "503 Service Unavailable",
+                format!("{}\n", outage.split(' ').next().unwrap_or_default()),
+            ),
+            None => ("200 OK", "ok\n".to_owned()),
+        },
+        _ => (
+            "404 Not Found",
+            "there are /metrics, /livez and /readyz\n".to_owned(),
+        ),
     };
     let reply = format!(
         "HTTP/1.1 {status}\r\nContent-Type: text/plain; version=0.0.4\r\nContent-Length: {}\r\nConnection: close\r\n\r\n{body}",
@@ -64,52 +87,65 @@ async fn respond(mut stream: TcpStream, node: &Node) -> io::Result<()> {
     stream.shutdown().await
 }
 
+#[rustfmt::skip]
 fn text(node: &Node) -> String {
-    let (expired, held) = node.expired_and_held();
+    let (stats, census) = (&node.stats, node.census(&node.shards.access()));
+    let gauges = [
+        ("tenure_ready", "1 if /readyz succeeds.", node.outage(&census).is_none().into()),
+        ("tenure_clients", "Clients that are connected.", stats.clients.get()),
+        ("tenure_waiting", "Clients that wait for a lock.", stats.waiting.get()),
+        ("tenure_locks", "Locks that are held.", census.held as u64),
+        ("tenure_shards", "Shards that this node serves; 1 for a single server or a leader.", census.shards as u64),
+        ("tenure_memory_bytes", "The estimated memory of the locks.", census.memory),
+        ("tenure_memory_limit_bytes", "The memory beyond which new locks are refused.", node.config.max_memory as u64),
+        ("tenure_disk_low", "1 while the disk is nearly full; on a leader, also if the disks of a majority are.", census.is_low_on_disk.into()),
+        ("tenure_quiet", "1 while no lock is granted, after a repair.", census.is_recovering.into()),
+    ];
+    let counters = [
+        ("tenure_commands_total", "Commands that were received.", stats.commands.get()),
+        ("tenure_granted_total", "Locks that were granted.", stats.granted.get()),
+        ("tenure_expired_total", "Locks that have expired.", stats.expired.get()),
+        ("tenure_compactions_total", "Rewrites of the log that this node has completed.", stats.compactions.get()),
+    ];
+    let histograms = [
+        ("tenure_request_seconds", "From the execution of a command until its reply may be sent.", &stats.request_time),
+        ("tenure_commit_seconds", "The time that a batch takes to commit.", &stats.commit_time),
+        ("tenure_fsync_seconds", "The time that a write to the data directory takes, with its sync.", &stats.sync_time),
+    ];
     let mut text = String::new();
-    for (name, kind, help, value) in [
-        (
-            "tenure_clients",
-            "gauge",
-            "Clients that are connected.",
-            node.stats.clients.get(),
-        ),
-        (
-            "tenure_waiting",
-            "gauge",
-            "Clients that wait for a lock.",
-            node.stats.waiting.get(),
-        ),
-        (
-            "tenure_commands_total",
-            "counter",
-            "Commands that were answered.",
-            node.stats.commands.get(),
-        ),
-        (
-            "tenure_granted_total",
-            "counter",
-            "Locks that were granted.",
-            node.stats.granted.get(),
-        ),
-        (
-            "tenure_expired_total",
-            "counter",
-            "Locks that have expired.",
-            expired,
-        ),
-        ("tenure_locks", "gauge", "Locks that are held.", held as u64),
-        (
-            "tenure_quiet",
-            "gauge",
-            "1 while no lock is granted, after a crash.",
-            u64::from(node.is_recovering()),
-        ),
-    ] {
-        let _ = write!(
-            text,
-            "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}\n"
-        );
+    let gauges = gauges.into_iter().chain(node.router.group().into_iter().flat_map(|it| it.gauges()));
+    for ((name, help, value), kind) in gauges.map(|it| (it, "gauge")).chain(counters.map(|it| (it, "counter"))) {
+        describe(&mut text, name, kind, help);
+        let _ = writeln!(text, "{name} {value}");
+    }
+    describe(&mut text, "tenure_failures_total", "counter", "Failures in the background. The log has their causes.");
+    for (task, label) in Task::ALL {
+        let _ = writeln!(text, "tenure_failures_total{{task=\"{label}\"}} {}", stats.failures(task).get());
+    }
+    for (name, help, histogram) in histograms {
+        describe(&mut text, name, "histogram", help);
+        write_buckets(&mut text, name, histogram);
     }
     text
+}
+
+fn describe(text: &mut String, name: &str, kind: &str, help: &str) {
+    let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
+}
+
+fn write_buckets(text: &mut String, name: &str, histogram: &Histogram) {
+    for (bound, count) in histogram.cumulative() {
+        let _ = match bound {
+            Some(bound) => writeln!(
+                text,
+                "{name}_bucket{{le=\"{}\"}} {count}",
+                bound.as_secs_f64()
+            ),
+            None => writeln!(
+                text,
+                "{name}_bucket{{le=\"+Inf\"}} {count}\n{name}_count {count}"
+            ),
+        };
+    }
+    let _ = writeln!(text, "{name}_sum {}", histogram.sum().as_secs_f64());
 }

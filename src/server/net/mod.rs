@@ -3,10 +3,11 @@
 mod connection;
 mod listeners;
 mod metrics;
+mod output;
+mod session;
 mod tls;
 #[cfg(unix)]
 mod unix;
 
-pub(super) use self::connection::Shutdown;
 pub(super) use self::listeners::{Listeners, bind};
 pub(super) use self::metrics::serve_metrics;

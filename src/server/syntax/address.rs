@@ -122,3 +122,14 @@ pub fn parse_announce(text: &str) -> Result<Address, String> {
     }
     Ok(address)
 }
+
+/// The `HOST:PORT` of a group's node. It is resolved at each connection.
+pub fn parse_peer(text: &str) -> Result<String, String> {
+    let address = parse_announce(text)?;
+    let port = address.port.unwrap_or(7379);
+    match (address.ip(), &address.host) {
+        (Some(ip), _) => Ok(SocketAddr::new(ip, port).to_string()),
+        (None, Host::Named(host)) => Ok(format!("{}:{port}", host.to_lowercase())),
+        (None, Host::Omitted | Host::All) => Err(EXPECTED.to_owned()),
+    }
+}

@@ -4,6 +4,20 @@ pub fn check_password(text: &str) -> Result<(), String> {
     check_literal(text).map_err(|cause| format!("the password {cause}"))
 }
 
+/// The secrets of a group, which have commas between them.
+pub fn check_secrets(text: &str) -> Result<Vec<String>, String> {
+    let check = |secret: &str| {
+        check_literal(secret).map_err(|cause| format!("the secret {cause}"))?;
+        if secret.len() < 16 {
+            return Err(
+                "a secret needs 16 characters or more: `openssl rand -hex 16` makes one".to_owned(),
+            );
+        }
+        Ok(secret.to_owned())
+    };
+    text.split(',').map(str::trim).map(check).collect()
+}
+
 pub fn check_user_name(text: &str) -> Result<(), String> {
     check_literal(text).map_err(|cause| format!("the name {cause}"))?;
     if text.trim() != text || text.starts_with(['[', '"', '\'']) || text.contains(',') {

@@ -1,4 +1,4 @@
-//! The bytes of the files. Format 2 is written; formats 1 and 2 are read.
+//! The bytes of the files. A cluster of format 1 has its locks in records too.
 //!
 //! A *record* is a byte for its format, 8 bytes of a SHA-1, and a value in postcard. A *frame* is a length of 4
 //! bytes and a record.
@@ -12,18 +12,13 @@
 //! The header of a journal is a record of its synced length. Whatever is wrong within that length is damage, and
 //! whatever is wrong beyond it is a write that a crash has cut off.
 
-use std::io;
-use std::time::Duration;
-
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
-
-use crate::Mode;
 
 /// The format and the checksum.
 const PREFIX: usize = 9;
 /// The length of a journal's header.
-pub(crate) const HEADER: usize = PREFIX + 8;
+const HEADER: usize = PREFIX + 8;
 
 /// A lock, as it is saved.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -44,26 +39,6 @@ pub(crate) enum SavedMode {
     Permit(u32),
 }
 
-impl From<Mode> for SavedMode {
-    fn from(mode: Mode) -> Self {
-        match mode {
-            Mode::Shared => Self::Shared,
-            Mode::Permit { of } => Self::Permit(of),
-            _ => Self::Exclusive,
-        }
-    }
-}
-
-impl From<SavedMode> for Mode {
-    fn from(mode: SavedMode) -> Self {
-        match mode {
-            SavedMode::Exclusive => Self::Exclusive,
-            SavedMode::Shared => Self::Shared,
-            SavedMode::Permit(of) => Self::Permit { of },
-        }
-    }
-}
-
 /// A change of a lock without a TTL.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Change {
@@ -73,13 +48,6 @@ pub(crate) enum Change {
         name: Vec<u8>,
         value: Vec<u8>,
     },
-}
-
-impl Saved {
-    /// A lock that was about to end is there for a moment.
-    pub(crate) fn ttl(&self) -> Option<Duration> {
-        self.left.map(|left| Duration::from_millis(left.max(1)))
-    }
 }
 
 /// All locks of a server.
@@ -143,22 +111,9 @@ impl Manifest {
     }
 }
 
-/// Rounded up, so that no lock ends early.
-pub(crate) fn millis_up(time: Duration) -> u64 {
-    let part = time.subsec_nanos().div_ceil(1_000_000);
-    time.as_secs()
-        .saturating_mul(1000)
-        .saturating_add(part.into())
-}
-
 /// A record of format 1.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Option<T> {
     decode_as(1, bytes)
-}
-
-pub(crate) fn encode_as(format: u8, value: &impl Serialize) -> io::Result<Vec<u8>> {
-    let bytes = postcard::to_allocvec(value).map_err(io::Error::other)?;
-    Ok([&[format], &checksum(format, &bytes)[..8], &bytes].concat())
 }
 
 fn decode_as<T: DeserializeOwned>(format: u8, bytes: &[u8]) -> Option<T> {
@@ -174,17 +129,6 @@ fn checksum(format: u8, bytes: &[u8]) -> [u8; 20] {
         sum.update(&[format]);
     }
     sum.digest().bytes()
-}
-
-pub(crate) fn header(synced: u64) -> io::Result<Vec<u8>> {
-    encode_as(2, &synced.to_le_bytes())
-}
-
-/// Changes as a journal has them.
-pub(crate) fn frame(changes: &[Change]) -> io::Result<Vec<u8>> {
-    let record = encode_as(2, &changes)?;
-    let length = u32::try_from(record.len()).map_err(io::Error::other)?;
-    Ok([&length.to_le_bytes()[..], &record].concat())
 }
 
 /// The content of a journal.
@@ -247,65 +191,4 @@ fn is_cut_off(bytes: &[u8]) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    fn frames(format: u8) -> Vec<u8> {
-        let gone = |db| Change::Gone {
-            db,
-            name: b"name".into(),
-            value: b"\xff\0".into(),
-        };
-        (0..3)
-            .flat_map(|db| {
-                if format == 2 {
-                    return frame(&[gone(db)]).expect("in memory");
-                }
-                let record = encode_as(1, &gone(db)).expect("in memory");
-                [&(record.len() as u32).to_le_bytes()[..], &record].concat()
-            })
-            .collect()
-    }
-
-    /// A journal of which so many bytes of frames are synced.
-    fn journal(synced: usize) -> Vec<u8> {
-        [
-            header((HEADER + synced) as u64).expect("in memory"),
-            frames(2),
-        ]
-        .concat()
-    }
-
-    #[test]
-    fn every_flipped_bit_of_a_journal_is_damage_and_costs_one_change_at_most() {
-        for whole in [frames(1), journal(frames(2).len())] {
-            assert_eq!(Replay::read(&whole).damage, None);
-            for bit in 0..8 * whole.len() {
-                let mut bytes = whole.clone();
-                bytes[bit / 8] ^= 1 << (bit % 8);
-                let read = Replay::read(&bytes);
-                assert!(read.damage.is_some_and(|at| at <= bit / 8), "{bit}");
-                assert!(read.changes.len() >= 2, "{bit}");
-            }
-        }
-    }
-
-    #[test]
-    fn a_change_may_be_cut_off_only_before_it_is_synced() {
-        let one = frames(2).len() / 3;
-        for (whole, is_damage) in [
-            (frames(1), false),
-            (journal(2 * one), false),
-            (journal(3 * one), true),
-        ] {
-            for cut in 1..one {
-                let read = Replay::read(&whole[..whole.len() - cut]);
-                assert_eq!(
-                    (read.changes.len(), read.damage.is_some()),
-                    (2, is_damage),
-                    "{cut}"
-                );
-            }
-        }
-    }
-}
+mod tests;

@@ -1,12 +1,18 @@
-//! Reads a data directory, and checks that its files are whole and belong together. Changes nothing.
+//! Reads the files, and checks that its files are whole and belong together. Changes nothing.
 
 use std::fs;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::files::{JOURNAL, MANIFEST, SNAPSHOT, TOKENS, TOKENS_LOCK, about, journal_path};
 use super::format::{Change, Locks, Manifest, Replay, Snapshot};
+use crate::reservation::{File, ReservationError};
+use crate::server::log::{TOKENS, about};
+
+const TOKENS_LOCK: &str = "tokens.lock";
+const SNAPSHOT: &str = "locks";
+const MANIFEST: &str = "longest";
+const JOURNAL: &str = "endless-";
 
 /// The content of a data directory, as far as it can be read.
 #[derive(Debug, Default)]
@@ -24,7 +30,9 @@ pub(crate) struct Contents {
     pub(crate) tokens: u64,
     pub(crate) damage: Vec<Damage>,
     /// The highest number that a journal has had.
-    pub(super) journal: u64,
+    journal: u64,
+    /// Keeps out a running server of format 1, which does not lock the directory.
+    reservation: Option<File>,
 }
 
 /// A file that is damaged or missing.
@@ -45,6 +53,26 @@ pub(crate) enum Lost {
 
 impl Contents {
     pub(crate) fn read(path: &Path) -> io::Result<Self> {
+        // Opening the tokens would replace a missing lock file, and the next start would find nothing wrong.
+        let opened = path
+            .join(TOKENS_LOCK)
+            .exists()
+            .then(|| File::options().create(false).open(path.join(TOKENS)));
+        let mut contents = Self::read_locks(path)?;
+        let reserved = reserved(path)?;
+        match opened {
+            _ if contents.is_new => {}
+            Some(Err(ReservationError::Corrupt { .. })) => contents.lose_tokens(path),
+            None if reserved.is_none() => contents.lose_tokens(path),
+            opened => contents.reservation = opened.transpose().map_err(io::Error::other)?,
+        }
+        if !contents.has_lost(Lost::Tokens) {
+            contents.tokens = contents.tokens.max(reserved.unwrap_or(0));
+        }
+        Ok(contents)
+    }
+
+    fn read_locks(path: &Path) -> io::Result<Self> {
         let journals = journals(path)?;
         let (snapshot, manifest) = (read(&path.join(SNAPSHOT))?, read(&path.join(MANIFEST))?);
         let mut contents = Self {
@@ -137,7 +165,7 @@ impl Contents {
     }
 
     /// Notes that the file of tokens does not open.
-    pub(crate) fn lose_tokens(&mut self, path: &Path) {
+    fn lose_tokens(&mut self, path: &Path) {
         if !self.has_lost(Lost::Tokens) {
             let file = path.join(TOKENS);
             self.add_damage(Lost::Tokens, &file, state(file.exists()));
@@ -153,8 +181,23 @@ fn state(exists: bool) -> &'static str {
     if exists { "is damaged" } else { "is missing" }
 }
 
+fn journal_path(path: &Path, number: u64) -> PathBuf {
+    path.join(format!("{JOURNAL}{number}"))
+}
+
+/// Removes the files of a directory that was migrated. Any that stay are ignored.
+pub(crate) fn remove_files(path: &Path) {
+    let journals = journals(path)
+        .unwrap_or_default()
+        .into_iter()
+        .map(|number| journal_path(path, number));
+    for file in journals.chain([SNAPSHOT, MANIFEST, TOKENS_LOCK].map(|name| path.join(name))) {
+        let _ = fs::remove_file(file);
+    }
+}
+
 /// The numbers of the journals, in order.
-pub(super) fn journals(path: &Path) -> io::Result<Vec<u64>> {
+fn journals(path: &Path) -> io::Result<Vec<u64>> {
     let mut numbers = vec![];
     for entry in fs::read_dir(path).map_err(about(path))? {
         let name = entry?.file_name();

@@ -1,0 +1,221 @@
+//! The log of one shard, in the store: format 2 of a cluster's records.
+//!
+//! | name below `CLUSTER/journal/SHARD/` | value |
+//! |---|---|
+//! | `head` | a [`Head`], in postcard |
+//! | a number, in 16 hexadecimal digits | a CRC-32, a byte that is 1 if the next part continues it, and a part of a batch |
+//!
+//! Every write is a compare-and-swap of the head. So a node that was paused can't write after another has opened the
+//! shard, and a write that arrives late or twice has no effect.
+
+use std::io;
+use std::sync::Arc;
+
+use serde::{Deserialize, Serialize};
+
+use super::registry::Registry;
+use crate::server::table::{Header, Table};
+
+/// The bytes of one part: etcd takes 1.5 MB.
+const MAX_PART: usize = 1 << 20;
+/// The parts that one request reads: etcd takes 128 operations.
+const READ_STEP: usize = 64;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Head {
+    /// The node that has opened the shard last names itself by a random number.
+    pub(super) writer: u64,
+    /// That node serves the shard no more, and the log has all its locks.
+    pub(super) is_sealed: bool,
+    /// The first part of the last complete rewrite. `None` before the first one.
+    pub(super) base: Option<u64>,
+    pub(super) next: u64,
+}
+
+#[derive(Debug)]
+pub(super) enum JournalError {
+    /// The store did not answer. The same call may be repeated.
+    Store(io::Error),
+    /// Another node has opened the shard.
+    Replaced,
+    /// The store has lost writes.
+    RolledBack,
+}
+
+impl From<io::Error> for JournalError {
+    fn from(error: io::Error) -> Self {
+        Self::Store(error)
+    }
+}
+
+pub(super) struct Journal {
+    registry: Arc<Registry>,
+    prefix: String,
+    /// As it was last read or written. `None` if the store had none.
+    pub(super) head: Option<Head>,
+    /// Where the present rewrite has begun.
+    rewrite: u64,
+}
+
+fn encode(head: Head) -> Vec<u8> {
+    postcard::to_allocvec(&head).expect("numbers serialize")
+}
+
+fn damaged(name: &str) -> io::Error {
+    io::Error::new(
+        io::ErrorKind::InvalidData,
+        format!(
+            "{name} in the store is damaged or missing, and clients may hold its locks. Stop all nodes and the clients that \
+             hold locks without a TTL, wait for the longest TTL, remove the shard's head, and start the nodes with tokens-above"
+        ),
+    )
+}
+
+impl Journal {
+    pub(super) fn new(registry: Arc<Registry>, cluster: &str, shard: usize) -> Self {
+        Self {
+            registry,
+            prefix: format!("{cluster}/journal/{shard}/"),
+            head: None,
+            rewrite: 0,
+        }
+    }
+
+    fn name(&self, number: u64) -> String {
+        format!("{}{number:016x}", self.prefix)
+    }
+
+    async fn stored_head(&self) -> Result<Option<Head>, JournalError> {
+        let name = format!("{}head", self.prefix);
+        let bytes = self.registry.get(&name).await?;
+        let head: Option<Head> = bytes
+            .map(|it| postcard::from_bytes(&it).map_err(|_| damaged(&name)))
+            .transpose()?;
+        if head.map(|it| it.next) < self.head.map(|it| it.next) {
+            return Err(JournalError::RolledBack);
+        }
+        Ok(head)
+    }
+
+    pub(super) async fn read_head(&mut self) -> Result<Head, JournalError> {
+        self.head = self.stored_head().await?;
+        Ok(self.head.unwrap_or_default())
+    }
+
+    /// Replaces the head that was last read or written. It may also write a part.
+    async fn swap(&mut self, new: Head, part: Option<(&str, &[u8])>) -> Result<(), JournalError> {
+        let (name, old) = (format!("{}head", self.prefix), self.head.map(encode));
+        // An earlier try may have succeeded.
+        if !self
+            .registry
+            .swap(&name, old.as_deref(), &encode(new), part)
+            .await?
+            && self.stored_head().await? != Some(new)
+        {
+            return Err(JournalError::Replaced);
+        }
+        self.head = Some(new);
+        Ok(())
+    }
+
+    /// Keeps all earlier writers out.
+    pub(super) async fn fence(&mut self, writer: u64) -> Result<(), JournalError> {
+        self.swap(
+            Head {
+                writer,
+                is_sealed: false,
+                ..self.head.unwrap_or_default()
+            },
+            None,
+        )
+        .await
+    }
+
+    pub(super) async fn seal(&mut self) -> Result<(), JournalError> {
+        self.swap(
+            Head {
+                is_sealed: true,
+                ..self.head.unwrap_or_default()
+            },
+            None,
+        )
+        .await
+    }
+
+    /// Applies the log to an empty table.
+    pub(super) async fn load(&self, table: &mut Table) -> io::Result<()> {
+        let head = self.head.unwrap_or_default();
+        let (mut numbers, mut batch) = (head.base.unwrap_or(head.next)..head.next, vec![]);
+        while !numbers.is_empty() {
+            let names: Vec<_> = numbers
+                .by_ref()
+                .take(READ_STEP)
+                .map(|number| self.name(number))
+                .collect();
+            let mut parts = self.registry.get_all(&names).await?;
+            for name in &names {
+                let part = parts.remove(name).unwrap_or_default();
+                let checked = part
+                    .split_first_chunk()
+                    .filter(|(sum, rest)| **sum == crc32fast::hash(rest).to_le_bytes());
+                let Some((_, [continues, bytes @ ..])) = checked else {
+                    return Err(damaged(name));
+                };
+                batch.extend_from_slice(bytes);
+                if *continues == 0 {
+                    table
+                        .apply(&std::mem::take(&mut batch))
+                        .map_err(|_| damaged(name))?;
+                    tokio::task::consume_budget().await;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// The batch counts once its last part is written, which moves the head.
+    pub(super) async fn append(&mut self, batch: &[u8]) -> Result<(), JournalError> {
+        let (header, _) = Header::read(batch).map_err(io::Error::from)?;
+        let old = self.head.unwrap_or_default();
+        if header.begins_rewrite {
+            self.rewrite = old.next;
+        }
+        let next = old.next + batch.len().div_ceil(MAX_PART) as u64;
+        let new = Head {
+            next,
+            base: if header.ends_rewrite {
+                Some(self.rewrite)
+            } else {
+                old.base
+            },
+            ..old
+        };
+        for (bytes, number) in batch.chunks(MAX_PART).zip(old.next..) {
+            let continues = number + 1 < next;
+            let mut part = [&[0, 0, 0, 0, continues.into()], bytes].concat();
+            let sum = crc32fast::hash(&part[4..]).to_le_bytes();
+            part[..4].copy_from_slice(&sum);
+            match self
+                .swap(
+                    if continues { old } else { new },
+                    Some((&self.name(number), &part)),
+                )
+                .await
+            {
+                Err(JournalError::Replaced) if self.stored_head().await? == Some(new) => break,
+                swapped => swapped?,
+            }
+        }
+        self.head = Some(new);
+        Ok(())
+    }
+
+    /// Removes the parts before the base. That is safe at any later time.
+    pub(super) fn remove_garbage(&self) -> impl Future<Output = io::Result<()>> + use<> {
+        let (registry, range) = (
+            Arc::clone(&self.registry),
+            [0, self.head.and_then(|it| it.base).unwrap_or(0)].map(|it| self.name(it)),
+        );
+        async move { registry.remove_range(&range[0], &range[1]).await }
+    }
+}

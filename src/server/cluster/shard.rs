@@ -1,0 +1,228 @@
+//! Serves one shard, from its opening to its hand-over.
+//!
+//! The node that serves a shard holds one lease in it, of the library's `Node`. That lease ends with the node's term, moves
+//! with the shard, and can't be renewed once a move has begun. Its deadline is the keyspace's *horizon*: the keyspace
+//! answers until then, and a lock that ends by then is not written to the store.
+//!
+//! To open a shard, a node
+//!
+//! 1. reads the head of its log, and after that the lease. Reading the lease fails unless the shard is open on this node.
+//! 2. waits while the lease is that of the head's writer, and the head is not sealed. That writer may still answer, and
+//!    may have locks that the log lacks. If its node has died, the lease ended before the shard was taken over.
+//! 3. swaps that head for one with its own name, and reads the log.
+//! 4. replaces the lease that it has seen by its own, and only then serves. Its replies wait for its first batch, which
+//!    fails if another node has swapped the head since step 3.
+//!
+//! When it can't renew the lease, it stops serving, writes the locks that the log lacks, and seals the head.
+//! `tests/model/clusters/hand_over.pml` fails if one of these steps is left out.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout};
+
+use super::journal::{Journal, JournalError};
+use super::member::Member;
+use super::upgrade;
+use crate::FencingToken;
+use crate::server::keyspace::{Clock, Keyspace, Policy, Room, Sink, random, serve};
+use crate::server::stats::Task;
+use crate::server::table::{Header, STRIPES, Table};
+
+/// The key of the lease, in the shard's slot.
+const LEASE: u64 = 0;
+const POLICY: Policy = Policy {
+    confirms_reads: false,
+    slack: 256 << 10,
+};
+/// The pause between two looks at a head that is not sealed doubles from the first to the second.
+const POLL_INTERVALS: (Duration, Duration) = (Duration::from_millis(2), Duration::from_millis(100));
+const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+const NO_STORE: Room = Room::None("CLUSTERDOWN the cluster's store does not take writes");
+
+/// Serves the shard while it is this node's. The error says that it was not sealed.
+pub(super) async fn run(
+    member: &Arc<Member>,
+    number: usize,
+    journal: &mut Journal,
+) -> Result<(), JournalError> {
+    let Some((table, writer, former)) = load(member, number, journal).await? else {
+        return Ok(());
+    };
+    let (node, shards) = (member.cluster.node(), &*member.shards);
+    let shard = node.shard(number as u32);
+    // No other: while this node was reading, the shard may have been elsewhere, and have come back with a later lease.
+    if let Some(former) = former {
+        let _ = shard.release(LEASE, former);
+    }
+    let Ok((end, token)) = shard
+        .try_acquire(LEASE, writer, member.config.term)
+        .map(|it| (it.deadline(), it.detach()))
+    else {
+        return Ok(());
+    };
+    let clock = node.clone();
+    let mut keyspace = shards.keyspace(
+        table,
+        Some(POLICY),
+        Clock(Box::new(move || {
+            Duration::from_nanos(clock.precise_now().as_nanos())
+        })),
+    );
+    keyspace.set_horizon(Duration::from_nanos(end.as_nanos()));
+    tracing::info!(
+        shard = number,
+        locks = keyspace.table().held_and_blocked().0,
+        "shard opened"
+    );
+    shards.open(number, keyspace);
+    member.serving[number].store(true, Ordering::Relaxed);
+
+    let mut appender = Appender {
+        member,
+        number,
+        journal,
+        failure: None,
+    };
+    tokio::select! {
+        _ = serve(shards, number, &mut appender) => {}
+        () = async { keep_lease(member, number, token).await; std::future::pending().await } => {}
+    }
+    member.serving[number].store(false, Ordering::Relaxed);
+    let keyspace = shards.take(number);
+    tokio::task::spawn_blocking(move || drop(keyspace));
+    if let Some(failure) = appender.failure.take() {
+        return Err(failure);
+    }
+    appender.retry(None).await?;
+    tracing::info!(shard = number, "shard closed");
+    Ok(())
+}
+
+/// Steps 1 to 3. Returns the table, this opening's name and the lease that it has seen. `None` if the shard has gone.
+async fn load(
+    member: &Member,
+    number: usize,
+    journal: &mut Journal,
+) -> Result<Option<(Table, u64, Option<FencingToken>)>, JournalError> {
+    let (node, writer, mut pause) = (member.cluster.node(), random(), POLL_INTERVALS.0);
+    let former = loop {
+        let head = journal.read_head().await?;
+        let holder = node.shard(number as u32).holder(LEASE).ok();
+        let Some(holder) = holder.filter(|_| node.term_left().is_some_and(|it| !it.is_zero()))
+        else {
+            return Ok(None);
+        };
+        if head.is_sealed || holder.is_none_or(|it| it.owner.0 != head.writer) {
+            match journal.fence(writer).await {
+                Err(JournalError::Replaced) => {}
+                fenced => break fenced.map(|()| holder.map(|it| it.token))?,
+            }
+        }
+        sleep(pause).await;
+        pause = POLL_INTERVALS.1.min(2 * pause);
+    };
+    let mut table = Table::new((STRIPES / member.serving.len()).max(16));
+    if journal.head.is_some_and(|it| it.base.is_some()) {
+        journal.load(&mut table).await?;
+    } else {
+        upgrade::load(member, number, &mut table).await?;
+        for batch in table.to_batches().collect::<Vec<_>>() {
+            journal.append(&batch).await?;
+        }
+    }
+    table.header.last_token = table.header.last_token.max(member.config.tokens_above);
+    Ok(Some((table, writer, former)))
+}
+
+/// Moves the horizon on as long as it can, and then closes the keyspace.
+async fn keep_lease(member: &Member, number: usize, token: FencingToken) {
+    let (shard, term) = (
+        member.cluster.node().shard(number as u32),
+        member.config.term,
+    );
+    let mut changes = member.changes.subscribe();
+    while let Some(end) = shard
+        .renew(LEASE, token, term)
+        .ok()
+        .filter(|_| !member.has_stopped())
+    {
+        member.shards.with(number, |it| {
+            it.set_horizon(Duration::from_nanos(end.as_nanos()));
+        });
+        let _ = timeout(term / 8, changes.changed()).await;
+    }
+    member.serving[number].store(false, Ordering::Relaxed);
+    member.shards.with(number, Keyspace::close);
+}
+
+struct Appender<'a> {
+    member: &'a Arc<Member>,
+    number: usize,
+    journal: &'a mut Journal,
+    failure: Option<JournalError>,
+}
+
+impl Appender<'_> {
+    /// Appends a batch, or seals the head. It tries for a term, and new commands get an error meanwhile.
+    async fn retry(&mut self, batch: Option<&[u8]>) -> Result<(), JournalError> {
+        let (shards, deadline) = (
+            &self.member.shards,
+            Instant::now() + self.member.config.term,
+        );
+        let mut has_failed = false;
+        loop {
+            let written = match batch {
+                Some(batch) => self.journal.append(batch).await,
+                None => self.journal.seal().await,
+            };
+            match written {
+                Err(JournalError::Store(error)) if Instant::now() < deadline => {
+                    // The first try may only have found an old connection closed.
+                    if std::mem::replace(&mut has_failed, true) {
+                        shards.set_room(self.number, NO_STORE);
+                        shards.stats.failures(Task::Commit).add(1);
+                        sleep(RETRY_INTERVAL).await;
+                    } else {
+                        shards.stats.fail(
+                            Task::Commit,
+                            format_args!("shard {} can't be written: {error}", self.number),
+                        );
+                    }
+                }
+                Ok(()) if has_failed => {
+                    shards.set_room(self.number, Room::Plenty);
+                    return Ok(());
+                }
+                written => return written,
+            }
+        }
+    }
+}
+
+impl Sink for Appender<'_> {
+    async fn commit(&mut self, batch: Vec<u8>) -> io::Result<()> {
+        self.failure = self.retry(Some(&batch)).await.err();
+        if self.failure.is_some() {
+            return Err(io::ErrorKind::Other.into());
+        }
+        if Header::read(&batch)?.0.ends_rewrite {
+            let (removal, stats) = (
+                self.journal.remove_garbage(),
+                Arc::clone(&self.member.shards.stats),
+            );
+            // The next rewrite removes them too.
+            tokio::spawn(async move {
+                removal.await.map_err(|error| {
+                    stats.fail(
+                        Task::Store,
+                        format_args!("old records stay in the store: {error}"),
+                    );
+                })
+            });
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,81 @@
+//! The requests by which a node of a group has the leader run a command. A transaction is queued here, and sent whole.
+
+use std::time::Instant;
+
+use super::call::{Client, Forward, Next};
+use crate::server::group::{Request, Watching};
+use crate::server::resp::Replies;
+
+fn request(
+    client: &Client,
+    is_resp3: bool,
+    commands: &[&[impl AsRef<[u8]>]],
+    watching: Watching,
+) -> Request {
+    let mut encoded = Replies::default();
+    for words in commands {
+        encoded.bulks(words.iter());
+    }
+    Request {
+        bytes: encoded.bytes,
+        commands: commands.len(),
+        db: client.db,
+        is_resp3,
+        watching,
+        waits_since: None,
+    }
+}
+
+/// A command outside of a transaction.
+pub(crate) fn command(client: &mut Client, is_resp3: bool, words: &[&[u8]]) -> Next {
+    let is = |word: &[u8], name: &str| word.eq_ignore_ascii_case(name.as_bytes());
+    let may_wait = is(words[0], "BLPOP")
+        || is(words[0], "TENURE.LOCK") && words[3..].iter().any(|it| is(it, "WAIT"));
+    let mut request = if is(words[0], "WATCH")
+        && !std::mem::replace(&mut client.transaction.is_watching_remotely, true)
+    {
+        // The leader may still have those of a transaction that was discarded here.
+        request(
+            client,
+            is_resp3,
+            &[&[&b"UNWATCH"[..]], words],
+            Watching::Begins,
+        )
+    } else {
+        request(client, is_resp3, &[words], Watching::Unrelated)
+    };
+    request.waits_since = may_wait.then(Instant::now);
+    Next::Forward(Box::new(Forward {
+        request,
+        is_transaction: false,
+    }))
+}
+
+pub(super) fn transaction<'q>(
+    client: &Client,
+    is_resp3: bool,
+    queue: impl Iterator<Item = &'q [Vec<u8>]>,
+    is_watching: bool,
+) -> Next {
+    let [unwatch, multi, exec] =
+        ["UNWATCH", "MULTI", "EXEC"].map(|name| [name.as_bytes().to_vec()]);
+    let mut commands: Vec<&[Vec<u8>]> = if is_watching {
+        vec![&multi]
+    } else {
+        vec![&unwatch, &multi]
+    };
+    for words in queue {
+        commands.push(words);
+    }
+    commands.push(&exec);
+    let watching = if is_watching {
+        Watching::Needed
+    } else {
+        Watching::Unrelated
+    };
+    let request = request(client, is_resp3, &commands, watching);
+    Next::Forward(Box::new(Forward {
+        request,
+        is_transaction: true,
+    }))
+}

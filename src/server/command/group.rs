@@ -1,0 +1,76 @@
+//! `TENURE.GROUP`: the state and the members of a group.
+
+use std::sync::Arc;
+
+use super::call::{Call, CommandResult, Next};
+use super::error::{CommandError, SYNTAX};
+use crate::server::group::{self, Change, Group};
+use crate::server::keyspace::Tickets;
+use crate::server::resp::Replies;
+use crate::server::syntax::parse_peer;
+
+fn group<'a>(call: &Call<'a>) -> Result<&'a Arc<Group>, CommandError> {
+    call.node
+        .router
+        .group()
+        .ok_or_else(|| "ERR this server is not a node of a group".into())
+}
+
+fn address(word: &[u8]) -> Result<String, CommandError> {
+    parse_peer(&String::from_utf8_lossy(word)).map_err(|cause| CommandError(format!("ERR {cause}")))
+}
+
+pub(super) fn status(call: &mut Call<'_>) -> CommandResult {
+    call.replies.verbatim(&group::status(group(call)?));
+    Ok(())
+}
+
+pub(super) fn add(call: &mut Call<'_>) -> CommandResult {
+    change(
+        call,
+        Change {
+            remove: None,
+            add: Some(address(call.args[1])?),
+        },
+    )
+}
+
+pub(super) fn remove(call: &mut Call<'_>) -> CommandResult {
+    change(
+        call,
+        Change {
+            remove: Some(address(call.args[1])?),
+            add: None,
+        },
+    )
+}
+
+/// `REPLACE old [new]`. Without `new`, the new node has the address of the old one.
+pub(super) fn replace(call: &mut Call<'_>) -> CommandResult {
+    let ([_, old @ new] | [_, old, new]) = call.args else {
+        return Err(SYNTAX.into());
+    };
+    change(
+        call,
+        Change {
+            remove: Some(address(old)?),
+            add: Some(address(new)?),
+        },
+    )
+}
+
+fn change(call: &mut Call<'_>, change: Change) -> CommandResult {
+    if call.is_queued {
+        return Err("ERR Command not allowed inside a transaction".into());
+    }
+    let group = Arc::clone(group(call)?);
+    call.next = Next::Await(Box::pin(async move {
+        let mut replies = Replies::default();
+        match group::change(group, change).await {
+            Ok(()) => replies.ok(),
+            Err(error) => replies.error(&error),
+        }
+        (replies, Tickets::new())
+    }));
+    Ok(())
+}

@@ -1,0 +1,181 @@
+//! The connections of other nodes.
+
+use std::io;
+use std::time::Duration;
+
+use openraft::Snapshot;
+use openraft::raft::AppendEntriesResponse;
+use serde::Serialize;
+use tokio::io::{AsyncReadExt, AsyncWrite};
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
+use tokio_rustls::server::TlsStream;
+
+use super::node::Group;
+use super::types::{to_snapshot, to_vote};
+use super::wire::{
+    CONNECT_TIMEOUT, Call, Description, Hello, PREAMBLE, Purpose, explain, receive, send,
+};
+use crate::server::stats::Task;
+
+/// How long a forwarded client waits for this node to begin serving, or to hand over.
+const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long a heartbeat waits for the disk.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(10);
+
+/// Serves a connection that begins with the preamble. Returns it if it carries the commands of a client, which needs
+/// `has_room`. Any other gives up its `admission` once the other side has proved to be a node.
+pub(crate) async fn accept<A>(
+    group: &Group,
+    stream: TcpStream,
+    admission: A,
+    has_room: bool,
+) -> Option<(TlsStream<TcpStream>, A)> {
+    let from = stream.peer_addr().ok()?.ip();
+    let (mut stream, hello) = match timeout(CONNECT_TIMEOUT, greet(group, stream)).await.ok()? {
+        Ok(greeted) => greeted,
+        Err(error) => {
+            group.shards.stats.failures(Task::Peer).add(1);
+            tracing::debug!(%from, %error, "refused a node");
+            return None;
+        }
+    };
+    let admission = matches!(hello.purpose, Purpose::Forward(_)).then_some(admission);
+    if admission.is_some() && !has_room {
+        group.shards.stats.fail(
+            Task::Accept,
+            "refused a forwarded connection: too many clients",
+        );
+        let refusal = Err::<Description, _>(
+            "it has reached max-clients, which counts the clients of all nodes",
+        );
+        return send(&mut stream, &refusal).await.ok().and(None);
+    }
+    let answer = admit(group, &hello).await.map(|()| Description {
+        node: group.node,
+        founder: group.dialer.founder(),
+        peers: group.peers.clone(),
+    });
+    send(&mut stream, &answer).await.ok()?;
+    match answer.ok().and(Some(hello.purpose))? {
+        Purpose::Describe => None,
+        // An error means that the other node has disconnected, or this one has stopped.
+        Purpose::Raft(_) => answer_calls(group, &mut stream).await.ok().and(None),
+        Purpose::Forward(_) => Some((stream, admission?)),
+    }
+}
+
+async fn greet(group: &Group, mut stream: TcpStream) -> io::Result<(TlsStream<TcpStream>, Hello)> {
+    let mut preamble = [0; 2];
+    stream.read_exact(&mut preamble).await?;
+    if preamble != PREAMBLE {
+        return Err(io::Error::other("it has another version of the protocol"));
+    }
+    let mut stream = group.acceptor.accept(stream).await.map_err(explain)?;
+    let hello = receive(&mut stream).await?;
+    Ok((stream, hello))
+}
+
+async fn admit(group: &Group, hello: &Hello) -> Result<(), String> {
+    group.dialer.settings.check(&hello.settings)?;
+    let (Purpose::Raft(node) | Purpose::Forward(node)) = hello.purpose else {
+        return Ok(());
+    };
+    if node != group.node {
+        return Err(
+            "it is not the member of that address: if it has a new data directory, use TENURE.GROUP REPLACE"
+                .to_owned(),
+        );
+    }
+    // A node belongs to the first group that calls it.
+    if group.dialer.founder().is_none() {
+        let pinned = group.log.update(|state| {
+            state
+                .group
+                .iter_mut()
+                .for_each(|it| it.founder = it.founder.or(hello.founder));
+        });
+        pinned.await.map_err(|error| error.to_string())?;
+    }
+    if group.dialer.founder() != hello.founder {
+        return Err("it is a node of another group of the same name".to_owned());
+    }
+    if matches!(hello.purpose, Purpose::Forward(_)) {
+        let (mut leader, mut serving) = (group.leader.subscribe(), group.is_serving.subscribe());
+        let decided = async {
+            tokio::select! {
+                _ = serving.wait_for(|it| *it) => {}
+                _ = leader.wait_for(|it| it.as_ref().is_some_and(|it| it.node != group.node)) => {}
+            }
+        };
+        let _ = timeout(OPENING_TIMEOUT, decided).await;
+        if !*group.is_serving.borrow() {
+            return Err(
+                "it does not serve: a majority has to be connected and have room on its disks"
+                    .to_owned(),
+            );
+        }
+    }
+    Ok(())
+}
+
+async fn answer_calls(group: &Group, stream: &mut TlsStream<TcpStream>) -> io::Result<()> {
+    let (mut reader, mut writer) = tokio::io::split(stream);
+    loop {
+        let call = receive(&mut reader).await?;
+        tokio::select! {
+            biased;
+            answered = answer(group, call, &mut writer) => answered?,
+            // No call comes before the answer. So the other node has given up, while this one's disk is stuck.
+            _ = reader.read_u8() => return Ok(()),
+        }
+    }
+}
+
+async fn answer(
+    group: &Group,
+    call: Call,
+    stream: &mut (impl AsyncWrite + Unpin),
+) -> io::Result<()> {
+    let raft = &group.raft;
+    match call {
+        Call::Append(request) => {
+            group.hear(&request);
+            reply(stream, raft.append_entries(request).await).await
+        }
+        Call::Heartbeat(request) => {
+            group.hear(&request);
+            // `openraft` answers only after all earlier entries are synced, so a slow disk would depose the leader. The
+            // log's vote changes before this node supports another leader.
+            let vote = to_vote(&request.vote);
+            let is_following = async {
+                sleep(HEARTBEAT_TIMEOUT).await;
+                group.log.state().vote == Some(vote)
+            };
+            let answer = tokio::select! {
+                answer = raft.append_entries(request) => answer,
+                true = is_following => Ok(AppendEntriesResponse::Success),
+            };
+            reply(stream, answer.map(|it| (it, group.is_low_on_disk()))).await
+        }
+        Call::Vote(request) => reply(stream, raft.vote(request).await).await,
+        Call::PreVote(request) => reply(stream, raft.pre_vote(request).await).await,
+        Call::Snapshot(vote, base) => {
+            let snapshot = Snapshot {
+                meta: to_snapshot(base)?,
+                snapshot: (),
+            };
+            reply(stream, raft.install_full_snapshot(vote, snapshot).await).await
+        }
+        Call::Transfer(request) => reply(stream, raft.handle_transfer_leader(request).await).await,
+    }
+}
+
+async fn reply(
+    stream: &mut (impl AsyncWrite + Unpin),
+    answer: Result<impl Serialize, impl ToString>,
+) -> io::Result<()> {
+    let answer = answer.map_err(|error| io::Error::other(error.to_string()))?;
+    send(stream, &answer).await
+}

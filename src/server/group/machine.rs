@@ -1,0 +1,248 @@
+//! The state machine: the table of the committed batches.
+//!
+//! | the table | a committed batch | next |
+//! |---|---|---|
+//! | is here | is applied | the leader borrows it |
+//! | is lent | is skipped: the leader has its effects already. One of another writer makes the table stale | it comes back, or is missing if it is stale or has effects that did not commit |
+//! | is missing | is skipped | [`Machine::rebuild`] reads it from the log |
+//!
+//! A snapshot is the position before a complete rewrite, and an empty table. A follower that installs one has all locks
+//! only after it has applied that rewrite. It can't be elected without those entries, since they are committed.
+
+use std::io;
+use std::sync::Arc;
+
+use futures_util::{Stream, TryStreamExt};
+use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::type_config::alias::{LogIdOf, SnapshotMetaOf, SnapshotOf, StoredMembershipOf};
+use openraft::{EntryPayload, RaftSnapshotBuilder, Snapshot, StoredMembership};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::task::{spawn_blocking, yield_now};
+
+use super::store::{READ_SIZE, Store};
+use super::types::{Batch, Types, from_snapshot, to_snapshot};
+use crate::server::keyspace::Keyspace;
+use crate::server::table::{Header, STRIPES, Table};
+
+#[derive(Clone, Debug)]
+pub(super) struct Machine {
+    store: Store,
+    state: Arc<Mutex<State>>,
+    /// A rewrite has been applied, so the log before it can go.
+    pub(super) rewritten: Arc<Notify>,
+}
+
+#[derive(Debug)]
+struct State {
+    table: Place,
+    /// The last entry that was applied, with the members then.
+    applied: SnapshotMetaOf<Types>,
+    /// The same before the last rewrite that has begun, and before the last one that is complete.
+    rewrite: Option<SnapshotMetaOf<Types>>,
+    base: SnapshotMetaOf<Types>,
+}
+
+#[derive(Debug)]
+enum Place {
+    Here(Table),
+    Lent { writer: u64 },
+    Missing,
+}
+
+fn next_index(snapshot: &SnapshotMetaOf<Types>) -> u64 {
+    snapshot.last_log_id.map_or(0, |it| it.index + 1)
+}
+
+impl Machine {
+    pub(super) fn new(store: Store) -> io::Result<Self> {
+        let base = to_snapshot(store.log.state().base)?;
+        let state = State {
+            table: Place::Here(Table::new(STRIPES)),
+            applied: base.clone(),
+            rewrite: None,
+            base,
+        };
+        Ok(Self {
+            store,
+            state: Arc::new(Mutex::new(state)),
+            rewritten: Arc::default(),
+        })
+    }
+
+    /// Makes a keyspace of the table, unless that is missing.
+    pub(super) fn lend(&self, open: impl FnOnce(Table) -> Keyspace) -> Option<Keyspace> {
+        let mut state = self.state.lock();
+        let Place::Here(table) = std::mem::replace(&mut state.table, Place::Missing) else {
+            return None;
+        };
+        let keyspace = open(table);
+        state.table = Place::Lent {
+            writer: keyspace.writer,
+        };
+        Some(keyspace)
+    }
+
+    pub(super) fn take_back(&self, keyspace: Keyspace) {
+        let ((table, is_settled), mut state) = (keyspace.end(), self.state.lock());
+        if is_settled && matches!(state.table, Place::Lent { .. }) {
+            state.table = Place::Here(table);
+        } else {
+            state.table = Place::Missing;
+            spawn_blocking(move || drop(table));
+        }
+    }
+
+    /// The number of locks and their memory, if the table is here.
+    pub(super) fn held(&self) -> (usize, usize) {
+        match &self.state.lock().table {
+            Place::Here(table) => (table.held_and_blocked().0, table.memory()),
+            Place::Lent { .. } | Place::Missing => (0, 0),
+        }
+    }
+
+    /// Reads the table from the log, if it is missing. Entries are applied meanwhile.
+    pub(super) async fn rebuild(&self) -> io::Result<()> {
+        let (mut table, mut next) = (Table::new(STRIPES), 0);
+        loop {
+            let end = {
+                let mut state = self.state.lock();
+                if !matches!(state.table, Place::Missing) {
+                    return Ok(());
+                }
+                if next < next_index(&state.base) {
+                    (table, next) = (Table::new(STRIPES), next_index(&state.base));
+                }
+                if next == next_index(&state.applied) {
+                    state.table = Place::Here(table);
+                    return Ok(());
+                }
+                next_index(&state.applied)
+            };
+            for entry in self.store.read(next..end, READ_SIZE).await? {
+                // A gap means that the base has moved.
+                if entry.position.index == next {
+                    entry.batch().map_or(Ok(()), |batch| table.apply(batch))?;
+                    next += 1;
+                }
+            }
+            yield_now().await;
+        }
+    }
+}
+
+impl State {
+    /// Returns whether the batch ends a rewrite.
+    fn apply(&mut self, batch: &[u8]) -> io::Result<bool> {
+        let (header, _) = Header::read(batch)?;
+        match &mut self.table {
+            Place::Here(table) => table.apply(batch)?,
+            Place::Lent { writer } if *writer == header.writer => {}
+            place => *place = Place::Missing,
+        }
+        if header.begins_rewrite {
+            self.rewrite = Some(self.applied.clone());
+        }
+        let base = self.rewrite.take_if(|_| header.ends_rewrite);
+        Ok(base.map(|base| self.base = base).is_some())
+    }
+}
+
+impl RaftStateMachine<Types> for Machine {
+    type SnapshotData = ();
+    type SnapshotBuilder = Self;
+
+    async fn applied_state(
+        &mut self,
+    ) -> io::Result<(Option<LogIdOf<Types>>, StoredMembershipOf<Types>)> {
+        let applied = self.state.lock().applied.clone();
+        Ok((applied.last_log_id, applied.last_membership))
+    }
+
+    async fn apply<S>(&mut self, mut entries: S) -> io::Result<()>
+    where
+        S: Stream<Item = io::Result<EntryResponder<Types>>> + Unpin + Send,
+    {
+        let mut size = 0;
+        while let Some((entry, responder)) = entries.try_next().await? {
+            {
+                let mut state = self.state.lock();
+                match entry.payload {
+                    EntryPayload::Normal(Batch(batch)) if !batch.is_empty() => {
+                        size += batch.len();
+                        if state.apply(&batch)? {
+                            self.rewritten.notify_one();
+                        }
+                    }
+                    EntryPayload::Membership(members) => {
+                        state.applied.last_membership =
+                            StoredMembership::new(Some(entry.log_id), members);
+                    }
+                    EntryPayload::Normal(_) | EntryPayload::Blank => {}
+                }
+                state.applied.last_log_id = Some(entry.log_id);
+            }
+            if let Some(responder) = responder {
+                responder.send(());
+            }
+            // After a restart this is the whole log, and heartbeats need the thread.
+            if size > READ_SIZE / 4 {
+                size = 0;
+                yield_now().await;
+            }
+        }
+        Ok(())
+    }
+
+    async fn get_snapshot_builder(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn install_snapshot(
+        &mut self,
+        snapshot: &SnapshotMetaOf<Types>,
+        (): (),
+    ) -> io::Result<()> {
+        let saved = {
+            let mut state = self.state.lock();
+            (state.applied, state.base, state.rewrite) = (snapshot.clone(), snapshot.clone(), None);
+            match &mut state.table {
+                Place::Here(table) => {
+                    let old = std::mem::replace(table, Table::new(STRIPES));
+                    spawn_blocking(move || drop(old));
+                }
+                place => *place = Place::Missing,
+            }
+            self.store
+                .log
+                .update(|state| state.base = from_snapshot(snapshot))
+        };
+        saved.await
+    }
+
+    async fn get_current_snapshot(&mut self) -> io::Result<Option<SnapshotOf<Types, ()>>> {
+        let meta = self.state.lock().base.clone();
+        Ok(meta
+            .last_log_id
+            .is_some()
+            .then_some(Snapshot { meta, snapshot: () }))
+    }
+}
+
+impl RaftSnapshotBuilder<Types> for Machine {
+    type SnapshotData = ();
+
+    async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<Types, ()>> {
+        // Under the lock, so that an older base does not overwrite one that is installed meanwhile.
+        let (meta, saved) = {
+            let state = self.state.lock();
+            let base = from_snapshot(&state.base);
+            (
+                state.base.clone(),
+                self.store.log.update(|state| state.base = base),
+            )
+        };
+        saved.await?;
+        Ok(Snapshot { meta, snapshot: () })
+    }
+}

@@ -1,0 +1,44 @@
+//! A replicated group: three or five servers with one log, on `openraft`.
+//!
+//! The leader serves the table, and its batches are the entries of the log. The other nodes apply the committed ones, and
+//! forward their clients' commands.
+//!
+//! # Why an acknowledged lock survives
+//!
+//! 1. A reply waits until a majority has synced its batch. If the command has changed nothing, it waits until a majority
+//!    has confirmed the leader, in a round that began after it (`leading.rs`).
+//! 2. A leader serves only after it has applied an entry of its own, and so all earlier ones.
+//! 3. Its batches are accepted only in the term in which it began to serve.
+//! 4. If it stops serving with effects that have not committed, it drops its table and reads the log again (`machine.rs`).
+//!    Their clients are disconnected: an error would say that nothing has happened.
+//! 5. A node is named by a random number in its directory, and each connection names the node and the group that it is
+//!    for (`wire.rs`). So a wiped disk does not vote for what it has forgotten.
+//!
+//! None of this depends on a clock. `tests/model/clusters/leader.pml` fails if one of the first four is left out.
+
+mod forward;
+mod founding;
+mod inbound;
+mod leading;
+mod link;
+mod machine;
+mod members;
+mod network;
+mod node;
+mod options;
+mod start;
+mod store;
+mod tls;
+mod types;
+mod wire;
+
+pub(super) use self::forward::{
+    FRAME_HEAD, Forwarder, Request, WAITED, Watching, write_frame_head,
+};
+pub(super) use self::inbound::accept;
+pub(super) use self::members::{Change, change, status};
+pub(super) use self::node::Group;
+pub(super) use self::options::GroupConfig;
+pub use self::options::GroupOptions;
+pub(super) use self::start::open;
+pub(super) use self::wire::PREAMBLE;

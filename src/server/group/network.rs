@@ -1,0 +1,112 @@
+//! The calls that `openraft` makes to other nodes.
+
+use std::sync::Arc;
+
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::RPCOption;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
+use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
+use serde::de::DeserializeOwned;
+
+use super::link::Links;
+use super::types::{Types, from_snapshot};
+use super::wire::{Call, decode};
+
+pub(super) struct Network(pub(super) Arc<Links>);
+
+pub(super) struct Peer {
+    links: Arc<Links>,
+    node: u64,
+    sends_heartbeats: bool,
+}
+
+impl RaftNetworkFactory<Types> for Network {
+    type Network = Peer;
+
+    async fn new_client(&mut self, node: u64, at: &BasicNode) -> Peer {
+        self.0.addresses.lock().insert(node, at.addr.clone());
+        Peer {
+            links: Arc::clone(&self.0),
+            node,
+            sends_heartbeats: false,
+        }
+    }
+
+    async fn new_heartbeat_client(&mut self, node: u64, at: &BasicNode) -> Peer {
+        Peer {
+            sends_heartbeats: true,
+            ..self.new_client(node, at).await
+        }
+    }
+}
+
+impl Peer {
+    async fn call<T: DeserializeOwned>(&self, call: Call) -> Result<T, Unreachable<Types>> {
+        let answer = self.links.call(self.node, call).await;
+        answer
+            .and_then(|bytes| decode(&bytes))
+            .map_err(|error| Unreachable::new(&error))
+    }
+}
+
+impl RaftNetworkV2<Types> for Peer {
+    type SnapshotData = ();
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        if !self.sends_heartbeats {
+            return Ok(self.call(Call::Append(request)).await?);
+        }
+        let (answer, is_low) = self.call(Call::Heartbeat(request)).await?;
+        let mut low = self.links.low_on_disk.lock();
+        if is_low {
+            low.insert(self.node);
+        } else {
+            low.remove(&self.node);
+        }
+        Ok(answer)
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        Ok(self.call(Call::Vote(request)).await?)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        Ok(self.call(Call::PreVote(request)).await?)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<Types>,
+        snapshot: SnapshotOf<Types, ()>,
+        _: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        Ok(self
+            .call(Call::Snapshot(vote, from_snapshot(&snapshot.meta)))
+            .await?)
+    }
+
+    async fn transfer_leader(
+        &mut self,
+        request: TransferLeaderRequest<Types>,
+        _: RPCOption,
+    ) -> Result<TransferLeaderResponse<Types>, RPCError<Types>> {
+        Ok(self.call(Call::Transfer(request)).await?)
+    }
+}

@@ -1,0 +1,220 @@
+//! Starts and stops a node of a group.
+
+use std::io;
+use std::sync::Arc;
+
+use openraft::{Raft, SnapshotPolicy};
+use tokio::sync::{oneshot, watch};
+use tokio::task::spawn_blocking;
+
+use super::founding::found_or_wait;
+use super::leading::lead_when_elected;
+use super::link::Links;
+use super::machine::Machine;
+use super::members::finish_changes;
+use super::network::Network;
+use super::node::Group;
+use super::options::GroupConfig;
+use super::store::Store;
+use super::tls;
+use super::wire::{Dialer, Settings};
+use crate::server::config::Config;
+use crate::server::error::{ErrorKind, ServerError};
+use crate::server::keyspace::{Shards, random};
+use crate::server::lifecycle::Lifecycle;
+use crate::server::log::{Content, Entry, GroupState, Log, Members, Position, Write};
+use crate::server::recovery;
+use crate::server::standalone::close_log;
+
+/// After an election, all forwarded clients connect anew. Their handshakes must leave the leader time for its heartbeats.
+const CONCURRENT_DIALS: usize = 8;
+
+/// A follower stands for election after 0.9 to 1.2 s without its leader: the longer timeout, and then one between the two.
+fn raft_config(name: &str) -> openraft::Config {
+    openraft::Config {
+        cluster_name: name.to_owned(),
+        heartbeat_interval: 100,
+        election_timeout_min: 300,
+        election_timeout_max: 600,
+        install_snapshot_timeout: 10_000,
+        max_payload_entries: 4096,
+        snapshot_policy: SnapshotPolicy::Never,
+        max_in_snapshot_log_to_keep: 64,
+        enable_pre_vote: Some(true),
+        broadcast_submitted_on_append: Some(true),
+        backoff: "20ms 40ms ...320ms".to_owned(),
+        // A leader may have sent entries that its own disk has lost. In the same term, it would use their numbers again.
+        enable_leader_restore: Some(false),
+        // Else the leader would panic at a follower that was restored from an old copy.
+        allow_log_reversion: Some(true),
+        ..openraft::Config::default()
+    }
+}
+
+/// Opens the node's directory. The future takes part in the group until the server stops.
+pub(crate) async fn open(
+    options: GroupConfig,
+    config: &Config,
+    shards: Arc<Shards>,
+    lifecycle: Lifecycle,
+) -> Result<
+    (
+        Arc<Group>,
+        impl Future<Output = Result<(), ServerError>> + use<>,
+    ),
+    ServerError,
+> {
+    let stats = Arc::clone(&shards.stats);
+    let (options, log, last, keys) = spawn_blocking(move || {
+        let keys = tls::configure(&options.name, &options.secrets);
+        let keys = keys.map_err(|error| ServerError::new(ErrorKind::Tls, error.to_string()))?;
+        let (directory, database) = recovery::open(&options.directory, |_, _| Ok(()))?;
+        let last = database.last;
+        Ok::<_, ServerError>((
+            options,
+            Arc::new(Log::start(directory, database, stats)?),
+            last,
+            keys,
+        ))
+    })
+    .await
+    .map_err(ServerError::task)??;
+    let (node, last) = identify(&options, &log, last).await?;
+    let store = Store::new(Arc::clone(&log), last);
+    let machine = Machine::new(store.clone())?;
+    let dialer = Dialer {
+        tls: keys.1,
+        settings: Settings::of(config),
+        log: Arc::clone(&log),
+    };
+    let links = Arc::new(Links::new(dialer.clone(), Arc::clone(&shards.stats)));
+    let network = Network(Arc::clone(&links));
+    let raft = Raft::new(
+        node,
+        Arc::new(raft_config(&options.name)),
+        network,
+        store,
+        machine.clone(),
+    )
+    .await;
+    let group = Arc::new(Group {
+        name: options.name,
+        node,
+        peers: options.peers,
+        raft: raft.map_err(io::Error::other)?,
+        machine,
+        log,
+        shards,
+        dialer,
+        links,
+        dials: tokio::sync::Semaphore::new(CONCURRENT_DIALS),
+        last_dial: tokio::time::Instant::now().into(),
+        acceptor: keys.0,
+        leader: watch::Sender::default(),
+        heard: parking_lot::Mutex::default(),
+        committed: 0.into(),
+        is_up_to_date: false.into(),
+        is_serving: watch::Sender::default(),
+        is_leaving: watch::Sender::default(),
+        changing: tokio::sync::Mutex::default(),
+        obstacle: parking_lot::Mutex::default(),
+    });
+    Ok((Arc::clone(&group), run(group, lifecycle)))
+}
+
+/// Returns the node's number, which a new node draws, and the last entry. A single server's log becomes that of a group of
+/// one: with more founders, those without its entries could be a majority.
+async fn identify(
+    options: &GroupConfig,
+    log: &Log,
+    mut last: Option<Position>,
+) -> Result<(u64, Option<Position>), ServerError> {
+    let directory = options.directory.display();
+    match log.state().group {
+        Some(group) if group.name == options.name => return Ok((group.node, last)),
+        Some(group) => {
+            let cause = format!(
+                "{directory} is of the group {:?}: give that name, or an empty directory",
+                group.name
+            );
+            return Err(ServerError::invalid("group", cause));
+        }
+        None => {}
+    }
+    let (node, mut founder) = (random(), None);
+    if let Some(position) = &mut last {
+        let [address] = &options.peers[..] else {
+            let cause = format!(
+                "{directory} has the locks and tokens of a single server. To keep them, give only its own address, and \
+                 then add the other nodes with TENURE.GROUP ADD"
+            );
+            return Err(ServerError::invalid("peers", cause));
+        };
+        let members = Members {
+            voters: vec![[node].into()],
+            addresses: [(node, address.clone())].into(),
+        };
+        (position.index, founder) = (position.index + 1, Some(node));
+        log.write(Write::Append(vec![Entry {
+            position: *position,
+            content: Content::Members(members),
+        }]))
+        .await?;
+    }
+    log.update(|state| {
+        state.group = Some(GroupState {
+            name: options.name.clone(),
+            node,
+            founder,
+        });
+    })
+    .await?;
+    Ok((node, last))
+}
+
+async fn run(group: Arc<Group>, lifecycle: Lifecycle) -> Result<(), ServerError> {
+    let Lifecycle { leave, left, stop } = lifecycle;
+    let failure = tokio::select! {
+        led = lead_until_stopped(&group, left, stop) => led.err().map(|error| error.to_string()),
+        failure = group.follow_leader() => Some(failure),
+        () = group.follow_room() => None,
+        () = maintain(&group, leave) => None,
+    };
+    let keyspace = group.shards.take(0);
+    // The log goes first: Raft may be waiting for a full disk.
+    let closed = close_log(Arc::clone(&group.log), keyspace).await;
+    let _ = group.raft.shutdown().await;
+    closed.and(failure.map_or(Ok(()), |cause| {
+        Err(ServerError::new(
+            ErrorKind::Storage,
+            format!("the node has stopped: {cause}"),
+        ))
+    }))
+}
+
+/// After the hand-over, the node forwards its last clients' commands.
+async fn lead_until_stopped(
+    group: &Group,
+    left: oneshot::Sender<()>,
+    stop: oneshot::Receiver<()>,
+) -> io::Result<()> {
+    lead_when_elected(group).await?;
+    drop(left);
+    let _ = stop.await;
+    Ok(())
+}
+
+async fn maintain(group: &Group, leave: oneshot::Receiver<()>) {
+    let compact = async {
+        loop {
+            group.machine.rewritten.notified().await;
+            let _ = group.raft.trigger().snapshot().await;
+        }
+    };
+    let leave = async {
+        let _ = leave.await;
+        group.raft.runtime_config().elect(false);
+        group.is_leaving.send_replace(true);
+    };
+    tokio::join!(found_or_wait(group), finish_changes(group), compact, leave);
+}

@@ -1,0 +1,180 @@
+//! The log, as `openraft` uses it. The latest entries are in memory too, so that replication need not wait for the disk.
+
+use std::collections::VecDeque;
+use std::fmt::Debug;
+use std::io;
+use std::ops::{Bound, Range, RangeBounds};
+use std::sync::Arc;
+
+use openraft::storage::{IOFlushed, RaftLogStorage};
+use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
+use openraft::{LogState, RaftLogReader};
+use parking_lot::Mutex;
+
+use super::types::{Types, from_stored, log_id, position, to_stored, to_vote};
+use crate::server::log::{Entry, Log, Position, Vote, Write};
+
+const CACHE_SIZE: usize = 8 << 20;
+/// The bytes of entries in one request to a follower. Its heartbeats must not wait long behind them.
+pub(super) const READ_SIZE: usize = 1 << 20;
+
+#[derive(Clone, Debug)]
+pub(super) struct Store {
+    pub(super) log: Arc<Log>,
+    cache: Arc<Mutex<Cache>>,
+}
+
+#[derive(Debug, Default)]
+struct Cache {
+    /// They end with the last entry.
+    entries: VecDeque<Entry>,
+    size: usize,
+    last: Option<Position>,
+}
+
+impl Cache {
+    fn drop_first_while(&mut self, is_dropped: impl Fn(&Entry, usize) -> bool) {
+        while let Some(first) = self.entries.front().filter(|it| is_dropped(it, self.size)) {
+            self.size -= first.size();
+            self.entries.pop_front();
+        }
+    }
+}
+
+impl Store {
+    pub(super) fn new(log: Arc<Log>, last: Option<Position>) -> Self {
+        Self {
+            log,
+            cache: Arc::new(Mutex::new(Cache {
+                last,
+                ..Cache::default()
+            })),
+        }
+    }
+
+    /// The first entries of the range, up to about `size` bytes.
+    pub(super) async fn read(&self, range: Range<u64>, size: usize) -> io::Result<Vec<Entry>> {
+        let from_disk = {
+            let cache = self.cache.lock();
+            if let Some(skipped) = cache
+                .entries
+                .front()
+                .and_then(|it| range.start.checked_sub(it.position.index))
+            {
+                let entries = cache
+                    .entries
+                    .range(cache.entries.len().min(skipped as usize)..);
+                let mut sum = 0;
+                let fits = |it: &&Entry| {
+                    let fits = sum < size && it.position.index < range.end;
+                    sum += it.size();
+                    fits
+                };
+                return Ok(entries.take_while(fits).cloned().collect());
+            }
+            self.log.read(range, size)
+        };
+        from_disk.await
+    }
+}
+
+impl RaftLogReader<Types> for Store {
+    async fn try_get_log_entries<R>(&mut self, range: R) -> io::Result<Vec<EntryOf<Types>>>
+    where
+        R: RangeBounds<u64> + Clone + Debug + Send,
+    {
+        let start = match range.start_bound() {
+            Bound::Included(index) => *index,
+            Bound::Excluded(index) => index.saturating_add(1),
+            Bound::Unbounded => 0,
+        };
+        let end = match range.end_bound() {
+            Bound::Included(index) => index.saturating_add(1),
+            Bound::Excluded(index) => *index,
+            Bound::Unbounded => u64::MAX,
+        };
+        self.read(start..end, usize::MAX)
+            .await?
+            .into_iter()
+            .map(from_stored)
+            .collect()
+    }
+
+    async fn limited_get_log_entries(
+        &mut self,
+        start: u64,
+        end: u64,
+    ) -> io::Result<Vec<EntryOf<Types>>> {
+        self.read(start..end, READ_SIZE)
+            .await?
+            .into_iter()
+            .map(from_stored)
+            .collect()
+    }
+
+    async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
+        let convert = |it: Vote| VoteOf::<Types> {
+            committed: it.is_committed,
+            ..VoteOf::<Types>::new(it.term, it.node)
+        };
+        Ok(self.log.state().vote.map(convert))
+    }
+}
+
+impl RaftLogStorage<Types> for Store {
+    type LogReader = Self;
+
+    async fn get_log_state(&mut self) -> io::Result<LogState<Types>> {
+        Ok(LogState {
+            last_purged_log_id: self.log.state().purged.map(log_id),
+            last_log_id: self.cache.lock().last.map(log_id),
+        })
+    }
+
+    async fn get_log_reader(&mut self) -> Self {
+        self.clone()
+    }
+
+    async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
+        let vote = to_vote(vote);
+        self.log.update(|state| state.vote = Some(vote)).await
+    }
+
+    async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>
+    where
+        I: IntoIterator<Item = EntryOf<Types>> + Send,
+    {
+        let entries: Vec<_> = entries.into_iter().map(to_stored).collect();
+        let mut cache = self.cache.lock();
+        cache.last = entries.last().map(|it| it.position).or(cache.last);
+        cache.size += entries.iter().map(Entry::size).sum::<usize>();
+        cache.entries.extend(entries.iter().cloned());
+        cache.drop_first_while(|_, size| size > CACHE_SIZE);
+        self.log.submit(Write::Append(entries), |result| {
+            callback.io_completed(result);
+        });
+        Ok(())
+    }
+
+    /// The next append reports a failure, and is not durable before this is.
+    async fn truncate_after(&mut self, last: Option<LogIdOf<Types>>) -> io::Result<()> {
+        let (mut cache, last) = (self.cache.lock(), last.map(position));
+        let index = |position: Option<Position>| position.map(|it| it.index);
+        if index(last) < index(cache.last) {
+            cache
+                .entries
+                .retain(|it| Some(it.position.index) <= index(last));
+            (cache.size, cache.last) = (cache.entries.iter().map(Entry::size).sum(), last);
+            drop(self.log.write(Write::TruncateAfter(last)));
+        }
+        Ok(())
+    }
+
+    async fn purge(&mut self, last: LogIdOf<Types>) -> io::Result<()> {
+        let (mut cache, last) = (self.cache.lock(), position(last));
+        cache.drop_first_while(|it, _| it.position.index <= last.index);
+        cache.last = cache.last.filter(|it| it.index > last.index).or(Some(last));
+        drop(self.log.update(|state| state.purged = Some(last)));
+        Ok(())
+    }
+}

@@ -1,0 +1,223 @@
+//! The protocol between nodes. They connect to the port of the clients.
+//!
+//! After the [`PREAMBLE`] comes TLS. A message is its length in 4 bytes, and postcard. The first is a [`Hello`], and its
+//! answer is a [`Description`] or the reason for a refusal.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
+use openraft::type_config::alias::VoteOf;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use socket2::{SockRef, TcpKeepalive};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use tokio_rustls::rustls::pki_types::ServerName;
+use tokio_rustls::{TlsConnector, client};
+
+use super::types::{Types, size};
+use crate::server::config::Config;
+use crate::server::log::{Base, Log};
+
+/// A byte with which no request of a client begins, and the version of this protocol.
+pub(crate) const PREAMBLE: [u8; 2] = [0xf7, 1];
+/// For a connection with its handshakes.
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+pub(super) type Stream = client::TlsStream<TcpStream>;
+
+/// The options in which all nodes have to agree.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Settings {
+    token_suffix: String,
+    databases: u32,
+    max_argument: u64,
+    has_passwords: bool,
+}
+
+impl Settings {
+    pub(super) fn of(config: &Config) -> Self {
+        Self {
+            token_suffix: config.token_suffix.clone(),
+            databases: config.databases,
+            max_argument: config.max_argument as u64,
+            has_passwords: config.credentials.are_required(),
+        }
+    }
+
+    pub(super) fn check(&self, other: &Self) -> Result<(), String> {
+        let differences = [
+            (
+                self.has_passwords != other.has_passwords,
+                "whether they require passwords",
+            ),
+            (self.token_suffix != other.token_suffix, "token-suffix"),
+            (self.databases != other.databases, "databases"),
+            (self.max_argument != other.max_argument, "max-argument"),
+        ];
+        let difference = differences.iter().find(|it| it.0);
+        difference.map_or(Ok(()), |(_, what)| {
+            Err(format!(
+                "two nodes differ in {what}: give all the same options"
+            ))
+        })
+    }
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub(super) enum Purpose {
+    /// Only for the answer.
+    Describe,
+    /// [`Call`]s for that node.
+    Raft(u64),
+    /// The commands of one client, for that node as the leader.
+    Forward(u64),
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Hello {
+    pub(super) purpose: Purpose,
+    pub(super) founder: Option<u64>,
+    pub(super) settings: Settings,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Description {
+    pub(super) node: u64,
+    /// `None` while the node is in no group.
+    pub(super) founder: Option<u64>,
+    pub(super) peers: Vec<String>,
+}
+
+/// Each is answered by the result of the method of that name.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Call {
+    Append(AppendEntriesRequest<Types>),
+    /// An append without entries. Its success says only that the node follows this leader. The answer also says whether
+    /// its disk is nearly full.
+    Heartbeat(AppendEntriesRequest<Types>),
+    Vote(VoteRequest<Types>),
+    PreVote(VoteRequest<Types>),
+    Snapshot(VoteOf<Types>, Option<Base>),
+    Transfer(TransferLeaderRequest<Types>),
+}
+
+impl Call {
+    pub(super) fn timeout(&self) -> Duration {
+        let size = match self {
+            Self::Heartbeat(_) | Self::PreVote(_) | Self::Transfer(_) => {
+                return Duration::from_secs(1);
+            }
+            Self::Append(request) => request.entries.iter().map(size).sum(),
+            Self::Vote(_) | Self::Snapshot(..) => 0,
+        };
+        disk_timeout(size)
+    }
+}
+
+/// How long another node may take to store that many bytes: a second more for each megabyte.
+pub(super) fn disk_timeout(size: usize) -> Duration {
+    Duration::from_secs(5) + Duration::from_micros(size as u64)
+}
+
+pub(super) async fn send(
+    stream: &mut (impl AsyncWrite + Unpin),
+    message: &impl Serialize,
+) -> io::Result<()> {
+    let mut bytes = postcard::to_extend(message, vec![0; 4]).map_err(io::Error::other)?;
+    let length = u32::try_from(bytes.len() - 4).map_err(io::Error::other)?;
+    bytes[..4].copy_from_slice(&length.to_le_bytes());
+    stream.write_all(&bytes).await?;
+    stream.flush().await
+}
+
+pub(super) async fn receive<T: DeserializeOwned>(
+    stream: &mut (impl AsyncRead + Unpin),
+) -> io::Result<T> {
+    decode(&receive_bytes(stream).await?)
+}
+
+pub(super) async fn receive_bytes(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
+    let length = stream.read_u32_le().await? as usize;
+    let mut bytes = Vec::with_capacity(length.min(4 << 20));
+    if stream.take(length as u64).read_to_end(&mut bytes).await? < length {
+        return Err(io::ErrorKind::UnexpectedEof.into());
+    }
+    Ok(bytes)
+}
+
+pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
+    postcard::from_bytes(bytes).map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
+}
+
+/// Connects to other nodes.
+#[derive(Clone)]
+pub(super) struct Dialer {
+    pub(super) tls: TlsConnector,
+    pub(super) settings: Settings,
+    pub(super) log: Arc<Log>,
+}
+
+impl Dialer {
+    pub(super) fn founder(&self) -> Option<u64> {
+        self.log.state().group?.founder
+    }
+
+    pub(super) async fn describe(&self, address: &str) -> io::Result<Description> {
+        Ok(self.connect(address, Purpose::Describe).await?.1)
+    }
+
+    /// The error names the address.
+    pub(super) async fn connect(
+        &self,
+        address: &str,
+        purpose: Purpose,
+    ) -> io::Result<(Stream, Description)> {
+        let connect = async {
+            let mut stream = TcpStream::connect(address).await?;
+            stream.set_nodelay(true)?;
+            let keepalive = TcpKeepalive::new()
+                .with_time(Duration::from_secs(10))
+                .with_interval(Duration::from_secs(2));
+            SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+            stream.write_all(&PREAMBLE).await?;
+            // The key is checked, and no name. The name only finds the ticket that resumes a session.
+            let stream = self.tls.connect(ticket_name(address), stream);
+            let mut stream = stream.await.map_err(explain)?;
+            send(
+                &mut stream,
+                &Hello {
+                    purpose,
+                    founder: self.founder(),
+                    settings: self.settings.clone(),
+                },
+            )
+            .await?;
+            let answer: Result<Description, String> =
+                receive(&mut stream).await.map_err(explain)?;
+            Ok::<_, io::Error>((stream, answer.map_err(io::Error::other)?))
+        };
+        let connected = timeout(CONNECT_TIMEOUT, Box::pin(connect))
+            .await
+            .unwrap_or_else(|elapsed| Err(elapsed.into()));
+        connected.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))
+    }
+}
+
+fn ticket_name(address: &str) -> ServerName<'static> {
+    IpAddr::from(crc32fast::hash(address.as_bytes()).to_le_bytes()).into()
+}
+
+/// Says what an error of TLS means between nodes.
+pub(super) fn explain(error: io::Error) -> io::Error {
+    match error.kind() {
+        io::ErrorKind::InvalidData => io::Error::other(format!(
+            "it is no node with this group's name and secret ({error})"
+        )),
+        _ => error,
+    }
+}

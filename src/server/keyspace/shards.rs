@@ -1,0 +1,159 @@
+//! All keyspaces of a server, behind the one mutex that makes commands and transactions atomic.
+//!
+//! A cluster node has a place for each shard. Any other server has one place. Nothing waits for I/O under the mutex.
+
+use std::cell::{RefCell, RefMut};
+use std::sync::Arc;
+
+use parking_lot::{Mutex, MutexGuard};
+use smallvec::SmallVec;
+
+use super::journal::Policy;
+use super::state::{Clock, Keyspace, Room};
+use super::ticket::Tickets;
+use crate::server::stats::Stats;
+use crate::server::table::Table;
+
+type Places = Vec<Option<RefCell<Keyspace>>>;
+
+#[derive(Debug)]
+pub(crate) struct Shards {
+    places: Mutex<Places>,
+    pub(crate) stats: Arc<Stats>,
+    max_memory: usize,
+}
+
+impl Shards {
+    pub(crate) fn new(max_memory: usize) -> Self {
+        Self {
+            places: Mutex::default(),
+            stats: Arc::default(),
+            max_memory,
+        }
+    }
+
+    /// A keyspace for that table, which is not served yet. Without a policy, it has no log.
+    pub(crate) fn keyspace(&self, table: Table, policy: Option<Policy>, clock: Clock) -> Keyspace {
+        Keyspace::new(
+            table,
+            policy,
+            clock,
+            self.max_memory,
+            Arc::clone(&self.stats),
+        )
+    }
+
+    /// Serves a shard. [`serve`](super::serve) has to run for it.
+    pub(crate) fn open(&self, number: usize, keyspace: Keyspace) {
+        let mut places = self.places.lock();
+        let count = places.len().max(number + 1);
+        places.resize_with(count, || None);
+        places[number] = Some(RefCell::new(keyspace));
+    }
+
+    pub(crate) fn take(&self, number: usize) -> Option<Keyspace> {
+        Some(self.places.lock().get_mut(number)?.take()?.into_inner())
+    }
+
+    /// Runs work other than a command on a keyspace, also if that is closed.
+    pub(crate) fn with<T>(
+        &self,
+        number: usize,
+        work: impl FnOnce(&mut Keyspace) -> T,
+    ) -> Option<T> {
+        Some(work(
+            self.places.lock().get_mut(number)?.as_mut()?.get_mut(),
+        ))
+    }
+
+    pub(crate) fn set_room(&self, number: usize, room: Room) {
+        self.with(number, |keyspace| keyspace.room = room);
+    }
+
+    /// Begins a command.
+    pub(crate) fn access(&self) -> Access<'_> {
+        Access {
+            places: self.places.lock(),
+            used: RefCell::default(),
+        }
+    }
+}
+
+/// Why a command can't use a shard.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Unserved {
+    /// Another node may have it.
+    Absent,
+    /// It is here, and gives this error.
+    Refused(&'static str),
+}
+
+/// Exclusive access to all keyspaces, for one command or transaction.
+pub(crate) struct Access<'s> {
+    places: MutexGuard<'s, Places>,
+    used: RefCell<SmallVec<[usize; 1]>>,
+}
+
+impl Access<'_> {
+    /// The keyspace of a shard, if it is served. It then stays so during this access. The reply will depend on it.
+    pub(crate) fn keyspace(&self, number: usize) -> Result<RefMut<'_, Keyspace>, Unserved> {
+        let place = self.places.get(number).and_then(Option::as_ref);
+        let (mut keyspace, mut used) = (
+            place.ok_or(Unserved::Absent)?.borrow_mut(),
+            self.used.borrow_mut(),
+        );
+        if !used.contains(&number) {
+            if !keyspace.begin() {
+                return Err(Unserved::Absent);
+            } else if let Some(refusal) = keyspace.refusal() {
+                return Err(Unserved::Refused(refusal));
+            }
+            used.push(number);
+        }
+        Ok(keyspace)
+    }
+
+    /// The keyspaces that are served.
+    pub(crate) fn keyspaces(&self) -> impl Iterator<Item = RefMut<'_, Keyspace>> {
+        (0..self.places.len()).filter_map(|number| self.keyspace(number).ok())
+    }
+
+    /// The error of a keyspace that is open, and takes no commands.
+    pub(crate) fn refusal(&self) -> Option<&'static str> {
+        self.inspect().find_map(|it| it.refusal())
+    }
+
+    /// Their numbers and writers.
+    pub(crate) fn served(&self) -> impl Iterator<Item = (usize, u64)> {
+        (0..self.places.len())
+            .filter_map(|number| Some((number, self.keyspace(number).ok()?.writer)))
+    }
+
+    /// The keyspaces that are open, for statistics: no reply waits for them.
+    pub(crate) fn inspect(&self) -> impl Iterator<Item = RefMut<'_, Keyspace>> {
+        self.places
+            .iter()
+            .flatten()
+            .map(RefCell::borrow_mut)
+            .filter(|it| !it.is_closed)
+    }
+
+    /// Ends the command. Returns what its reply has to wait for, and whether the client's next command should wait too.
+    pub(crate) fn finish(self) -> (Tickets, bool) {
+        let (mut tickets, mut is_congested) = (Tickets::new(), false);
+        for keyspace in self
+            .used
+            .borrow()
+            .iter()
+            .filter_map(|number| self.places[*number].as_ref())
+        {
+            let mut keyspace = keyspace.borrow_mut();
+            keyspace.finish();
+            if let Some(ticket) = keyspace.ticket() {
+                tickets.push(ticket);
+            }
+            is_congested |= keyspace.is_congested();
+        }
+        (tickets, is_congested)
+    }
+}

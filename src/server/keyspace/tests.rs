@@ -1,0 +1,250 @@
+//! Random commands on a keyspace with a manual clock. Whatever has committed, the log gives the same table.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::server::table::{Cursor, Entry, Header, Kind, Record, Table};
+
+/// A keyspace, and a log that is cut at each complete rewrite.
+struct Rig {
+    shards: Shards,
+    millis: Arc<AtomicU64>,
+    log: Vec<Vec<u8>>,
+    rewrite: usize,
+}
+
+impl Rig {
+    /// It rewrites its log whenever it can.
+    fn new(confirms_reads: bool) -> Self {
+        Self::with_policy(Policy {
+            confirms_reads,
+            slack: 0,
+        })
+    }
+
+    fn with_policy(policy: Policy) -> Self {
+        let (shards, millis) = (Shards::new(usize::MAX), Arc::new(AtomicU64::new(0)));
+        let time = Arc::clone(&millis);
+        let clock = Clock(Box::new(move || {
+            Duration::from_millis(time.load(Ordering::Relaxed))
+        }));
+        shards.open(0, shards.keyspace(Table::new(4), Some(policy), clock));
+        Self {
+            shards,
+            millis,
+            log: vec![],
+            rewrite: 0,
+        }
+    }
+
+    fn run<T>(&self, db: u32, command: impl FnOnce(&mut View<'_>) -> T) -> (T, Tickets) {
+        let access = self.shards.access();
+        let result = command(&mut View::new(access.keyspace(0).expect("it is open"), db));
+        (result, access.finish().0)
+    }
+
+    fn lock(&self, name: &[u8], value: &[u8], ttl: u64) -> (Result<u64, LockError>, Tickets) {
+        self.run(0, |view| {
+            view.grant(
+                &[name],
+                value,
+                Some(Duration::from_millis(ttl)),
+                Kind::Exclusive,
+            )
+        })
+    }
+
+    /// Closes a batch, runs `meanwhile`, and commits the batch.
+    fn commit(&mut self, meanwhile: impl FnOnce(&Self)) {
+        let batch = self.shards.with(0, Keyspace::next_batch).flatten();
+        meanwhile(self);
+        let Some((batch, last_token)) = batch else {
+            return;
+        };
+        if let Some(bytes) = batch.bytes {
+            let (header, _) = Header::read(&bytes).expect("a batch");
+            if header.begins_rewrite {
+                self.rewrite = self.log.len();
+            }
+            self.log.push(bytes);
+            if header.ends_rewrite {
+                self.log.drain(..self.rewrite);
+            }
+        }
+        self.shards
+            .with(0, |it| it.committed(batch.number, last_token));
+    }
+
+    fn recover(&self) -> Table {
+        let mut table = Table::new(1);
+        self.log
+            .iter()
+            .for_each(|batch| table.apply(batch).expect("a batch"));
+        table
+    }
+}
+
+fn records(table: &Table) -> BTreeMap<u64, (u64, Record)> {
+    let mut cursor = Cursor::default();
+    let stripes = std::iter::from_fn(|| table.step(&mut cursor));
+    let all = stripes.flat_map(|(db, stripe)| {
+        stripe
+            .iter()
+            .flat_map(Entry::iter)
+            .map(move |it| (it.token(), (db, it.clone())))
+    });
+    all.collect()
+}
+
+fn poll(tickets: &mut Tickets) -> Poll<bool> {
+    tickets.first_mut().map_or(Poll::Ready(true), |it| {
+        it.poll(&Context::from_waker(Waker::noop()))
+    })
+}
+
+proptest! {
+    #[test]
+    fn the_log_gives_the_table_and_no_name_has_holders_in_conflict(
+        steps in prop::collection::vec((0..12_u8, 0..2_u32, 0..6_u8, 0..3_u8, 1..40_u64), 1..300),
+    ) {
+        let (mut rig, mut waits, mut last_token) = (Rig::new(false), vec![], 0);
+        for (step, db, name, value, millis) in steps {
+            // Large values, so that a rewrite takes several batches.
+            let (name, value, ttl) = (&[name][..], &vec![value; 30_000][..], Duration::from_millis(millis));
+            let kind = [Kind::Exclusive, Kind::Shared, Kind::Permit(2)][millis as usize % 3];
+            match step {
+                0..=2 => {
+                    let grant = |view: &mut View<'_>| view.holder(name, value).is_ok_and(|it| it.is_none()).then(|| view.grant(&[name], value, Some(ttl), kind));
+                    if let Some(Ok(token)) = rig.run(db, grant).0 {
+                        prop_assert!(token > std::mem::replace(&mut last_token, token), "I2");
+                    }
+                }
+                3 => drop(rig.run(db, |view| view.remove(name, Some(value)))),
+                4 => drop(rig.run(db, |view| view.set_ttl(name, value, (millis > 9).then_some(ttl)))),
+                5 => drop(rig.run(db, |view| view.replace(&[name], value, Some(ttl)))),
+                6 => waits.push(rig.run(db, |view| view.wait(&[name], &Want { value: value.to_vec(), kind }, ttl))),
+                7 => _ = rig.millis.fetch_add(millis / 4, Ordering::Relaxed),
+                8 => drop(rig.shards.with(0, Keyspace::maintain)),
+                9 if millis == 1 => drop(rig.shards.with(0, |it| it.clear(Some(db)))),
+                _ => {
+                    rig.commit(|_| ());
+                    let (live, recovered) = (rig.shards.with(0, |it| records(it.table())).expect("it is open"), rig.recover());
+                    prop_assert!(records(&recovered) == live);
+                    prop_assert!(recovered.header.last_token >= last_token, "I2");
+                    for (db, record) in live.values() {
+                        let holders = recovered.get(*db, record.name()).expect("it has this one");
+                        let limit = match record.kind() { Kind::Shared => 3, Kind::Permit(of) => of as usize, _ => 1 };
+                        prop_assert!(holders.count() <= limit && holders.first().kind() == record.kind(), "I1");
+                    }
+                }
+            }
+        }
+    }
+}
+
+#[test]
+fn a_refusal_waits_for_the_grant_that_it_has_seen_and_is_lost_with_it() {
+    let mut rig = Rig::new(false);
+    let (mut granted, mut refused) = (rig.lock(b"job", b"a", 10).1, rig.lock(b"job", b"b", 10).1);
+    let mut later = Tickets::new();
+    assert_eq!([poll(&mut granted), poll(&mut refused)], [Poll::Pending; 2]);
+    rig.commit(|rig| later = rig.lock(b"other", b"a", 10).1);
+    assert_eq!(
+        [poll(&mut granted), poll(&mut refused), poll(&mut later)],
+        [Poll::Ready(true), Poll::Ready(true), Poll::Pending]
+    );
+    assert!(
+        !rig.shards.take(0).expect("it is open").end().1,
+        "the table has more than the log"
+    );
+    assert_eq!(poll(&mut later), Poll::Ready(false));
+}
+
+#[test]
+fn in_a_group_a_read_waits_for_a_confirmation_that_begins_after_it() {
+    let (mut rig, mut read) = (Rig::new(true), Tickets::new());
+    rig.run(0, |view| view.exists(b"job"));
+    rig.commit(|rig| read = rig.run(0, |view| view.exists(b"job")).1);
+    assert_eq!(poll(&mut read), Poll::Pending);
+    rig.commit(|_| ());
+    assert_eq!((poll(&mut read), rig.log.len()), (Poll::Ready(true), 0));
+}
+
+#[test]
+fn a_renewal_is_judged_at_its_arrival_however_long_a_commit_takes() {
+    let mut rig = Rig::new(false);
+    assert_eq!(rig.lock(b"job", b"a", 1000).0, Ok(1));
+    rig.commit(|rig| {
+        for _ in 0..3 {
+            rig.millis.fetch_add(900, Ordering::Relaxed);
+            assert!(
+                rig.run(0, |view| view.set_ttl(
+                    b"job",
+                    b"a",
+                    Some(Duration::from_secs(1))
+                ))
+                .0
+            );
+        }
+    });
+}
+
+#[test]
+fn the_time_is_committed_only_while_a_lock_has_a_ttl() {
+    let mut rig = Rig::with_policy(Policy {
+        confirms_reads: false,
+        slack: 1 << 20,
+    });
+    assert_eq!(rig.lock(b"job", b"a", 2500).0, Ok(1));
+    let times = [0, 1000, 2000, 3000, 9000].map(|millis| {
+        rig.millis.store(millis, Ordering::Relaxed);
+        rig.shards.with(0, Keyspace::maintain);
+        rig.commit(|_| ());
+        rig.recover().header.time
+    });
+    assert_eq!(times, [0, 1000, 2000, 3000, 3000]);
+}
+
+#[test]
+fn a_lock_within_the_horizon_is_logged_only_once_it_outlasts_it_or_the_keyspace_closes() {
+    let mut rig = Rig::new(false);
+    rig.shards
+        .with(0, |it| it.set_horizon(Duration::from_secs(3)));
+    rig.commit(|_| ());
+    for name in [b"a", b"b"] {
+        assert!(rig.lock(name, b"v", 3000).1.is_empty());
+    }
+    // Once logged, a lock that is shortened is logged too.
+    for ttl in [3001, 10] {
+        assert!(
+            !rig.run(0, |view| view.set_ttl(
+                b"a",
+                b"v",
+                Some(Duration::from_millis(ttl))
+            ))
+            .1
+            .is_empty()
+        );
+        rig.commit(|_| ());
+        assert!(
+            records(&rig.recover())
+                .values()
+                .map(|it| it.1.deadline())
+                .eq([ttl])
+        );
+    }
+    rig.millis.store(3000, Ordering::Relaxed);
+    assert!(
+        rig.shards.access().keyspace(0).is_err(),
+        "another node may have it now"
+    );
+    rig.shards.with(0, Keyspace::close);
+    rig.commit(|_| ());
+    assert_eq!(records(&rig.recover()).len(), 2);
+}

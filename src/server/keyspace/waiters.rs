@@ -1,0 +1,157 @@
+//! The clients that wait for a lock or for a signal, in FIFO order for each name.
+//!
+//! The command that frees a name grants it to the next waiter, in the same batch. A request that repeats the value of a
+//! waiting one joins it: both get the same grant, so a client can retry on a new connection. For the same reason a grant is
+//! never taken back when its client turns out to be gone.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+
+use super::error::LockError;
+use super::ticket::Ticket;
+use crate::server::table::{Db, Kind};
+
+/// What a client waits for.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Want {
+    pub(crate) value: Vec<u8>,
+    /// [`Kind::Signal`], or the mode of a lock.
+    pub(crate) kind: Kind,
+}
+
+/// The end of a wait, for the client.
+#[derive(Debug)]
+pub(crate) struct Served {
+    /// The token of the lock, or the position of the signal's name in the request.
+    pub(crate) outcome: Result<u64, LockError>,
+    pub(crate) ticket: Option<Ticket>,
+}
+
+/// A client's side of a wait. The channel closes without a value if the keyspace closes: nothing was granted then.
+#[derive(Debug)]
+pub(crate) struct Wait {
+    pub(crate) served: oneshot::Receiver<Served>,
+    /// The keyspace, and the places in its queues.
+    pub(super) writer: u64,
+    pub(super) places: Vec<(QueueKey, u64)>,
+}
+
+/// The database, the name, and whether the queue is that for signals.
+pub(super) type QueueKey = (Db, Vec<u8>, bool);
+
+/// A client that waits for several names has the same sender in each queue.
+pub(super) type Sender = Arc<Mutex<Option<oneshot::Sender<Served>>>>;
+
+#[derive(Debug)]
+pub(super) struct Waiter {
+    pub(super) want: Want,
+    pub(super) ttl: Duration,
+    /// For a signal, the position of this name in the request.
+    pub(super) position: u64,
+    senders: Vec<Sender>,
+}
+
+impl Waiter {
+    /// Drops the clients that are gone or served. False if none is left.
+    fn has_clients(&mut self) -> bool {
+        self.senders
+            .retain(|it| it.lock().as_ref().is_some_and(|it| !it.is_closed()));
+        !self.senders.is_empty()
+    }
+
+    pub(super) fn answer(self, mut served: impl FnMut() -> Served) {
+        for sender in self.senders.iter().filter_map(|it| it.lock().take()) {
+            let _ = sender.send(served());
+        }
+    }
+}
+
+#[derive(Debug, Default)]
+struct Queue {
+    waiters: BTreeMap<u64, Waiter>,
+    /// The places of those that wait for a lock.
+    places: HashMap<Want, u64>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Waiters {
+    queues: HashMap<QueueKey, Queue>,
+    next_place: u64,
+}
+
+impl Waiters {
+    pub(super) fn is_empty(&self) -> bool {
+        self.queues.is_empty()
+    }
+
+    pub(super) fn has(&self, key: &QueueKey) -> bool {
+        self.queues.contains_key(key)
+    }
+
+    pub(super) fn keys(&self) -> impl Iterator<Item = &QueueKey> {
+        self.queues.keys()
+    }
+
+    /// Returns the waiter's place.
+    pub(super) fn push(
+        &mut self,
+        key: QueueKey,
+        want: &Want,
+        ttl: Duration,
+        position: u64,
+        sender: &Sender,
+    ) -> u64 {
+        let queue = self.queues.entry(key).or_default();
+        self.next_place += 1;
+        let place = match want.kind {
+            Kind::Signal => self.next_place,
+            _ => *queue.places.entry(want.clone()).or_insert(self.next_place),
+        };
+        let new = || Waiter {
+            want: want.clone(),
+            ttl,
+            position,
+            senders: vec![],
+        };
+        let waiter = queue.waiters.entry(place).or_insert_with(new);
+        waiter.ttl = waiter.ttl.max(ttl);
+        waiter.senders.push(Arc::clone(sender));
+        place
+    }
+
+    /// The first waiter that still has a client, and its place.
+    pub(super) fn first(&mut self, key: &QueueKey) -> Option<(u64, Want)> {
+        loop {
+            let (&place, waiter) = self.queues.get_mut(key)?.waiters.iter_mut().next()?;
+            if waiter.has_clients() {
+                return Some((place, waiter.want.clone()));
+            }
+            self.remove(key, place);
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: &QueueKey, place: u64) -> Option<Waiter> {
+        let queue = self.queues.get_mut(key)?;
+        let waiter = queue.waiters.remove(&place)?;
+        queue.places.remove(&waiter.want);
+        if queue.waiters.is_empty() {
+            self.queues.remove(key);
+        }
+        Some(waiter)
+    }
+
+    /// Removes the waiter at that place, if all its clients are gone.
+    pub(super) fn prune(&mut self, key: &QueueKey, place: u64) {
+        let waiter = self
+            .queues
+            .get_mut(key)
+            .and_then(|queue| queue.waiters.get_mut(&place));
+        if waiter.is_some_and(|waiter| !waiter.has_clients()) {
+            self.remove(key, place);
+        }
+    }
+}

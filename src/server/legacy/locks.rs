@@ -1,0 +1,120 @@
+//! The locks of an old directory. An unconfirmed one becomes [blocked](BLOCKED).
+//!
+//! | a saved lock | after a graceful shutdown | after a crash | after a repair of the snapshot or a journal |
+//! |---|---|---|---|
+//! | with a TTL | held | unconfirmed: it may have passed on since the snapshot | unconfirmed |
+//! | without a TTL | held | held: the journal has every change | unconfirmed |
+//! | unconfirmed | unconfirmed | unconfirmed | unconfirmed |
+
+use std::collections::HashMap;
+use std::mem::{discriminant, take};
+
+use super::contents::{Contents, Lost};
+use super::format::{Change, Locks, Saved, SavedMode};
+use crate::server::table::{BLOCKED, Db, Kind, NEVER, Record, STRIPES, Table, millis_up};
+
+/// The old formats have no tokens of locks. So each lock gets a new one, above `contents.tokens`.
+pub(crate) fn to_table(contents: &mut Contents) -> Table {
+    let (mut table, locks) = (Table::new(STRIPES), recover(contents));
+    table.header.last_token = contents.tokens;
+    table.header.recovery_end = millis_up(contents.recovery_wait);
+    restore(&mut table, &locks.held);
+    for lock in &locks.unconfirmed {
+        put(&mut table, BLOCKED, lock);
+    }
+    table
+}
+
+/// Adds locks with their remaining times, and with the table's next tokens.
+pub(crate) fn restore(table: &mut Table, locks: &[Saved]) {
+    for lock in locks {
+        put(table, 0, lock);
+    }
+}
+
+fn put(table: &mut Table, flag: Db, lock: &Saved) {
+    let kind = match lock.mode {
+        SavedMode::Exclusive => Kind::Exclusive,
+        SavedMode::Shared => Kind::Shared,
+        SavedMode::Permit(of) => Kind::Permit(of),
+    };
+    let deadline = lock.left.map_or(NEVER, |left| {
+        table.header.time.saturating_add(left).min(NEVER - 1)
+    });
+    table.header.last_token += 1;
+    let record = Record::new(
+        &lock.name,
+        &lock.value,
+        kind,
+        table.header.last_token,
+        deadline,
+    );
+    table.put(Db::from(lock.db) | flag, record);
+}
+
+/// Applies the journal to the snapshot, and sorts the locks by the table above.
+fn recover(contents: &mut Contents) -> Locks {
+    let is_intact = !contents.has_lost(Lost::Locks);
+    let Locks { held, unconfirmed } = take(&mut contents.locks);
+    let held = held.into_iter().map(|lock| {
+        (
+            is_intact && (contents.is_final || lock.left.is_none()),
+            lock,
+        )
+    });
+    // The locks of each name, and whether each is confirmed.
+    let mut names = HashMap::<_, Vec<(bool, Saved)>>::new();
+    for (is_confirmed, lock) in held.chain(unconfirmed.into_iter().map(|lock| (false, lock))) {
+        let locks = names
+            .entry((lock.db, lock.name.clone()))
+            .or_insert_with(|| Vec::with_capacity(1));
+        locks.push((is_confirmed, lock));
+    }
+    for change in take(&mut contents.changes) {
+        match change {
+            Change::Taken(new) => {
+                let locks = names.entry((new.db, new.name.clone())).or_default();
+                let shares = |mode| {
+                    mode != SavedMode::Exclusive && discriminant(&mode) == discriminant(&new.mode)
+                };
+                locks.retain(|(_, old)| old.value != new.value && shares(old.mode));
+                locks.push((is_intact, new));
+            }
+            Change::Gone { db, name, value } => {
+                // The change may have given it a TTL, and the snapshot may have seen that already.
+                let locks = names.entry((db, name)).or_default();
+                locks.retain(|(_, old)| old.value != value || old.left.is_some());
+            }
+        }
+    }
+    let mut locks = Locks::default();
+    for (is_confirmed, lock) in names.into_values().flatten() {
+        if is_confirmed {
+            locks.held.push(lock);
+        } else {
+            locks.unconfirmed.push(lock);
+        }
+    }
+    locks
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lock_that_got_its_ttl_during_a_snapshot_is_not_forgotten() {
+        let (db, name, value) = (0, b"name".to_vec(), b"value".to_vec());
+        let lock = Saved {
+            db,
+            name: name.clone(),
+            value: value.clone(),
+            left: Some(60_000),
+            mode: SavedMode::Exclusive,
+        };
+        let mut contents = Contents::default();
+        contents.locks.held.push(lock.clone());
+        contents.changes.push(Change::Gone { db, name, value });
+        assert_eq!(recover(&mut contents).unconfirmed, [lock]);
+    }
+}

@@ -1,0 +1,467 @@
+//! The log's database: reads it with all checks, and writes it in transactions. Every call blocks.
+
+use std::fs::{self, File, OpenOptions};
+use std::io;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use rusqlite::config::DbConfig;
+use rusqlite::{Connection, ErrorCode, OpenFlags};
+
+use super::directory::{Directory, about, create_file, in_use};
+use super::entry::{Content, Entry, Position, State, seal, unseal};
+use super::mark::{Mark, boot, uptime};
+use crate::server::table::{Header, Table};
+
+const ENTRIES: &str = "entries.db";
+const WAL: &str = "entries.db-wal";
+const MARK: &str = "synced";
+
+/// An exclusive lock saves the file of shared memory. A checkpoint of 500 pages delays one commit by a few milliseconds.
+const SETTINGS: &str = "
+    PRAGMA locking_mode = EXCLUSIVE; PRAGMA page_size = 4096; PRAGMA journal_mode = WAL; PRAGMA synchronous = FULL;
+    PRAGMA fullfsync = ON; PRAGMA wal_autocheckpoint = 500; PRAGMA journal_size_limit = 8388608;
+    PRAGMA secure_delete = OFF; PRAGMA temp_store = MEMORY";
+const TABLES: &str = "
+    CREATE TABLE entries (position INTEGER PRIMARY KEY, bytes BLOB NOT NULL);
+    CREATE TABLE state (bytes BLOB NOT NULL); INSERT INTO state VALUES (x'')";
+/// The sizes of the header of `SQLite`'s log, and of one frame.
+const WAL_LAYOUT: (i64, i64) = (32, 24 + 4096);
+/// One transaction deletes purged entries of this many bytes, or twice as many as it appends.
+const DELETE_STEP: usize = 256 << 10;
+
+#[derive(Debug)]
+pub(crate) enum Write {
+    Append(Vec<Entry>),
+    TruncateAfter(Option<Position>),
+    State(State),
+}
+
+#[derive(Debug)]
+pub(crate) struct Database {
+    connection: Connection,
+    folder: PathBuf,
+    pub(crate) state: State,
+    /// The position of the last entry, even if that is purged.
+    pub(crate) last: Option<Position>,
+    /// The entries before this index are deleted.
+    deleted: u64,
+    mark: Mark,
+    mark_file: File,
+    boot: [u8; 20],
+}
+
+/// What a start has found in a log.
+#[derive(Debug, Default)]
+pub(crate) struct Found {
+    /// `None` if there is damage.
+    pub(crate) database: Option<Database>,
+    pub(crate) state: Option<State>,
+    pub(crate) mark: Option<Mark>,
+    pub(crate) damage: Vec<String>,
+}
+
+fn convert(folder: &Path) -> impl Fn(rusqlite::Error) -> io::Error {
+    move |error| {
+        let kind = match error.sqlite_error_code() {
+            Some(ErrorCode::DatabaseBusy) => return in_use(folder),
+            Some(ErrorCode::DiskFull) => io::ErrorKind::StorageFull,
+            Some(
+                ErrorCode::SystemIoFailure
+                | ErrorCode::CannotOpen
+                | ErrorCode::ReadOnly
+                | ErrorCode::OutOfMemory,
+            ) => io::ErrorKind::Other,
+            _ => io::ErrorKind::InvalidData,
+        };
+        about(&folder.join(ENTRIES))(io::Error::new(kind, error))
+    }
+}
+
+fn connect(folder: &Path) -> rusqlite::Result<Connection> {
+    let flags = OpenFlags::SQLITE_OPEN_READ_WRITE | OpenFlags::SQLITE_OPEN_NO_MUTEX;
+    let connection = Connection::open_with_flags(folder.join(ENTRIES), flags)?;
+    connection.busy_timeout(std::time::Duration::ZERO)?;
+    // Until the log has passed its checks, nothing may change: a checkpoint would delete what a repair needs.
+    connection.set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, true)?;
+    connection.execute_batch(SETTINGS)?;
+    Ok(connection)
+}
+
+fn signed(index: u64) -> i64 {
+    i64::try_from(index).unwrap_or(i64::MAX)
+}
+
+impl Database {
+    /// Replaces the directory's log by one that has this table.
+    pub(crate) fn install(directory: &Directory, table: &Table) -> io::Result<()> {
+        directory.replace_log(|folder| {
+            create_file(&folder.join(ENTRIES))?;
+            create_file(&folder.join(MARK))?;
+            let connection = connect(folder).map_err(convert(folder))?;
+            connection.execute_batch(TABLES).map_err(convert(folder))?;
+            let mut database =
+                Self::new(connection, folder, State::default(), None, Mark::default())?;
+            // The recovery wait begins with the next start.
+            database.boot = [0; 20];
+            database.write(&[&Write::State(State::default())])?;
+            // A new group's log has to begin with its members.
+            let is_new = table.header == Header::default();
+            for (batch, index) in table.to_batches().zip(0..).filter(|_| !is_new) {
+                let (position, content) =
+                    (Position { term: 0, index }, Content::Batch(batch.into()));
+                database.write(&[&Write::Append(vec![Entry { position, content }])])?;
+            }
+            database.close()
+        })
+    }
+
+    fn new(
+        connection: Connection,
+        folder: &Path,
+        state: State,
+        last: Option<Position>,
+        mark: Mark,
+    ) -> io::Result<Self> {
+        connection
+            .set_db_config(DbConfig::SQLITE_DBCONFIG_NO_CKPT_ON_CLOSE, false)
+            .map_err(convert(folder))?;
+        let path = folder.join(MARK);
+        let mark_file = OpenOptions::new()
+            .write(true)
+            .open(&path)
+            .map_err(about(&path))?;
+        let boot = boot().unwrap_or_default();
+        Ok(Self {
+            connection,
+            folder: folder.to_owned(),
+            state,
+            last,
+            deleted: 0,
+            mark,
+            mark_file,
+            boot,
+        })
+    }
+
+    /// Checks the whole log. `apply` gets the entries that recovery needs, in order, as far as they can be read.
+    pub(crate) fn open(
+        directory: &Directory,
+        mut apply: impl FnMut(&State, &Entry) -> io::Result<()>,
+    ) -> io::Result<Found> {
+        let folder = &directory.log();
+        let mut found = Found {
+            mark: Mark::read(&folder.join(MARK)).map_err(about(&folder.join(MARK)))?,
+            ..Found::default()
+        };
+        if found.mark.is_none() {
+            found.report(&folder.join(MARK), "is damaged");
+        }
+        if !folder.join(ENTRIES).try_exists()? || fs::metadata(folder.join(ENTRIES))?.len() == 0 {
+            // `SQLite` would take it for a new database, and delete its log.
+            found.report(&folder.join(ENTRIES), "is damaged at offset 0");
+            return Ok(found);
+        }
+        let had_wal = folder.join(WAL).exists();
+        let Some(connection) = found.tolerate(connect(folder).map_err(convert(folder)))? else {
+            return Ok(found);
+        };
+        let check =
+            connection.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0));
+        if let Some(fault) = found
+            .tolerate(check.map_err(convert(folder)))?
+            .filter(|it| it != "ok")
+        {
+            found.report(
+                &folder.join(ENTRIES),
+                &format!("is damaged: {}", fault.replace('\n', " ")),
+            );
+        }
+        let state = connection.query_row("SELECT bytes FROM state", [], |row| {
+            row.get::<_, Vec<u8>>(0)
+        });
+        if let Some(bytes) = found.tolerate(state.map_err(convert(folder)))? {
+            found.state = unseal(0, &bytes);
+            if found.state.is_none() {
+                found.locate(folder, &bytes);
+            }
+        }
+        let state = found.state.clone().unwrap_or_default();
+        let mut last = state.purged;
+        let scanned = found.scan(&connection, folder, &state, &mut last, &mut apply);
+        found.tolerate(scanned)?;
+        let next = last.map_or(0, |it| it.index + 1);
+        if found.damage.is_empty()
+            && found
+                .mark
+                .is_some_and(|it| (it.version, it.next) > (state.version, next))
+        {
+            let frames = connection.query_row("PRAGMA wal_checkpoint(NOOP)", [], |row| {
+                row.get::<_, i64>(1)
+            });
+            let offset = frames
+                .ok()
+                .filter(|it| *it > 0)
+                .map_or(0, |it| WAL_LAYOUT.0 + it * WAL_LAYOUT.1);
+            let fault = if had_wal {
+                format!("is damaged at offset {offset} or in the next transaction")
+            } else {
+                "is missing".to_owned()
+            };
+            let extent = format!(
+                "or {ENTRIES} is an old copy: the log ends before entry {next}, and more was acknowledged"
+            );
+            found
+                .damage
+                .push(format!("{} {fault}, {extent}", folder.join(WAL).display()));
+        }
+        if let Some(mark) = found.mark.filter(|_| found.damage.is_empty()) {
+            // After a crash, the last write may be in the page cache only. This syncs it first, and then writes it again.
+            match connection
+                .execute_batch("PRAGMA wal_checkpoint(RESTART)")
+                .map_err(convert(folder))
+            {
+                Err(error) if error.kind() != io::ErrorKind::StorageFull => return Err(error),
+                _ => found.database = Some(Self::new(connection, folder, state, last, mark)?),
+            }
+        }
+        Ok(found)
+    }
+
+    fn next(&self) -> u64 {
+        self.last.map_or(0, |it| it.index + 1)
+    }
+
+    pub(super) fn folder(&self) -> &Path {
+        &self.folder
+    }
+
+    /// A time that the table has surely reached by now, if this machine has not rebooted since the last write.
+    pub(crate) fn time_now(&self) -> Option<u64> {
+        self.mark
+            .time_now()
+            .filter(|_| self.mark.next == self.next())
+    }
+
+    /// Whether purged entries have yet to be deleted.
+    pub(super) fn has_garbage(&self) -> bool {
+        self.deleted < self.state.first()
+    }
+
+    /// Makes all these writes durable, or none. It also deletes some purged entries.
+    pub(super) fn write(&mut self, writes: &[&Write]) -> io::Result<()> {
+        let (mut state, mut last, mut mark) = (self.state.clone(), self.last, self.mark);
+        let transaction = self.connection.unchecked_transaction();
+        let deleted = transaction.and_then(|transaction| {
+            let mut size = 0;
+            for write in writes {
+                match write {
+                    Write::Append(entries) => {
+                        let mut insert =
+                            transaction.prepare_cached("INSERT INTO entries VALUES (?1, ?2)")?;
+                        for entry in entries {
+                            insert.execute((signed(entry.position.index), entry.to_bytes()))?;
+                            (last, size) = (Some(entry.position), size + entry.size());
+                            if let Some(Ok((header, _))) = entry.batch().map(Header::read) {
+                                (mark.time, mark.last_token) = (header.time, header.last_token);
+                                // Rounded up, so that the time since then is not overestimated.
+                                (mark.boot, mark.uptime) = (
+                                    self.boot,
+                                    uptime().map_or(0, |it| it.as_millis() as u64 + 1),
+                                );
+                            }
+                        }
+                    }
+                    Write::TruncateAfter(position) => {
+                        let from = position.map_or(0, |it| it.index + 1);
+                        transaction
+                            .execute("DELETE FROM entries WHERE position >= ?1", [signed(from)])?;
+                        (last, state.version) = (*position, state.version + 1);
+                    }
+                    Write::State(new) => {
+                        state = State {
+                            version: state.version + 1,
+                            ..new.clone()
+                        }
+                    }
+                }
+                if state.first() > last.map_or(0, |it| it.index + 1) {
+                    last = state.purged;
+                }
+            }
+            if state != self.state {
+                transaction.execute("UPDATE state SET bytes = ?1", [seal(0, &state)])?;
+            }
+            let deleted = self.delete_some(DELETE_STEP.max(2 * size))?;
+            transaction.commit().map(|()| deleted)
+        });
+        self.deleted = deleted.map_err(convert(&self.folder))?;
+        (self.state, self.last) = (state, last);
+        self.mark = Mark {
+            version: self.state.version,
+            next: self.next(),
+            ..mark
+        };
+        // Not `StorageFull`: the transaction must not be repeated.
+        self.mark
+            .write(&self.mark_file)
+            .map_err(|error| about(&self.folder.join(MARK))(io::Error::other(error)))
+    }
+
+    /// Returns the index before which all entries are deleted.
+    fn delete_some(&self, size: usize) -> rusqlite::Result<u64> {
+        if !self.has_garbage() {
+            return Ok(self.deleted);
+        }
+        let mut sizes = self
+            .connection
+            .prepare_cached("SELECT position, length(bytes) FROM entries WHERE position < ?1")?;
+        let (mut rows, mut sum, mut end) = (
+            sizes.query([signed(self.state.first())])?,
+            0,
+            self.state.first(),
+        );
+        while let Some(row) = rows.next()? {
+            sum += row.get::<_, u32>(1)? as usize + 64;
+            if sum >= size {
+                end = row.get::<_, i64>(0)?.cast_unsigned() + 1;
+                break;
+            }
+        }
+        drop(rows);
+        self.connection
+            .prepare_cached("DELETE FROM entries WHERE position < ?1")?
+            .execute([signed(end)])?;
+        Ok(end)
+    }
+
+    /// The entries of the range that are not purged. It stops after the entry that reaches `size` bytes.
+    pub(super) fn read(&self, range: Range<u64>, mut size: usize) -> io::Result<Vec<Entry>> {
+        let mut entries = vec![];
+        let range = range.start.max(self.state.first())..range.end;
+        select(&self.connection, &self.folder, range, |index, bytes| {
+            let damaged = || {
+                about(&self.folder.join(ENTRIES))(io::Error::other(format!(
+                    "entry {index} is damaged"
+                )))
+            };
+            let entry = Entry::from_bytes(index, bytes).ok_or_else(damaged)?;
+            size = size.saturating_sub(entry.size());
+            entries.push(entry);
+            Ok(size > 0)
+        })?;
+        Ok(entries)
+    }
+
+    /// Copies `SQLite`'s log into the database, so that its space can be used again.
+    pub(super) fn checkpoint(&self) {
+        // On a full disk it fails, and has no effect.
+        let _ = self
+            .connection
+            .execute_batch("PRAGMA wal_checkpoint(PASSIVE)");
+    }
+
+    pub(super) fn close(self) -> io::Result<()> {
+        self.mark_file
+            .sync_all()
+            .map_err(about(&self.folder.join(MARK)))?;
+        self.connection
+            .close()
+            .map_err(|(_, error)| convert(&self.folder)(error))
+    }
+}
+
+/// Passes the rows of the range to `visit`, until that returns false.
+fn select(
+    connection: &Connection,
+    folder: &Path,
+    range: Range<u64>,
+    mut visit: impl FnMut(u64, &[u8]) -> io::Result<bool>,
+) -> io::Result<()> {
+    let convert = convert(folder);
+    let statement = connection.prepare_cached(
+        "SELECT position, bytes FROM entries WHERE position >= ?1 AND position < ?2",
+    );
+    let mut statement = statement.map_err(&convert)?;
+    let mut rows = statement
+        .query([signed(range.start), signed(range.end)])
+        .map_err(&convert)?;
+    while let Some(row) = rows.next().map_err(&convert)? {
+        let index = row.get::<_, i64>(0).map_err(&convert)?.cast_unsigned();
+        if !visit(
+            index,
+            row.get_ref(1)
+                .map_err(&convert)?
+                .as_blob()
+                .unwrap_or_default(),
+        )? {
+            break;
+        }
+    }
+    Ok(())
+}
+
+impl Found {
+    fn report(&mut self, file: &Path, fault: &str) {
+        let fault = if file.exists() { fault } else { "is missing" };
+        if self.damage.len() < 10 {
+            self.damage.push(format!("{} {fault}", file.display()));
+        }
+    }
+
+    /// Reports damage, and passes any other error on.
+    fn tolerate<T>(&mut self, result: io::Result<T>) -> io::Result<Option<T>> {
+        match result {
+            Err(error) if error.kind() == io::ErrorKind::InvalidData => {
+                self.damage.push(error.to_string());
+                self.damage.dedup();
+                Ok(None)
+            }
+            result => result.map(Some),
+        }
+    }
+
+    /// Reports a value whose checksum is wrong. `SQLite` does not tell where a row is, so its bytes are searched.
+    fn locate(&mut self, folder: &Path, value: &[u8]) {
+        let (file, start) = (folder.join(ENTRIES), &value[..value.len().min(256)]);
+        let search = |bytes: Vec<u8>| bytes.windows(start.len().max(1)).position(|it| it == start);
+        match fs::read(&file)
+            .ok()
+            .filter(|_| self.damage.len() < 10)
+            .and_then(search)
+        {
+            Some(offset) => self.report(
+                &file,
+                &format!("is damaged in the record at offset {offset}"),
+            ),
+            None => self.report(&file, "has a damaged record"),
+        }
+    }
+
+    fn scan(
+        &mut self,
+        connection: &Connection,
+        folder: &Path,
+        state: &State,
+        last: &mut Option<Position>,
+        apply: &mut impl FnMut(&State, &Entry) -> io::Result<()>,
+    ) -> io::Result<()> {
+        let mut next = state.first();
+        select(connection, folder, next..u64::MAX, |index, bytes| {
+            if index != next && self.state.is_some() {
+                self.report(&folder.join(ENTRIES), &format!("lacks entry {next}"));
+            }
+            next = index.wrapping_add(1);
+            match Entry::from_bytes(index, bytes) {
+                Some(entry) => {
+                    *last = Some(entry.position);
+                    if index >= state.start() {
+                        apply(state, &entry)?;
+                    }
+                }
+                None => self.locate(folder, bytes),
+            }
+            Ok(true)
+        })
+    }
+}

@@ -1,0 +1,148 @@
+//! The replies of one connection, from their commands until they are sent.
+
+use std::collections::VecDeque;
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::Instant;
+
+use tokio::io::AsyncWrite;
+
+use crate::server::keyspace::{Ticket, Tickets};
+use crate::server::node::Node;
+use crate::server::resp::Replies;
+
+/// A client may leave this many bytes unread. If all clients together leave a quarter of the memory limit, it is the second
+/// number.
+const MAX_BACKLOG: usize = 64 << 20;
+const SMALL_BACKLOG: usize = 64 << 10;
+
+/// The replies from `at` on wait for a commit.
+struct Hold {
+    at: usize,
+    ticket: Ticket,
+    /// When the first of its commands ran, and how many there are.
+    since: Instant,
+    commands: u64,
+}
+
+pub(super) struct Output<'n> {
+    node: &'n Node,
+    pub(super) replies: Replies,
+    sent: usize,
+    is_flushed: bool,
+    holds: VecDeque<Hold>,
+    /// This connection's part of the backlog in the statistics.
+    backlog: usize,
+}
+
+impl<'n> Output<'n> {
+    pub(super) fn new(node: &'n Node) -> Self {
+        Self {
+            node,
+            replies: Replies::default(),
+            sent: 0,
+            is_flushed: true,
+            holds: VecDeque::new(),
+            backlog: 0,
+        }
+    }
+
+    pub(super) fn end(&self) -> usize {
+        self.replies.bytes.len()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.sent == self.end() && self.is_flushed
+    }
+
+    pub(super) fn is_held(&self) -> bool {
+        !self.holds.is_empty()
+    }
+
+    /// Whether the client has to read before it gets more replies.
+    pub(super) fn is_full(&self) -> bool {
+        let unsent = self.end() - self.sent;
+        unsent > SMALL_BACKLOG
+            && (unsent > MAX_BACKLOG
+                || self.node.stats.backlog.get() > self.node.config.max_memory as u64 / 4)
+    }
+
+    /// Holds back the reply that begins at `at`, and all later ones. False if there is no ticket.
+    pub(super) fn hold(&mut self, at: usize, tickets: Tickets, since: Instant) -> bool {
+        let mut commands = 1;
+        for ticket in tickets {
+            let commands = std::mem::take(&mut commands);
+            match self.holds.back_mut() {
+                Some(last) if last.ticket.is_same(&ticket) => last.commands += commands,
+                _ => self.holds.push_back(Hold {
+                    at,
+                    ticket,
+                    since,
+                    commands,
+                }),
+            }
+        }
+        commands == 0
+    }
+
+    /// Lets the replies go whose batches have committed. False if the outcome of the next one is unknown: it and all later
+    /// ones are dropped, and the connection has to close.
+    pub(super) fn poll_commits(&mut self, context: &Context<'_>) -> bool {
+        while let Some(hold) = self.holds.front_mut() {
+            match hold.ticket.poll(context) {
+                Poll::Pending => break,
+                Poll::Ready(true) => {
+                    self.node
+                        .stats
+                        .request_time
+                        .record(hold.since.elapsed(), hold.commands);
+                    self.holds.pop_front();
+                }
+                Poll::Ready(false) => {
+                    self.replies.bytes.truncate(hold.at);
+                    self.holds.clear();
+                    return false;
+                }
+            }
+        }
+        true
+    }
+
+    /// Sends what is not held back. True if it has made progress.
+    pub(super) fn poll_send(
+        &mut self,
+        stream: &mut (impl AsyncWrite + Unpin),
+        context: &mut Context<'_>,
+    ) -> io::Result<bool> {
+        let (end, before) = (self.holds.front().map_or(self.end(), |it| it.at), self.sent);
+        while self.sent < end {
+            match Pin::new(&mut *stream).poll_write(context, &self.replies.bytes[self.sent..end])? {
+                Poll::Ready(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Poll::Ready(count) => (self.sent, self.is_flushed) = (self.sent + count, false),
+                Poll::Pending => break,
+            }
+        }
+        if !self.is_flushed {
+            self.is_flushed = Pin::new(stream).poll_flush(context)?.is_ready();
+        }
+        let has_sent = self.sent > before;
+        if self.sent == self.end() && self.holds.is_empty() {
+            // An idle client holds no buffer.
+            (self.replies.bytes, self.sent) = (vec![], 0);
+        } else if self.sent > SMALL_BACKLOG && 2 * self.sent > self.end() {
+            self.replies.bytes.drain(..self.sent);
+            self.holds.iter_mut().for_each(|it| it.at -= self.sent);
+            self.sent = 0;
+        }
+        let backlog = self.end().saturating_sub(SMALL_BACKLOG);
+        self.node.stats.backlog.update(&mut self.backlog, backlog);
+        Ok(has_sent)
+    }
+}
+
+impl Drop for Output<'_> {
+    fn drop(&mut self) {
+        self.node.stats.backlog.update(&mut self.backlog, 0);
+    }
+}

@@ -1,0 +1,436 @@
+//! The commands of one client, in their order: runs each here, waits for it, or has the leader run it.
+//!
+//! A command does not wait for the commit of the one before it. So it is judged at its arrival, also on a connection that
+//! many tasks share.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use smallvec::SmallVec;
+use tokio::time::{Sleep, sleep};
+
+use super::output::Output;
+use crate::server::command::{
+    Client, Forward, Next, Task, Waiting, dispatch, forward, reply_signal,
+};
+use crate::server::group::{FRAME_HEAD, Forwarder, WAITED, write_frame_head};
+use crate::server::keyspace::{LockError, Served, Tickets};
+use crate::server::node::{CLOSED, Node};
+use crate::server::resp::{Limits, Parsed, Replies, integer, parse, unquote};
+
+/// No command has more names and values than this.
+const MAX_ARGUMENTS: usize = 4096;
+/// The bytes that a client may send while it waits for a lock.
+const MAX_INPUT: usize = 16 << 20;
+/// The requests, and their bytes, that a client may have on their way to the leader.
+const MAX_FORWARDED: (usize, usize) = (256, 1 << 20);
+
+/// A command that the later ones wait for.
+enum Blocked {
+    Wait(Box<Waiting>, Option<Pin<Box<Sleep>>>),
+    Task(Task),
+}
+
+/// A request that the leader has not answered.
+struct Forwarded {
+    size: usize,
+    may_wait: bool,
+    is_transaction: bool,
+    since: Instant,
+}
+
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub(super) struct Session<'n> {
+    node: &'n Arc<Node>,
+    client: Client,
+    /// The client is another node of the group, and gets its replies in frames.
+    is_peer: bool,
+    /// The time for which its next command has waited elsewhere.
+    waited: Duration,
+    /// Bytes that were read and not yet executed, and how many of them the next command needs at least.
+    pub(super) input: Vec<u8>,
+    needed: usize,
+    pub(super) output: Output<'n>,
+    blocked: Option<Blocked>,
+    forwarder: Option<Forwarder>,
+    forwarded: VecDeque<Forwarded>,
+    /// The next command has to wait: for the leader's answers, or for the commit of a large batch.
+    awaits_answers: bool,
+    awaits_commit: bool,
+    /// No more commands run. The connection closes after the last reply.
+    pub(super) is_closing: bool,
+}
+
+impl<'n> Session<'n> {
+    pub(super) fn new(node: &'n Arc<Node>, is_peer: bool) -> Self {
+        let mut client = Client::new(node.stats.connections.add(1) + 1, node);
+        client.authenticated |= is_peer;
+        Self {
+            node,
+            client,
+            is_peer,
+            waited: Duration::ZERO,
+            input: vec![],
+            needed: 1,
+            output: Output::new(node),
+            blocked: None,
+            forwarder: None,
+            forwarded: VecDeque::new(),
+            awaits_answers: false,
+            awaits_commit: false,
+            is_closing: false,
+        }
+    }
+
+    /// Whether all commands that are complete have their replies.
+    pub(super) fn is_idle(&self) -> bool {
+        self.blocked.is_none()
+            && self.forwarded.is_empty()
+            && (self.is_closing || self.input.len() < self.needed)
+    }
+
+    fn is_waiting(&self) -> bool {
+        matches!(self.blocked, Some(Blocked::Wait(..)))
+            || self.forwarded.front().is_some_and(|it| it.may_wait)
+    }
+
+    /// Whether more input fits. During a wait it has to, or the client's disconnect would not be seen.
+    pub(super) fn has_room(&self) -> bool {
+        self.input.len() < self.needed.max(self.node.config.max_command()) || self.is_waiting()
+    }
+
+    /// Ends a wait for another client, if this one has gone, or has sent too much meanwhile, or the server shuts down.
+    pub(super) fn check_wait(&mut self, is_reading: bool) {
+        if self.is_waiting()
+            && (!is_reading || self.input.len() > MAX_INPUT.max(2 * self.node.config.max_command()))
+        {
+            self.close();
+        }
+    }
+
+    /// Gives up the commands that have no reply yet.
+    fn close(&mut self) {
+        if let Some(Blocked::Wait(mut waiting, _)) = self.blocked.take() {
+            self.end_wait(&mut waiting);
+        }
+        (self.forwarder, self.is_closing) = (None, true);
+        self.forwarded.clear();
+    }
+
+    /// Does all that can be done without the socket.
+    pub(super) fn advance(&mut self, context: &mut Context<'_>) {
+        loop {
+            if !self.output.poll_commits(context) {
+                self.close();
+            }
+            let has_answers = self.poll_blocked(context) | self.poll_forwarded(context);
+            if !self.execute() && !has_answers {
+                return;
+            }
+        }
+    }
+
+    fn may_execute(&mut self) -> bool {
+        self.awaits_commit &= self.output.is_held();
+        self.awaits_answers &= !self.forwarded.is_empty();
+        let is_forwarding_much = self.forwarded.back().is_some_and(|last| {
+            last.is_transaction
+                || self.forwarded.len() >= MAX_FORWARDED.0
+                || self.forwarded.iter().map(|it| it.size).sum::<usize>() >= MAX_FORWARDED.1
+        });
+        let must_wait = self.blocked.is_some()
+            || self.awaits_commit
+            || self.awaits_answers
+            || is_forwarding_much;
+        !must_wait && !self.is_closing && !self.output.is_full()
+    }
+
+    fn limits(&self) -> Limits {
+        let config = &self.node.config;
+        if self.client.authenticated {
+            Limits {
+                arguments: MAX_ARGUMENTS,
+                argument: config.max_argument,
+                command: config.max_command(),
+            }
+        } else {
+            Limits {
+                arguments: 16,
+                argument: config.max_argument.min(4096),
+                command: 16 * 1024,
+            }
+        }
+    }
+
+    /// Runs the commands that are complete. True if there was one.
+    fn execute(&mut self) -> bool {
+        if self.input.len() < self.needed || !self.may_execute() {
+            return false;
+        }
+        let (mut input, mut ranges) = (
+            std::mem::take(&mut self.input),
+            Vec::<Range<usize>>::with_capacity(8),
+        );
+        let (since, mut done, mut unheld) = (Instant::now(), 0, 0);
+        self.output.replies.bytes.reserve(256);
+        while input.len() - done >= self.needed && self.may_execute() {
+            match parse(&input[done..], &mut ranges, self.limits()) {
+                Ok(Parsed::Incomplete(needed)) => self.needed = needed,
+                Ok(Parsed::Command(length)) => {
+                    self.needed = 1;
+                    // A command that is tried again is parsed again, so an inline one must not be changed.
+                    let mut copy;
+                    let mut command = &input[done..done + length];
+                    if !command.starts_with(b"*") {
+                        copy = command.to_vec();
+                        unquote(&mut copy, &mut ranges);
+                        command = &copy;
+                    }
+                    let words: SmallVec<[&[u8]; 8]> =
+                        ranges.iter().map(|range| &command[range.clone()]).collect();
+                    unheld += u64::from(self.run(&words, since));
+                    done += if self.awaits_answers { 0 } else { length };
+                }
+                Err(_) if !self.forwarded.is_empty() => self.awaits_answers = true,
+                Err(malformed) => {
+                    self.reply(Tickets::new(), |replies| {
+                        replies.error(&malformed.to_string());
+                    });
+                    self.is_closing = true;
+                }
+            }
+        }
+        if unheld > 0 {
+            self.node.stats.request_time.record(since.elapsed(), unheld);
+        }
+        input.drain(..done);
+        // An idle client holds no buffer.
+        self.input = if input.is_empty() { vec![] } else { input };
+        done > 0
+    }
+
+    /// True if the command has a reply that waits for nothing.
+    fn run(&mut self, words: &[&[u8]], since: Instant) -> bool {
+        if let (true, [word, millis]) = (self.is_peer, words)
+            && *word == WAITED.as_bytes()
+        {
+            self.waited = Duration::from_millis(integer(millis).unwrap_or(0).unsigned_abs());
+            return false;
+        }
+        let at = self.begin_reply();
+        self.client.is_forwarding = !self.forwarded.is_empty();
+        let access = self.node.shards.access();
+        let next = dispatch(
+            self.node,
+            &access,
+            &mut self.client,
+            words,
+            &mut self.output.replies,
+        );
+        let (tickets, is_congested) = access.finish();
+        self.awaits_commit = is_congested;
+        let is_unheld = self.end_reply(at) && !self.output.hold(at, tickets, since);
+        self.proceed(next);
+        is_unheld
+    }
+
+    fn proceed(&mut self, next: Next) {
+        match next {
+            Next::Continue => {}
+            Next::Close => self.is_closing = true,
+            Next::Abort => {
+                self.output = Output::new(self.node);
+                self.close();
+            }
+            Next::Wait(waiting) => {
+                self.node.stats.waiting.add(1);
+                let timer = waiting
+                    .timeout
+                    .map(|timeout| Box::pin(sleep(timeout.saturating_sub(self.waited))));
+                self.blocked = Some(Blocked::Wait(waiting, timer));
+            }
+            Next::Await(task) => self.blocked = Some(Blocked::Task(task)),
+            Next::Forward(forward) => self.forward(*forward),
+            Next::Retry => self.awaits_answers = true,
+        }
+    }
+
+    fn forward(
+        &mut self,
+        Forward {
+            request,
+            is_transaction,
+        }: Forward,
+    ) {
+        let Some(group) = self.node.router.group().filter(|_| !self.is_peer) else {
+            // The empty frame.
+            self.output.replies.bytes.extend([0; FRAME_HEAD]);
+            self.is_closing = true;
+            return;
+        };
+        self.forwarded.push_back(Forwarded {
+            size: request.bytes.len(),
+            may_wait: request.waits_since.is_some(),
+            is_transaction,
+            since: Instant::now(),
+        });
+        self.forwarder
+            .get_or_insert_with(|| Forwarder::new(Arc::clone(group)))
+            .send(request);
+    }
+
+    /// Returns where the reply begins.
+    fn begin_reply(&mut self) -> usize {
+        let at = self.output.end();
+        if self.is_peer {
+            self.output.replies.bytes.extend([0; FRAME_HEAD]);
+        }
+        at
+    }
+
+    /// False if nothing was written.
+    fn end_reply(&mut self, at: usize) -> bool {
+        let replies = &mut self.output.replies;
+        if self.is_peer && replies.bytes.len() == at + FRAME_HEAD {
+            replies.bytes.truncate(at);
+        } else if self.is_peer {
+            if u32::try_from(replies.bytes.len() - at).is_err() {
+                replies.bytes.truncate(at + FRAME_HEAD);
+                replies.error("OOM the reply is too large to forward: ask the leader");
+            }
+            write_frame_head(&mut replies.bytes[at..], self.client.db, replies.is_resp3);
+        }
+        replies.bytes.len() > at
+    }
+
+    fn reply(&mut self, tickets: Tickets, write: impl FnOnce(&mut Replies)) {
+        let at = self.begin_reply();
+        write(&mut self.output.replies);
+        self.end_reply(at);
+        self.output.hold(at, tickets, Instant::now());
+    }
+
+    /// True if an answer has come.
+    fn poll_forwarded(&mut self, context: &mut Context<'_>) -> bool {
+        let before = self.forwarded.len();
+        while let (Some(forwarder), Some(first)) = (&mut self.forwarder, self.forwarded.front()) {
+            match forwarder.poll(context) {
+                Poll::Pending => break,
+                Poll::Ready(None) => self.close(),
+                Poll::Ready(Some(answer)) => {
+                    if !first.may_wait {
+                        self.node
+                            .stats
+                            .request_time
+                            .record(first.since.elapsed(), 1);
+                    }
+                    self.forwarded.pop_front();
+                    self.output.replies.bytes.extend_from_slice(&answer.reply);
+                    (self.client.db, self.output.replies.is_resp3) = (answer.db, answer.is_resp3);
+                }
+            }
+        }
+        self.forwarded.len() < before
+    }
+
+    /// True if the blocked command has ended.
+    fn poll_blocked(&mut self, context: &mut Context<'_>) -> bool {
+        let served = match &mut self.blocked {
+            None => return false,
+            Some(Blocked::Task(task)) => {
+                let Poll::Ready((reply, tickets)) = task.as_mut().poll(context) else {
+                    return false;
+                };
+                self.blocked = None;
+                self.reply(tickets, |replies| replies.bytes.extend(reply.bytes));
+                return true;
+            }
+            Some(Blocked::Wait(waiting, timer)) => {
+                match Pin::new(&mut waiting.wait.served).poll(context) {
+                    Poll::Ready(served) => Some(served.ok()),
+                    Poll::Pending
+                        if timer
+                            .as_mut()
+                            .is_some_and(|it| it.as_mut().poll(context).is_ready()) =>
+                    {
+                        None
+                    }
+                    Poll::Pending => return false,
+                }
+            }
+        };
+        let Some(Blocked::Wait(mut waiting, _)) = self.blocked.take() else {
+            return false;
+        };
+        match served {
+            Some(served) => {
+                self.node.stats.waiting.subtract(1);
+                match served {
+                    Some(served) => self.answer_wait(&waiting, served),
+                    None => self.wait_elsewhere(&waiting),
+                }
+            }
+            None => match self.end_wait(&mut waiting) {
+                Some(served) => self.answer_wait(&waiting, served),
+                None => self.reply(Tickets::new(), |replies| replies.error(CLOSED)),
+            },
+        }
+        true
+    }
+
+    /// Leaves the queue. Returns the outcome, which may be a grant that has just come, or `None` if the keyspace has closed.
+    fn end_wait(&self, waiting: &mut Waiting) -> Option<Served> {
+        self.node.stats.waiting.subtract(1);
+        // Grants are made under this mutex, so none comes after the channel is closed.
+        let access = self.node.shards.access();
+        waiting.wait.served.close();
+        let refusal = access
+            .keyspace(waiting.shard)
+            .ok()
+            .and_then(|mut it| it.cancel(&mut waiting.wait));
+        let ticket = access.finish().0.pop();
+        let served = waiting.wait.served.try_recv().ok();
+        served.or(refusal.map(|refusal| Served {
+            outcome: Err(refusal),
+            ticket,
+        }))
+    }
+
+    fn answer_wait(&mut self, waiting: &Waiting, served: Served) {
+        self.reply(
+            served.ticket.into_iter().collect(),
+            |replies| match served.outcome {
+                Ok(position) if waiting.is_for_signal => {
+                    reply_signal(&waiting.words[1 + position as usize], replies);
+                }
+                Ok(token) => replies.number(token.cast_signed()),
+                Err(LockError::Held) if waiting.is_for_signal => replies.nil_array(),
+                Err(LockError::Held) => replies.nil(),
+                Err(error) => replies.error(error.reply()),
+            },
+        );
+    }
+
+    /// The keyspace has closed. In a group, the client goes on waiting at the next leader.
+    fn wait_elsewhere(&mut self, waiting: &Waiting) {
+        if self.node.router.group().is_none() {
+            return self.reply(Tickets::new(), |replies| replies.error(CLOSED));
+        }
+        let words: Vec<&[u8]> = waiting.words.iter().map(Vec::as_slice).collect();
+        let mut next = forward(&mut self.client, self.output.replies.is_resp3, &words);
+        if let Next::Forward(forward) = &mut next {
+            forward.request.waits_since = Some(waiting.since);
+        }
+        self.proceed(next);
+    }
+}
+
+impl Drop for Session<'_> {
+    fn drop(&mut self) {
+        self.close();
+    }
+}

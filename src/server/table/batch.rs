@@ -1,0 +1,167 @@
+//! The bytes of a batch: the effects that commit together. A data directory, a group and a cluster's store all have them.
+//!
+//! ```text
+//! header  format (1), flags (1), writer (8), time (8), last token (8), end of the recovery wait (8)
+//! effect  tag (1), database (8), length (4), and that many bytes
+//! ```
+//!
+//! | tag | effect | its bytes |
+//! |---|---|---|
+//! | 1 | put | a record |
+//! | 2 | remove | token (8), name |
+//! | 3 | clear a database | none |
+//!
+//! Numbers are little-endian. Whatever stores a batch adds the checksum.
+
+use std::fmt;
+
+use super::record::Record;
+
+const FORMAT: u8 = 1;
+const HEADER: usize = 34;
+const BEGINS_REWRITE: u8 = 1;
+const ENDS_REWRITE: u8 = 2;
+const PUT: u8 = 1;
+const REMOVE: u8 = 2;
+const CLEAR: u8 = 3;
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Header {
+    /// A random number of the keyspace that has made the batch.
+    pub(crate) writer: u64,
+    /// The table's time when the batch was closed, rounded down.
+    pub(crate) time: u64,
+    pub(crate) last_token: u64,
+    /// Until this time, clients may hold locks that the table lacks.
+    pub(crate) recovery_end: u64,
+    pub(crate) begins_rewrite: bool,
+    pub(crate) ends_rewrite: bool,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Effect<'b> {
+    Put(Record),
+    Remove { name: &'b [u8], token: u64 },
+    Clear,
+}
+
+/// The bytes are no batch that this version can read.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Damaged;
+
+impl fmt::Display for Damaged {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a batch of the log is damaged, or is of a later version of this program")
+    }
+}
+
+impl std::error::Error for Damaged {}
+
+impl From<Damaged> for std::io::Error {
+    fn from(damaged: Damaged) -> Self {
+        Self::new(std::io::ErrorKind::InvalidData, damaged)
+    }
+}
+
+fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], Damaged> {
+    let (first, rest) = bytes.split_first_chunk().ok_or(Damaged)?;
+    *bytes = rest;
+    Ok(*first)
+}
+
+impl Header {
+    /// Also returns the bytes of the effects.
+    pub(crate) fn read(mut bytes: &[u8]) -> Result<(Self, &[u8]), Damaged> {
+        let [FORMAT, flags] = take(&mut bytes)? else {
+            return Err(Damaged);
+        };
+        let mut number = || take(&mut bytes).map(u64::from_le_bytes);
+        let header = Self {
+            writer: number()?,
+            time: number()?,
+            last_token: number()?,
+            recovery_end: number()?,
+            begins_rewrite: flags & BEGINS_REWRITE != 0,
+            ends_rewrite: flags & ENDS_REWRITE != 0,
+        };
+        Ok((header, bytes))
+    }
+}
+
+impl<'b> Effect<'b> {
+    /// Takes the first effect, with its database, off the bytes.
+    pub(crate) fn read(bytes: &mut &'b [u8]) -> Result<(u64, Self), Damaged> {
+        let ([tag], db) = (take(bytes)?, u64::from_le_bytes(take(bytes)?));
+        let length = u32::from_le_bytes(take(bytes)?) as usize;
+        let mut body = bytes.split_off(..length).ok_or(Damaged)?;
+        let effect = match tag {
+            PUT => Self::Put(Record::read(body).ok_or(Damaged)?),
+            REMOVE => Self::Remove {
+                token: u64::from_le_bytes(take(&mut body)?),
+                name: body,
+            },
+            CLEAR => Self::Clear,
+            _ => return Err(Damaged),
+        };
+        Ok((db, effect))
+    }
+}
+
+/// A batch that is still open.
+#[derive(Debug)]
+pub(crate) struct BatchWriter(Vec<u8>);
+
+impl Default for BatchWriter {
+    fn default() -> Self {
+        let mut bytes = Vec::with_capacity(256);
+        bytes.resize(HEADER, 0);
+        Self(bytes)
+    }
+}
+
+impl BatchWriter {
+    /// The bytes that a put takes beside its record.
+    pub(super) const OVERHEAD: usize = 13;
+
+    /// The number of bytes of its effects.
+    pub(crate) fn size(&self) -> usize {
+        self.0.len() - HEADER
+    }
+
+    pub(crate) fn put(&mut self, db: u64, record: &Record) {
+        debug_assert!(record.is_logged());
+        self.effect(PUT, db, &[record.bytes()]);
+    }
+
+    pub(crate) fn remove(&mut self, db: u64, record: &Record) {
+        self.effect(REMOVE, db, &[&record.token().to_le_bytes(), record.name()]);
+    }
+
+    pub(crate) fn clear(&mut self, db: u64) {
+        self.effect(CLEAR, db, &[]);
+    }
+
+    fn effect(&mut self, tag: u8, db: u64, parts: &[&[u8]]) {
+        let length: usize = parts.iter().map(|part| part.len()).sum();
+        self.0.push(tag);
+        self.0.extend_from_slice(&db.to_le_bytes());
+        self.0.extend_from_slice(&(length as u32).to_le_bytes());
+        for part in parts {
+            self.0.extend_from_slice(part);
+        }
+    }
+
+    pub(crate) fn finish(mut self, header: Header) -> Vec<u8> {
+        self.0[0] = FORMAT;
+        self.0[1] = u8::from(header.begins_rewrite) * BEGINS_REWRITE
+            + u8::from(header.ends_rewrite) * ENDS_REWRITE;
+        let numbers = [
+            header.writer,
+            header.time,
+            header.last_token,
+            header.recovery_end,
+        ];
+        self.0[2..HEADER].copy_from_slice(numbers.map(u64::to_le_bytes).as_flattened());
+        self.0
+    }
+}

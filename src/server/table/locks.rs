@@ -1,0 +1,352 @@
+//! The table: names in hash tables, and their deadlines in order.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::hash::BuildHasher;
+
+use foldhash::fast::RandomState;
+use hashbrown::HashTable;
+use hashbrown::hash_table::Entry as Slot;
+
+use super::batch::{BatchWriter, Damaged, Effect, Header};
+use super::entry::Entry;
+use super::record::{NEVER, Record};
+
+/// The number of a database. Clients select those below [`BLOCKED`].
+pub(crate) type Db = u64;
+
+/// Added to a database, it names the locks that a client may or may not hold: they come from a repair, or from a crash of
+/// an earlier version. No command reads them, and their names are not granted.
+pub(crate) const BLOCKED: Db = 1 << 32;
+
+/// The names of a database are in this many hash tables, so that growing or reading one of them is a short step.
+pub(crate) const STRIPES: usize = 1024;
+
+/// The memory of a record beside its bytes: allocation, slot, and deadline.
+const RECORD_MEMORY: usize = 80;
+/// What a record of a name with several holders takes in addition, beside a copy of its value.
+const SHARED_MEMORY: usize = 128;
+/// The cost of a batch beside its bytes, counted as bytes of the log.
+const BATCH_COST: usize = 64;
+
+#[derive(Debug)]
+pub(crate) struct Table {
+    databases: BTreeMap<Db, Database>,
+    /// Clients choose the names, so they must not be able to predict collisions.
+    hasher: RandomState,
+    stripes: usize,
+    /// That of the last batch.
+    pub(crate) header: Header,
+    /// The size of the log that recovery needs, and of the part of it since the last rewrite began.
+    logged: usize,
+    rewritten: usize,
+}
+
+#[derive(Debug)]
+struct Database {
+    stripes: Box<[HashTable<Entry>]>,
+    /// For each name with a TTL, its earliest deadline and its hash.
+    deadlines: BTreeSet<(u64, u64)>,
+    names: usize,
+    records: usize,
+    bytes: usize,
+    /// The memory that names with several holders take in addition.
+    shared: usize,
+}
+
+/// A position in a walk through the table. The table may change between two steps.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Cursor {
+    pub(crate) db: Db,
+    stripe: usize,
+}
+
+impl Cursor {
+    pub(crate) fn at(db: Db) -> Self {
+        Self { db, stripe: 0 }
+    }
+}
+
+impl Database {
+    fn new(stripes: usize) -> Self {
+        Self {
+            stripes: (0..stripes).map(|_| HashTable::new()).collect(),
+            deadlines: BTreeSet::new(),
+            names: 0,
+            records: 0,
+            bytes: 0,
+            shared: 0,
+        }
+    }
+
+    /// The hash tables use the other bits.
+    fn stripe_of(&self, hash: u64) -> usize {
+        (hash >> 40) as usize & (self.stripes.len() - 1)
+    }
+
+    fn reschedule(&mut self, hash: u64, before: u64, after: u64) {
+        if before != after {
+            if before != NEVER {
+                self.deadlines.remove(&(before, hash));
+            }
+            if after != NEVER {
+                self.deadlines.insert((after, hash));
+            }
+        }
+    }
+
+    fn due(&self, hasher: &RandomState, (deadline, hash): (u64, u64)) -> Option<&Entry> {
+        self.stripes[self.stripe_of(hash)].find(hash, |entry| {
+            let record = entry.earliest();
+            record.deadline() == deadline && hasher.hash_one(record.name()) == hash
+        })
+    }
+}
+
+fn shared_memory(entry: &Entry) -> usize {
+    match entry {
+        Entry::One(_) => 0,
+        // The last term is for the empty indexes.
+        Entry::Many(_) => entry.count() * SHARED_MEMORY + entry.size() + 1024,
+    }
+}
+
+impl Table {
+    /// `stripes` is rounded up to a power of two.
+    pub(crate) fn new(stripes: usize) -> Self {
+        Self {
+            databases: BTreeMap::new(),
+            hasher: RandomState::default(),
+            stripes: stripes.next_power_of_two(),
+            header: Header::default(),
+            logged: 0,
+            rewritten: 0,
+        }
+    }
+
+    /// The holders of a name, expired ones included.
+    pub(crate) fn get(&self, db: Db, name: &[u8]) -> Option<&Entry> {
+        let (database, hash) = (self.databases.get(&db)?, self.hasher.hash_one(name));
+        database.stripes[database.stripe_of(hash)].find(hash, |entry| entry.first().name() == name)
+    }
+
+    /// Adds a holder, or replaces the one with the same name and token and returns that.
+    pub(crate) fn put(&mut self, db: Db, record: Record) -> Option<Record> {
+        let (hasher, stripes) = (&self.hasher, self.stripes);
+        let database = self
+            .databases
+            .entry(db)
+            .or_insert_with(|| Database::new(stripes));
+        let hash = hasher.hash_one(record.name());
+        database.bytes += record.bytes().len();
+        let slot = database.stripes[database.stripe_of(hash)].entry(
+            hash,
+            |entry| entry.first().name() == record.name(),
+            |entry| hasher.hash_one(entry.first().name()),
+        );
+        let (before, after, old) = match slot {
+            Slot::Vacant(slot) => {
+                database.names += 1;
+                let deadline = record.deadline();
+                slot.insert(Entry::One(record));
+                (NEVER, deadline, None)
+            }
+            Slot::Occupied(slot) => {
+                let entry = slot.into_mut();
+                let before = entry.earliest().deadline();
+                database.shared -= shared_memory(entry);
+                let old = entry.put(record);
+                database.shared += shared_memory(entry);
+                (before, entry.earliest().deadline(), old)
+            }
+        };
+        database.reschedule(hash, before, after);
+        match &old {
+            Some(old) => database.bytes -= old.bytes().len(),
+            None => database.records += 1,
+        }
+        old
+    }
+
+    pub(crate) fn remove(&mut self, db: Db, name: &[u8], token: u64) -> Option<Record> {
+        let (database, hasher) = (self.databases.get_mut(&db)?, &self.hasher);
+        let hash = hasher.hash_one(name);
+        let stripe = &mut database.stripes[database.stripe_of(hash)];
+        let mut found = stripe
+            .find_entry(hash, |entry| entry.first().name() == name)
+            .ok()?;
+        let entry = found.get_mut();
+        let (before, memory) = (entry.earliest().deadline(), shared_memory(entry));
+        let (old, after) = if entry.count() > 1
+            && let Entry::Many(many) = entry
+        {
+            let old = many.remove(token)?;
+            database.shared += shared_memory(entry);
+            (old, entry.earliest().deadline())
+        } else if entry.first().token() == token {
+            let old = match found.remove().0 {
+                Entry::One(record) => record,
+                many @ Entry::Many(_) => many.first().clone(),
+            };
+            if stripe.capacity() > 8 * stripe.len() + 32 {
+                stripe.shrink_to(2 * stripe.len(), |entry| {
+                    hasher.hash_one(entry.first().name())
+                });
+            }
+            database.names -= 1;
+            (old, NEVER)
+        } else {
+            return None;
+        };
+        database.reschedule(hash, before, after);
+        database.shared -= memory;
+        database.records -= 1;
+        database.bytes -= old.bytes().len();
+        Some(old)
+    }
+
+    /// Empties a database. Another thread frees a large one.
+    pub(crate) fn clear(&mut self, db: Db) {
+        if let Some(database) = self.databases.remove(&db).filter(|it| it.records > 10_000) {
+            // Without a thread, it is dropped here.
+            let _ = std::thread::Builder::new().spawn(move || drop(database));
+        }
+    }
+
+    /// The databases that have a name.
+    pub(crate) fn databases(&self) -> impl Iterator<Item = Db> {
+        self.databases
+            .iter()
+            .filter(|(_, it)| it.names > 0)
+            .map(|(db, _)| *db)
+    }
+
+    pub(crate) fn names(&self, db: Db) -> usize {
+        self.databases.get(&db).map_or(0, |it| it.names)
+    }
+
+    /// The number of holders, and that of names which are [blocked](BLOCKED).
+    pub(crate) fn held_and_blocked(&self) -> (usize, usize) {
+        let held = self.databases.range(..BLOCKED).map(|(_, it)| it.records);
+        (
+            held.sum(),
+            self.databases
+                .range(BLOCKED..)
+                .map(|(_, it)| it.names)
+                .sum(),
+        )
+    }
+
+    /// An estimate, in bytes.
+    pub(crate) fn memory(&self) -> usize {
+        let empty = self.stripes * size_of::<HashTable<Entry>>();
+        let of = |it: &Database| empty + it.bytes + it.records * RECORD_MEMORY + it.shared;
+        self.databases.values().map(of).sum()
+    }
+
+    /// The holder whose deadline comes first, if one has a TTL.
+    pub(crate) fn earliest(&self) -> Option<(Db, &Record)> {
+        let firsts = self
+            .databases
+            .iter()
+            .filter_map(|(db, it)| Some((*it.deadlines.first()?, *db, it)));
+        let (key, db, database) = firsts.min_by_key(|(key, ..)| *key)?;
+        Some((db, database.due(&self.hasher, key)?.earliest()))
+    }
+
+    /// The first deadline after `time`. Of a name with several holders, only the earliest counts.
+    pub(crate) fn deadline_after(&self, time: u64) -> Option<u64> {
+        let after = |it: &Database| Some(it.deadlines.range((time, u64::MAX)..).next()?.0);
+        self.databases.values().filter_map(after).min()
+    }
+
+    /// The names of which a holder ends by `time`.
+    pub(crate) fn ending_by(&self, time: u64) -> impl Iterator<Item = (Db, &Entry)> {
+        self.databases.iter().flat_map(move |(db, database)| {
+            let keys = database.deadlines.range(..=(time, u64::MAX));
+            keys.filter_map(|key| Some((*db, database.due(&self.hasher, *key)?)))
+        })
+    }
+
+    /// The next stripe of a walk, with its database. A name that exists during the whole walk comes exactly once.
+    pub(crate) fn step(&self, cursor: &mut Cursor) -> Option<(Db, &HashTable<Entry>)> {
+        let (&db, database) = self.databases.range(cursor.db..).next()?;
+        let stripe = if db == cursor.db { cursor.stripe } else { 0 };
+        *cursor = match stripe + 1 {
+            next if next < self.stripes => Cursor { db, stripe: next },
+            _ => Cursor::at(db + 1),
+        };
+        Some((db, &database.stripes[stripe]))
+    }
+
+    /// Puts the next locks of a rewrite into the batch, until that has `size` bytes. True if they were the last.
+    pub(crate) fn rewrite(
+        &self,
+        cursor: &mut Cursor,
+        batch: &mut BatchWriter,
+        size: usize,
+    ) -> bool {
+        while batch.size() < size {
+            let Some((db, stripe)) = self.step(cursor) else {
+                return true;
+            };
+            for record in stripe
+                .iter()
+                .flat_map(Entry::iter)
+                .filter(|it| it.is_logged())
+            {
+                batch.put(db, record);
+            }
+        }
+        false
+    }
+
+    /// Whether a rewrite would shrink the log to less than half, and by more than `slack` bytes.
+    pub(crate) fn needs_rewrite(&self, slack: usize) -> bool {
+        let live = |it: &Database| it.bytes + it.records * BatchWriter::OVERHEAD;
+        self.logged > 2 * self.databases.values().map(live).sum::<usize>() + slack
+    }
+
+    /// Takes note of a batch of `size` bytes whose effects the table has.
+    pub(crate) fn record_batch(&mut self, header: Header, size: usize) {
+        if header.begins_rewrite {
+            self.rewritten = 0;
+        }
+        self.rewritten += size + BATCH_COST;
+        self.logged = if header.ends_rewrite {
+            self.rewritten
+        } else {
+            self.logged + size + BATCH_COST
+        };
+        self.header = header;
+    }
+
+    /// Applies a committed batch. After an error, the table has a part of it.
+    pub(crate) fn apply(&mut self, batch: &[u8]) -> Result<(), Damaged> {
+        let (header, mut effects) = Header::read(batch)?;
+        while !effects.is_empty() {
+            match Effect::read(&mut effects)? {
+                (db, _) if db >= 2 * BLOCKED => return Err(Damaged),
+                (db, Effect::Put(record)) => drop(self.put(db, record)),
+                (db, Effect::Remove { name, token }) => drop(self.remove(db, name, token)),
+                (db, Effect::Clear) => self.clear(db),
+            }
+        }
+        self.record_batch(header, batch.len());
+        Ok(())
+    }
+
+    /// A whole rewrite, in batches of about a megabyte: the log of a new directory.
+    pub(crate) fn to_batches(&self) -> impl Iterator<Item = Vec<u8>> {
+        let (mut cursor, mut is_first) = (Some(Cursor::default()), true);
+        std::iter::from_fn(move || {
+            let mut batch = BatchWriter::default();
+            let is_last = self.rewrite(cursor.as_mut()?, &mut batch, 1 << 20);
+            cursor.take_if(|_| is_last);
+            Some(batch.finish(Header {
+                begins_rewrite: std::mem::take(&mut is_first),
+                ends_rewrite: is_last,
+                ..self.header
+            }))
+        })
+    }
+}

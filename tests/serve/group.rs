@@ -1,0 +1,496 @@
+//! A replicated group, as clients and operators use it. Real time. `tests/cluster` has the faults of networks and disks.
+
+use std::fs;
+use std::path::PathBuf;
+
+use rustix::process::Signal;
+use tempfile::TempDir;
+
+use super::options::flags;
+use super::transactions::transact;
+use super::{
+    Array, Client, Error, Nil, Number, Reply, Server, Text, eventually, http_get, is_error, metric,
+    own_address, text,
+};
+
+const SECRET: &str = "0123456789abcdef";
+
+/// The first three nodes found it.
+struct Group {
+    directory: TempDir,
+    addresses: Vec<String>,
+    metrics: Vec<String>,
+    nodes: Vec<Option<Server>>,
+}
+
+impl Group {
+    fn new() -> Self {
+        let addresses = || (0..5).map(|_| own_address()).collect();
+        Self {
+            directory: tempfile::tempdir().expect("a directory"),
+            addresses: addresses(),
+            metrics: addresses(),
+            nodes: (0..5).map(|_| None).collect(),
+        }
+    }
+
+    fn founded() -> Self {
+        let mut group = Self::new();
+        for node in 0..3 {
+            group.start(node, &[]);
+        }
+        group.leader();
+        group
+    }
+
+    fn data(&self, node: usize) -> PathBuf {
+        self.directory.path().join(node.to_string())
+    }
+
+    fn start(&mut self, node: usize, more: &[&str]) {
+        let peers = self.addresses[..3].join(",");
+        let mut options = vec![
+            "--listen",
+            &self.addresses[node],
+            "--metrics",
+            &self.metrics[node],
+            "--group",
+            "test",
+        ];
+        for (name, value) in [("--peers", &*peers), ("--group-secret", SECRET)] {
+            options.extend([name, value].into_iter().filter(|_| !more.contains(&name)));
+        }
+        self.nodes[node] = Some(Server::start(&self.data(node), &[&options, more].concat()));
+    }
+
+    fn take(&mut self, node: usize) -> Server {
+        self.nodes[node].take().expect("it runs")
+    }
+
+    fn client(&self, node: usize) -> Client {
+        self.nodes[node].as_ref().expect("it runs").client()
+    }
+
+    fn status(&self, node: usize, field: &str) -> String {
+        self.client(node).field("TENURE.GROUP STATUS", field)
+    }
+
+    fn leader(&self) -> usize {
+        let serves = |node: &usize| {
+            self.nodes[*node].is_some() && metric(&self.metrics[*node], "tenure_shards") > 0.0
+        };
+        eventually(|| (0..5).find(serves))
+    }
+
+    /// The leader, and the other two founders.
+    fn roles(&self) -> [usize; 3] {
+        let leader = self.leader();
+        [leader, (leader + 1) % 3, (leader + 2) % 3]
+    }
+
+    fn wait_until_ready(&self, node: usize) {
+        eventually(|| {
+            http_get(&self.metrics[node], "/readyz")
+                .contains("200 OK")
+                .then_some(())
+        });
+    }
+
+    /// The reply once there is a leader.
+    fn ask(&self, node: usize, command: &str) -> Reply {
+        eventually(|| {
+            Some(self.client(node).ask(command)).filter(|it| !is_error(it, "CLUSTERDOWN"))
+        })
+    }
+
+    /// Has the node become the leader, by graceful restarts of the others.
+    fn elect(&mut self, node: usize) {
+        while self.leader() != node {
+            let leader = self.leader();
+            let last = self
+                .status(leader, "last_entry")
+                .parse::<u64>()
+                .expect("a number");
+            eventually(|| {
+                self.status(node, "applied_entry")
+                    .parse::<u64>()
+                    .ok()
+                    .filter(|it| *it >= last)
+            });
+            // Then the node is the only one that the leader can hand over to.
+            let third = 3 - leader - node;
+            self.take(third).end();
+            self.ask(node, "SET elected x PX 1");
+            self.take(leader).end();
+            self.start(leader, &[]);
+            self.start(third, &[]);
+        }
+    }
+}
+
+#[test]
+fn a_lock_survives_its_leader_and_then_all_nodes() {
+    let mut group = Group::founded();
+    let [leader, one, other] = group.roles();
+    let mut holder = group.client(one);
+    assert_eq!(holder.ask("SET report me NX PX 30000"), text("OK"));
+    let token = holder.token("TENURE.TOKEN report me");
+    let renewal = format!("TENURE.RENEW report me PX 30000 TOKEN {token}");
+    group.take(leader).kill();
+    assert_eq!(group.ask(other, "SET report you NX PX 30000"), Nil);
+    assert_eq!(holder.ask(&renewal), Number(1), "on the same connection");
+    assert_eq!(holder.ask(&format!("{renewal}0")), Number(0));
+
+    group.take(one).kill();
+    group.take(other).kill();
+    group.start(other, &[]);
+    assert!(is_error(
+        &group.client(other).ask("SET report you NX"),
+        "CLUSTERDOWN"
+    ));
+    assert!(http_get(&group.metrics[other], "/readyz").contains("503"));
+    group.start(leader, &[]);
+    assert_eq!(group.ask(leader, &renewal), Number(1));
+    group.wait_until_ready(leader);
+    assert!(
+        matches!(group.ask(other, "TENURE.LOCK new a PX 100"), Number(next) if next > token),
+        "I2"
+    );
+}
+
+#[test]
+fn a_follower_keeps_the_order_and_the_state_of_a_connection() {
+    let group = Group::founded();
+    let [leader, follower, _] = group.roles();
+    let (mut client, mut direct) = (group.client(follower), group.client(leader));
+    let commands = [
+        "SET a 0", "PING", "SELECT 2", "SET a 2", "NO-SUCH", "GET 'a'", "MULTI", "SELECT 0",
+        "GET a", "EXEC", "GET a", "ECHO x", "DBSIZE",
+    ];
+    let replies = client.pipeline(
+        commands
+            .into_iter()
+            .cycle()
+            .take(100 * commands.len())
+            .map(String::from),
+    );
+    let expected = direct.pipeline(commands.into_iter().map(String::from));
+    assert_eq!(
+        expected[9..11],
+        [Array(vec![text("OK"), text("0")]), text("0")]
+    );
+    assert!(replies.chunks(commands.len()).all(|it| it == expected));
+
+    for (is_changed, is_unwatched, expected) in [
+        (true, false, Nil),
+        (false, false, Array(vec![text("1")])),
+        (true, true, Array(vec![text("1")])),
+    ] {
+        client.ask("WATCH a");
+        if is_changed {
+            direct.ask("SET a 1");
+        }
+        if is_unwatched {
+            client.ask("UNWATCH");
+        }
+        assert_eq!(transact(&mut client, &["GET a"]), expected);
+    }
+}
+
+#[test]
+fn waiters_and_connections_go_on_when_the_leader_shuts_down_and_watches_fail() {
+    let mut group = Group::founded();
+    let [leader, one, other] = group.roles();
+    let (mut holder, mut waiter, mut watcher) =
+        (group.client(one), group.client(other), group.client(other));
+    let token = holder.token("TENURE.LOCK job a PX 600000");
+    watcher.ask("WATCH job");
+    waiter.send("TENURE.LOCK job b PX 600000 WAIT 25000");
+    eventually(|| (metric(&group.metrics[leader], "tenure_waiting") > 0.0).then_some(()));
+    group.take(leader).end();
+    assert_ne!(
+        group.status(one, "leader"),
+        group.addresses[leader],
+        "without an election timeout"
+    );
+    assert_eq!(transact(&mut watcher, &["DEL job"]), Nil);
+    assert_eq!(holder.ask("TENURE.UNLOCK job a"), Number(1));
+    assert!(matches!(waiter.read(), Number(next) if next > token));
+}
+
+#[test]
+fn a_leader_without_a_majority_answers_nothing_and_forgets_what_did_not_commit() {
+    let mut group = Group::founded();
+    let [leader, one, other] = group.roles();
+    let (mut writer, mut reader) = (group.client(leader), group.client(leader));
+    writer.ask("SET kept a");
+    group.take(one).kill();
+    group.take(other).kill();
+    writer.send("SET doubtful a");
+    reader.send("GET kept");
+    assert!(writer.is_closed() && reader.is_closed());
+
+    let paused = group.take(leader);
+    paused.signal(Signal::STOP);
+    group.start(one, &[]);
+    group.start(other, &[]);
+    assert_eq!(group.ask(one, "SET doubtful b NX"), text("OK"));
+    paused.signal(Signal::CONT);
+    group.nodes[leader] = Some(paused);
+    group.elect(leader);
+    assert_eq!(
+        group.ask(leader, "MGET kept doubtful"),
+        Array(vec![text("a"), text("b")])
+    );
+    assert_eq!(group.ask(leader, "TENURE.UNLOCK doubtful a"), Number(0));
+}
+
+#[test]
+fn a_node_that_has_missed_a_compaction_gets_all_locks_and_no_released_one() {
+    let mut group = Group::founded();
+    let [leader, behind, _] = group.roles();
+    let (mut client, value) = (group.client(leader), "v".repeat(20_000));
+    client.ask("SET released a");
+    client.ask("SET kept a");
+    eventually(|| (metric(&group.metrics[behind], "tenure_locks") > 1.0).then_some(()));
+    group.take(behind).kill();
+    client.ask("DEL released");
+    while metric(&group.metrics[leader], "tenure_compactions_total") < 2.0 {
+        (0..50).for_each(|it| _ = client.token(&format!("TENURE.LOCK lock{it} {value} PX 600000")));
+    }
+    group.start(behind, &[]);
+    group.wait_until_ready(behind);
+    assert!(
+        metric(&group.metrics[behind], "tenure_memory_bytes") > 1e6,
+        "it is ready without the locks"
+    );
+    group.elect(behind);
+    assert_eq!(
+        group.ask(behind, "MGET released kept"),
+        Array(vec![Nil, text("a")])
+    );
+    assert_eq!(group.ask(behind, "DBSIZE"), Number(51));
+    group.take(behind).kill();
+    group.start(behind, &[]);
+    group.elect(behind);
+    assert_eq!(group.ask(behind, "DBSIZE"), Number(51));
+}
+
+#[test]
+fn a_node_with_a_wiped_disk_has_no_vote_until_it_is_replaced() {
+    let mut group = Group::founded();
+    let [leader, wiped, behind] = group.roles();
+    group.take(behind).kill();
+    assert_eq!(group.ask(leader, "SET job a NX"), text("OK"));
+    group.take(leader).kill();
+    group.take(wiped).kill();
+    fs::remove_dir_all(group.data(wiped)).expect("removed");
+    group.start(wiped, &[]);
+    group.start(behind, &[]);
+    // These two would be a majority that knows nothing of the lock.
+    assert!(is_error(
+        &group.client(behind).ask("SET job b NX"),
+        "CLUSTERDOWN"
+    ));
+    assert_eq!(group.status(wiped, "role"), "outsider");
+
+    group.start(leader, &[]);
+    let address = group.addresses[wiped].clone();
+    assert!(
+        matches!(group.ask(behind, &format!("TENURE.GROUP ADD {address}")), Error(why) if why.contains("REPLACE"))
+    );
+    assert_eq!(
+        group.ask(behind, &format!("TENURE.GROUP REPLACE {address}")),
+        text("OK")
+    );
+    group.take(leader).kill();
+    assert_eq!(group.ask(wiped, "GET job"), text("a"));
+}
+
+#[test]
+fn a_group_grows_to_five_and_loses_its_founders() {
+    let mut group = Group::founded();
+    assert_eq!(group.ask(0, "SET job a NX"), text("OK"));
+    let change = |group: &Group, at, verb: &str, node: usize| {
+        group.ask(
+            at,
+            &format!("TENURE.GROUP {verb} {}", group.addresses[node]),
+        )
+    };
+    assert!(
+        matches!(change(&group, 0, "ADD", 3), Error(why) if why.contains("start the new node first"))
+    );
+    for node in [3, 4] {
+        group.start(node, &[]);
+        assert_eq!(change(&group, 0, "ADD", node), text("OK"));
+    }
+    let Array(slots) = group.ask(4, "CLUSTER SLOTS") else {
+        panic!("no array")
+    };
+    assert!(matches!(&slots[..], [Array(range)] if range.len() == 2 + 5));
+    let replace = format!("REPLACE {}", group.addresses[0]);
+    assert!(
+        matches!(change(&group, 0, &replace, 4), Error(why) if why.contains("a member already"))
+    );
+    for node in 0..3 {
+        assert_eq!(change(&group, 4, "REMOVE", node), text("OK"));
+        group.take(node).end();
+    }
+    assert_eq!(change(&group, 3, &replace, 4), text("OK"), "as if repeated");
+    assert_eq!(group.ask(3, "GET job"), text("a"));
+    assert_eq!(change(&group, 4, "REMOVE", 3), text("OK"));
+    assert!(matches!(change(&group, 4, "REMOVE", 4), Error(why) if why.contains("no majority")));
+}
+
+#[test]
+fn a_node_with_another_secret_group_or_setting_is_kept_out() {
+    let mut group = Group::founded();
+    let own = group.addresses[3].clone();
+    for (options, cause) in [
+        (
+            &["--group-secret", "another secret than theirs"][..],
+            "name and secret",
+        ),
+        (&["--password", "secret"], "whether they require passwords"),
+        (&["--token-suffix", ":fence"], "token-suffix"),
+        (&["--peers", &own], "another group"),
+    ] {
+        if options[0] == "--peers" {
+            fs::remove_dir_all(group.data(3)).expect("removed");
+            Server::start(&group.data(3), &[]).end();
+        }
+        group.start(3, options);
+        if options[0] == "--peers" {
+            assert_eq!(group.ask(3, "SET own a"), text("OK"));
+        }
+        let reply = group.ask(0, &format!("TENURE.GROUP ADD {own}"));
+        assert!(
+            matches!(&reply, Error(why) if why.contains(cause)),
+            "{reply:?}"
+        );
+        group.take(3).kill();
+    }
+    let data = group.data(3);
+    let data = ["--data", data.to_str().expect("text")];
+    flags(&data).exits(1, "is of a node of the group \"test\"");
+    flags(&data)
+        .flags(&["--group", "other", "--group-secret", SECRET])
+        .exits(1, "is of the group \"test\"");
+    flags(&["--group", "test", "--group-secret", "hunter2"]).exits(2, "16 characters");
+    flags(&["--group", "test"]).exits(2, "--group-secret is required");
+}
+
+#[test]
+fn the_secret_is_rotated_by_rolling_restarts() {
+    let (mut group, new) = (Group::founded(), "fedcba9876543210");
+    assert_eq!(group.ask(0, "SET job a NX"), text("OK"));
+    for secrets in [
+        format!("{SECRET},{new}"),
+        format!("{new},{SECRET}"),
+        new.to_owned(),
+    ] {
+        for node in 0..3 {
+            group.take(node).end();
+            group.start(node, &["--group-secret", &secrets]);
+            assert_eq!(group.ask(node, "GET job"), text("a"));
+        }
+    }
+}
+
+#[test]
+fn a_single_server_becomes_a_group_and_a_last_node_a_single_server() {
+    let mut group = Group::new();
+    let single = Server::start(&group.data(0), &[]);
+    let token = single.client().token("TENURE.LOCK job a PX 600000");
+    single.end();
+    let data = group.data(0);
+    let data = ["--data", data.to_str().expect("text")];
+    let all = group.addresses[..3].join(",");
+    flags(&data)
+        .flags(&["--group", "test", "--group-secret", SECRET, "--peers", &all])
+        .exits(1, "give only its own address");
+    let own = group.addresses[0].clone();
+    for node in 0..3 {
+        group.start(node, &["--peers", &own]);
+        assert_eq!(
+            group.ask(0, &format!("TENURE.GROUP ADD {}", group.addresses[node])),
+            text("OK")
+        );
+    }
+    group.take(0).kill();
+    assert_eq!(group.ask(1, "TENURE.TOKEN job a"), Number(token));
+
+    // With its old command and a new disk, the first node must not found the group again.
+    let old = group.directory.path().join("old");
+    fs::rename(group.data(0), &old).expect("renamed");
+    group.start(0, &["--peers", &own]);
+    assert!(is_error(
+        &group.client(0).ask("SET job b NX"),
+        "CLUSTERDOWN"
+    ));
+
+    group.nodes.clear();
+    fs::remove_dir_all(group.data(0))
+        .and_then(|()| fs::rename(old, group.data(0)))
+        .expect("put back");
+    flags(&data)
+        .flags(&["--repair", "1ms"])
+        .exits(0, "This is a single server now");
+    let single = Server::start(&group.data(0), &[]);
+    assert!(
+        single
+            .client()
+            .token("TENURE.LOCK other a PX 100 WAIT 30000")
+            > token,
+        "I2"
+    );
+    assert!(
+        matches!(single.client().ask("INFO"), Text(info) if info.contains("tenure_unconfirmed:1"))
+    );
+}
+
+#[test]
+fn a_member_moves_to_another_address_with_its_directory() {
+    let mut group = Group::founded();
+    let [leader, moved, _] = group.roles();
+    group.take(moved).end();
+    fs::rename(group.data(moved), group.data(3)).expect("renamed");
+    group.start(3, &[]);
+    let replace = format!(
+        "TENURE.GROUP REPLACE {} {}",
+        group.addresses[moved], group.addresses[3]
+    );
+    assert_eq!(group.ask(leader, &replace), text("OK"));
+    assert_eq!(group.ask(3, "SET job a NX"), text("OK"));
+}
+
+#[test]
+fn a_new_node_has_all_locks_before_it_votes() {
+    let mut group = Group::founded();
+    let (leader, value) = (group.leader(), "v".repeat(60_000));
+    // Few entries with many bytes.
+    let locks = (0..200).map(|it| format!("SET lock{it} {value}"));
+    assert!(
+        group
+            .client(leader)
+            .pipeline(locks)
+            .iter()
+            .all(|it| *it == text("OK"))
+    );
+    let last = group
+        .status(leader, "last_entry")
+        .parse::<u64>()
+        .expect("a number");
+    group.start(3, &[]);
+    assert_eq!(
+        group.ask(leader, &format!("TENURE.GROUP ADD {}", group.addresses[3])),
+        text("OK")
+    );
+    assert!(
+        group
+            .status(3, "last_entry")
+            .parse::<u64>()
+            .expect("a number")
+            > last
+    );
+}

@@ -1,0 +1,163 @@
+//! A server at its limits: memory, descriptors, and clients that send more than they read. Real time.
+
+use std::io::Write;
+
+use super::options::{Launch, flags};
+use super::{
+    Array, Nil, Number, eventually, http_get, is_error, metric, own_address, text, with_server,
+};
+
+#[test]
+fn at_the_memory_limit_new_locks_are_refused_and_renewals_and_releases_go_on() {
+    with_server(&["--max-memory", "1m"], |server| {
+        let (mut client, value) = (server.client(), "v".repeat(1000));
+        let replies = client.pipeline((0..2000).map(|it| format!("SET lock{it} {value} NX")));
+        let granted = replies.iter().take_while(|it| **it == text("OK")).count();
+        assert!((800..1000).contains(&granted), "{granted}");
+        assert!(replies[granted..].iter().all(|it| is_error(it, "OOM")));
+        assert!(is_error(&client.ask(&format!("SADD set {value}")), "OOM"));
+        assert_eq!(client.ask("SET lock0 other NX"), Nil);
+        assert_eq!(
+            client.ask(&format!("TENURE.RENEW lock0 {value} PX 60000")),
+            Number(1)
+        );
+        assert_eq!(client.ask("DEL lock1 lock2"), Number(2));
+        assert_eq!(client.ask(&format!("SET new {value} NX")), text("OK"));
+    });
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn the_memory_limit_follows_that_of_the_process() {
+    let server = Launch::after("ulimit -v 524288").start();
+    assert_eq!(
+        server.client().field("INFO", "maxmemory"),
+        (128 << 20).to_string()
+    );
+}
+
+#[test]
+fn clients_can_not_use_up_the_descriptors() {
+    let metrics = own_address();
+    let mut launch = Launch::after("ulimit -n 100").flags(&["--metrics", &metrics]);
+    let server = launch.start();
+    let mut holder = server.client();
+    holder.token("TENURE.LOCK job a PX 60000");
+    let mut others: Vec<_> = (0..200).map(|_| server.client()).collect();
+    assert!(is_error(&others[199].read(), "ERR max number of clients"));
+    assert_eq!(holder.ask("TENURE.RENEW job a PX 3600000"), Number(1));
+    assert!(metric(&metrics, "tenure_failures_total{task=\"accept\"}") > 100.0);
+}
+
+#[test]
+fn a_client_may_send_300_000_commands_before_it_reads_a_reply() {
+    with_server(&[], |server| {
+        let (mut client, value) = (server.client(), "v".repeat(100));
+        client.ask(&format!("SET lock {value}"));
+        let replies = client.pipeline((0..300_000).map(|_| "GET lock".to_owned()));
+        assert!(replies.iter().all(|it| *it == text(&value)));
+    });
+}
+
+#[test]
+fn a_client_that_reads_no_replies_is_disconnected() {
+    with_server(&[], |server| {
+        let (mut client, mut other) = (server.client(), server.client());
+        client.ask(&format!("SET lock {}", "v".repeat(60_000)));
+        let requests = "GET lock\r\n".repeat(10_000);
+        while client
+            .replies
+            .get_mut()
+            .write_all(requests.as_bytes())
+            .is_ok()
+        {}
+        eventually(|| (other.field("INFO", "connected_clients") == "1").then_some(()));
+    });
+}
+
+/// In quadratic time, this would take minutes.
+#[test]
+fn forty_thousand_readers_share_one_name() {
+    with_server(&[], |server| {
+        let (mut client, readers) = (server.client(), 40_000);
+        let tokens = client
+            .pipeline((0..readers).map(|it| format!("TENURE.LOCK table {it} PX 600000 SHARED")));
+        assert!(tokens.into_iter().eq((1..=readers).map(Number)));
+        assert_eq!(client.ask("KEYS *"), Array(vec![text("table")]));
+        let released = client.pipeline((0..readers).map(|it| format!("TENURE.UNLOCK table {it}")));
+        assert!(released.iter().all(|it| *it == Number(1)));
+        assert_eq!(client.ask("DBSIZE"), Number(0));
+    });
+}
+
+#[test]
+fn the_probes_tell_a_live_server_from_a_ready_one() {
+    let (data, metrics) = (tempfile::tempdir().expect("a directory"), own_address());
+    let launch = || {
+        flags(&[
+            "--data",
+            data.path().to_str().expect("text"),
+            "--metrics",
+            &metrics,
+        ])
+    };
+    let status = |path| http_get(&metrics, path)[9..12].to_owned();
+    let server = launch().start();
+    server.client().token("TENURE.LOCK job a PX 60000");
+    assert_eq!(
+        ["/livez", "/readyz", "/other"].map(status),
+        ["200", "200", "404"]
+    );
+    for histogram in ["request", "commit", "fsync"] {
+        assert!(
+            metric(&metrics, &format!("tenure_{histogram}_seconds_count")) >= 1.0,
+            "{histogram}"
+        );
+    }
+    server.end();
+    launch()
+        .flags(&["--repair", "1h"])
+        .exits(0, "grants no lock");
+    let _server = launch().start();
+    assert_eq!(["/livez", "/readyz"].map(status), ["200", "503"]);
+}
+
+#[test]
+fn a_small_request_can_not_make_a_huge_batch_or_reply() {
+    with_server(&["--max-memory", "1g"], |server| {
+        let mut client = server.client();
+        client.ask(&format!("SET lock {}", "v".repeat(65_000)));
+        assert!(is_error(
+            &client.ask(&format!("MGET{}", " lock".repeat(2000))),
+            "OOM"
+        ));
+        let renewals = std::iter::repeat_n("PEXPIRE lock 600000", 16_000);
+        let commands = ["MULTI"].into_iter().chain(renewals).chain(["EXEC"]);
+        let Some(Array(replies)) = client.pipeline(commands.map(String::from)).pop() else {
+            panic!("no array");
+        };
+        assert!(replies[1000] == Number(1) && is_error(&replies[1100], "OOM"));
+        assert_eq!(client.ask("DEL lock"), Number(1));
+    });
+}
+
+#[test]
+fn a_transaction_may_take_a_sixteenth_of_the_memory_limit() {
+    with_server(&["--max-memory", "128m"], |server| {
+        let (mut client, value) = (server.client(), "v".repeat(60_000));
+        let locks = (0..150).map(|it| format!("SET lock{it} {value}"));
+        let replies = client.pipeline(
+            ["MULTI".into()]
+                .into_iter()
+                .chain(locks)
+                .chain(["EXEC".into()]),
+        );
+        assert!(
+            replies
+                .iter()
+                .any(|it| is_error(it, "OOM the transaction takes more than 8 MiB"))
+        );
+        assert!(is_error(&replies[151], "EXECABORT"));
+        assert_eq!(client.ask("DBSIZE"), Number(0));
+    });
+}

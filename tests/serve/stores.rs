@@ -1,0 +1,183 @@
+//! A cluster on stores as they are run: with servers that are down, with standbys and roles, and with lost data.
+
+use std::thread;
+use std::time::Duration;
+
+use tokio::runtime::Runtime;
+
+use super::cluster::{ask, check, postgres_url, take};
+use super::options::{Launch, flags};
+use super::servers::{Control, Etcd, Postgres};
+use super::{Number, eventually, http_get, is_error, own_address};
+
+fn node(store: &str) -> Launch {
+    flags(&[
+        "--cluster",
+        "test",
+        "--store",
+        store,
+        "--shards",
+        "4",
+        "--term",
+        "2",
+    ])
+}
+
+fn revision(etcd: &Etcd) -> i64 {
+    Runtime::new().expect("a runtime").block_on(async {
+        let mut client = etcd_client::Client::connect([etcd.endpoint()], None)
+            .await
+            .expect("it runs");
+        client
+            .get("any", None)
+            .await
+            .expect("it runs")
+            .header()
+            .expect("a header")
+            .revision()
+    })
+}
+
+/// Returns the first column of the last row.
+fn sql(server: &Postgres, statements: &str) -> Option<String> {
+    let config: tokio_postgres::Config = server.config().parse().expect("an address");
+    Runtime::new().expect("a runtime").block_on(async {
+        let (client, connection) = config
+            .connect(tokio_postgres::NoTls)
+            .await
+            .expect("it runs");
+        tokio::spawn(connection);
+        client
+            .simple_query(statements)
+            .await
+            .expect("valid")
+            .iter()
+            .rev()
+            .find_map(|message| match message {
+                tokio_postgres::SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
+                _ => None,
+            })
+    })
+}
+
+#[test]
+fn a_node_starts_if_the_first_etcd_is_down_and_writes_nothing_for_idle_or_short_locks() {
+    let etcd = Etcd::start();
+    let server = flags(&[
+        "--cluster",
+        "test",
+        "--store",
+        &format!("etcd://{},{}", own_address(), &etcd.endpoint()[7..]),
+    ])
+    .start();
+    let mut client = server.client();
+    eventually(|| (client.field("CLUSTER INFO", "cluster_state") == "ok").then_some(()));
+    for number in 0..100 {
+        ask(&mut client, &format!("SET lock{number} a NX PX 3600000"));
+    }
+    thread::sleep(Duration::from_secs(1));
+    let before = revision(&etcd);
+    for number in 0..100 {
+        client.token(&format!("TENURE.LOCK short{number} a PX 100"));
+    }
+    thread::sleep(Duration::from_secs(2));
+    assert_eq!(revision(&etcd), before);
+}
+
+#[test]
+fn locks_outlast_an_outage_of_the_store_and_a_shutdown_during_one_is_reported() {
+    let etcd = Etcd::start();
+    let mut launch = node(&etcd.endpoint());
+    let mut server = launch.start();
+    let tokens = take(&server);
+    etcd.kill();
+    eventually(|| is_error(&server.client().ask("GET lock-0"), "CLUSTERDOWN").then_some(()));
+    etcd.restart();
+    check(&server, &tokens);
+
+    etcd.kill();
+    server.signal(rustix::process::Signal::TERM);
+    assert_eq!(server.process.wait().expect("it ends").code(), Some(1));
+    assert!(
+        launch.log().contains("were not handed over"),
+        "{}",
+        launch.log()
+    );
+    etcd.restart();
+    check(&node(&etcd.endpoint()).start(), &tokens);
+}
+
+#[test]
+fn a_node_grants_nothing_once_its_store_has_come_back_empty() {
+    let (etcd, metrics) = (Etcd::start(), own_address());
+    let server = node(&etcd.endpoint())
+        .flags(&["--metrics", &metrics])
+        .start();
+    let Number(before) = ask(&mut server.client(), "TENURE.LOCK job a PX 60000") else {
+        panic!("it is free");
+    };
+    etcd.restart_empty();
+    eventually(|| {
+        let reply = server.client().ask("TENURE.LOCK job b PX 100");
+        assert!(!matches!(reply, Number(_)), "I1");
+        matches!(reply, super::Error(why) if why.contains("has lost data")).then_some(())
+    });
+    assert!(http_get(&metrics, "/readyz").contains("503"));
+    server.kill();
+    etcd.restart_empty();
+    let server = node(&etcd.endpoint())
+        .flags(&["--tokens-above", &before.to_string()])
+        .start();
+    assert!(
+        matches!(ask(&mut server.client(), "TENURE.LOCK job b PX 100"), Number(token) if token > before),
+        "I2"
+    );
+}
+
+#[test]
+fn a_node_starts_behind_a_standby_and_without_create_and_needs_three_connections() {
+    let primary = Postgres::start();
+    node(&postgres_url(&primary)).start().end();
+    sql(
+        &primary,
+        "CREATE ROLE locks LOGIN; GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO locks",
+    );
+    sql(&primary, "REVOKE CREATE ON SCHEMA public FROM PUBLIC");
+    let standby = primary.standby();
+    let [first, second] = [&standby, &primary].map(|it| {
+        postgres_url(it)
+            .split(['@', '/'])
+            .nth(3)
+            .expect("a host")
+            .to_owned()
+    });
+    let server = node(&format!("postgres://locks@{first},{second}/postgres")).start();
+    take(&server);
+    let connections = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'locks'";
+    eventually(|| (sql(&primary, connections).as_deref() == Some("3")).then_some(()));
+}
+
+#[test]
+fn a_node_does_not_join_while_one_of_format_1_is_running() {
+    let server = Postgres::start();
+    sql(
+        &server,
+        "CREATE TABLE tenure_cluster (name text PRIMARY KEY, value bytea NOT NULL)",
+    );
+    sql(
+        &server,
+        "INSERT INTO tenure_cluster VALUES ('test/shards', '4'), ('test/nodes/old:1/', '')",
+    );
+    thread::scope(|scope| {
+        let joining = scope.spawn(|| {
+            node(&postgres_url(&server)).exits(1, "a node of an earlier version is running");
+        });
+        while !joining.is_finished() {
+            sql(
+                &server,
+                "UPDATE tenure_cluster SET value = value || 'x' WHERE name = 'test/nodes/old:1/'",
+            );
+            thread::sleep(Duration::from_millis(100));
+        }
+    });
+}
