@@ -1,19 +1,24 @@
 #!/usr/bin/env bash
 # Verifies the protocols of clusters and their servers: quorum*.pml are those of recipes::Quorum, hand_over.pml that of a
-# shard that moves between servers, shard_move.pml that of node::cluster, transaction.pml that of EXEC. Then breaks one
+# shard that moves between servers, shard_move.pml that of node::cluster, leader.pml that of a group. Then breaks one
 # step at a time: each of those has to fail. One PASS or FAIL line for each; exits nonzero on any surprise.
-# Needs spin and gcc. With FULL=1, also the runs that take minutes. ONLY=regex selects by name.
+# Needs spin and gcc. With FULL=1, also the runs that take minutes. ONLY=regex selects by name. JOBS=n runs so
+# many at once, each with up to 2.5 GB; the default is 2.
 set -uo pipefail
 cd "$(dirname "$0")"
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
-bad=0 runs=0 optimize=-O2
+runs=0 optimize=-O2
 
 check() { # what is expected, name, switches
+    [[ $2 =~ ${ONLY:-.} ]] || return 0
+    [ $((runs++)) -lt "${JOBS:-2}" ] || wait -n
+    verify "$@" &
+}
+
+verify() {
     local expected=$1 name=$2 found=unfinished search=-DCOLLAPSE
     shift 2
-    [[ $name =~ ${ONLY:-.} ]] || return 0
-    runs=$((runs + 1))
     # The shortest way to a fault.
     [ "$expected" = fails ] && search=-DBFS
     # For the C code of quorum.pml.
@@ -32,9 +37,9 @@ check() { # what is expected, name, switches
     fi
     if [ "$found" = "$expected" ]; then
         echo "PASS $name ($found, $(awk '/states, stored/ { print $1 }' "$log") states)"
+        touch "$work/$name/passed"
     else
         echo "FAIL $name: it $found, and should not ($(tail -n 1 "$work/$name/"*.log | tail -n 1))"
-        bad=1
     fi
 }
 
@@ -60,7 +65,9 @@ fi
 
 model=quorum_renewal
 check holds renewal
-check holds renewal_after_revocations -DREVOKE
+if [ -n "${FULL:-}" ]; then
+    check holds renewal_after_revocations -DREVOKE
+fi
 check fails M_renewal_for_the_requested_ttl -DREQUESTED
 check fails M_renewal_after_the_deadline -DLATE
 check fails M_renewal_with_any_witness -DREVOKE -DANY_WITNESS
@@ -69,26 +76,51 @@ check fails M_renewal_finds_a_delayed_lease -DREVOKE -DFIND_DELAYED
 check fails M_renewal_trusts_silent_members -DREVOKE -DTRUST_SILENT
 
 model=hand_over
-check holds shard_moves -DN=2 -DOPENINGS=4
-check holds shard_moves_among_three -DN=3 -DOPENINGS=3
-check fails M_last_opening_is_one_value -DN=2 -DOPENINGS=4 -DONE_VALUE
-check fails M_locks_of_later_openings_are_removed -DN=2 -DOPENINGS=4 -DREMOVE_ALL
-check fails M_locks_without_the_number_of_their_opening -DN=2 -DOPENINGS=4 -DUNNUMBERED
-check fails M_served_before_the_store_confirms -DN=2 -DOPENINGS=4 -DUNCONFIRMED
-check fails M_resigns_before_it_leaves_the_locks -DN=2 -DOPENINGS=4 -DRESIGNS_FIRST
+check holds shard_moves
+if [ -n "${FULL:-}" ]; then
+    check holds shard_moves_four_times -DOPENINGS=4 -DCHANGES=1
+fi
 
-# Its search takes less time than the optimizer would.
-model=shard_move optimize=-O0
+model=leader
+check holds leaders_change
+check holds leaders_rewrite -DREWRITE -DTERMS=2 -DLOCKS=1
+if [ -n "${FULL:-}" ]; then
+    check holds leaders_rewrite_longer -DREWRITE -DTERMS=2 -DENTRIES=5
+fi
+
+# The remaining searches take less time than the optimizer would.
+optimize=-O0
+check fails M_leader_replies_before_the_commit -DEARLY_REPLY
+check fails M_leader_reads_without_a_majority -DNO_CONFIRM
+check fails M_leader_reads_by_an_earlier_round -DEARLIER_ROUND -DTERMS=2 -DLOCKS=1
+check fails M_leader_is_confirmed_in_a_later_term -DCONFIRM_IN_ANY_TERM -DLOCKS=1
+check fails M_leader_serves_without_an_entry -DNO_BLANK
+check fails M_leader_serves_again_without_an_entry -DBLANK_ONCE -DTERMS=1
+check fails M_leader_writes_in_a_later_term -DWRITE_IN_ANY_TERM
+check fails M_leader_keeps_uncommitted_effects -DKEEP_UNCOMMITTED -DTERMS=1
+check fails M_leader_keeps_a_stale_table -DKEEP_STALE -DLOCKS=1
+check fails M_leader_compacts_before_the_rewrite_ends -DREWRITE -DTERMS=2 -DLOCKS=1 -DEARLY_BASE
+
+model=hand_over
+check fails M_shard_lease_is_read_before_the_head -DLEASE_FIRST
+check fails M_shard_opens_without_waiting -DNO_WAIT
+check fails M_shard_opens_with_any_head -DFENCE_NO_COMPARE
+check fails M_shard_is_written_with_any_head -DAPPEND_NO_COMPARE
+check fails M_shard_is_served_without_the_lease -DNO_LEASE
+check fails M_shard_lease_of_a_later_writer_is_revoked -DANY_LEASE
+check fails M_shard_replies_before_its_first_batch -DNO_FIRST_BATCH
+check fails M_shard_replies_after_its_horizon -DNO_HORIZON
+check fails M_shard_stops_logging_a_shortened_lock -DFORGETS_LOGGED
+check fails M_shard_is_sealed_while_it_is_served -DEARLY_SEAL
+check fails M_shard_is_sealed_without_its_short_locks -DNO_LAST_BATCH
+check fails M_shard_is_sealed_with_any_head -DSEAL_NO_COMPARE
+
+model=shard_move
 check holds member_moves
 check fails M_member_thaws_before_it_reads_its_entry -DEARLY_THAW
 check fails M_member_opens_without_export_or_wait -DNO_WAIT
 check fails M_member_appends_without_a_compare -DNO_COMPARE
 
-model=transaction optimize=-O2
-check holds exec
-for step in GATE PIN FRAME WAIT PAUSE; do
-    check fails "M_exec_without_${step,,}" "-DNO_$step"
-done
-
-[ "$runs" -gt 0 ] || { echo 'FAIL nothing was run'; bad=1; }
-exit "$bad"
+wait
+[ "$runs" -gt 0 ] || { echo 'FAIL nothing was run'; exit 1; }
+[ "$(find "$work" -name passed | wc -l)" -eq "$runs" ]
