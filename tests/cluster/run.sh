@@ -1,16 +1,82 @@
 #!/usr/bin/env bash
-# Three nodes of `tenure serve` and the store that they share, each on a host of its own, while clients lock through them and hosts
-# and links fail. Prints the figures of each fault, and fails if an update was lost or a claim was violated.
-# Usage: bash tests/cluster/run.sh [FAULT...]     without a name, all; see faults.py
+# Runs `tenure serve` with default settings under faults, and checks that no acknowledged lock gets a second holder.
 #
-# TENURE_BIN is the program; without it, a release build. TENURE_CLUSTER_SECONDS is the length of each fault's run. The hosts are
-# network namespaces, which need root.
+#   bash tests/cluster/run.sh                     every fault in every mode
+#   bash tests/cluster/run.sh NAME...             some of them: a mode, a fault, or MODE/FAULT
+#   bash tests/cluster/run.sh list                the faults and their modes
+#   bash tests/cluster/run.sh quick               the part that CI runs
+#   bash tests/cluster/run.sh kills [MODE...]     many kills under load, of one server and of a group
+#   bash tests/cluster/run.sh early               a build that replies before its commit, which the checks must catch
+#   bash tests/cluster/run.sh bench [PART...]     speed beside Redis and etcd: server, group, failover, million
+#
+#   TENURE_BIN             the program; without it, a release build
+#   TENURE_EARLY_BIN       the program of `early`; without it, a build with reply-before-commit.patch
+#   TENURE_KILLS           kills in each mode (1000)
+#   TENURE_CLUSTER_JOBS    scenarios at a time (3; 6 for `kills`)
+#   TENURE_CLUSTER_KEEP    if set, the logs and histories of scenarios that pass are kept too
+#   TENURE_BENCH_ROUNDS    runs of each measurement (5)
+#   TENURE_BENCH_PERCENT   the size of each run (100)
+#   TMPDIR                 chooses the disk
+#
+# Needs root, for namespaces, and Go 1.24 or later; 1.26 for `bench`.
 set -euo pipefail
 cd "$(dirname "$0")/../.."
+export CARGO_TARGET_DIR="${CARGO_TARGET_DIR:-$PWD/target}"
+PATH="$PATH$(printf ':%s' /usr/sbin /usr/lib/postgresql/*/bin)"
 
+build() { # cargo's options...
+    bash .ci/need protoc libprotobuf-dev
+    cargo build --quiet --features cluster --bin tenure "$@"
+}
+
+# In a target directory of its own, so that the broken program never takes the place of the real one.
+build_early() {
+    local target tree
+    target=$(realpath -m "$CARGO_TARGET_DIR/early")
+    tree="$target/tree"
+    bash .ci/need patch
+    rm -rf "$tree"
+    mkdir -p "$tree"
+    git ls-files -z --cached --others --exclude-standard | xargs -0 cp --parents -t "$tree"
+    patch --quiet --strip=1 --directory="$tree" <tests/cluster/reply-before-commit.patch
+    build --manifest-path "$tree/Cargo.toml" --target-dir "$target"
+    TENURE_EARLY_BIN="$target/debug/tenure"
+}
+
+program=faults
+tools=(etcd gcc go ip nft redis-server)
+case ${1:-} in
+list)
+    bash .ci/need go
+    exec go -C tests/cluster run ./faults list
+    ;;
+early)
+    [ -n "${TENURE_EARLY_BIN:-}" ] || build_early
+    TENURE_BIN=$TENURE_EARLY_BIN
+    ;;
+bench)
+    program=bench
+    tools+=(redis-benchmark)
+    shift
+    ;;
+quick | kills) ;;
+*) tools+=(postgres vde_switch wirefilter) ;;
+esac
+bash .ci/need "${tools[@]}"
 if [ -z "${TENURE_BIN:-}" ]; then
-    cargo build --quiet --release --features cli,cluster --bin tenure
-    TENURE_BIN="${CARGO_TARGET_DIR:-$PWD/target}/release/tenure"
+    build --release
+    TENURE_BIN="$CARGO_TARGET_DIR/release/tenure"
 fi
-bash .ci/need curl etcd faketime ip nft python3 redis-cli redis-server vde_switch wirefilter
-exec python3 tests/cluster/faults.py "$(realpath "$TENURE_BIN")" "$@"
+
+# PostgreSQL's user must be able to load the shim. The program is copied, so that a build meanwhile does not change it.
+bin=$(mktemp -d)
+trap 'rm -rf "$bin"' EXIT
+chmod 755 "$bin"
+cp "$TENURE_BIN" "$bin/tenure"
+gcc -O2 -Wall -Wextra -shared -fPIC -o "$bin/shim.so" tests/cluster/shim/shim.c
+go -C "tests/cluster/$program" build -o "$bin"
+if [ $program = faults ] && ! output=$(go -C tests/cluster test ./history ./lab 2>&1); then
+    echo "$output"
+    exit 1
+fi
+TENURE_BIN="$bin/tenure" "$bin/$program" "$@"

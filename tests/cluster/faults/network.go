@@ -1,0 +1,92 @@
+package main
+
+import (
+	"time"
+
+	"tenure/tests/cluster/lab"
+)
+
+// isolate separates nodes from the other nodes and the store. Clients still reach them.
+func (r *run) isolate(nodes ...*lab.Node) { lab.Partition(nodes, r.Hosts(nodes...)) }
+
+// partitionLeader leaves the leader in the largest minority.
+func partitionLeader(r *run) {
+	leader := r.Leader()
+	r.isolate(append(r.Except(leader)[:len(r.Nodes)/2-1], leader)...)
+	r.serve(r.failover())
+	r.heal()
+}
+
+func partitionFollower(r *run) {
+	r.isolate(r.Follower())
+	r.serve(r.failover())
+	r.heal()
+}
+
+// partitionPartially cuts one link. The third node reaches both the leader and the follower that wants to replace it.
+func partitionPartially(r *run) {
+	leader := r.Leader()
+	lab.Partition([]*lab.Node{leader}, r.Except(leader)[:1])
+	time.Sleep(r.failover())
+	r.serve(r.failover())
+	r.heal()
+}
+
+// partitionClients loses a node's replies, and then its requests. TCP delivers some of them late.
+func partitionClients(r *run) {
+	leader := r.Leader()
+	for _, drop := range []func(){leader.DropToClients, leader.DropFromClients} {
+		drop()
+		time.Sleep(4 * time.Second)
+		r.heal()
+	}
+}
+
+// partitionAndKill kills a node before it notices that it can no longer commit.
+func partitionAndKill(r *run) {
+	for range 2 {
+		leader := r.Leader()
+		r.isolate(leader)
+		time.Sleep(300 * time.Millisecond)
+		lab.Kill(leader)
+		r.serve(0)
+		r.heal()
+	}
+}
+
+// oneWay has the leader send but not receive, and then receive but not send.
+func oneWay(r *run) { r.inBothDirections(r.Leader, (*lab.Host).DropFrom) }
+
+// oneWayConnections does the same to requests rather than packets, for the leader and for a follower.
+func oneWayConnections(r *run) {
+	r.inBothDirections(r.Leader, (*lab.Host).DropConnectionsFrom)
+	r.inBothDirections(r.Follower, (*lab.Host).DropConnectionsFrom)
+}
+
+func (r *run) inBothDirections(pick func() *lab.Node, drop func(at *lab.Host, from ...*lab.Node)) {
+	victim := pick()
+	drop(victim.Host, r.Hosts(victim)...)
+	r.serve(r.failover())
+	r.heal()
+
+	victim = pick()
+	for _, other := range r.Hosts(victim) {
+		drop(other.Host, victim)
+	}
+	r.serve(r.failover())
+	r.heal()
+}
+
+func packetLoss(r *run) {
+	for _, node := range r.Hosts() {
+		node.LosePackets(5)
+	}
+	r.serve(6 * time.Second)
+	r.heal()
+}
+
+func delay(r *run) {
+	undo := r.Leader().DelayPackets()
+	r.serve(6 * time.Second)
+	undo()
+}

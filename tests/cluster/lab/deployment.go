@@ -1,0 +1,178 @@
+package lab
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+)
+
+// Mode is a way to deploy lock servers.
+type Mode string
+
+const (
+	Server   Mode = "server"
+	Group    Mode = "group"
+	Group5   Mode = "group5"   // a group of five
+	Cluster  Mode = "cluster"  // three nodes and etcd
+	Postgres Mode = "postgres" // a cluster on PostgreSQL
+	Redis    Mode = "redis"    // a Redis that syncs before each reply; added nodes are its replicas
+)
+
+// IsGroup reports whether the nodes replicate their locks.
+func (m Mode) IsGroup() bool { return m == Group || m == Group5 }
+
+// IsSharded reports whether the nodes coordinate through a store.
+func (m Mode) IsSharded() bool { return m == Cluster || m == Postgres }
+
+// Deployment is a set of lock servers with default settings. Only Addresses may be called concurrently.
+type Deployment struct {
+	*Network
+	Mode      Mode
+	Nodes     []*Node // the members
+	Store     *Node   // of a sharded cluster
+	directory string
+	disk      Disk
+	peers     string // the first members of a group
+	all       []*Node
+	addresses atomic.Pointer[[]string]
+}
+
+// Deploy starts the program that TENURE_BIN names, and waits until all nodes serve.
+func Deploy(network *Network, directory string, mode Mode, disk Disk) *Deployment {
+	d := &Deployment{Network: network, Mode: mode, directory: directory, disk: disk}
+	switch mode {
+	case Cluster:
+		d.Store = network.StartEtcd(directory, 1)[0]
+	case Postgres:
+		d.Store = network.startPostgres(directory)
+	}
+	for range map[Mode]int{Server: 1, Redis: 1, Group: 3, Group5: 5, Cluster: 3, Postgres: 3}[mode] {
+		d.newNode()
+	}
+	d.peers = strings.Join(d.Addresses(), ",")
+	for _, node := range d.Nodes {
+		d.launch(node)
+	}
+	d.Settle()
+	return d
+}
+
+// AddNode starts one more node, and tells the clients. It does not change the membership of a group.
+func (d *Deployment) AddNode() *Node {
+	node := d.newNode()
+	d.launch(node)
+	return node
+}
+
+// Retire kills a node that is no longer a member, if it runs, and tells the clients.
+func (d *Deployment) Retire(node *Node) {
+	if node.IsRunning() {
+		Kill(node)
+	}
+	node.process = nil
+	d.setNodes(d.Except(node))
+}
+
+func (d *Deployment) newNode() *Node {
+	node := d.addNode(d.directory, fmt.Sprint("n", len(d.all)+1))
+	d.all = append(d.all, node)
+	d.setNodes(append(d.Nodes, node))
+	return node
+}
+
+func (d *Deployment) setNodes(nodes []*Node) {
+	var addresses []string
+	for _, node := range nodes {
+		addresses = append(addresses, node.Address)
+	}
+	d.Nodes = nodes
+	d.addresses.Store(&addresses)
+}
+
+func (d *Deployment) launch(node *Node) {
+	serve := []string{os.Getenv("TENURE_BIN"), "serve", "--listen", node.Address, "--metrics", fmt.Sprint(node.IP, ":", metricsPort)}
+	switch d.Mode {
+	case Server:
+		node.words = append(serve, "--data", node.data())
+	case Group, Group5:
+		node.words = append(serve, "--data", node.data(), "--group", "test", "--peers", d.peers)
+		node.variables = []string{"TENURE_GROUP_SECRET=the secret of a test group"}
+	case Cluster:
+		node.words = append(serve, "--cluster", "test", "--store", "etcd://"+d.Store.Address)
+	case Postgres:
+		node.words = append(serve, "--cluster", "test", "--store", "postgres://postgres@"+d.Store.Address+"/postgres")
+	case Redis:
+		node.words = []string{
+			"redis-server", "--bind", node.IP, "--port", fmt.Sprint(port), "--protected-mode", "no", "--dir", node.disk(),
+			"--save", "", "--appendonly", "yes", "--appendfsync", "always", "--repl-diskless-sync-delay", "0",
+		}
+		if primary := d.Nodes[0]; node != primary {
+			node.words = append(node.words, "--replicaof", primary.IP, fmt.Sprint(port))
+		}
+	}
+	node.attach(d.disk)
+	node.Start()
+}
+
+// Addresses are those of the members.
+func (d *Deployment) Addresses() []string { return *d.addresses.Load() }
+
+// Except returns the other members.
+func (d *Deployment) Except(nodes ...*Node) []*Node {
+	return slices.DeleteFunc(slices.Clone(d.Nodes), func(node *Node) bool { return slices.Contains(nodes, node) })
+}
+
+// Hosts returns the members and the store, except these nodes.
+func (d *Deployment) Hosts(except ...*Node) []*Node {
+	if d.Store == nil {
+		return d.Except(except...)
+	}
+	return append(d.Except(except...), d.Store)
+}
+
+// Await is lab.Await, but fails at once if a server exits.
+func (d *Deployment) Await(what string, condition func() bool) {
+	Await(what, func() bool {
+		for _, node := range d.Hosts() {
+			node.CheckRunning()
+		}
+		return condition()
+	})
+}
+
+// Settle waits until every member is in service.
+func (d *Deployment) Settle() {
+	for _, node := range d.Nodes {
+		d.Await(node.Name+" to be in service", func() bool { return d.isInService(node) })
+	}
+	Logf("all nodes are in service")
+}
+
+func (d *Deployment) isInService(node *Node) bool {
+	const timeout = 5 * time.Second
+	if !d.Mode.IsSharded() {
+		isGranted := node.Ask(timeout, "SET", fmt.Sprint("settle:", rand.Uint64()), "x", "NX", "PX", "1000").IsOK()
+		return isGranted && (!d.Mode.IsGroup() || node.isVoterOf(len(d.Nodes)))
+	}
+	slots, owners := int64(0), map[string]bool{}
+	for _, served := range node.Ask(timeout, "CLUSTER", "SLOTS").Items {
+		slots += served.Items[1].Integer - served.Items[0].Integer + 1
+		owners[served.Items[2].Items[0].Text] = true
+	}
+	return slots == 16384 && len(owners) == len(d.Nodes) && owners[node.IP]
+}
+
+// CheckLogs fails if a thread of any server has panicked.
+func (d *Deployment) CheckLogs() {
+	for _, node := range d.all {
+		for line := range strings.Lines(string(Must(os.ReadFile(node.log())))) {
+			if strings.Contains(line, "panicked at") {
+				Failf("%s: %s", node.Name, strings.TrimSpace(line))
+			}
+		}
+	}
+}

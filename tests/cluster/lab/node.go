@@ -1,0 +1,156 @@
+package lab
+
+import (
+	"fmt"
+	"io"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+
+	"tenure/tests/cluster/resp"
+)
+
+const (
+	port        = 7379
+	metricsPort = 9379
+)
+
+// Node is a server on a host of its own: a lock server, or a store.
+type Node struct {
+	*Host
+	Name      string
+	Address   string // HOST:PORT
+	directory string // has the log and the data directory
+	words     []string
+	variables []string
+	crash     syscall.Signal // the signal of Kill
+	control   *control
+	process   *process // nil after Kill or Stop
+}
+
+func (n *Network) addNode(directory, name string) *Node {
+	node := &Node{Host: n.addHost(name), Name: name, directory: filepath.Join(directory, name), crash: syscall.SIGKILL}
+	node.Address = fmt.Sprint(node.IP, ":", port)
+	Check(os.MkdirAll(node.disk(), 0o755))
+	return node
+}
+
+func (n *Node) disk() string { return filepath.Join(n.directory, "disk") }
+func (n *Node) data() string { return filepath.Join(n.disk(), "data") }
+func (n *Node) log() string  { return n.directory + ".log" }
+
+// Start starts the server, and does not wait for it.
+func (n *Node) Start() {
+	trimJournal(n.journal())
+	Logf("%s starts", n.Name)
+	n.process = startProcess(n.log(), n.variables, n.command(n.words...)...)
+}
+
+// PID is the process ID of a server that was started.
+func (n *Node) PID() int { return n.process.command.Process.Pid }
+
+// IsRunning reports whether the process exists.
+func (n *Node) IsRunning() bool { return n.process != nil && !n.process.hasExited() }
+
+// CheckRunning fails if the server has exited by itself.
+func (n *Node) CheckRunning() {
+	if n.process != nil && n.process.hasExited() {
+		lines := strings.Split(strings.TrimSpace(string(Must(os.ReadFile(n.log())))), "\n")
+		Failf("%s ended with %v: %s", n.Name, n.process.command.ProcessState, lines[len(lines)-1])
+	}
+}
+
+// Wait waits for the server to exit, and returns its exit code.
+func (n *Node) Wait() int {
+	select {
+	case <-n.process.exited:
+	case <-time.After(Timeout):
+		Failf("waited %v for %s to exit", Timeout, n.Name)
+	}
+	code := n.process.command.ProcessState.ExitCode()
+	n.process = nil
+	return code
+}
+
+// Kill crashes the servers at the same time.
+func Kill(nodes ...*Node) {
+	for _, node := range nodes {
+		node.CheckRunning()
+		Check(syscall.Kill(node.PID(), node.crash))
+	}
+	for _, node := range nodes {
+		node.Wait()
+		Logf("%s was killed", node.Name)
+	}
+}
+
+// Stop shuts the server down gracefully, and returns its exit code.
+func (n *Node) Stop() int {
+	n.CheckRunning()
+	Logf("%s gets SIGTERM", n.Name)
+	Check(syscall.Kill(n.PID(), syscall.SIGTERM))
+	return n.Wait()
+}
+
+// Pause stops all processes of the host.
+func (n *Node) Pause() { n.signalHost(syscall.SIGSTOP) }
+
+// Resume ends a pause.
+func (n *Node) Resume() { n.signalHost(syscall.SIGCONT) }
+
+func (n *Node) signalHost(signal syscall.Signal) {
+	for _, pid := range strings.Fields(Run("ip", "netns", "pids", n.namespace)) {
+		_ = syscall.Kill(Must(strconv.Atoi(pid)), signal) // A backend of PostgreSQL may have exited since.
+	}
+	Logf("%s is %v", n.Name, signal)
+}
+
+// Ask sends one command. No reply counts as an error reply.
+func (n *Node) Ask(timeout time.Duration, words ...string) resp.Reply {
+	reply, err := resp.Once(n.Address, timeout, words...)
+	if err != nil {
+		return resp.Reply{Kind: resp.Error, Text: "NOREPLY " + err.Error()}
+	}
+	return reply
+}
+
+// field finds the rest of the line that starts with the prefix.
+func field(text, prefix string) string {
+	for line := range strings.Lines(text) {
+		if rest, found := strings.CutPrefix(line, prefix); found {
+			return strings.TrimSpace(rest)
+		}
+	}
+	return ""
+}
+
+// request sends an HTTP request to a port of the host, and returns the body of a successful response.
+func (h *Host) request(method string, port int, path, body string) (string, error) {
+	request := Must(http.NewRequest(method, fmt.Sprintf("http://%s:%d%s", h.IP, port, path), strings.NewReader(body)))
+	// The default transport would use the proxy of the environment.
+	client := http.Client{Timeout: 10 * time.Second, Transport: &http.Transport{DisableKeepAlives: true}}
+	response, err := client.Do(request)
+	if err != nil {
+		return "", err
+	}
+	defer response.Body.Close()
+	text, err := io.ReadAll(response.Body)
+	if response.StatusCode != http.StatusOK {
+		return "", fmt.Errorf("%s: %s: %s", request.URL, response.Status, text)
+	}
+	return string(text), err
+}
+
+// Compactions is the number of compactions since the lock server started.
+func (n *Node) Compactions() int {
+	const name = "tenure_compactions_total"
+	count, err := strconv.Atoi(field(Must(n.request("GET", metricsPort, "/metrics", "")), name+" "))
+	if err != nil {
+		Failf("%s has no metric %s", n.Name, name)
+	}
+	return count
+}
