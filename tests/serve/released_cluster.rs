@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use tokio::runtime::Runtime;
 
 use super::servers::{Etcd, Postgres};
+use super::stores::sql;
 use super::{Array, Nil, Number, Server, Text, text};
 
 /// `tokens` has the name, value and last token of each lock.
@@ -84,15 +85,10 @@ fn a_node_serves_the_locks_that_a_released_node_left_in_etcd() {
 fn a_node_serves_the_locks_that_a_released_node_left_in_postgres() {
     let server = Postgres::start();
     let config: tokio_postgres::Config = server.config().parse().expect("an address");
-    Runtime::new().expect("a runtime").block_on(async {
-        let (client, connection) = config
-            .connect(tokio_postgres::NoTls)
-            .await
-            .expect("it runs");
-        tokio::spawn(connection);
-        let dump = include_str!("../data/e1a60a7/cluster-postgres.sql");
-        client.batch_execute(dump).await.expect("a valid dump");
-    });
+    sql(
+        &server,
+        include_str!("../data/e1a60a7/cluster-postgres.sql"),
+    );
     let port = config.get_ports()[0];
     serves_the_old_locks(
         &format!("postgres://postgres@127.0.0.1:{port}/postgres"),

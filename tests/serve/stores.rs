@@ -39,7 +39,7 @@ fn revision(etcd: &Etcd) -> i64 {
 }
 
 /// Returns the first column of the last row.
-fn sql(server: &Postgres, statements: &str) -> Option<String> {
+pub(super) fn sql(server: &Postgres, statements: &str) -> Option<String> {
     let config: tokio_postgres::Config = server.config().parse().expect("an address");
     Runtime::new().expect("a runtime").block_on(async {
         let (client, connection) = config

@@ -65,9 +65,7 @@ fi
 
 model=quorum_renewal
 check holds renewal
-if [ -n "${FULL:-}" ]; then
-    check holds renewal_after_revocations -DREVOKE
-fi
+check holds renewal_after_revocations -DREVOKE
 check fails M_renewal_for_the_requested_ttl -DREQUESTED
 check fails M_renewal_after_the_deadline -DLATE
 check fails M_renewal_with_any_witness -DREVOKE -DANY_WITNESS
