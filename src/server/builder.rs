@@ -124,7 +124,21 @@ impl ServerBuilder {
         self
     }
 
-    /// Disconnects a client that is idle for this time. Zero, the default, means never.
+    /// The CPU time after which a script is stopped, and its changes are undone; 200 ms by default.
+    ///
+    /// No other command runs meanwhile, so keep it well below the shortest TTL. A group elects a new leader after about 1 s.
+    pub fn script_time_limit(mut self, limit: Duration) -> Self {
+        self.config.script_time = limit.min(MAX_DURATION);
+        self
+    }
+
+    /// The memory at which a script is stopped, in bytes; 64 MiB by default.
+    pub fn script_memory(mut self, bytes: usize) -> Self {
+        self.config.script_memory = bytes.min(MAX_SIZE);
+        self
+    }
+
+    /// Disconnects a client that is idle for this time, unless it is a subscriber. Zero, the default, means never.
     pub fn idle_timeout(mut self, timeout: Duration) -> Self {
         self.config.idle_timeout = timeout.min(MAX_DURATION);
         self

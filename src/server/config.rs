@@ -25,6 +25,8 @@ pub(super) struct Config {
     pub(super) max_clients: u64,
     pub(super) max_waiting: usize,
     pub(super) max_argument: usize,
+    pub(super) script_time: Duration,
+    pub(super) script_memory: usize,
     /// Zero for none.
     pub(super) idle_timeout: Duration,
     pub(super) token_suffix: String,
@@ -45,6 +47,8 @@ impl Default for Config {
             max_clients: 10_000,
             max_waiting: 100_000,
             max_argument: 64 << 10,
+            script_time: Duration::from_millis(200),
+            script_memory: 64 << 20,
             idle_timeout: Duration::ZERO,
             token_suffix: ":token".to_owned(),
         }
@@ -58,6 +62,16 @@ impl Config {
                 self.snapshot_every.is_zero(),
                 "snapshot-every",
                 "the time between snapshots",
+            ),
+            (
+                self.script_time.is_zero(),
+                "script-time-limit",
+                "the time limit of scripts",
+            ),
+            (
+                self.script_memory == 0,
+                "script-memory",
+                "the memory limit of scripts",
             ),
             (self.max_clients == 0, "max-clients", "the limit of clients"),
             (

@@ -1,6 +1,6 @@
 //! The properties that the fuzz targets check of private parts. Each function panics if one does not hold.
 
-use super::command::glob;
+use super::glob;
 use super::legacy::format::{Manifest, Replay, Snapshot};
 use super::log::Entry;
 use super::resp::{Limits, Parsed, parse, unquote};

@@ -37,11 +37,14 @@
 // standalone    a single server
 // recovery      opens, migrates and repairs a data directory; legacy/ reads the old formats
 // log/          the write-ahead log of a data directory
-// keyspace/     a table that is served: grants, waiters, group commit
+// lua/          the interpreter of scripts, and its limits
+// clients       the list of connections
+// keyspace/     a table that is served: grants, waiters, subscribers, group commit
 // table/        locks as data, and the effects that change them
-// config, credentials, error, lifecycle, limits, resp, scripts, stats, syntax/, topology
+// config, credentials, error, glob, lifecycle, limits, resp, stats, syntax/, topology
 
 mod builder;
+mod clients;
 #[cfg(feature = "cluster")]
 mod cluster;
 mod command;
@@ -51,6 +54,7 @@ mod error;
 #[cfg(any(fuzzing, test))]
 #[doc(hidden)]
 pub mod fuzzing;
+mod glob;
 mod group;
 mod handle;
 mod keyspace;
@@ -63,7 +67,6 @@ mod node;
 mod recovery;
 mod resp;
 mod router;
-mod scripts;
 mod standalone;
 mod stats;
 mod storage;

@@ -1,13 +1,18 @@
 //! The state that all connections of a server share.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use parking_lot::Mutex;
+
+use super::clients::Clients;
 use super::config::Config;
-use super::keyspace::{Access, LockError, Room, Shards};
+use super::keyspace::{Access, LockError, Room, Shards, max_batch, random};
+use super::lua::{self, Interpreter};
 use super::router::{Placement, Router};
-use super::scripts::Scripts;
 use super::stats::Stats;
+use super::table::{BLOCKED, Db, Usage};
 
 /// The error for a command of a single server whose keyspace has closed.
 pub(super) const CLOSED: &str = "TRYAGAIN the shard is moving, or the server is shutting down";
@@ -17,7 +22,10 @@ pub(super) struct Node {
     pub(super) config: Config,
     pub(super) router: Router,
     pub(super) shards: Arc<Shards>,
-    pub(super) scripts: Scripts,
+    /// Taken after the mutex of the shards.
+    pub(super) interpreter: Mutex<Interpreter>,
+    pub(super) clients: Clients,
+    pub(super) run_id: u64,
     pub(super) stats: Arc<Stats>,
     pub(super) started: Instant,
 }
@@ -29,32 +37,52 @@ pub(super) struct Census {
     pub(super) held: usize,
     pub(super) blocked: usize,
     pub(super) memory: u64,
+    /// The names of each database, and those of them with a TTL.
+    pub(super) databases: BTreeMap<Db, (usize, usize)>,
+    pub(super) is_durable: bool,
     pub(super) is_recovering: bool,
     pub(super) is_low_on_disk: bool,
     refusal: Option<&'static str>,
+}
+
+impl Census {
+    fn add(&mut self, databases: impl IntoIterator<Item = Usage>) {
+        for usage in databases.into_iter().filter(|it| it.db < BLOCKED) {
+            let sum = self.databases.entry(usage.db).or_default();
+            *sum = (sum.0 + usage.names, sum.1 + usage.expiring);
+        }
+    }
 }
 
 impl Node {
     pub(super) fn new(config: Config, placement: Placement, shards: Arc<Shards>) -> Self {
         Self {
             router: Router::new(placement, &config.token_suffix),
+            interpreter: Mutex::new(Interpreter::new(lua::Limits {
+                time: config.script_time,
+                memory: config.script_memory,
+                cache: max_batch(config.max_memory),
+            })),
             config,
             stats: Arc::clone(&shards.stats),
             shards,
-            scripts: Scripts::new(),
+            clients: Clients::default(),
+            run_id: random(),
             started: Instant::now(),
         }
     }
 
     pub(super) fn census(&self, access: &Access<'_>) -> Census {
         let group = self.router.group();
-        let (held, memory) = group.map_or((0, 0), |it| it.held());
+        let (held, memory, databases) = group.map(|it| it.held()).unwrap_or_default();
         let mut census = Census {
             held,
             memory: self.stats.memory.get() + memory as u64,
             is_low_on_disk: group.is_some_and(|it| it.is_low_on_disk()),
+            is_durable: !matches!(self.router.placement, Placement::Standalone),
             ..Census::default()
         };
+        census.add(databases);
         for keyspace in access.inspect() {
             let (held, blocked) = keyspace.table().held_and_blocked();
             (census.shards, census.held, census.blocked) = (
@@ -62,6 +90,8 @@ impl Node {
                 census.held + held,
                 census.blocked + blocked,
             );
+            census.add(keyspace.table().databases());
+            census.is_durable |= keyspace.is_durable();
             census.is_recovering |= !keyspace.recovery_wait().is_zero();
             census.is_low_on_disk |= keyspace.room() != Room::Plenty && !self.router.is_cluster();
             census.refusal = census.refusal.or(keyspace.refusal());

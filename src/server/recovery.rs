@@ -8,7 +8,7 @@ use super::error::{ErrorKind, ServerError};
 use super::legacy::{self, Contents, Lost};
 use super::log::{Database, Directory, Entry, Found, Mark, State, TOKENS};
 use super::syntax::{MAX_DURATION, check_token_bound};
-use super::table::{BLOCKED, Cursor, Entry as Holders, NEVER, Record, STRIPES, Table, millis_up};
+use super::table::{BLOCKED, Cursor, Entry as Holders, NEVER, SCRIPTS, STRIPES, Table, millis_up};
 
 /// A repair skips this many tokens: those that the lost part of a log may have had.
 const TOKEN_MARGIN: u64 = 1_000_000_000_000;
@@ -217,7 +217,7 @@ pub fn repair(
         .map(|fault| format!("repaired: {fault}"))
         .collect();
     report.extend(
-        records(&table, BLOCKED)
+        entries(&table, BLOCKED)
             .filter(|(_, it)| it.deadline() == NEVER)
             .map(|(db, it)| {
                 format!(
@@ -242,16 +242,11 @@ pub fn repair(
     Ok(report.join("\n"))
 }
 
-/// All records of the databases from `first` on.
-fn records(table: &Table, first: u64) -> impl Iterator<Item = (u64, &Record)> {
+/// All names of the databases from `first` on.
+fn entries(table: &Table, first: u64) -> impl Iterator<Item = (u64, &Holders)> {
     let mut cursor = Cursor::at(first);
     let stripes = std::iter::from_fn(move || table.step(&mut cursor));
-    stripes.flat_map(|(db, stripe)| {
-        stripe
-            .iter()
-            .flat_map(Holders::iter)
-            .map(move |it| (db, it))
-    })
+    stripes.flat_map(|(db, stripe)| stripe.iter().map(move |it| (db, it)))
 }
 
 /// Reads what can be read. If a part of the log is lost, any lock may have ended since, so all are blocked.
@@ -265,8 +260,10 @@ fn salvage(directory: &Directory) -> io::Result<(Table, Damage)> {
         return Ok((table, damage));
     }
     let mut blocked = Table::new(STRIPES);
-    for (db, record) in records(&table, 0).filter(|(_, it)| it.kind().is_lock()) {
-        blocked.put(db | BLOCKED, record.clone());
+    for (db, entry) in entries(&table, 0).filter(|(db, _)| *db != SCRIPTS) {
+        for record in entry.iter() {
+            blocked.put(db | BLOCKED, record.clone());
+        }
     }
     let known = [
         table.header.last_token,

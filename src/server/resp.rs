@@ -246,6 +246,28 @@ pub(super) fn unquote(command: &mut [u8], arguments: &mut [Range<usize>]) {
     }
 }
 
+/// A number as Redis writes it, which is `%.17g` of C.
+pub(super) fn double(number: f64) -> String {
+    let scientific = format!("{number:.16e}");
+    let Some((mantissa, Ok(exponent))) = scientific
+        .split_once('e')
+        .map(|(it, exponent)| (it, exponent.parse::<i32>()))
+    else {
+        return scientific.to_lowercase();
+    };
+    let trim = |digits: &str| {
+        digits
+            .trim_end_matches('0')
+            .trim_end_matches('.')
+            .to_owned()
+    };
+    match usize::try_from(16 - exponent) {
+        Ok(0) => format!("{number:.0}"),
+        Ok(decimals @ ..=20) => trim(&format!("{number:.decimals$}")),
+        _ => format!("{}e{exponent:+03}", trim(mantissa)),
+    }
+}
+
 /// Replies that have yet to be sent.
 #[derive(Debug, Default)]
 pub(super) struct Replies {
@@ -269,8 +291,20 @@ impl Replies {
         self.bytes.extend_from_slice(b"\r\n");
     }
 
-    fn header(&mut self, kind: u8, number: &impl ToString) {
-        self.line(kind, &number.to_string());
+    fn header(&mut self, kind: u8, number: usize) {
+        self.bytes.push(kind);
+        self.digits(number as u64);
+    }
+
+    /// A number, and the end of its line.
+    fn digits(&mut self, mut number: u64) {
+        let (mut line, mut at) = ([b'\r'; MAX_DIGITS + 2], MAX_DIGITS);
+        line[MAX_DIGITS + 1] = b'\n';
+        while number > 0 || at == MAX_DIGITS {
+            at -= 1;
+            (line[at], number) = (b'0' + (number % 10) as u8, number / 10);
+        }
+        self.bytes.extend_from_slice(&line[at..]);
     }
 
     pub(super) fn ok(&mut self) {
@@ -290,7 +324,11 @@ impl Replies {
         match number {
             0 => self.bytes.extend_from_slice(b":0\r\n"),
             1 => self.bytes.extend_from_slice(b":1\r\n"),
-            _ => self.header(b':', &number),
+            _ => {
+                self.bytes
+                    .extend_from_slice(if number < 0 { b":-" } else { b":" });
+                self.digits(number.unsigned_abs());
+            }
         }
     }
 
@@ -299,7 +337,7 @@ impl Replies {
     }
 
     pub(super) fn bulk(&mut self, bytes: &[u8]) {
-        self.header(b'$', &bytes.len());
+        self.header(b'$', bytes.len());
         self.bytes.extend_from_slice(bytes);
         self.bytes.extend_from_slice(b"\r\n");
     }
@@ -317,6 +355,24 @@ impl Replies {
     pub(super) fn nil_array(&mut self) {
         let nil: &[u8] = if self.is_resp3 { b"_\r\n" } else { b"*-1\r\n" };
         self.bytes.extend_from_slice(nil);
+    }
+
+    pub(super) fn double(&mut self, number: f64) {
+        if self.is_resp3 {
+            self.line(b',', &double(number));
+        } else {
+            self.text(&double(number));
+        }
+    }
+
+    /// The header of a set.
+    pub(super) fn set(&mut self, length: usize) {
+        self.header(if self.is_resp3 { b'~' } else { b'*' }, length);
+    }
+
+    /// The header of what a subscriber gets.
+    pub(super) fn push(&mut self, length: usize) {
+        self.header(if self.is_resp3 { b'>' } else { b'*' }, length);
     }
 
     /// A verbatim string.
@@ -345,13 +401,13 @@ impl Replies {
 
     /// The header of an array. Its elements follow.
     pub(super) fn array(&mut self, length: usize) {
-        self.header(b'*', &length);
+        self.header(b'*', length);
     }
 
     /// The header of a map. Its pairs follow; RESP2 has them as a flat array.
     pub(super) fn map(&mut self, length: usize) {
         if self.is_resp3 {
-            self.header(b'%', &length);
+            self.header(b'%', length);
         } else {
             self.array(2 * length);
         }

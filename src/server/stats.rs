@@ -13,8 +13,9 @@ pub(super) struct Stats {
     pub(super) commands: Counter,
     pub(super) granted: Counter,
     pub(super) expired: Counter,
+    pub(super) stopped_scripts: Counter,
     pub(super) compactions: Counter,
-    /// The estimated bytes of all tables.
+    /// The estimated bytes of all tables and subscriptions.
     pub(super) memory: Counter,
     /// The bytes of replies that slow clients have not read.
     pub(super) backlog: Counter,

@@ -204,6 +204,24 @@ pub(crate) struct Options {
     )]
     #[serde(deserialize_with = "values::size")]
     max_argument: usize,
+    /// The CPU time after which a script is stopped and undone. No other command runs meanwhile
+    #[arg(
+        long,
+        value_name = "DURATION",
+        env = "TENURE_SCRIPT_TIME_LIMIT",
+        default_value = "200ms"
+    )]
+    #[serde(deserialize_with = "values::duration")]
+    script_time_limit: Option<Duration>,
+    /// The memory at which a script is stopped and undone
+    #[arg(
+        long,
+        value_name = "SIZE",
+        env = "TENURE_SCRIPT_MEMORY",
+        default_value = "64m"
+    )]
+    #[serde(deserialize_with = "values::size")]
+    script_memory: usize,
     /// The time after which an idle client is disconnected; 0 for never
     #[arg(
         long,
@@ -325,6 +343,8 @@ impl Options {
             .max_memory(self.max_memory.unwrap_or(0))
             .max_waiting(self.max_waiting)
             .max_argument(self.max_argument)
+            .script_time_limit(self.script_time_limit.unwrap_or_default())
+            .script_memory(self.script_memory)
             .idle_timeout(Duration::from_secs(self.idle_timeout))
             .token_suffix(&self.token_suffix);
         #[cfg(unix)]

@@ -27,6 +27,28 @@ pub(super) fn upper(word: &[u8]) -> Upper {
     upper
 }
 
+impl Upper {
+    /// The same for equal words, and quick to compare.
+    pub(super) fn key(self) -> u128 {
+        u128::from_le_bytes(self.letters)
+    }
+}
+
+/// The [key](Upper::key) of the last part of a name such as `SCRIPT|LOAD`.
+pub(super) const fn key_of(name: &str) -> u128 {
+    let (name, mut letters, mut at, mut length) = (name.as_bytes(), [0; 16], 0, 0);
+    while at < name.len() {
+        if name[at] == b'|' {
+            (letters, length) = ([0; 16], 0);
+        } else {
+            letters[length] = name[at];
+            length += 1;
+        }
+        at += 1;
+    }
+    u128::from_le_bytes(letters)
+}
+
 impl std::ops::Deref for Upper {
     type Target = [u8];
 
@@ -45,6 +67,24 @@ pub(super) fn is_flush_mode(words: &[&[u8]]) -> bool {
 
 pub(super) fn integer(word: &[u8]) -> Result<i64, CommandError> {
     resp::integer(word).ok_or_else(|| NOT_AN_INTEGER.into())
+}
+
+/// A number of elements.
+pub(super) fn count(word: &[u8]) -> Result<usize, CommandError> {
+    let count = resp::integer(word).and_then(|it| u64::try_from(it).ok());
+    Ok(
+        usize::try_from(count.ok_or("ERR value is out of range, must be positive")?)
+            .unwrap_or(usize::MAX),
+    )
+}
+
+/// A score. It may be infinite, but not by overflow.
+pub(super) fn float(word: &[u8]) -> Option<f64> {
+    let number: f64 = str::from_utf8(word).ok()?.parse().ok()?;
+    let mut digits = word.iter().take_while(|it| !it.eq_ignore_ascii_case(&b'e'));
+    let is_out_of_range =
+        (number.is_infinite() || number == 0.0) && digits.any(|it| matches!(it, b'1'..=b'9'));
+    (!number.is_nan() && !is_out_of_range).then_some(number)
 }
 
 /// A timeout; `None` for none.
@@ -69,6 +109,7 @@ pub(super) fn token(word: &[u8]) -> Result<FencingToken, CommandError> {
 }
 
 pub(super) fn invalid_expiry(command: &str) -> CommandError {
+    let command = command.to_lowercase();
     CommandError(format!("ERR invalid expire time in '{command}' command"))
 }
 
@@ -93,8 +134,22 @@ pub(super) fn positive(millis: i64) -> Option<Duration> {
 }
 
 /// A TTL that has to be positive.
-pub(super) fn milliseconds(word: &[u8], command: &str) -> Result<Duration, CommandError> {
-    positive(to_millis(integer(word)?, (1, command))?).ok_or_else(|| invalid_expiry(command))
+pub(super) fn milliseconds_in(word: &[u8], unit: (i64, &str)) -> Result<Duration, CommandError> {
+    positive(to_millis(integer(word)?, unit)?).ok_or_else(|| invalid_expiry(unit.1))
+}
+
+/// The milliseconds that are left by the option `EX`, `PX`, `EXAT` or `PXAT`.
+pub(super) fn expiry(option: &[u8], number: &[u8], command: &str) -> Result<i64, CommandError> {
+    let option = upper(option);
+    let millis = integer(number)?.checked_mul(if option[0] == b'E' { 1000 } else { 1 });
+    let millis = millis
+        .filter(|millis| *millis > 0)
+        .ok_or_else(|| invalid_expiry(command))?;
+    if option.ends_with(b"AT") {
+        Ok(millis - unix_millis())
+    } else {
+        to_millis(millis, (1, command))
+    }
 }
 
 /// The TTL of a `TENURE` command, which has no upper limit.

@@ -5,13 +5,14 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::arguments::{integer, upper};
+use super::arguments::upper;
 use super::error::CommandError;
+use super::subscriptions::Subscriptions;
+use crate::server::clients::{Activity, Profile};
 use crate::server::group::Request;
 use crate::server::keyspace::{Access, LockError, Tickets, View, Wait, Want, Watch};
 use crate::server::node::Node;
-use crate::server::resp::Replies;
-use crate::server::table::Kind;
+use crate::server::resp::{self, Replies};
 
 pub(super) type CommandResult = Result<(), CommandError>;
 /// Writes the reply, or returns an error, which replaces all that it has written.
@@ -26,10 +27,19 @@ pub(super) const NO_QUEUE: Flags = 1 << 1;
 pub(super) const USES_LOCKS: Flags = 1 << 2;
 /// `COMMAND` reports it as blocking.
 pub(super) const BLOCKING: Flags = 1 << 3;
+/// It may change the locks, so a read-only script may not run it.
+pub(super) const WRITE: Flags = 1 << 4;
+pub(super) const NO_SCRIPT: Flags = 1 << 5;
+/// A subscriber may send it in RESP2, too.
+pub(super) const SUBSCRIBER: Flags = 1 << 6;
+/// Its keys are shard channels. They matter only in a cluster.
+pub(super) const CHANNELS: Flags = 1 << 7;
 
 /// `MGET` and `EXEC` stop at a reply of this size.
 pub(super) const MAX_REPLY: usize = 64 << 20;
 pub(super) const REPLY_TOO_LARGE: &str = "OOM the reply takes more than 64 MiB: split the request";
+
+pub(super) const SCRIPT_TIMEOUT: &str = "ERR the script has searched for too long, and had no effect: use SCAN outside of it, or raise script-time-limit";
 
 /// Errors quote at most this many bytes of a request.
 const EXCERPT: usize = 128;
@@ -39,16 +49,23 @@ const EXCERPT: usize = 128;
 pub(super) enum Keys {
     None,
     First,
+    FirstTwo,
     All,
     AllButLast,
+    /// Every other one.
+    Pairs,
     /// The second argument is the number of keys that follow it.
     Counted,
+    FirstAndCounted,
 }
 
 /// A row of the table.
 #[derive(Debug)]
 pub(super) struct Command {
+    /// That of a subcommand has the form `SCRIPT|LOAD`.
     pub(super) name: &'static str,
+    /// The same, for the search.
+    pub(super) key: u128,
     /// The number of words, the name included. A negative number is a minimum, as in Redis.
     pub(super) arity: isize,
     pub(super) keys: Keys,
@@ -71,12 +88,13 @@ impl Command {
     }
 
     pub(super) fn uses_locks(&self) -> bool {
-        self.keys != Keys::None || self.has(USES_LOCKS)
+        self.keys != Keys::None && !self.has(CHANNELS) || self.has(USES_LOCKS)
     }
 
     pub(super) fn named(table: &'static [Self], name: &[u8]) -> Option<&'static Self> {
-        let name = upper(name);
-        table.iter().find(|row| row.name.as_bytes() == &*name)
+        // Its key would be that of a shorter word.
+        let key = (!name.ends_with(&[0])).then(|| upper(name).key())?;
+        table.iter().find(|row| row.key == key)
     }
 
     /// The row of a command or its subcommand, if it is known and has the right number of words.
@@ -98,10 +116,7 @@ impl Command {
         };
         match Self::named(command.subcommands, word) {
             Some(subcommand) if fits(subcommand) => Ok(subcommand),
-            Some(subcommand) => Err(CommandError::wrong_arity(&format!(
-                "{name}|{}",
-                subcommand.name
-            ))),
+            Some(subcommand) => Err(CommandError::wrong_arity(subcommand.name)),
             None if words.len() == 2 && word.eq_ignore_ascii_case(b"HELP") => Ok(command),
             None => {
                 let word = excerpt(word, EXCERPT);
@@ -113,18 +128,28 @@ impl Command {
     }
 
     /// The keys among the arguments, which [`find`](Self::find) has counted.
-    pub(super) fn keys<'a, W: AsRef<[u8]>>(&self, args: &'a [W]) -> &'a [W] {
-        match self.keys {
+    pub(super) fn keys<'a, W: AsRef<[u8]>>(
+        &self,
+        args: &'a [W],
+    ) -> impl Iterator<Item = &'a [u8]> + use<'a, W> {
+        let keys = match self.keys {
             Keys::None => &[],
             Keys::First => &args[..1],
-            Keys::All => args,
+            Keys::FirstTwo => &args[..2],
+            Keys::All | Keys::Pairs => args,
             Keys::AllButLast => &args[..args.len() - 1],
-            Keys::Counted => {
-                let count = integer(args[1].as_ref()).ok();
+            Keys::Counted | Keys::FirstAndCounted => {
+                let count = resp::integer(args[1].as_ref());
                 let keys = count.and_then(|count| args[2..].get(..usize::try_from(count).ok()?));
                 keys.unwrap_or_default()
             }
-        }
+        };
+        let first = &args[..usize::from(self.keys == Keys::FirstAndCounted)];
+        let step = 1 + usize::from(self.keys == Keys::Pairs);
+        first
+            .iter()
+            .chain(keys.iter().step_by(step))
+            .map(AsRef::as_ref)
     }
 }
 
@@ -157,8 +182,10 @@ pub(super) struct Call<'a> {
     /// The words after the name of the command. The name of a subcommand is the first.
     pub(super) args: &'a [&'a [u8]],
     pub(super) replies: &'a mut Replies,
-    /// It is a part of `EXEC`, and so must not wait.
+    /// It is a part of `EXEC` or of a script, and so must not wait.
     pub(super) is_queued: bool,
+    /// For a command of a script that may take long.
+    pub(super) deadline: Option<Instant>,
     pub(super) next: Next,
 }
 
@@ -172,8 +199,23 @@ impl<'a> Call<'a> {
         self.next
     }
 
-    pub(super) fn keys(&self) -> &'a [&'a [u8]] {
-        self.command.keys(self.args)
+    pub(super) fn keys(&self) -> Vec<&'a [u8]> {
+        self.command.keys(self.args).collect()
+    }
+
+    /// Fails if the reply that begins at `start` has grown too large.
+    pub(super) fn check_reply(&self, start: usize) -> CommandResult {
+        if self.replies.bytes.len() - start > MAX_REPLY {
+            return Err(REPLY_TOO_LARGE.into());
+        }
+        Ok(())
+    }
+
+    pub(super) fn check_deadline(&self) -> CommandResult {
+        if self.deadline.is_some_and(|it| Instant::now() > it) {
+            return Err(SCRIPT_TIMEOUT.into());
+        }
+        Ok(())
     }
 
     /// The client's database in the shard of the keys. A handler has one view at a time.
@@ -202,10 +244,10 @@ impl<'a> Call<'a> {
             .chain(self.args.iter().copied());
         self.next = Next::Wait(Box::new(Waiting {
             shard: self.shard,
-            wait: view.wait(self.keys(), want, ttl),
+            wait: view.wait(&self.keys(), want, ttl),
             timeout,
             since: Instant::now(),
-            is_for_signal: want.kind == Kind::Signal,
+            is_for_item: matches!(want, Want::Item(_)),
             words: words.map(<[u8]>::to_vec).collect(),
         }));
         Ok(())
@@ -222,25 +264,43 @@ impl<'a> Call<'a> {
 /// The state of a connection.
 #[derive(Debug)]
 pub(crate) struct Client {
-    pub(crate) id: u64,
+    pub(crate) profile: Arc<Profile>,
+    pub(crate) subscriptions: Subscriptions,
     pub(crate) db: u32,
     pub(crate) authenticated: bool,
     /// Another node has commands of this client that are not answered yet. No command may run here before they are.
     pub(crate) is_forwarding: bool,
-    pub(super) name: Vec<u8>,
+    pub(super) last_command: Option<&'static str>,
     pub(super) transaction: Transaction,
 }
 
 impl Client {
-    pub(crate) fn new(id: u64, node: &Node) -> Self {
+    pub(crate) fn new(profile: Arc<Profile>, node: &Node) -> Self {
         Self {
-            id,
+            subscriptions: Subscriptions::new(&node.shards, &profile),
+            profile,
             db: 0,
             authenticated: !node.config.credentials.are_required(),
             is_forwarding: false,
-            name: vec![],
+            last_command: None,
             transaction: Transaction::default(),
         }
+    }
+
+    /// Shows the state of the connection in `CLIENT LIST`.
+    pub(crate) fn report(&self, is_resp3: bool, is_waiting: bool) {
+        *self.profile.activity.lock() = Activity {
+            at: Some(Instant::now()),
+            command: self.last_command,
+            db: self.db,
+            is_resp3,
+            is_waiting,
+            subscriptions: self.subscriptions.counts(),
+            queued: self
+                .transaction
+                .is_open
+                .then_some(self.transaction.queue.len()),
+        };
     }
 }
 
@@ -279,14 +339,14 @@ pub(crate) enum Next {
     Retry,
 }
 
-/// A client in the queue of a lock or of signals.
+/// A client in the queue of a lock or of a list.
 #[derive(Debug)]
 pub(crate) struct Waiting {
     pub(crate) shard: usize,
     pub(crate) wait: Wait,
     pub(crate) timeout: Option<Duration>,
     pub(crate) since: Instant,
-    pub(crate) is_for_signal: bool,
+    pub(crate) is_for_item: bool,
     /// The command, for the next leader.
     pub(crate) words: Vec<Vec<u8>>,
 }

@@ -1,9 +1,12 @@
-//! The commands about the connection: authentication, protocol version, database and name.
+//! The commands about the connection: authentication, protocol version and database.
+
+use std::sync::Arc;
 
 use super::arguments::{integer, upper};
 use super::call::{Call, Client, CommandResult, Next};
+use super::clients::name_of;
 use super::error::{CommandError, SYNTAX};
-use super::introspection::{REDIS_VERSION, mode};
+use super::info::{REDIS_VERSION, mode};
 use crate::server::credentials::DEFAULT_USER;
 
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default user. Are you \
@@ -11,7 +14,10 @@ const NO_PASSWORD: &str = "ERR AUTH <password> called without any password confi
 
 /// `PING [text]` and `ECHO text`.
 pub(super) fn ping(call: &mut Call<'_>) -> CommandResult {
+    let is_subscriber = !call.replies.is_resp3 && !call.client.subscriptions.is_empty();
     match call.args {
+        [] if is_subscriber => call.replies.bulks(["pong", ""].iter()),
+        [text] if is_subscriber => call.replies.bulks([b"pong", *text].iter()),
         [] => call.replies.simple("PONG"),
         [text] => call.replies.bulk(text),
         _ => return Err(CommandError::wrong_arity(call.command.name)),
@@ -26,7 +32,9 @@ pub(super) fn quit(call: &mut Call<'_>) -> CommandResult {
 }
 
 pub(super) fn reset(call: &mut Call<'_>) -> CommandResult {
-    *call.client = Client::new(call.client.id, call.node);
+    *call.client = Client::new(Arc::clone(&call.client.profile), call.node);
+    let labels = &mut *call.client.profile.labels.lock();
+    (labels.name, labels.user) = Default::default();
     call.replies.is_resp3 = false;
     call.replies.simple("RESET");
     Ok(())
@@ -65,10 +73,12 @@ pub(super) fn auth(call: &mut Call<'_>) -> CommandResult {
 fn authenticate(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> CommandResult {
     if !call.node.config.credentials.accept(user, password) {
         // The name is not logged: it may be a password in the wrong place.
-        tracing::warn!(client = call.client.id, "authentication failed");
+        tracing::warn!(client = call.client.profile.id, "authentication failed");
         return Err("WRONGPASS invalid username-password pair or user is disabled.".into());
     }
     call.client.authenticated = true;
+    call.client.profile.labels.lock().user =
+        Some(user.escape_ascii().to_string().replace(' ', "\\x20"));
     Ok(())
 }
 
@@ -96,7 +106,7 @@ pub(super) fn hello(call: &mut Call<'_>) -> CommandResult {
         let mut next = || words.next().copied().ok_or_else(syntax_error);
         match &*upper(word) {
             b"AUTH" => credentials = Some((next()?, next()?)),
-            b"SETNAME" => name = Some(client_name(next()?)?),
+            b"SETNAME" => name = Some(name_of(next()?)?),
             _ => return Err(syntax_error()),
         }
     }
@@ -108,7 +118,7 @@ pub(super) fn hello(call: &mut Call<'_>) -> CommandResult {
         return Err(text.into());
     }
     if let Some(name) = name {
-        call.client.name = name;
+        call.client.profile.labels.lock().name = name;
     }
     let replies = &mut *call.replies;
     replies.is_resp3 = is_resp3;
@@ -120,7 +130,7 @@ pub(super) fn hello(call: &mut Call<'_>) -> CommandResult {
     replies.text("proto");
     replies.number(if is_resp3 { 3 } else { 2 });
     replies.text("id");
-    replies.number(call.client.id.cast_signed());
+    replies.number(call.client.profile.id.cast_signed());
     for (name, value) in [("mode", mode(call.node)), ("role", "master")] {
         replies.text(name);
         replies.text(value);
@@ -128,36 +138,4 @@ pub(super) fn hello(call: &mut Call<'_>) -> CommandResult {
     replies.text("modules");
     replies.array(0);
     Ok(())
-}
-
-pub(super) fn client_setname(call: &mut Call<'_>) -> CommandResult {
-    call.client.name = client_name(call.args[1])?;
-    call.replies.ok();
-    Ok(())
-}
-
-pub(super) fn client_getname(call: &mut Call<'_>) -> CommandResult {
-    let name = &call.client.name[..];
-    call.replies.bulk_or_nil((!name.is_empty()).then_some(name));
-    Ok(())
-}
-
-pub(super) fn client_id(call: &mut Call<'_>) -> CommandResult {
-    call.replies.number(call.client.id.cast_signed());
-    Ok(())
-}
-
-/// Names the client's library, which has no effect here.
-pub(super) fn client_setinfo(call: &mut Call<'_>) -> CommandResult {
-    call.replies.ok();
-    Ok(())
-}
-
-fn client_name(word: &[u8]) -> Result<Vec<u8>, CommandError> {
-    if !word.iter().all(u8::is_ascii_graphic) {
-        return Err(
-            "ERR Client names cannot contain spaces, newlines or special characters.".into(),
-        );
-    }
-    Ok(word.to_vec())
 }

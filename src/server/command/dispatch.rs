@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::call::{Call, Client, Command, NO_AUTH, Next, USES_LOCKS};
+use super::call::{CHANNELS, Call, Client, Command, NO_AUTH, Next, SUBSCRIBER, USES_LOCKS};
 use super::error::{CommandError, unserved};
 use super::forward;
 use super::table::COMMANDS;
@@ -22,9 +22,13 @@ pub(crate) fn dispatch(
         return Next::Continue;
     };
     if client.is_forwarding {
-        if !Command::find(COMMANDS, words).is_ok_and(super::call::Command::uses_locks) {
+        let Some(command) = Command::find(COMMANDS, words)
+            .ok()
+            .filter(|it| it.uses_locks())
+        else {
             return Next::Retry;
-        }
+        };
+        client.last_command = Some(command.name);
         node.stats.commands.add(1);
         return forward::command(client, replies.is_resp3, words);
     }
@@ -36,7 +40,7 @@ pub(crate) fn dispatch(
             .is_some_and(|it| it.eq_ignore_ascii_case(b"Host:"));
         if is_host || name.eq_ignore_ascii_case(b"POST") {
             tracing::warn!(
-                client = client.id,
+                client = client.profile.id,
                 "closed a connection that sent an HTTP request"
             );
             return Next::Abort;
@@ -59,10 +63,22 @@ fn try_dispatch(
     if !client.authenticated && !command.has(NO_AUTH) {
         return Err(transaction.reject(name, "NOAUTH Authentication required.".into()));
     }
+    client.last_command = Some(command.name);
+    if !replies.is_resp3 && !client.subscriptions.is_empty() && !command.has(SUBSCRIBER) {
+        let command = command.name.to_lowercase();
+        let text = format!(
+            "ERR Can't execute '{command}': only (P|S)SUBSCRIBE / (P|S)UNSUBSCRIBE / PING / QUIT / RESET are allowed in this context"
+        );
+        return Err(transaction.reject(name, CommandError(text)));
+    }
     let (is_deferred, mut shard) = (transaction.defers(command), 0);
     // A group decides at `EXEC` which node runs a transaction.
-    let is_routed = command.uses_locks() && (!is_deferred || node.router.is_cluster());
-    let keys = command.keys(args).iter().copied();
+    let is_routed = if node.router.is_cluster() {
+        command.uses_locks() || command.has(CHANNELS)
+    } else {
+        command.uses_locks() && !is_deferred
+    };
+    let keys = command.keys(args);
     if is_routed
         && let Some(route) = node
             .router
@@ -103,6 +119,7 @@ fn try_dispatch(
         args,
         replies,
         is_queued: false,
+        deadline: None,
         next: Next::Continue,
     };
     Ok(call.execute())

@@ -6,6 +6,8 @@ use crate::server::router::{Placement, Route};
 
 pub(super) const SYNTAX: &str = "ERR syntax error";
 pub(super) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
+pub(super) const OVERFLOW: &str = "ERR increment or decrement would overflow";
+pub(super) const NOT_IN_TRANSACTION: &str = "ERR Command not allowed inside a transaction";
 pub(super) const WRONG_TYPE: &str =
     "WRONGTYPE Operation against a key holding the wrong kind of value";
 
@@ -13,6 +15,11 @@ pub(super) const WRONG_TYPE: &str =
 pub(super) struct CommandError(pub(super) String);
 
 impl CommandError {
+    /// With a word of the request.
+    pub(super) fn quoting(before: &str, word: &[u8], after: &str) -> Self {
+        Self([before, &String::from_utf8_lossy(word), after].concat())
+    }
+
     pub(super) fn wrong_arity(command: &str) -> Self {
         let name = command.to_lowercase();
         Self(format!(

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::call::{Call, CommandResult, Next};
-use super::error::{CommandError, SYNTAX};
+use super::error::{CommandError, NOT_IN_TRANSACTION, SYNTAX};
 use crate::server::group::{self, Change, Group};
 use crate::server::keyspace::Tickets;
 use crate::server::resp::Replies;
@@ -61,7 +61,7 @@ pub(super) fn replace(call: &mut Call<'_>) -> CommandResult {
 
 fn change(call: &mut Call<'_>, change: Change) -> CommandResult {
     if call.is_queued {
-        return Err("ERR Command not allowed inside a transaction".into());
+        return Err(NOT_IN_TRANSACTION.into());
     }
     let group = Arc::clone(group(call)?);
     call.next = Next::Await(Box::pin(async move {

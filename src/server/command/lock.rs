@@ -49,15 +49,14 @@ pub(super) fn lock(call: &mut Call<'_>) -> CommandResult {
         call.replies.number(token.cast_signed());
         return Ok(());
     }
-    match view.grant(&[name], value, Some(ttl), mode) {
+    match view.grant(name, value, Some(ttl), mode) {
         Ok(token) => {
-            call.node.stats.granted.add(1);
             call.replies.number(token.cast_signed());
         }
         Err(LockError::Held | LockError::Recovering) if timeout.is_some() && !call.is_queued => {
             call.wait(
                 &mut view,
-                &Want {
+                &Want::Lock {
                     value: value.to_vec(),
                     kind: mode,
                 },
@@ -109,10 +108,13 @@ pub(super) fn renew(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `TENURE.TOKEN name value`: the token, or nil.
+/// `TENURE.TOKEN name value`: the token of a holder, a field or a member; or nil.
 pub(super) fn token(call: &mut Call<'_>) -> CommandResult {
     let mut view = call.view();
-    match view.holder(call.args[0], call.args[1])? {
+    match view
+        .entry(call.args[0])
+        .and_then(|it| it.with_member(call.args[1]))
+    {
         Some(held) => call.replies.number(held.token().cast_signed()),
         None => call.replies.nil(),
     }

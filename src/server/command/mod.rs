@@ -10,22 +10,31 @@
 
 mod arguments;
 mod call;
+mod clients;
 mod cluster;
+mod collections;
 mod connection;
 mod dispatch;
 mod error;
+mod expiry;
 mod forward;
-pub(super) mod glob;
 mod group;
+mod hashes;
+mod info;
 mod introspection;
 mod keys;
+mod lists;
 mod lock;
+mod pubsub;
+mod scan;
 mod script;
 mod set;
+mod sorted_sets;
+mod strings;
+mod subscriptions;
 mod table;
 mod transaction;
 
 pub(super) use self::call::{Client, Forward, Next, Task, Waiting};
 pub(super) use self::dispatch::dispatch;
 pub(super) use self::forward::command as forward;
-pub(super) use self::keys::reply_signal;

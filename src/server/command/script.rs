@@ -1,383 +1,257 @@
-//! What the scripts of lock clients do (`scripts.rs`).
+//! `EVAL` and `SCRIPT`: runs the commands of a Lua script, all within one access to the shards.
+//!
+//! | a script that | its effects |
+//! |---|---|
+//! | returns, or raises an error | stay, in one batch, as in Redis |
+//! | reaches a limit, or is refused for lack of room or during a recovery | are undone |
+//!
+//! The interpreter has compiled scripts in a cache. Those of `SCRIPT LOAD` are in the table too, so that a client which loads
+//! them once still finds them after a restart or a failover.
 
-use std::time::Duration;
+use std::time::Instant;
 
-use super::arguments::{integer, invalid_expiry, is_flush_mode, milliseconds, positive, to_millis};
-use super::call::{Call, CommandResult};
+use super::arguments::{integer, is_flush_mode};
+use super::call::{Call, Command, CommandResult, NO_SCRIPT, Next, SCRIPT_TIMEOUT, WRITE};
 use super::error::CommandError;
-use super::keys::ttl_millis;
-use super::set::is_granted;
-use crate::server::keyspace::View;
-use crate::server::scripts::{self, Answer, Does, Meaning};
-use crate::server::table::{Cursor, Kind, NEVER, Record};
+use crate::server::keyspace::{Keyspace, LockError, View, max_batch};
+use crate::server::lua::{Host, Interpreter, Outcome, Sha};
+use crate::server::resp::Replies;
 
-const NO_SCRIPT: &str = "NOSCRIPT No matching script. Please use EVAL.";
+const UNKNOWN: &str = "NOSCRIPT No matching script. Please use EVAL.";
+const TOO_LARGE: &str = "OOM the script changes too much, and had no effect: split it";
 
-/// `EVAL text numkeys key… argument…`.
+/// `EVAL text numkeys key… argument…`, and `EVAL_RO`.
 pub(super) fn eval(call: &mut Call<'_>) -> CommandResult {
-    let text = call.args[0];
-    run(
-        call,
-        call.node.scripts.of_text(text).ok_or_else(|| unknown(text)),
-    )
+    let (count, mut interpreter) = (key_count(call)?, call.node.interpreter.lock());
+    let sha = interpreter.load(call.args[0]).map_err(CommandError)?;
+    run(call, &mut interpreter, &sha, count)
 }
 
-/// `EVALSHA sha1 numkeys key… argument…`.
+/// `EVALSHA sha1 numkeys key… argument…`, and `EVALSHA_RO`.
 pub(super) fn evalsha(call: &mut Call<'_>) -> CommandResult {
-    let sha1 = call.args[0];
-    if sha1.len() != size_of::<scripts::Sum>() {
-        return Err(NO_SCRIPT.into());
+    let sha = sha_of(call.args[0]).ok_or(UNKNOWN)?;
+    let (count, mut interpreter) = (key_count(call)?, call.node.interpreter.lock());
+    if interpreter.flags(&sha).is_none() {
+        let source = with_store(call, |it| it.script(&sha).map(<[u8]>::to_vec));
+        interpreter
+            .load(&source.flatten().ok_or(UNKNOWN)?)
+            .map_err(CommandError)?;
     }
-    run(
-        call,
-        call.node
-            .scripts
-            .of_sum(sha1)
-            .ok_or_else(|| NO_SCRIPT.into()),
-    )
+    run(call, &mut interpreter, &sha, count)
 }
 
-fn unknown(text: &[u8]) -> CommandError {
-    let sha1 = scripts::sum(text);
-    CommandError(format!(
-        "ERR this server runs no Lua, and script {sha1} is not one of the lock clients that it knows"
-    ))
+fn sha_of(word: &[u8]) -> Option<Sha> {
+    let mut sha = Sha::try_from(word).ok()?;
+    sha.make_ascii_lowercase();
+    Some(sha)
 }
 
-/// As in Redis, a wrong number of keys is reported before an unknown script.
-fn run(call: &mut Call<'_>, meaning: Result<Meaning, CommandError>) -> CommandResult {
+/// Works on the keyspace that stores scripts. A cluster has none: its clients load them at each node.
+fn with_store<T>(call: &Call<'_>, work: impl FnOnce(&mut Keyspace) -> T) -> Option<T> {
+    let keyspace = (!call.node.router.is_cluster()).then(|| call.access.keyspace(0).ok());
+    keyspace.flatten().map(|mut it| work(&mut it))
+}
+
+fn key_count(call: &Call<'_>) -> Result<usize, CommandError> {
     let count = usize::try_from(integer(call.args[1])?)
         .map_err(|_| "ERR Number of keys can't be negative")?;
-    let parts = call.args[2..].split_at_checked(count);
-    let (keys, arguments) =
-        parts.ok_or("ERR Number of keys can't be greater than number of args")?;
-    let meaning = meaning?;
-    if meaning.does == Does::ResetAll {
-        let removed = reset_all(call);
-        call.replies.count(removed);
-        return Ok(());
+    if count > call.args.len() - 2 {
+        return Err("ERR Number of keys can't be greater than number of args".into());
     }
-    script(call, meaning, &keys[..count.min(meaning.keys)], arguments)
+    Ok(count)
 }
 
-fn script(
+fn run(
     call: &mut Call<'_>,
-    meaning: Meaning,
-    keys: &[&[u8]],
-    arguments: &[&[u8]],
+    interpreter: &mut Interpreter,
+    sha: &Sha,
+    count: usize,
 ) -> CommandResult {
-    let Some(&key) = keys.first() else {
-        return Err("ERR this script has at least one key".into());
-    };
-    let mut view = call.view();
-    if meaning.does == Does::Values {
-        call.replies.array(2);
-        call.replies
-            .bulk_or_nil(view.first(key)?.map(Record::value));
-        call.replies.number(ttl_millis(&mut view, key));
-        return Ok(());
+    let (flags, (keys, args)) = (
+        interpreter.flags(sha).unwrap_or_default(),
+        call.args[2..].split_at(count),
+    );
+    let is_read_only = call.command.name.ends_with("_RO");
+    if flags.no_cluster && call.node.router.is_cluster() {
+        return Err("ERR Can not run script on cluster, 'no-cluster' flag is set.".into());
+    } else if is_read_only && flags.has_shebang && !flags.no_writes {
+        return Err("ERR Can not execute a script with write flag using *_ro command.".into());
     }
-    let Some(&value) = arguments.first() else {
-        return Err("ERR this script has at least one argument".into());
-    };
-    let outcome = match meaning.does {
-        Does::Delete | Does::DeleteAll => delete(&mut view, meaning.does, keys, value)?,
-        Does::Expire
-        | Does::ExpireIfPositive
-        | Does::ExpireSeconds
-        | Does::ExpireOrPersist
-        | Does::SetAgain => match holder(&mut view, keys, value)? {
-            Outcome::Done(_) => expire(
-                &mut view,
-                meaning.does,
-                keys,
-                value,
-                integer(argument(arguments, 1)?)?,
-            )?,
-            outcome => outcome,
-        },
-        Does::Add | Does::Extend | Does::ExtendIfPositive => {
-            match (holder(&mut view, keys, value)?, view.remaining(key)) {
-                (Outcome::Done(_), Some(remaining)) => {
-                    let adds = meaning.does == Does::Add
-                        || arguments.get(2).is_some_and(|how| **how == *b"0");
-                    let millis = integer(argument(arguments, 1)?)?.saturating_add(if adds {
-                        remaining
-                    } else {
-                        0
-                    });
-                    expire(&mut view, meaning.does, keys, value, millis)?
-                }
-                _ => Outcome::Other,
-            }
-        }
-        Does::Ttl | Does::TtlSeconds => match holder(&mut view, keys, value)? {
-            Outcome::Done(_) => {
-                let remaining = keys.iter().filter_map(|key| view.remaining(key));
-                // Without a TTL, one kind of clients reads 0, and the other -1.
-                let (unit, none) = match meaning.does {
-                    Does::Ttl => (1, 0),
-                    _ => (1000, -1),
-                };
-                Outcome::Done(
-                    remaining
-                        .min()
-                        .map_or(none, |remaining| remaining.saturating_add(unit / 2) / unit),
-                )
-            }
-            outcome => outcome,
-        },
-        Does::Unlock | Does::Reset => {
-            let signal = keys.get(1).ok_or("ERR this script has two keys")?;
-            let ttl = milliseconds(argument(arguments, 1)?, "pexpire")?;
-            let value = (meaning.does == Does::Unlock).then_some(value);
-            let removed = view.remove(key, value);
-            if removed || value.is_none() {
-                view.signal(signal, ttl);
-            }
-            if removed {
-                Outcome::done(&keys[..1])
-            } else {
-                Outcome::Other
-            }
-        }
-        Does::Renew => {
-            let held = view.first(key)?.filter(|held| held.value() == value);
-            match held.map(Record::deadline) {
-                Some(NEVER) => Outcome::Other,
-                Some(_) => {
-                    let number = integer(argument(arguments, 1)?)?;
-                    expire(&mut view, Does::ExpireSeconds, &keys[..1], value, number)?
-                }
-                None => Outcome::Free,
-            }
-        }
-        _ => take(call, &mut view, meaning.does, keys, arguments)?,
-    };
-    reply(call, meaning, outcome)
-}
-
-fn reply(call: &mut Call<'_>, meaning: Meaning, outcome: Outcome) -> CommandResult {
-    let (answer, count) = match outcome {
-        Outcome::Done(count) => (meaning.done, count),
-        Outcome::Other => (meaning.other, 0),
-        Outcome::Free => (meaning.free, 0),
-    };
-    match answer {
-        Answer::Count => call.replies.number(count),
-        Answer::Number(number) => call.replies.number(number),
-        Answer::Ok => call.replies.ok(),
-        Answer::Nil => call.replies.nil(),
-        Answer::Err => call.replies.text("ERR"),
-        Answer::Error => return Err("ERROR".into()),
+    let (db, access, mut replies) = (call.client.db, call.access, std::mem::take(call.replies));
+    access.begin_script();
+    if flags.allow_oom {
+        access.open_reserve();
     }
+    let mut script = Script {
+        call,
+        is_read_only: is_read_only || flags.no_writes,
+        has_keys: count > 0,
+        has_seen_blocked: false,
+        published: 0,
+        deadline: None,
+    };
+    let outcome = interpreter.run(sha, keys, args, &mut script, &mut replies);
+    let is_stopped = matches!(outcome, Outcome::Stopped);
+    access.end_script(!is_stopped);
+    call.node.stats.stopped_scripts.add(is_stopped.into());
+    (call.client.db, *call.replies) = (db, replies);
     Ok(())
 }
 
-fn reset_all(call: &Call<'_>) -> usize {
-    let (db, mut removed) = (call.client.db, 0);
-    for keyspace in call.access.keyspaces() {
-        let (mut names, mut cursor) = (vec![], Cursor::at(db.into()));
-        while keyspace.scan(db, &mut cursor, |name| {
-            names.extend(name.strip_prefix(b"lock:").map(<[u8]>::to_vec));
-        }) {}
-        let mut view = View::new(keyspace, db);
-        for name in &names {
-            view.remove(&[b"lock:", &name[..]].concat(), None);
-            view.signal(
-                &[b"lock-signal:", &name[..]].concat(),
-                Duration::from_secs(1),
-            );
-        }
-        removed += names.len();
-    }
-    removed
+/// A script that runs.
+struct Script<'s, 'c> {
+    call: &'s mut Call<'c>,
+    is_read_only: bool,
+    has_keys: bool,
+    /// It has seen a name as free that a client may hold.
+    has_seen_blocked: bool,
+    /// The bytes of its messages.
+    published: usize,
+    /// For its commands that search. The interpreter has the time of the others.
+    deadline: Option<Instant>,
 }
 
-/// The scripts that take free keys.
-fn take(
-    call: &Call<'_>,
-    view: &mut View<'_>,
-    does: Does,
-    keys: &[&[u8]],
-    arguments: &[&[u8]],
-) -> Result<Outcome, CommandError> {
-    let value = arguments[0];
-    let ttl = match (does, argument(arguments, 1)?) {
-        (Does::TakeForever, []) => None,
-        (Does::Obtain, _) => Some(milliseconds(argument(arguments, 2)?, "set")?),
-        (_, millis) => Some(milliseconds(millis, "set")?),
-    };
-    // A lock is the client's if this many bytes of the values are equal.
-    let compared = match does {
-        Does::Take | Does::TakeForever => 0,
-        Does::Obtain => usize::try_from(integer(arguments[1])?).unwrap_or(0),
-        _ => usize::MAX,
-    };
-    if compared > 0 {
-        let all_mine = all(view, keys, |held| {
-            held.iter().take(compared).eq(value.iter().take(compared))
-        })?;
-        if all_mine {
-            let mut others = keys.to_vec();
-            others.retain(|key| {
-                view.first(key)
-                    .is_ok_and(|held| held.is_none_or(|it| it.value() != value))
-            });
-            if !others.is_empty() {
-                view.replace(&others, value, ttl)?;
+impl Host for Script<'_, '_> {
+    fn call(&mut self, words: &[&[u8]], replies: &mut Replies) -> Result<(), &'static str> {
+        let before = replies.bytes.len();
+        if let Err(CommandError(text)) = self.execute(words, replies) {
+            // Redis has no such error half-way, so scripts are not written for one: `pcall` would take it for a grant.
+            let mut stops = LockError::REFUSALS
+                .map(LockError::reply)
+                .into_iter()
+                .chain([SCRIPT_TIMEOUT, TOO_LARGE]);
+            if let Some(stop) = stops.find(|it| *it == text) {
+                return Err(stop);
             }
-            renew_all(view, keys, value, ttl);
-            return Ok(Outcome::done(keys));
+            replies.bytes.truncate(before);
+            replies.error(&text);
+        }
+        Ok(())
+    }
+}
+
+impl Script<'_, '_> {
+    fn execute(&mut self, words: &[&[u8]], replies: &mut Replies) -> CommandResult {
+        let (command, args) = (self.find(words)?, &words[1..]);
+        let (node, access) = (self.call.node, self.call.access);
+        let shard = self.shard(command.keys(args))?;
+        if command.has(WRITE) && self.has_seen_blocked && !matches!(command.name, "DEL" | "UNLINK")
+        {
+            return Err(LockError::Recovering.into());
+        }
+        if let Ok(keyspace) = access.keyspace(shard)
+            && keyspace.has_blocked()
+        {
+            let mut view = View::new(keyspace, self.call.client.db);
+            self.has_seen_blocked |= command.keys(args).any(|it| view.is_blocked(it));
+        }
+        if command.name.ends_with("PUBLISH") {
+            self.published += 128 + args[0].len() + args[1].len();
+            if self.published > max_batch(node.config.max_memory) {
+                return Err(TOO_LARGE.into());
+            }
+        } else if command.name.ends_with("SCAN") || matches!(command.name, "KEYS" | "ZINTERSTORE") {
+            self.deadline
+                .get_or_insert_with(|| Instant::now() + node.config.script_time);
+        }
+        (command.handler)(&mut Call {
+            node,
+            access,
+            shard,
+            client: self.call.client,
+            table: self.call.table,
+            command,
+            args,
+            replies,
+            is_queued: true,
+            deadline: self.deadline,
+            next: Next::Continue,
+        })?;
+        if command.has(WRITE) {
+            access.open_reserve();
+            if access.is_script_too_large() {
+                return Err(TOO_LARGE.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// The row of a command that this script may run.
+    fn find(&self, words: &[&[u8]]) -> Result<&'static Command, CommandError> {
+        let (table, max) = (self.call.table, self.call.node.config.max_argument);
+        let command = Command::find(table, words).map_err(|CommandError(text)| {
+            if text.starts_with("ERR wrong number") {
+                "ERR Wrong number of args calling Redis command from script"
+            } else {
+                "ERR Unknown Redis command called from script"
+            }
+        })?;
+        if command.has(NO_SCRIPT) {
+            Err("ERR This Redis command is not allowed from script".into())
+        } else if self.is_read_only && (command.has(WRITE) || command.name.ends_with("PUBLISH")) {
+            Err("ERR Write commands are not allowed from read-only scripts.".into())
+        } else if words.iter().any(|it| it.len() > max) {
+            Err(CommandError(format!(
+                "ERR an argument has more than {max} bytes: shorten it, or raise max-argument"
+            )))
+        } else {
+            Ok(command)
         }
     }
-    let is_requested =
-        does != Does::TakeIfYes || arguments.get(2).is_some_and(|it| **it == *b"yes");
-    if !is_requested || !is_granted(view.grant(keys, value, ttl, Kind::Exclusive))? {
-        return Ok(Outcome::Other);
+
+    /// The shard of a command's keys. A script that has declared keys stays in their shard, which has one log.
+    fn shard<'k>(&self, keys: impl Iterator<Item = &'k [u8]>) -> Result<usize, CommandError> {
+        let route = self.call.node.router.route(keys);
+        match route
+            .map_err(|_| "ERR Script attempted to access keys that do not hash to the same slot")?
+        {
+            None => Ok(self.call.shard),
+            Some(route) if self.has_keys && route.shard == self.call.shard => Ok(route.shard),
+            Some(route) if !self.has_keys && self.call.access.keyspace(route.shard).is_ok() => {
+                Ok(route.shard)
+            }
+            Some(_) => {
+                Err("ERR Script attempted to access a non local key in a cluster node".into())
+            }
+        }
     }
-    call.node.stats.granted.add(keys.len() as u64);
-    Ok(Outcome::done(keys))
 }
 
 pub(super) fn load(call: &mut Call<'_>) -> CommandResult {
-    let text = call.args[1];
-    call.node
-        .scripts
-        .of_text(text)
-        .ok_or_else(|| unknown(text))?;
-    call.replies.text(&scripts::sum(text));
+    let sha = call
+        .node
+        .interpreter
+        .lock()
+        .load(call.args[1])
+        .map_err(CommandError)?;
+    with_store(call, |it| it.store_script(&sha, call.args[1]));
+    call.replies.bulk(&sha);
     Ok(())
 }
 
 pub(super) fn exists(call: &mut Call<'_>) -> CommandResult {
     call.replies.array(call.args.len() - 1);
-    for sha1 in &call.args[1..] {
-        call.replies
-            .number(i64::from(call.node.scripts.of_sum(sha1).is_some()));
+    for word in &call.args[1..] {
+        let exists = sha_of(word).is_some_and(|sha| {
+            call.node.interpreter.lock().flags(&sha).is_some()
+                || with_store(call, |it| it.script(&sha).is_some()) == Some(true)
+        });
+        call.replies.number(exists.into());
     }
     Ok(())
 }
 
-/// The scripts are built in, so none is forgotten.
 pub(super) fn flush(call: &mut Call<'_>) -> CommandResult {
     if !is_flush_mode(&call.args[1..]) {
         return Err("ERR SCRIPT FLUSH only support SYNC|ASYNC option".into());
     }
+    call.node.interpreter.lock().flush();
+    with_store(call, Keyspace::clear_scripts);
     call.replies.ok();
     Ok(())
 }
 
+/// No command runs beside a script. The time limit stops one that does not end.
 pub(super) fn kill(_: &mut Call<'_>) -> CommandResult {
     Err("NOTBUSY No scripts in execution right now.".into())
-}
-
-/// How a script ended.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Outcome {
-    /// With the number of keys, or the TTL that was asked for.
-    Done(i64),
-    /// Another client has a key.
-    Other,
-    /// All keys are free.
-    Free,
-}
-
-impl Outcome {
-    fn done(keys: &[&[u8]]) -> Self {
-        Self::Done(i64::try_from(keys.len()).unwrap_or(i64::MAX))
-    }
-}
-
-fn argument<'a>(arguments: &[&'a [u8]], number: usize) -> Result<&'a [u8], CommandError> {
-    let found = arguments.get(number).copied();
-    found.ok_or_else(|| "ERR this script has more arguments".into())
-}
-
-/// Whether all keys are locked with a value that `is_mine`.
-fn all(
-    view: &mut View<'_>,
-    keys: &[&[u8]],
-    is_mine: impl Fn(&[u8]) -> bool,
-) -> Result<bool, CommandError> {
-    for key in keys {
-        if !view.first(key)?.is_some_and(|held| is_mine(held.value())) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-/// `Done` if the client has all keys.
-fn holder(view: &mut View<'_>, keys: &[&[u8]], value: &[u8]) -> Result<Outcome, CommandError> {
-    if all(view, keys, |held| held == value)? {
-        return Ok(Outcome::done(keys));
-    }
-    let is_free = !keys.iter().any(|key| view.exists(key));
-    Ok(if is_free {
-        Outcome::Free
-    } else {
-        Outcome::Other
-    })
-}
-
-/// Deletes the keys that the client has.
-fn delete(
-    view: &mut View<'_>,
-    does: Does,
-    keys: &[&[u8]],
-    value: &[u8],
-) -> Result<Outcome, CommandError> {
-    if let [key] = keys {
-        if view.remove(key, Some(value)) {
-            return Ok(Outcome::Done(1));
-        }
-        let other = view.first(key)?.is_some();
-        return Ok(if other { Outcome::Other } else { Outcome::Free });
-    }
-    let before = holder(view, keys, value)?;
-    if does == Does::DeleteAll && !matches!(before, Outcome::Done(_)) {
-        return Ok(before);
-    }
-    for key in keys {
-        view.first(key)?;
-    }
-    let removed = keys
-        .iter()
-        .map(|key| i64::from(view.remove(key, Some(value))))
-        .sum();
-    Ok(match (removed, before) {
-        (0, Outcome::Done(_)) => Outcome::Free,
-        (0, before) => before,
-        _ => Outcome::Done(removed),
-    })
-}
-
-/// Sets the TTL of keys that the client has.
-fn expire(
-    view: &mut View<'_>,
-    does: Does,
-    keys: &[&[u8]],
-    value: &[u8],
-    number: i64,
-) -> Result<Outcome, CommandError> {
-    let unit = match does {
-        Does::ExpireSeconds | Does::ExpireOrPersist => (1000, "expire"),
-        Does::SetAgain => (1, "set"),
-        _ => (1, "pexpire"),
-    };
-    match (positive(to_millis(number, unit)?), does) {
-        (ttl @ Some(_), _) | (ttl, Does::ExpireOrPersist) => Ok(renew_all(view, keys, value, ttl)),
-        (_, Does::ExpireIfPositive | Does::ExtendIfPositive) => Ok(Outcome::done(keys)),
-        (_, Does::SetAgain) => Err(invalid_expiry("set")),
-        _ => delete(view, Does::DeleteAll, keys, value),
-    }
-}
-
-/// The client has all keys.
-fn renew_all(view: &mut View<'_>, keys: &[&[u8]], value: &[u8], ttl: Option<Duration>) -> Outcome {
-    for key in keys {
-        view.set_ttl(key, value, ttl);
-    }
-    Outcome::done(keys)
 }

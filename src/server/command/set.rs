@@ -1,8 +1,8 @@
-//! `SET` with its options, `EXPIRE` and `PEXPIRE`.
+//! `SET` with its options.
 
 use std::time::Duration;
 
-use super::arguments::{integer, invalid_expiry, positive, to_millis, unix_millis, upper};
+use super::arguments::{self, positive, upper};
 use super::call::{Call, CommandResult};
 use super::error::{CommandError, SYNTAX, WRONG_TYPE};
 use crate::server::keyspace::{LockError, WrongType};
@@ -15,7 +15,7 @@ pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
     let mut old = None;
     let is_set = if options.if_free && !options.get && options.ttl != Some(Duration::ZERO) {
         // What most clients send.
-        is_granted(view.grant(&[name], value, options.ttl, Kind::Exclusive))?
+        is_granted(view.grant(name, value, options.ttl, Kind::Exclusive))?
     } else {
         let (held, exists) = match view.holders(name) {
             Ok(held) => (held, held.is_some()),
@@ -26,93 +26,34 @@ pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
         if options.get {
             old = before.map(|held| held.value().to_vec());
         }
-        // A client that writes the present value again keeps the lock and its token.
-        let is_mine = held.is_some_and(|it| it.count() == 1)
-            && before.is_some_and(|held| held.value() == value);
         let is_unmet = options.if_free && exists
             || options.if_exists && !exists
             || options
                 .if_value
                 .is_some_and(|value| before.is_none_or(|held| held.value() != value));
-        let ttl = if options.keeps_ttl {
-            view.remaining(name)
-                .map(|remaining| positive(remaining).unwrap_or_default())
-        } else {
-            options.ttl
-        };
         // From here on a refusal is an error: nil would tell a client that has sent `GET` that it has the lock.
         if is_unmet {
             false
-        } else if is_mine && options.keeps_ttl {
-            view.touch(name);
-            true
         } else if view.is_blocked(name) {
             return Err(LockError::Recovering.into());
-        } else if ttl == Some(Duration::ZERO) {
-            view.remove(name, None);
-            view.touch(name);
-            true
-        } else if options.if_free {
-            view.grant(&[name], value, ttl, Kind::Exclusive)?;
-            true
         } else {
-            if !(is_mine && view.set_ttl(name, value, ttl)) {
-                view.replace(&[name], value, ttl)?;
+            match options.ttl {
+                Some(Duration::ZERO) => {
+                    view.remove(name, None);
+                    view.touch(name);
+                }
+                ttl if options.if_free => _ = view.grant(name, value, ttl, Kind::Exclusive)?,
+                _ if options.keeps_ttl => view.overwrite(name, value)?,
+                ttl => view.replace(&[[name, value]], ttl)?,
             }
             true
         }
     };
-    call.node.stats.granted.add(u64::from(is_set));
     match old {
         Some(value) => call.replies.bulk(&value),
         None if is_set && !options.get => call.replies.ok(),
         None => call.replies.nil(),
     }
-    Ok(())
-}
-
-pub(super) fn expire(call: &mut Call<'_>) -> CommandResult {
-    expire_in(call, (1000, "expire"))
-}
-
-pub(super) fn pexpire(call: &mut Call<'_>) -> CommandResult {
-    expire_in(call, (1, "pexpire"))
-}
-
-/// `unit` is the number of milliseconds in the command's unit of time, and the command's name.
-fn expire_in(call: &mut Call<'_>, unit: (i64, &str)) -> CommandResult {
-    let [mut nx, mut xx, mut gt, mut lt] = [false; 4];
-    for word in &call.args[2..] {
-        match &*upper(word) {
-            b"NX" => nx = true,
-            b"XX" => xx = true,
-            b"GT" => gt = true,
-            b"LT" => lt = true,
-            _ => {
-                let word = String::from_utf8_lossy(word);
-                return Err(CommandError(format!("ERR Unsupported option {word}")));
-            }
-        }
-    }
-    if nx && (xx || gt || lt) {
-        return Err("ERR NX and XX, GT or LT options at the same time are not compatible".into());
-    }
-    if gt && lt {
-        return Err("ERR GT and LT options at the same time are not compatible".into());
-    }
-    let millis = to_millis(integer(call.args[1])?, unit)?;
-    let mut view = call.view();
-    let is_unmet = match view.remaining(call.args[0]) {
-        Some(remaining) => nx || gt && millis <= remaining || lt && millis >= remaining,
-        None => xx || gt,
-    };
-    let changed = !is_unmet
-        && view.exists(call.args[0])
-        && match positive(millis) {
-            None => view.remove(call.args[0], None),
-            ttl => view.set_ttl_of_all(call.args[0], ttl),
-        };
-    call.replies.number(i64::from(changed));
     Ok(())
 }
 
@@ -173,16 +114,7 @@ impl<'w> SetOptions<'w> {
             return Err(SYNTAX.into());
         }
         if let Some((option, number)) = expiry {
-            let option = upper(option);
-            let millis = integer(number)?.checked_mul(if option[0] == b'E' { 1000 } else { 1 });
-            let millis = millis
-                .filter(|millis| *millis > 0)
-                .ok_or_else(|| invalid_expiry("set"))?;
-            let remaining = if option.ends_with(b"AT") {
-                millis - unix_millis()
-            } else {
-                to_millis(millis, (1, "set"))?
-            };
+            let remaining = arguments::expiry(option, number, "set")?;
             options.ttl = Some(positive(remaining).unwrap_or_default());
         }
         Ok(options)

@@ -129,7 +129,7 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
         .queue
         .iter()
         .flat_map(|(command, words)| command.keys(&words[1..]));
-    let route = node.router.route(keys.map(Vec::as_slice))?;
+    let route = node.router.route(keys)?;
     let is_served = match route.map(|it| {
         access
             .keyspace(it.shard)
@@ -178,6 +178,7 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
             args: &args,
             replies,
             is_queued: true,
+            deadline: None,
             next: Next::Continue,
         }
         .execute();

@@ -169,6 +169,7 @@ async fn answer(
             reply(stream, raft.install_full_snapshot(vote, snapshot).await).await
         }
         Call::Transfer(request) => reply(stream, raft.handle_transfer_leader(request).await).await,
+        Call::Subscribers(query) => send(stream, &group.shards.channels.answer(&query)).await,
     }
 }
 

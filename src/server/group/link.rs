@@ -25,6 +25,7 @@ enum Lane {
     Entries,
     Heartbeats,
     Elections,
+    Subscribers,
 }
 
 type Queued = (Call, oneshot::Sender<io::Result<Vec<u8>>>);
@@ -37,6 +38,8 @@ pub(super) struct Links {
     pub(super) addresses: Arc<Mutex<HashMap<u64, String>>>,
     /// The nodes whose disks were nearly full at their last heartbeat.
     pub(super) low_on_disk: Mutex<HashSet<u64>>,
+    /// When nodes have last failed to count their subscribers.
+    pub(super) silent: Mutex<HashMap<u64, Instant>>,
     queues: Mutex<HashMap<(u64, Lane), mpsc::Sender<Queued>>>,
 }
 
@@ -47,6 +50,7 @@ impl Links {
             stats,
             addresses: Arc::default(),
             low_on_disk: Mutex::default(),
+            silent: Mutex::default(),
             queues: Mutex::default(),
         }
     }
@@ -57,6 +61,7 @@ impl Links {
             Call::Append(_) | Call::Snapshot(..) => Lane::Entries,
             Call::Heartbeat(_) => Lane::Heartbeats,
             Call::Vote(_) | Call::PreVote(_) | Call::Transfer(_) => Lane::Elections,
+            Call::Subscribers(_) => Lane::Subscribers,
         };
         let start = || {
             let (queue, calls) = mpsc::channel(2);

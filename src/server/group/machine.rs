@@ -22,13 +22,16 @@ use tokio::task::{spawn_blocking, yield_now};
 
 use super::store::{READ_SIZE, Store};
 use super::types::{Batch, Types, from_snapshot, to_snapshot};
-use crate::server::keyspace::Keyspace;
-use crate::server::table::{Header, STRIPES, Table};
+use crate::server::keyspace::{Channels, Keyspace};
+use crate::server::table::{Header, STRIPES, Table, Usage};
 
 #[derive(Clone, Debug)]
 pub(super) struct Machine {
     store: Store,
     state: Arc<Mutex<State>>,
+    channels: Arc<Channels>,
+    /// The entries before this one were here at the start. Their messages are older than any subscription.
+    first_new: u64,
     /// A rewrite has been applied, so the log before it can go.
     pub(super) rewritten: Arc<Notify>,
 }
@@ -55,7 +58,7 @@ fn next_index(snapshot: &SnapshotMetaOf<Types>) -> u64 {
 }
 
 impl Machine {
-    pub(super) fn new(store: Store) -> io::Result<Self> {
+    pub(super) fn new(store: Store, channels: Arc<Channels>, first_new: u64) -> io::Result<Self> {
         let base = to_snapshot(store.log.state().base)?;
         let state = State {
             table: Place::Here(Table::new(STRIPES)),
@@ -65,6 +68,8 @@ impl Machine {
         };
         Ok(Self {
             store,
+            channels,
+            first_new,
             state: Arc::new(Mutex::new(state)),
             rewritten: Arc::default(),
         })
@@ -93,11 +98,15 @@ impl Machine {
         }
     }
 
-    /// The number of locks and their memory, if the table is here.
-    pub(super) fn held(&self) -> (usize, usize) {
+    /// The number of locks, their memory and their databases, if the table is here.
+    pub(super) fn held(&self) -> (usize, usize, Vec<Usage>) {
         match &self.state.lock().table {
-            Place::Here(table) => (table.held_and_blocked().0, table.memory()),
-            Place::Lent { .. } | Place::Missing => (0, 0),
+            Place::Here(table) => (
+                table.held_and_blocked().0,
+                table.memory(),
+                table.databases().collect(),
+            ),
+            Place::Lent { .. } | Place::Missing => (0, 0, vec![]),
         }
     }
 
@@ -172,6 +181,9 @@ impl RaftStateMachine<Types> for Machine {
                         size += batch.len();
                         if state.apply(&batch)? {
                             self.rewritten.notify_one();
+                        }
+                        if entry.log_id.index >= self.first_new {
+                            self.channels.deliver_batch(&batch);
                         }
                     }
                     EntryPayload::Membership(members) => {

@@ -19,6 +19,7 @@ use super::types::Types;
 use super::wire::Dialer;
 use crate::server::keyspace::{Room, Shards};
 use crate::server::log::Log;
+use crate::server::table::Usage;
 use crate::server::topology::{Member, Topology};
 
 /// A leader that has not been heard of for this time counts as none. So does this node without answers of a majority.
@@ -195,8 +196,12 @@ impl Group {
         }
     }
 
-    /// The number and the memory of the locks that this node has as a follower.
-    pub(crate) fn held(&self) -> (usize, usize) {
+    pub(crate) fn voters(&self) -> usize {
+        self.metrics().membership_config.voter_ids().count()
+    }
+
+    /// The number, the memory and the databases of the locks that this node has as a follower.
+    pub(crate) fn held(&self) -> (usize, usize, Vec<Usage>) {
         self.machine.held()
     }
 
@@ -234,11 +239,7 @@ impl Group {
                 "The term, which each election raises.",
                 metrics.current_term,
             ),
-            (
-                "tenure_voters",
-                "Nodes that vote.",
-                metrics.membership_config.voter_ids().count() as u64,
-            ),
+            ("tenure_voters", "Nodes that vote.", self.voters() as u64),
             (
                 "tenure_lag_entries",
                 "Entries that this node has yet to apply; on the leader, that the slowest node lacks.",

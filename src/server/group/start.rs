@@ -81,7 +81,11 @@ pub(crate) async fn open(
     .map_err(ServerError::task)??;
     let (node, last) = identify(&options, &log, last).await?;
     let store = Store::new(Arc::clone(&log), last);
-    let machine = Machine::new(store.clone())?;
+    let machine = Machine::new(
+        store.clone(),
+        Arc::clone(&shards.channels),
+        last.map_or(0, |it| it.index + 1),
+    )?;
     let dialer = Dialer {
         tls: keys.1,
         settings: Settings::of(config),

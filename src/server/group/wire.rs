@@ -21,6 +21,7 @@ use tokio_rustls::{TlsConnector, client};
 
 use super::types::{Types, size};
 use crate::server::config::Config;
+use crate::server::keyspace::Query;
 use crate::server::log::{Base, Log};
 
 /// A byte with which no request of a client begins, and the version of this protocol.
@@ -104,6 +105,7 @@ pub(super) enum Call {
     PreVote(VoteRequest<Types>),
     Snapshot(VoteOf<Types>, Option<Base>),
     Transfer(TransferLeaderRequest<Types>),
+    Subscribers(Query),
 }
 
 impl Call {
@@ -113,7 +115,7 @@ impl Call {
                 return Duration::from_secs(1);
             }
             Self::Append(request) => request.entries.iter().map(size).sum(),
-            Self::Vote(_) | Self::Snapshot(..) => 0,
+            Self::Vote(_) | Self::Snapshot(..) | Self::Subscribers(_) => 0,
         };
         disk_timeout(size)
     }

@@ -21,6 +21,15 @@ pub(crate) enum LockError {
 }
 
 impl LockError {
+    /// Those that say nothing about the lock's holder.
+    pub(crate) const REFUSALS: [Self; 5] = [
+        Self::Recovering,
+        Self::Memory,
+        Self::TooManyHolders,
+        Self::Disk,
+        Self::Tokens,
+    ];
+
     /// The error reply. Its first word tells the client whether a retry can help.
     pub(crate) fn reply(self) -> &'static str {
         match self {
@@ -33,7 +42,7 @@ impl LockError {
             }
             Self::Disk => "MISCONF the disk is nearly full, so no new lock is granted: make room",
             Self::TooManyHolders => {
-                "OOM the holders of this name take too much memory: use several names"
+                "OOM the holders or elements of this name take too much memory: use several names"
             }
             Self::Waiters => "OOM too many waiting clients",
             Self::Tokens => "ERR the fencing tokens are used up",

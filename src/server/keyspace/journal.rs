@@ -91,6 +91,11 @@ impl Journal {
         self.batch.size()
     }
 
+    /// Drops the effects that were added since the open batch had that size.
+    pub(super) fn truncate(&mut self, size: usize) {
+        self.batch.truncate(size);
+    }
+
     /// Whether the log has all that the table has.
     pub(super) fn is_settled(&self) -> bool {
         self.changed <= self.committed

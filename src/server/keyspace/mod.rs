@@ -16,6 +16,8 @@
 //! The server does not keep its locks in a `LockManager`. A follower would have to import them all before it could lead,
 //! and a manager grants to waiters outside of the order of a log.
 
+mod channels;
+mod collections;
 mod commit;
 mod error;
 mod journal;
@@ -24,10 +26,12 @@ mod state;
 #[cfg(test)]
 mod tests;
 mod ticket;
+mod undo;
 mod view;
 mod waiters;
 mod watch;
 
+pub(super) use self::channels::{Channels, Counts, Delivery, Inbox, Query, Space};
 pub(super) use self::commit::{Sink, serve};
 pub(super) use self::error::{LockError, WrongType};
 pub(super) use self::journal::Policy;
@@ -35,5 +39,5 @@ pub(super) use self::shards::{Access, Shards, Unserved};
 pub(super) use self::state::{Clock, Keyspace, Room, max_batch, random};
 pub(super) use self::ticket::{Ticket, Tickets};
 pub(super) use self::view::View;
-pub(super) use self::waiters::{Served, Wait, Want};
+pub(super) use self::waiters::{End, Grant, Served, Wait, Want};
 pub(super) use self::watch::Watch;

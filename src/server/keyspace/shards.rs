@@ -2,17 +2,18 @@
 //!
 //! A cluster node has a place for each shard. Any other server has one place. Nothing waits for I/O under the mutex.
 
-use std::cell::{RefCell, RefMut};
+use std::cell::{Cell, RefCell, RefMut};
 use std::sync::Arc;
 
 use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
+use super::channels::Channels;
 use super::journal::Policy;
 use super::state::{Clock, Keyspace, Room};
 use super::ticket::Tickets;
 use crate::server::stats::Stats;
-use crate::server::table::Table;
+use crate::server::table::{Message, Table};
 
 type Places = Vec<Option<RefCell<Keyspace>>>;
 
@@ -20,6 +21,7 @@ type Places = Vec<Option<RefCell<Keyspace>>>;
 pub(crate) struct Shards {
     places: Mutex<Places>,
     pub(crate) stats: Arc<Stats>,
+    pub(crate) channels: Arc<Channels>,
     max_memory: usize,
 }
 
@@ -28,6 +30,7 @@ impl Shards {
         Self {
             places: Mutex::default(),
             stats: Arc::default(),
+            channels: Arc::default(),
             max_memory,
         }
     }
@@ -75,6 +78,9 @@ impl Shards {
         Access {
             places: self.places.lock(),
             used: RefCell::default(),
+            channels: &self.channels,
+            messages: RefCell::default(),
+            script: Cell::default(),
         }
     }
 }
@@ -92,6 +98,18 @@ pub(crate) enum Unserved {
 pub(crate) struct Access<'s> {
     places: MutexGuard<'s, Places>,
     used: RefCell<SmallVec<[usize; 1]>>,
+    channels: &'s Channels,
+    /// For the subscribers of this node, when the command has ended.
+    messages: RefCell<Vec<Message>>,
+    script: Cell<Option<Script>>,
+}
+
+/// The script that runs.
+#[derive(Clone, Copy)]
+struct Script {
+    /// The number of messages before it.
+    messages: usize,
+    has_written: bool,
 }
 
 impl Access<'_> {
@@ -110,7 +128,48 @@ impl Access<'_> {
             }
             used.push(number);
         }
+        if let Some(script) = self.script.get() {
+            keyspace.savepoint().has_reserve = script.has_written;
+        }
         Ok(keyspace)
+    }
+
+    /// From now on, changes and messages can be undone.
+    pub(crate) fn begin_script(&self) {
+        self.script.set(Some(Script {
+            messages: self.messages.borrow().len(),
+            has_written: false,
+        }));
+    }
+
+    /// Lets the script use the reserves of memory and disk, so that it is not refused half-way.
+    pub(crate) fn open_reserve(&self) {
+        self.script.set(self.script.get().map(|it| Script {
+            has_written: true,
+            ..it
+        }));
+    }
+
+    /// Whether the changes of the script are more than a batch may have.
+    pub(crate) fn is_script_too_large(&self) -> bool {
+        self.used().any(|it| it.has_changed_too_much())
+    }
+
+    pub(crate) fn end_script(&self, is_kept: bool) {
+        if let Some(script) = self.script.take().filter(|_| !is_kept) {
+            self.messages.borrow_mut().truncate(script.messages);
+        }
+        self.used().for_each(|mut it| it.end_savepoint(is_kept));
+    }
+
+    /// Sends a message to the subscribers of this node. They get it when all that this command has seen has committed.
+    pub(crate) fn publish(&self, message: Message) {
+        self.messages.borrow_mut().push(message);
+    }
+
+    fn used(&self) -> impl Iterator<Item = RefMut<'_, Keyspace>> {
+        let numbers = self.used.borrow().clone().into_iter();
+        numbers.filter_map(|number| Some(self.places[number].as_ref()?.borrow_mut()))
     }
 
     /// The keyspaces that are served.
@@ -141,18 +200,15 @@ impl Access<'_> {
     /// Ends the command. Returns what its reply has to wait for, and whether the client's next command should wait too.
     pub(crate) fn finish(self) -> (Tickets, bool) {
         let (mut tickets, mut is_congested) = (Tickets::new(), false);
-        for keyspace in self
-            .used
-            .borrow()
-            .iter()
-            .filter_map(|number| self.places[*number].as_ref())
-        {
-            let mut keyspace = keyspace.borrow_mut();
+        for mut keyspace in self.used() {
             keyspace.finish();
             if let Some(ticket) = keyspace.ticket() {
                 tickets.push(ticket);
             }
             is_congested |= keyspace.is_congested();
+        }
+        for message in self.messages.take() {
+            self.channels.deliver(message, &tickets);
         }
         (tickets, is_congested)
     }

@@ -9,11 +9,12 @@ use tokio::sync::Notify;
 use super::error::LockError;
 use super::journal::{Closed, Journal, Policy};
 use super::ticket::Ticket;
+use super::undo::{Savepoint, Undo};
 use super::waiters::{QueueKey, Waiters};
 use super::watch::Watches;
 use crate::server::stats::Stats;
 use crate::server::table::{
-    BLOCKED, Db, Entry, Header, Kind, MAX_TOKEN, NEVER, Record, Table, millis_up,
+    BLOCKED, Db, Entry, Header, Kind, MAX_TOKEN, Message, NEVER, Record, SCRIPTS, Table, millis_up,
 };
 
 /// While locks with a TTL are out, the time is committed this often, in milliseconds. Else a server that restarts again
@@ -27,6 +28,8 @@ const SWEEP_STEP: usize = 500;
 const UNLOGGED_TOKENS: u64 = 1 << 24;
 /// The most by which one command raises the tokens, so that a mistake does not use them up.
 const MAX_RAISE: u64 = 1 << 48;
+/// Scripts that have begun to write may exceed the memory limit by this part of it, since a release often adds a key.
+const RESERVE: usize = 16;
 /// The garbage that is worth a rewrite on a disk that is nearly full.
 const LOW_SLACK: usize = 256 << 10;
 
@@ -76,6 +79,8 @@ pub(crate) struct Keyspace {
     /// The queues that the present command may have unblocked.
     pub(super) unblocked: Vec<QueueKey>,
     pub(super) watches: Watches,
+    /// While a script runs.
+    pub(super) savepoint: Option<Savepoint>,
     pub(super) stats: Arc<Stats>,
     pub(crate) writer: u64,
     clock: Clock,
@@ -90,7 +95,7 @@ pub(crate) struct Keyspace {
     horizon: Option<u64>,
     pub(super) room: Room,
     pub(super) is_closed: bool,
-    max_memory: usize,
+    pub(super) max_memory: usize,
     /// This table's part of the sum in `stats`.
     memory: usize,
     /// The timer has to be woken for a deadline before this one.
@@ -115,6 +120,7 @@ impl Keyspace {
             waiters: Waiters::default(),
             unblocked: vec![],
             watches: Watches::default(),
+            savepoint: None,
             stats,
             writer: random(),
             origin: (clock.0(), now),
@@ -147,6 +153,10 @@ impl Keyspace {
 
     pub(crate) fn table(&self) -> &Table {
         &self.table
+    }
+
+    pub(crate) fn is_durable(&self) -> bool {
+        self.journal.is_some()
     }
 
     pub(crate) fn room(&self) -> Room {
@@ -231,7 +241,7 @@ impl Keyspace {
             .update(&mut self.memory, self.table.memory());
     }
 
-    pub(super) fn ticket(&mut self) -> Option<Ticket> {
+    pub(crate) fn ticket(&mut self) -> Option<Ticket> {
         self.journal.as_mut()?.ticket()
     }
 
@@ -250,38 +260,49 @@ impl Keyspace {
 
     /// The holders of a name. Those that have expired are dropped first.
     pub(super) fn entry(&mut self, db: Db, name: &[u8]) -> Option<&Entry> {
-        loop {
-            let record = self.table.get(db, name)?.earliest();
+        while let Some(record) = self.table.get(db, name).map(Entry::earliest) {
             if record.deadline() > self.millis() {
                 return self.table.get(db, name);
             }
-            self.expire(db, name, record.token());
+            self.expire(db, name, record.token(), record.kind());
         }
+        None
     }
 
-    fn expire(&mut self, db: Db, name: &[u8], token: u64) {
-        if self
-            .remove(db, name, token)
-            .is_some_and(|it| it.kind().is_lock())
-        {
-            self.stats.expired.add(1);
+    fn expire(&mut self, db: Db, name: &[u8], token: u64, kind: Kind) {
+        if kind == Kind::Expiry {
+            self.delete(db, name);
+        } else {
+            self.remove(db, name, token);
         }
+        self.stats.expired.add(1);
     }
 
     /// Whether there is room for new records of that many bytes.
     pub(super) fn admit(&self, size: usize) -> Result<(), LockError> {
         let others = (self.stats.memory.get() as usize).saturating_sub(self.memory);
-        if self.room != Room::Plenty {
+        let has_reserve = self.savepoint.as_ref().is_some_and(|it| it.has_reserve);
+        let reserve = if has_reserve {
+            self.max_memory / RESERVE
+        } else {
+            0
+        };
+        if self.room != Room::Plenty && !has_reserve {
             Err(LockError::Disk)
-        } else if others + self.table.memory() + size > self.max_memory
+        } else if others + self.table.memory() + size > self.max_memory.saturating_add(reserve)
             || size > max_batch(self.max_memory)
         {
             Err(LockError::Memory)
-        } else if self.last_token >= MAX_TOKEN - UNLOGGED_TOKENS {
-            Err(LockError::Tokens)
         } else {
-            Ok(())
+            self.admit_tokens()
         }
+    }
+
+    /// Whether there are tokens for one command.
+    pub(super) fn admit_tokens(&self) -> Result<(), LockError> {
+        (self.last_token < MAX_TOKEN - UNLOGGED_TOKENS)
+            .then_some(())
+            .ok_or(LockError::Tokens)
     }
 
     /// The same for records that join those of a name. One command may have to log all of them.
@@ -305,11 +326,14 @@ impl Keyspace {
         kind: Kind,
         deadline: u64,
     ) -> u64 {
+        let token = self.next_token();
+        self.put(db, Record::new(name, value, kind, token, deadline));
+        token
+    }
+
+    pub(super) fn next_token(&mut self) -> u64 {
+        self.stats.granted.add(1);
         self.last_token += 1;
-        self.put(
-            db,
-            Record::new(name, value, kind, self.last_token, deadline),
-        );
         self.last_token
     }
 
@@ -325,18 +349,18 @@ impl Keyspace {
         Ok(())
     }
 
-    /// Adds a holder, or gives one another deadline.
+    /// Adds a record, or replaces the one with its token.
     pub(super) fn put(&mut self, db: Db, mut record: Record) {
         let is_short = self
             .horizon
-            .is_some_and(|horizon| record.deadline() <= horizon)
+            .is_some_and(|horizon| record.deadline() <= horizon && record.kind().is_lock())
             && self.last_token < self.committed_token.saturating_add(UNLOGGED_TOKENS);
         // Once the log has a lock, it needs every change of it.
         let was_logged = || {
             let old = self
                 .table
                 .get(db, record.name())
-                .and_then(|it| it.with_value(record.value()));
+                .and_then(|it| it.with_member(record.value()));
             old.is_some_and(Record::is_logged)
         };
         record.set_logged(!is_short || was_logged());
@@ -348,45 +372,124 @@ impl Keyspace {
             self.timer.notify_one();
         }
         self.touch(db, record.name());
-        self.table.put(db, record);
+        let Some(savepoint) = &mut self.savepoint else {
+            self.table.put(db, record);
+            return;
+        };
+        let (name, token, size) = (record.name().into(), record.token(), record.bytes().len());
+        let undo = self
+            .table
+            .put(db, record)
+            .map_or(Undo::Remove(name, token), Undo::Put);
+        savepoint.add(db, undo, size);
     }
 
-    pub(super) fn remove(&mut self, db: Db, name: &[u8], token: u64) -> Option<Record> {
-        let record = self.table.remove(db, name, token)?;
+    /// Removes one record. False if it was not there.
+    pub(super) fn remove(&mut self, db: Db, name: &[u8], token: u64) -> bool {
+        let Some(record) = self.table.remove(db, name, token) else {
+            return false;
+        };
         if let Some(journal) = self.journal.as_mut().filter(|_| record.is_logged()) {
             journal.change().remove(db, &record);
         }
         self.touch(db % BLOCKED, name);
-        Some(record)
+        if let Some(savepoint) = &mut self.savepoint {
+            let size = record.bytes().len();
+            savepoint.add(db, Undo::Put(record), size);
+        }
+        true
+    }
+
+    /// Removes all records of a name.
+    pub(super) fn delete(&mut self, db: Db, name: &[u8]) {
+        let Some(entry) = self.table.delete(db, name) else {
+            return;
+        };
+        if let Some(journal) = self
+            .journal
+            .as_mut()
+            .filter(|_| entry.iter().any(Record::is_logged))
+        {
+            journal.change().delete(db, name);
+        }
+        self.touch(db % BLOCKED, name);
+        if let Some(savepoint) = &mut self.savepoint {
+            savepoint.add(db, Undo::Restore(entry), name.len());
+        }
+    }
+
+    /// Logs a message, for the subscribers at all nodes of a group.
+    pub(crate) fn publish(&mut self, message: &Message) {
+        if let Some(journal) = &mut self.journal {
+            journal.change().publish(message);
+        }
     }
 
     /// Tells the watches and the waiters of a name about a change.
     pub(super) fn touch(&mut self, db: Db, name: &[u8]) {
-        self.watches.touch(db, name);
+        match &mut self.savepoint {
+            Some(savepoint) => savepoint.touched.extend(self.watches.get(db, name)),
+            None => self.watches.touch(db, name),
+        }
         if !self.waiters.is_empty() {
-            let keys = [false, true].map(|is_signal| (db, name.to_vec(), is_signal));
+            let keys = [false, true].map(|is_pop| (db, name.to_vec(), is_pop));
             self.unblocked
                 .extend(keys.into_iter().filter(|key| self.waiters.has(key)));
         }
     }
 
-    /// Deletes everything in a database, or in all.
+    /// Deletes everything in a database, or in all. The scripts stay.
     pub(crate) fn clear(&mut self, db: Option<u32>) {
         let is_selected = |of: Db| db.is_none_or(|db| of % BLOCKED == Db::from(db));
-        self.watches
-            .touch_all(|of, name| is_selected(of) && self.table.get(of, name).is_some());
-        for of in self
+        let touched = self
+            .watches
+            .matching(|of, name| is_selected(of) && self.table.get(of, name).is_some());
+        match &mut self.savepoint {
+            Some(savepoint) => savepoint.touched.extend(touched),
+            None => touched.for_each(|it| it.set()),
+        }
+        let selected: Vec<_> = self
             .table
             .databases()
+            .map(|it| it.db)
             .filter(|of| is_selected(*of))
-            .collect::<Vec<_>>()
-        {
-            self.table.clear(of);
-            if let Some(journal) = &mut self.journal {
-                journal.change().clear(of);
-            }
+            .collect();
+        for of in selected {
+            self.clear_one(of);
         }
         self.unblocked.extend(self.waiters.keys().cloned());
+    }
+
+    fn clear_one(&mut self, db: Db) {
+        let Some(database) = self.table.clear(db) else {
+            return;
+        };
+        if let Some(journal) = &mut self.journal {
+            journal.change().clear(db);
+        }
+        match &mut self.savepoint {
+            Some(savepoint) => savepoint.add(db, Undo::Refill(database), 0),
+            None => database.discard(),
+        }
+    }
+
+    /// The source of a script that was [stored](Self::store_script).
+    pub(crate) fn script(&self, sha: &[u8]) -> Option<&[u8]> {
+        Some(self.table.get(SCRIPTS, sha)?.first().value())
+    }
+
+    /// Keeps a script for later servers. Without room it does not: clients load a script again that is missing.
+    pub(crate) fn store_script(&mut self, sha: &[u8], source: &[u8]) {
+        if self.script(sha).is_none()
+            && self.table.size(SCRIPTS) + source.len() <= max_batch(self.max_memory)
+            && self.admit(source.len()).is_ok()
+        {
+            self.put(SCRIPTS, Record::new(sha, source, Kind::Exclusive, 0, NEVER));
+        }
+    }
+
+    pub(crate) fn clear_scripts(&mut self) {
+        self.clear_one(SCRIPTS);
     }
 
     /// Drops some of the expired locks. True if there may be more.
@@ -399,8 +502,8 @@ impl Keyspace {
             else {
                 return false;
             };
-            let (name, token) = (record.name().to_vec(), record.token());
-            self.expire(db, &name, token);
+            let (name, token, kind) = (record.name().to_vec(), record.token(), record.kind());
+            self.expire(db, &name, token, kind);
         }
         true
     }

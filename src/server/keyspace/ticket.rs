@@ -60,6 +60,13 @@ pub(crate) struct Ticket {
     is_registered: bool,
 }
 
+impl Clone for Ticket {
+    /// For another task.
+    fn clone(&self) -> Self {
+        Self::new(&self.commits, self.batch)
+    }
+}
+
 impl Ticket {
     pub(super) fn new(commits: &Arc<Commits>, batch: u64) -> Self {
         Self {

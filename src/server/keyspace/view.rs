@@ -1,32 +1,44 @@
 //! What commands do with names: the rules of grants, renewals and releases.
 
 use std::cell::RefMut;
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use smallvec::SmallVec;
 use tokio::sync::oneshot;
 
 use super::error::{LockError, WrongType};
 use super::state::Keyspace;
-use super::waiters::{QueueKey, Served, Wait, Want};
+use super::waiters::{Grant, QueueKey, Served, Wait, Want};
 use super::watch::Watch;
-use crate::server::table::{BLOCKED, Cursor, Db, Entry, Kind, NEVER, Record};
+use crate::server::table::{BLOCKED, Cursor, Db, EXPIRY_TOKEN, Entry, Kind, NEVER, Record};
 
-/// A signal is for clients that have just found the lock taken, so a longer TTL is of no use.
-const MAX_SIGNAL_TTL: Duration = Duration::from_secs(60);
+/// The longest value of a counter.
+pub(super) const COUNTER_SIZE: usize = 20;
 
 impl Keyspace {
     /// Whether the name shows no holder, although a client may have it.
-    fn is_blocked(&mut self, db: Db, name: &[u8]) -> bool {
+    pub(super) fn is_blocked(&mut self, db: Db, name: &[u8]) -> bool {
         self.entry(db | BLOCKED, name).is_some() || !self.recovery_wait().is_zero()
+    }
+
+    /// Whether any name is.
+    pub(crate) fn has_blocked(&self) -> bool {
+        self.table.held_and_blocked().1 > 0 || !self.recovery_wait().is_zero()
+    }
+
+    /// Whether a client waits for the lock, and so comes first.
+    fn is_awaited(&mut self, db: Db, name: &[u8]) -> bool {
+        !self.waiters.is_empty() && self.waiters.first(&(db, name.to_vec(), false)).is_some()
     }
 
     /// Whether the holders of the name let in another one of that kind.
     fn check_free(&mut self, db: Db, name: &[u8], kind: Kind) -> Result<(), LockError> {
         let fits = self
             .entry(db, name)
-            .is_none_or(|entry| match (entry.first().kind(), kind) {
+            .is_none_or(|entry| match (entry.kind(), kind) {
                 (Kind::Shared, Kind::Shared) => true,
                 (Kind::Permit(_), Kind::Permit(of)) => entry.count() < of as usize,
                 _ => false,
@@ -44,39 +56,39 @@ impl Keyspace {
     pub(super) fn serve_queue(&mut self, key: &QueueKey) {
         let (db, name) = (key.0, &key.1[..]);
         while let Some((place, want)) = self.waiters.first(key) {
-            let entry = self.entry(db, name);
-            let signal = entry
-                .map(Entry::first)
-                .filter(|it| it.kind() == Kind::Signal)
-                .map(Record::token);
-            let own = entry
-                .and_then(|it| it.with_value(&want.value))
-                .filter(|it| it.kind().is_lock())
-                .cloned();
-            let is_due = match &own {
-                _ if want.kind == Kind::Signal => signal.is_some(),
-                Some(own) => own.kind().covers(want.kind),
-                None => self.check_free(db, name, want.kind).is_ok(),
+            let own = match &want {
+                Want::Lock { value, .. } => {
+                    self.entry(db, name).and_then(|it| it.with_member(value))
+                }
+                Want::Item(_) => None,
+            };
+            let own = own.filter(|it| it.kind().is_lock()).cloned();
+            let is_due = match (&want, &own) {
+                (Want::Item(_), _) => self
+                    .entry(db, name)
+                    .is_some_and(|it| it.kind() == Kind::Item),
+                (Want::Lock { kind, .. }, Some(own)) => own.kind().covers(*kind),
+                (Want::Lock { kind, .. }, None) => self.check_free(db, name, *kind).is_ok(),
             };
             let Some(waiter) = is_due.then(|| self.waiters.remove(key, place)).flatten() else {
                 return;
             };
             let deadline = self.deadline(Some(waiter.ttl));
-            let outcome = if let Some(token) = signal {
-                self.remove(db, name, token);
-                Ok(waiter.position)
-            } else if let Some(own) = own {
-                self.put(db, own.with_deadline(deadline.max(own.deadline())));
-                Ok(own.token())
-            } else {
-                self.admit_to(db, name, name.len() + want.value.len())
-                    .map(|()| {
-                        self.stats.granted.add(1);
-                        self.insert(db, name, &want.value, want.kind, deadline)
-                    })
+            let outcome = match (want, own) {
+                (Want::Item(end), _) => Ok(Grant::Item {
+                    list: name.to_vec(),
+                    item: self.pop(db, name, end).unwrap_or_default(),
+                }),
+                (Want::Lock { .. }, Some(own)) => {
+                    self.put(db, own.with_deadline(deadline.max(own.deadline())));
+                    Ok(Grant::Token(own.token()))
+                }
+                (Want::Lock { value, kind }, None) => self
+                    .admit_to(db, name, name.len() + value.len())
+                    .map(|()| Grant::Token(self.insert(db, name, &value, kind, deadline))),
             };
             waiter.answer(|| Served {
-                outcome,
+                outcome: outcome.clone(),
                 ticket: self.ticket(),
             });
         }
@@ -99,33 +111,71 @@ impl Keyspace {
         Some(cause)
     }
 
-    /// Passes the names of the next part of a database to `found`. False if the walk is over.
-    pub(crate) fn scan(&self, db: u32, cursor: &mut Cursor, mut found: impl FnMut(&[u8])) -> bool {
-        let mut seen = 0;
-        while seen < 1000 {
-            let Some((_, stripe)) = self
-                .table
-                .step(cursor)
-                .filter(|(of, _)| *of == Db::from(db))
-            else {
+    /// Passes the next entries of a database to `found`, about `count` of them. False if the walk is over.
+    pub(crate) fn scan<'k>(
+        &'k self,
+        cursor: &mut Cursor,
+        count: usize,
+        mut found: impl FnMut(&'k Entry),
+    ) -> bool {
+        let (db, mut seen) = (cursor.db, 0);
+        while seen < count && cursor.db == db {
+            let Some((_, stripe)) = self.table.step(cursor).filter(|(of, _)| *of == db) else {
                 return false;
             };
             seen += stripe.len();
-            let live = stripe
+            stripe
                 .iter()
-                .map(Entry::latest)
-                .filter(|it| it.deadline() > self.millis());
-            live.for_each(|it| found(it.name()));
+                .filter(|it| it.deadline() > self.millis())
+                .for_each(&mut found);
         }
-        true
+        cursor.db == db
+    }
+
+    /// The time until a deadline in milliseconds, rounded down. `None` if it never comes.
+    pub(crate) fn remaining(&self, deadline: u64) -> Option<i64> {
+        let remaining = Duration::from_millis(deadline).saturating_sub(self.now);
+        (deadline != NEVER).then(|| i64::try_from(remaining.as_millis()).unwrap_or(i64::MAX))
+    }
+
+    /// The holders of an entry that have not expired, each with its remaining time.
+    pub(crate) fn living<'e>(
+        &self,
+        entry: &'e Entry,
+    ) -> impl Iterator<Item = (&'e Record, Option<i64>)> {
+        let end = entry.deadline();
+        let living = entry.holders().filter(|it| it.deadline() > self.millis());
+        living.map(move |it| (it, self.remaining(it.deadline().min(end))))
+    }
+
+    /// The number of clients that wait for a name.
+    pub(crate) fn waiting(&self, db: Db, name: &[u8]) -> usize {
+        let queues = [false, true]
+            .into_iter()
+            .filter(|_| !self.waiters.is_empty());
+        queues
+            .map(|is_pop| self.waiters.count(&(db, name.to_vec(), is_pop)))
+            .sum()
+    }
+
+    /// The names for which clients wait, although they have no holder.
+    pub(crate) fn awaited(&self, db: Db) -> BTreeSet<&[u8]> {
+        let names = self
+            .waiters
+            .keys()
+            .filter(|key| key.0 == db)
+            .map(|key| &key.1[..]);
+        names
+            .filter(|name| self.table.get(db, name).is_none())
+            .collect()
     }
 }
 
 /// One database of a keyspace, during a command. No lock expires meanwhile.
 #[derive(Debug)]
 pub(crate) struct View<'s> {
-    keyspace: RefMut<'s, Keyspace>,
-    db: Db,
+    pub(super) keyspace: RefMut<'s, Keyspace>,
+    pub(super) db: Db,
 }
 
 impl<'s> View<'s> {
@@ -136,22 +186,26 @@ impl<'s> View<'s> {
         }
     }
 
-    fn entry(&mut self, name: &[u8]) -> Option<&Entry> {
+    pub(crate) fn entry(&mut self, name: &[u8]) -> Option<&Entry> {
         self.keyspace.entry(self.db, name)
     }
 
     pub(crate) fn kind(&mut self, name: &[u8]) -> Option<Kind> {
-        Some(self.entry(name)?.first().kind())
+        Some(self.entry(name)?.kind())
     }
 
     pub(crate) fn exists(&mut self, name: &[u8]) -> bool {
         self.entry(name).is_some()
     }
 
+    pub(crate) fn is_awaited(&mut self, name: &[u8]) -> bool {
+        self.keyspace.is_awaited(self.db, name)
+    }
+
     /// The holders of the lock, if it has any.
     pub(crate) fn holders(&mut self, name: &[u8]) -> Result<Option<&Entry>, WrongType> {
         match self.entry(name) {
-            Some(entry) if !entry.first().kind().is_lock() => Err(WrongType),
+            Some(entry) if !entry.kind().is_lock() => Err(WrongType),
             entry => Ok(entry),
         }
     }
@@ -168,71 +222,95 @@ impl<'s> View<'s> {
     ) -> Result<Option<&Record>, WrongType> {
         Ok(self
             .holders(name)?
-            .and_then(|entry| entry.with_value(value)))
+            .and_then(|entry| entry.with_member(value)))
     }
 
     /// Whether the name shows no lock, although a client may hold it.
     pub(crate) fn is_blocked(&mut self, name: &[u8]) -> bool {
-        self.first(name).ok().flatten().is_none() && self.keyspace.is_blocked(self.db, name)
+        !self.exists(name) && self.keyspace.is_blocked(self.db, name)
     }
 
     /// The name's remaining TTL in milliseconds, rounded down. `None` if it has no TTL, or does not exist.
     pub(crate) fn remaining(&mut self, name: &[u8]) -> Option<i64> {
-        let deadline = self.entry(name)?.latest().deadline();
-        let remaining = Duration::from_millis(deadline).saturating_sub(self.keyspace.now);
-        (deadline != NEVER).then(|| i64::try_from(remaining.as_millis()).unwrap_or(i64::MAX))
+        let deadline = self.entry(name)?.deadline();
+        self.keyspace.remaining(deadline)
     }
 
-    /// Grants all these locks, or none, to a client that does not wait. Returns the last token.
+    /// Grants a lock to a client that does not wait, and returns its token.
     pub(crate) fn grant(
         &mut self,
-        names: &[&[u8]],
+        name: &[u8],
         value: &[u8],
         ttl: Option<Duration>,
         kind: Kind,
     ) -> Result<u64, LockError> {
-        let (keyspace, db) = (&mut *self.keyspace, self.db);
-        for name in names {
-            keyspace.check_free(db, name, kind)?;
-            if kind != Kind::Exclusive {
-                keyspace.admit_to(db, name, name.len() + value.len())?;
-            }
-            if !keyspace.waiters.is_empty()
-                && keyspace
-                    .waiters
-                    .first(&(db, name.to_vec(), false))
-                    .is_some()
-            {
-                return Err(LockError::Held);
-            }
+        let (keyspace, db, size) = (&mut *self.keyspace, self.db, name.len() + value.len());
+        keyspace.check_free(db, name, kind)?;
+        if keyspace.is_awaited(db, name) {
+            return Err(LockError::Held);
         }
-        keyspace.admit(names.iter().map(|name| name.len() + value.len()).sum())?;
-        let (deadline, mut token) = (keyspace.deadline(ttl), 0);
-        for (at, name) in names.iter().enumerate() {
-            // A name may be given twice.
-            if at == 0 || keyspace.table.get(db, name).is_none() {
-                token = keyspace.insert(db, name, value, kind, deadline);
-            }
+        match kind {
+            Kind::Exclusive => keyspace.admit(size)?,
+            _ => keyspace.admit_to(db, name, size)?,
         }
-        Ok(token)
+        let deadline = keyspace.deadline(ttl);
+        Ok(keyspace.insert(db, name, value, kind, deadline))
     }
 
-    /// Grants these locks, or none, and revokes those of all holders.
+    /// Gives each name its value, or none of them. A client that writes the present value again keeps its token. Any
+    /// other holder is revoked.
     pub(crate) fn replace(
         &mut self,
-        names: &[&[u8]],
-        value: &[u8],
+        pairs: &[[&[u8]; 2]],
         ttl: Option<Duration>,
     ) -> Result<(), LockError> {
-        self.keyspace
-            .admit(names.iter().map(|name| name.len() + value.len()).sum())?;
+        let mut growth = None;
+        for [name, value] in pairs {
+            if self.is_blocked(name) {
+                return Err(LockError::Recovering);
+            } else if !self.is_only_holder(name, value) {
+                *growth.get_or_insert(0) += name.len() + value.len();
+            }
+        }
+        growth.map_or(Ok(()), |size| self.keyspace.admit(size))?;
         let deadline = self.keyspace.deadline(ttl);
-        for name in names {
-            self.remove(name, None);
-            self.keyspace
-                .insert(self.db, name, value, Kind::Exclusive, deadline);
+        for [name, value] in pairs {
+            if self.is_only_holder(name, value) {
+                self.set_ttl(name, value, ttl);
+            } else {
+                self.remove(name, None);
+                self.keyspace
+                    .insert(self.db, name, value, Kind::Exclusive, deadline);
+            }
         }
         Ok(())
+    }
+
+    /// The same for one name, which keeps its deadline. A counter that exists needs no room: it may be a semaphore that a
+    /// client releases.
+    pub(crate) fn overwrite(&mut self, name: &[u8], value: &[u8]) -> Result<(), LockError> {
+        let Some((deadline, size)) = self
+            .entry(name)
+            .map(|it| (it.deadline(), it.first().value().len()))
+        else {
+            return self.replace(&[[name, value]], None);
+        };
+        if self.is_only_holder(name, value) {
+            self.touch(name);
+            return Ok(());
+        } else if value.len() > size.max(COUNTER_SIZE) {
+            self.keyspace.admit(value.len())?;
+        }
+        self.keyspace.admit_tokens()?;
+        self.remove(name, None);
+        self.keyspace
+            .insert(self.db, name, value, Kind::Exclusive, deadline);
+        Ok(())
+    }
+
+    fn is_only_holder(&mut self, name: &[u8], value: &[u8]) -> bool {
+        let holders = self.holders(name).ok().flatten();
+        holders.is_some_and(|it| it.count() == 1 && it.first().value() == value)
     }
 
     /// Removes the lock of the client with that value, or all that the name has. False if nothing was there.
@@ -243,15 +321,16 @@ impl<'s> View<'s> {
     }
 
     fn remove_from(&mut self, db: Db, name: &[u8], value: Option<&[u8]>) -> bool {
-        let mut has_removed = false;
-        while let Some(record) = self.keyspace.entry(db, name).and_then(|entry| match value {
-            Some(value) => entry.with_value(value).filter(|it| it.kind().is_lock()),
-            None => Some(entry.first()),
-        }) {
-            let token = record.token();
-            has_removed |= self.keyspace.remove(db, name, token).is_some();
-        }
-        has_removed
+        let Some(entry) = self.keyspace.entry(db, name) else {
+            return false;
+        };
+        let Some(value) = value else {
+            self.keyspace.delete(db, name);
+            return true;
+        };
+        let held = entry.with_member(value).filter(|it| it.kind().is_lock());
+        held.map(Record::token)
+            .is_some_and(|token| self.keyspace.remove(db, name, token))
     }
 
     /// Makes the lock of the client with that value last for exactly `ttl` from now, or without a TTL. False if it has
@@ -271,13 +350,24 @@ impl<'s> View<'s> {
     /// Sets the TTL of all that the name has. False if it has nothing.
     pub(crate) fn set_ttl_of_all(&mut self, name: &[u8], ttl: Option<Duration>) -> bool {
         let deadline = self.keyspace.deadline(ttl);
-        let records = self.entry(name).into_iter().flat_map(Entry::iter);
-        let renewed: Vec<_> = records.map(|it| it.with_deadline(deadline)).collect();
-        let exists = !renewed.is_empty();
-        for record in renewed {
-            self.keyspace.put(self.db, record);
+        let Some(entry) = self.entry(name) else {
+            return false;
+        };
+        if entry.kind().is_lock() {
+            let renewed: SmallVec<[_; 1]> =
+                entry.iter().map(|it| it.with_deadline(deadline)).collect();
+            for record in renewed {
+                self.keyspace.put(self.db, record);
+            }
+        } else if ttl.is_some() {
+            self.keyspace.put(
+                self.db,
+                Record::new(name, b"", Kind::Expiry, EXPIRY_TOKEN, deadline),
+            );
+        } else {
+            self.keyspace.remove(self.db, name, EXPIRY_TOKEN);
         }
-        exists
+        true
     }
 
     /// Renews the lock of the client with that value, if it has the first of the tokens. All later ones are above the
@@ -309,12 +399,9 @@ impl<'s> View<'s> {
             // From now on, expiry has to be prompt.
             keyspace.timer.notify_one();
         }
-        let places = names.iter().zip(0..).map(|(name, position)| {
-            let key = (self.db, name.to_vec(), want.kind == Kind::Signal);
-            (
-                key.clone(),
-                keyspace.waiters.push(key, want, ttl, position, &sender),
-            )
+        let places = names.iter().map(|name| {
+            let key = (self.db, name.to_vec(), matches!(want, Want::Item(_)));
+            (key.clone(), keyspace.waiters.push(key, want, ttl, &sender))
         });
         Wait {
             served,
@@ -330,54 +417,6 @@ impl<'s> View<'s> {
 
     /// Tells the watches of the name about a write.
     pub(crate) fn touch(&mut self, name: &[u8]) {
-        self.keyspace.watches.touch(self.db, name);
-    }
-
-    /// Adds members to a set or a free name, and returns how many are new.
-    pub(crate) fn add_members(
-        &mut self,
-        name: &[u8],
-        members: &[&[u8]],
-    ) -> Result<usize, LockError> {
-        self.keyspace.admit_to(
-            self.db,
-            name,
-            members.iter().map(|member| name.len() + member.len()).sum(),
-        )?;
-        let before = self.entry(name).map_or(0, Entry::count);
-        let deadline = self.entry(name).map_or(NEVER, |it| it.first().deadline());
-        for member in members {
-            if self
-                .entry(name)
-                .is_none_or(|it| it.with_value(member).is_none())
-            {
-                self.keyspace
-                    .insert(self.db, name, member, Kind::Member, deadline);
-            }
-        }
-        Ok(self.entry(name).map_or(0, Entry::count) - before)
-    }
-
-    /// Leaves a signal for one client of `BLPOP`, unless the name has another type. So python-redis-lock tells a waiting
-    /// client to try the lock again.
-    pub(crate) fn signal(&mut self, name: &[u8], ttl: Duration) {
-        let is_awaited = self.keyspace.waiters.has(&(self.db, name.to_vec(), true));
-        if (is_awaited || self.keyspace.admit(name.len()).is_ok()) && self.take_signal(name).is_ok()
-        {
-            let deadline = self.keyspace.deadline(Some(ttl.min(MAX_SIGNAL_TTL)));
-            self.keyspace
-                .insert(self.db, name, b"", Kind::Signal, deadline);
-        }
-    }
-
-    pub(crate) fn has_signal(&mut self, name: &[u8]) -> Result<bool, WrongType> {
-        self.kind(name).map_or(Ok(false), |kind| {
-            (kind == Kind::Signal).then_some(true).ok_or(WrongType)
-        })
-    }
-
-    /// False if there is none.
-    pub(crate) fn take_signal(&mut self, name: &[u8]) -> Result<bool, WrongType> {
-        Ok(self.has_signal(name)? && self.remove_from(self.db, name, None))
+        self.keyspace.touch(self.db, name);
     }
 }

@@ -1,4 +1,4 @@
-//! The clients that wait for a lock or for a signal, in FIFO order for each name.
+//! The clients that wait for a lock or for an item of a list, in FIFO order for each name.
 //!
 //! The command that frees a name grants it to the next waiter, in the same batch. A request that repeats the value of a
 //! waiting one joins it: both get the same grant, so a client can retry on a new connection. For the same reason a grant is
@@ -17,17 +17,29 @@ use crate::server::table::{Db, Kind};
 
 /// What a client waits for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(crate) struct Want {
-    pub(crate) value: Vec<u8>,
-    /// [`Kind::Signal`], or the mode of a lock.
-    pub(crate) kind: Kind,
+pub(crate) enum Want {
+    Lock { value: Vec<u8>, kind: Kind },
+    Item(End),
+}
+
+/// An end of a list.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(crate) enum End {
+    Left,
+    Right,
+}
+
+/// What a client has waited for.
+#[derive(Clone, Debug)]
+pub(crate) enum Grant {
+    Token(u64),
+    Item { list: Vec<u8>, item: Vec<u8> },
 }
 
 /// The end of a wait, for the client.
 #[derive(Debug)]
 pub(crate) struct Served {
-    /// The token of the lock, or the position of the signal's name in the request.
-    pub(crate) outcome: Result<u64, LockError>,
+    pub(crate) outcome: Result<Grant, LockError>,
     pub(crate) ticket: Option<Ticket>,
 }
 
@@ -40,7 +52,7 @@ pub(crate) struct Wait {
     pub(super) places: Vec<(QueueKey, u64)>,
 }
 
-/// The database, the name, and whether the queue is that for signals.
+/// The database, the name, and whether the queue is that for items.
 pub(super) type QueueKey = (Db, Vec<u8>, bool);
 
 /// A client that waits for several names has the same sender in each queue.
@@ -50,8 +62,6 @@ pub(super) type Sender = Arc<Mutex<Option<oneshot::Sender<Served>>>>;
 pub(super) struct Waiter {
     pub(super) want: Want,
     pub(super) ttl: Duration,
-    /// For a signal, the position of this name in the request.
-    pub(super) position: u64,
     senders: Vec<Sender>,
 }
 
@@ -92,6 +102,10 @@ impl Waiters {
         self.queues.contains_key(key)
     }
 
+    pub(super) fn count(&self, key: &QueueKey) -> usize {
+        self.queues.get(key).map_or(0, |it| it.waiters.len())
+    }
+
     pub(super) fn keys(&self) -> impl Iterator<Item = &QueueKey> {
         self.queues.keys()
     }
@@ -102,19 +116,17 @@ impl Waiters {
         key: QueueKey,
         want: &Want,
         ttl: Duration,
-        position: u64,
         sender: &Sender,
     ) -> u64 {
         let queue = self.queues.entry(key).or_default();
         self.next_place += 1;
-        let place = match want.kind {
-            Kind::Signal => self.next_place,
-            _ => *queue.places.entry(want.clone()).or_insert(self.next_place),
+        let place = match want {
+            Want::Item(_) => self.next_place,
+            Want::Lock { .. } => *queue.places.entry(want.clone()).or_insert(self.next_place),
         };
         let new = || Waiter {
             want: want.clone(),
             ttl,
-            position,
             senders: vec![],
         };
         let waiter = queue.waiters.entry(place).or_insert_with(new);

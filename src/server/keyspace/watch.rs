@@ -15,7 +15,7 @@ impl Watch {
         self.0.load(Ordering::Relaxed)
     }
 
-    fn set(&self) {
+    pub(super) fn set(&self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
@@ -30,7 +30,18 @@ impl Watches {
             self.0.retain(|_, watch| Arc::strong_count(&watch.0) > 1);
             self.0.reserve(self.0.len());
         }
-        self.0.entry((db, name.to_vec())).or_default().clone()
+        let watch = self.0.entry((db, name.to_vec())).or_default();
+        if watch.has_changed() {
+            *watch = Watch::default();
+        }
+        watch.clone()
+    }
+
+    pub(super) fn get(&self, db: Db, name: &[u8]) -> Option<Watch> {
+        if self.0.is_empty() {
+            return None;
+        }
+        self.0.get(&(db, name.to_vec())).cloned()
     }
 
     pub(super) fn touch(&mut self, db: Db, name: &[u8]) {
@@ -41,10 +52,15 @@ impl Watches {
         }
     }
 
-    pub(super) fn touch_all(&mut self, is_changed: impl Fn(Db, &[u8]) -> bool) {
-        for (_, watch) in self.0.extract_if(|(db, name), _| is_changed(*db, name)) {
-            watch.set();
-        }
+    pub(super) fn matching(
+        &self,
+        is_changed: impl Fn(Db, &[u8]) -> bool,
+    ) -> impl Iterator<Item = Watch> {
+        let changed = self
+            .0
+            .iter()
+            .filter(move |((db, name), _)| is_changed(*db, name));
+        changed.map(|(_, watch)| watch.clone())
     }
 }
 

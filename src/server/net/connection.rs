@@ -14,6 +14,7 @@ use tokio::sync::watch;
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::session::Session;
+use crate::server::clients::Origin;
 use crate::server::node::Node;
 
 /// Becomes true when the server shuts down.
@@ -49,17 +50,17 @@ fn poll_read(
     })
 }
 
-/// Serves a client until it disconnects, or the server shuts down. A peer is a node that forwards one client's commands.
+/// Serves a client until it disconnects, or the server shuts down.
 pub(super) async fn serve(
     stream: impl AsyncRead + AsyncWrite + Unpin,
     node: &Arc<Node>,
     mut shutdown: Shutdown,
-    is_peer: bool,
+    origin: Origin,
 ) {
-    let idle_timeout = Some(node.config.idle_timeout).filter(|it| !it.is_zero() && !is_peer);
+    let idle_timeout = Some(node.config.idle_timeout).filter(|it| !it.is_zero());
     let mut connection = Connection {
         stream,
-        session: Session::new(node, is_peer),
+        session: Session::new(node, origin),
         is_reading: true,
         idle_timeout,
         timer: None,
@@ -141,7 +142,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
         let limit = match () {
             () if output.is_held() => None,
             () if output.is_full() => Some(UNREAD_TIMEOUT),
-            () => self.idle_timeout.filter(|_| self.session.is_idle()),
+            () => self.idle_timeout.filter(|_| self.session.may_time_out()),
         };
         let Some(limit) = limit else {
             self.timer = None;

@@ -16,6 +16,7 @@ use super::connection::{Shutdown, serve};
 use super::tls;
 #[cfg(unix)]
 use super::unix::Socket;
+use crate::server::clients::Origin;
 use crate::server::config::Config;
 use crate::server::error::{ErrorKind, ServerError};
 use crate::server::group::{self, PREAMBLE};
@@ -155,7 +156,18 @@ impl Listeners {
                 Ok(Accepted::Unix(stream)) => match Admission::new(&node, 0) {
                     Some(admission) => {
                         connections.spawn(async move {
-                            serve(stream, &node, shutdown, false).await;
+                            let path = node
+                                .config
+                                .unix_socket
+                                .as_ref()
+                                .map(|it| it.0.as_os_str().as_encoded_bytes());
+                            let address = format!("{}:0", path.unwrap_or_default().escape_ascii())
+                                .replace(' ', "\\x20");
+                            let origin = Origin::Client {
+                                remote: address[..].into(),
+                                local: address.into(),
+                            };
+                            serve(stream, &node, shutdown, origin).await;
                             drop(admission);
                         });
                     }
@@ -220,7 +232,7 @@ async fn serve_tcp(
                 _ = shutdown.wait_for(|it| *it) => None,
             };
             if let Some((stream, _admission)) = forwarded {
-                Box::pin(serve(stream, &node, shutdown, true)).await;
+                Box::pin(serve(stream, &node, shutdown, Origin::Peer)).await;
             }
             return;
         } else if is_spare {
@@ -229,13 +241,18 @@ async fn serve_tcp(
             return;
         }
     }
+    let local = stream.local_addr().unwrap_or(node.config.listen);
+    let origin = Origin::Client {
+        remote: peer.to_string().into(),
+        local: local.to_string().into(),
+    };
     let Some(tls) = tls else {
-        return serve(stream, &node, shutdown, false).await;
+        return serve(stream, &node, shutdown, origin).await;
     };
     // In a box, so that a connection without TLS does not have room for it.
     Box::pin(async {
         match timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
-            Ok(Ok(stream)) => serve(stream, &node, shutdown, false).await,
+            Ok(Ok(stream)) => serve(stream, &node, shutdown, origin).await,
             Ok(Err(error)) => tracing::info!(from = %peer, %error, "TLS handshake failed"),
             Err(_) => {}
         }

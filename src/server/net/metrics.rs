@@ -102,6 +102,7 @@ fn text(node: &Node) -> String {
         ("tenure_quiet", "1 while no lock is granted, after a repair.", census.is_recovering.into()),
     ];
     let counters = [
+        ("tenure_stopped_scripts_total", "Scripts that were stopped, and had no effect.", stats.stopped_scripts.get()),
         ("tenure_commands_total", "Commands that were received.", stats.commands.get()),
         ("tenure_granted_total", "Locks that were granted.", stats.granted.get()),
         ("tenure_expired_total", "Locks that have expired.", stats.expired.get()),

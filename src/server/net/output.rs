@@ -70,7 +70,17 @@ impl<'n> Output<'n> {
 
     /// Holds back the reply that begins at `at`, and all later ones. False if there is no ticket.
     pub(super) fn hold(&mut self, at: usize, tickets: Tickets, since: Instant) -> bool {
-        let mut commands = 1;
+        let is_held = !tickets.is_empty();
+        self.add_holds(at, tickets, since, 1);
+        is_held
+    }
+
+    /// The same for a message, which answers no command.
+    pub(super) fn hold_message(&mut self, at: usize, tickets: Tickets) {
+        self.add_holds(at, tickets, Instant::now(), 0);
+    }
+
+    fn add_holds(&mut self, at: usize, tickets: Tickets, since: Instant, mut commands: u64) {
         for ticket in tickets {
             let commands = std::mem::take(&mut commands);
             match self.holds.back_mut() {
@@ -83,7 +93,6 @@ impl<'n> Output<'n> {
                 }),
             }
         }
-        commands == 0
     }
 
     /// Lets the replies go whose batches have committed. False if the outcome of the next one is unknown: it and all later

@@ -14,11 +14,10 @@ use smallvec::SmallVec;
 use tokio::time::{Sleep, sleep};
 
 use super::output::Output;
-use crate::server::command::{
-    Client, Forward, Next, Task, Waiting, dispatch, forward, reply_signal,
-};
+use crate::server::clients::{Origin, Profile};
+use crate::server::command::{Client, Forward, Next, Task, Waiting, dispatch, forward};
 use crate::server::group::{FRAME_HEAD, Forwarder, WAITED, write_frame_head};
-use crate::server::keyspace::{LockError, Served, Tickets};
+use crate::server::keyspace::{Grant, LockError, Served, Tickets};
 use crate::server::node::{CLOSED, Node};
 use crate::server::resp::{Limits, Parsed, Replies, integer, parse, unquote};
 
@@ -66,8 +65,13 @@ pub(super) struct Session<'n> {
 }
 
 impl<'n> Session<'n> {
-    pub(super) fn new(node: &'n Arc<Node>, is_peer: bool) -> Self {
-        let mut client = Client::new(node.stats.connections.add(1) + 1, node);
+    pub(super) fn new(node: &'n Arc<Node>, origin: Origin) -> Self {
+        let is_peer = matches!(origin, Origin::Peer);
+        let profile = Arc::new(Profile::new(node.stats.connections.add(1) + 1, origin));
+        if !is_peer {
+            node.clients.add(&profile);
+        }
+        let mut client = Client::new(profile, node);
         client.authenticated |= is_peer;
         Self {
             node,
@@ -91,6 +95,11 @@ impl<'n> Session<'n> {
         self.blocked.is_none()
             && self.forwarded.is_empty()
             && (self.is_closing || self.input.len() < self.needed)
+    }
+
+    /// Whether the idle timeout applies.
+    pub(super) fn may_time_out(&self) -> bool {
+        self.is_idle() && !self.is_peer && self.client.subscriptions.is_empty()
     }
 
     fn is_waiting(&self) -> bool {
@@ -123,7 +132,14 @@ impl<'n> Session<'n> {
 
     /// Does all that can be done without the socket.
     pub(super) fn advance(&mut self, context: &mut Context<'_>) {
+        self.client.profile.inbox.register(context.waker());
+        if self.client.profile.inbox.is_closed() {
+            return self.proceed(Next::Abort);
+        }
         loop {
+            if !self.is_closing && !self.output.is_full() {
+                self.write_messages();
+            }
             if !self.output.poll_commits(context) {
                 self.close();
             }
@@ -131,6 +147,19 @@ impl<'n> Session<'n> {
             if !self.execute() && !has_answers {
                 return;
             }
+            self.client
+                .report(self.output.replies.is_resp3, self.is_waiting());
+        }
+    }
+
+    /// Adds the messages that have been published to the output.
+    fn write_messages(&mut self) {
+        for delivery in self.client.profile.inbox.take() {
+            let at = self.output.end();
+            self.client
+                .subscriptions
+                .write(&delivery, &mut self.output.replies);
+            self.output.hold_message(at, delivery.tickets);
         }
     }
 
@@ -221,9 +250,11 @@ impl<'n> Session<'n> {
             self.waited = Duration::from_millis(integer(millis).unwrap_or(0).unsigned_abs());
             return false;
         }
-        let at = self.begin_reply();
         self.client.is_forwarding = !self.forwarded.is_empty();
         let access = self.node.shards.access();
+        // Those that were published before this command come before its reply.
+        self.write_messages();
+        let at = self.begin_reply();
         let next = dispatch(
             self.node,
             &access,
@@ -404,11 +435,9 @@ impl<'n> Session<'n> {
         self.reply(
             served.ticket.into_iter().collect(),
             |replies| match served.outcome {
-                Ok(position) if waiting.is_for_signal => {
-                    reply_signal(&waiting.words[1 + position as usize], replies);
-                }
-                Ok(token) => replies.number(token.cast_signed()),
-                Err(LockError::Held) if waiting.is_for_signal => replies.nil_array(),
+                Ok(Grant::Item { list, item }) => replies.bulks([list, item].iter()),
+                Ok(Grant::Token(token)) => replies.number(token.cast_signed()),
+                Err(LockError::Held) if waiting.is_for_item => replies.nil_array(),
                 Err(LockError::Held) => replies.nil(),
                 Err(error) => replies.error(error.reply()),
             },
@@ -431,6 +460,7 @@ impl<'n> Session<'n> {
 
 impl Drop for Session<'_> {
     fn drop(&mut self) {
+        self.node.clients.remove(self.client.profile.id);
         self.close();
     }
 }

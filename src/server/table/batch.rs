@@ -10,6 +10,8 @@
 //! | 1 | put | a record |
 //! | 2 | remove | token (8), name |
 //! | 3 | clear a database | none |
+//! | 4 | delete all records of a name | name |
+//! | 5 | publish; the database is 1 for a shard channel, else 0 | length of the channel (4), channel, message |
 //!
 //! Numbers are little-endian. Whatever stores a batch adds the checksum.
 
@@ -24,6 +26,8 @@ const ENDS_REWRITE: u8 = 2;
 const PUT: u8 = 1;
 const REMOVE: u8 = 2;
 const CLEAR: u8 = 3;
+const DELETE: u8 = 4;
+const PUBLISH: u8 = 5;
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Header {
@@ -41,8 +45,45 @@ pub(crate) struct Header {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Effect<'b> {
     Put(Record),
-    Remove { name: &'b [u8], token: u64 },
+    Remove {
+        name: &'b [u8],
+        token: u64,
+    },
     Clear,
+    Delete(&'b [u8]),
+    /// It changes no table.
+    Publish,
+}
+
+/// A message for the subscribers of a channel.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Message {
+    pub(crate) is_sharded: bool,
+    pub(crate) channel: Vec<u8>,
+    pub(crate) text: Vec<u8>,
+}
+
+impl Message {
+    /// The messages of a batch, as far as it can be read.
+    pub(crate) fn all_of(batch: &[u8]) -> impl Iterator<Item = Self> {
+        let mut effects = batch.get(HEADER..).unwrap_or_default();
+        let effects = std::iter::from_fn(move || frame(&mut effects).ok());
+        effects
+            .filter(|it| it.0 == PUBLISH)
+            .filter_map(|(_, db, mut body)| {
+                let length = u32::from_le_bytes(take(&mut body).ok()?) as usize;
+                let (channel, text) = body.split_at_checked(length)?;
+                Some(Self {
+                    is_sharded: db == 1,
+                    channel: channel.to_vec(),
+                    text: text.to_vec(),
+                })
+            })
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        size_of::<Self>() + self.channel.len() + self.text.len()
+    }
 }
 
 /// The bytes are no batch that this version can read.
@@ -69,6 +110,13 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Result<[u8; N], Damaged> {
     Ok(*first)
 }
 
+/// Takes the tag, the database and the body of the first effect off the bytes.
+fn frame<'b>(bytes: &mut &'b [u8]) -> Result<(u8, u64, &'b [u8]), Damaged> {
+    let ([tag], db) = (take(bytes)?, u64::from_le_bytes(take(bytes)?));
+    let length = u32::from_le_bytes(take(bytes)?) as usize;
+    Ok((tag, db, bytes.split_off(..length).ok_or(Damaged)?))
+}
+
 impl Header {
     /// Also returns the bytes of the effects.
     pub(crate) fn read(mut bytes: &[u8]) -> Result<(Self, &[u8]), Damaged> {
@@ -91,9 +139,7 @@ impl Header {
 impl<'b> Effect<'b> {
     /// Takes the first effect, with its database, off the bytes.
     pub(crate) fn read(bytes: &mut &'b [u8]) -> Result<(u64, Self), Damaged> {
-        let ([tag], db) = (take(bytes)?, u64::from_le_bytes(take(bytes)?));
-        let length = u32::from_le_bytes(take(bytes)?) as usize;
-        let mut body = bytes.split_off(..length).ok_or(Damaged)?;
+        let (tag, db, mut body) = frame(bytes)?;
         let effect = match tag {
             PUT => Self::Put(Record::read(body).ok_or(Damaged)?),
             REMOVE => Self::Remove {
@@ -101,6 +147,8 @@ impl<'b> Effect<'b> {
                 name: body,
             },
             CLEAR => Self::Clear,
+            DELETE => Self::Delete(body),
+            PUBLISH => Self::Publish,
             _ => return Err(Damaged),
         };
         Ok((db, effect))
@@ -139,6 +187,24 @@ impl BatchWriter {
 
     pub(crate) fn clear(&mut self, db: u64) {
         self.effect(CLEAR, db, &[]);
+    }
+
+    pub(crate) fn delete(&mut self, db: u64, name: &[u8]) {
+        self.effect(DELETE, db, &[name]);
+    }
+
+    pub(crate) fn publish(&mut self, message: &Message) {
+        let length = (message.channel.len() as u32).to_le_bytes();
+        self.effect(
+            PUBLISH,
+            message.is_sharded.into(),
+            &[&length, &message.channel, &message.text],
+        );
+    }
+
+    /// Drops the effects that were added since it had that [size](Self::size).
+    pub(crate) fn truncate(&mut self, size: usize) {
+        self.0.truncate(HEADER + size);
     }
 
     fn effect(&mut self, tag: u8, db: u64, parts: &[&[u8]]) {

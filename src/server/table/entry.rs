@@ -1,8 +1,19 @@
-//! The holders of one name.
+//! The records of one name: the holders of a lock, or the elements of a collection.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::ops::RangeInclusive;
 
-use super::record::Record;
+use smallvec::SmallVec;
+
+use super::record::{EXPIRY_TOKEN, Kind, NEVER, Record};
+
+/// Up to this many records are searched one by one. Most collections of lock libraries have one element.
+const FEW: usize = 8;
+
+/// The memory of the first node of [`Many::by_token`].
+const NODE_MEMORY: usize = 320;
+/// The memory of an empty [`Index`], and of a record in it beside the copies of its member.
+const INDEX_MEMORY: (usize, usize) = (1024, 128);
 
 /// Has at least one record.
 #[derive(Debug)]
@@ -18,44 +29,109 @@ const _: () = assert!(size_of::<Entry>() == size_of::<Record>());
 #[derive(Debug, Default)]
 pub(crate) struct Many {
     by_token: BTreeMap<u64, Record>,
-    by_value: HashMap<Box<[u8]>, u64>,
-    /// Deadlines and tokens.
-    by_deadline: BTreeSet<(u64, u64)>,
+    index: Option<Box<Index>>,
     size: usize,
+}
+
+/// Each part leads to tokens.
+#[derive(Debug, Default)]
+struct Index {
+    /// Without the items of a list, which may repeat.
+    by_member: HashMap<Box<[u8]>, u64>,
+    /// Only the records that have one.
+    by_deadline: BTreeSet<(u64, u64)>,
+    by_rank: BTreeSet<(u64, Box<[u8]>, u64)>,
+}
+
+/// Equal scores are ordered by their members. The ranks of a list differ.
+fn rank_key(record: &Record) -> Option<(u64, Box<[u8]>, u64)> {
+    let member = match record.kind() {
+        Kind::Scored => record.member(),
+        Kind::Item => &[],
+        _ => return None,
+    };
+    Some((record.rank(), member.into(), record.token()))
+}
+
+fn has_member(record: &Record) -> bool {
+    !matches!(record.kind(), Kind::Item | Kind::Expiry)
+}
+
+impl Index {
+    fn add(&mut self, record: &Record) {
+        if has_member(record) {
+            self.by_member
+                .insert(record.member().into(), record.token());
+        }
+        if record.deadline() != NEVER {
+            self.by_deadline.insert((record.deadline(), record.token()));
+        }
+        self.by_rank.extend(rank_key(record));
+    }
+
+    fn remove(&mut self, record: &Record) {
+        if self.by_member.get(record.member()) == Some(&record.token()) {
+            self.by_member.remove(record.member());
+            if self.by_member.capacity() > 4 * self.by_member.len() + 32 {
+                self.by_member.shrink_to(2 * self.by_member.len());
+            }
+        }
+        self.by_deadline
+            .remove(&(record.deadline(), record.token()));
+        if let Some(key) = rank_key(record) {
+            self.by_rank.remove(&key);
+        }
+    }
 }
 
 impl Many {
     fn put(&mut self, record: Record) -> Option<Record> {
-        let token = record.token();
-        let old = self.remove(token);
-        self.by_value.insert(record.value().into(), token);
-        self.by_deadline.insert((record.deadline(), token));
+        let old = self.remove(record.token());
+        if self.index.is_none() && self.by_token.len() >= FEW {
+            let index = self.index.insert(Box::default());
+            self.by_token.values().for_each(|it| index.add(it));
+        }
+        if let Some(index) = &mut self.index {
+            index.add(&record);
+        }
         self.size += record.bytes().len();
-        self.by_token.insert(token, record);
+        self.by_token.insert(record.token(), record);
         old
     }
 
     pub(super) fn remove(&mut self, token: u64) -> Option<Record> {
         let old = self.by_token.remove(&token)?;
-        if self.by_value.get(old.value()) == Some(&token) {
-            self.by_value.remove(old.value());
+        if let Some(index) = &mut self.index {
+            index.remove(&old);
         }
-        self.by_deadline.remove(&(old.deadline(), token));
         self.size -= old.bytes().len();
         Some(old)
-    }
-
-    fn at(&self, end: Option<&(u64, u64)>) -> &Record {
-        &self.by_token[&end.expect("an entry is not empty").1]
     }
 }
 
 impl Entry {
-    /// The holder that has had the name longest.
-    pub(crate) fn first(&self) -> &Record {
-        self.iter().next().expect("an entry is not empty")
+    /// Any record. All have the name.
+    pub(super) fn any(&self) -> &Record {
+        match self {
+            Self::One(record) => record,
+            Self::Many(many) => many.by_token.last_key_value().expect("it has a record").1,
+        }
     }
 
+    pub(crate) fn name(&self) -> &[u8] {
+        self.any().name()
+    }
+
+    pub(crate) fn kind(&self) -> Kind {
+        self.any().kind()
+    }
+
+    /// The holder that has had the name longest.
+    pub(crate) fn first(&self) -> &Record {
+        self.holders().next().unwrap_or_else(|| self.any())
+    }
+
+    /// All records, in the order of their tokens.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Record> {
         let (one, many) = match self {
             Self::One(record) => (Some(record), None),
@@ -64,11 +140,21 @@ impl Entry {
         one.into_iter().chain(many.into_iter().flatten())
     }
 
-    pub(crate) fn count(&self) -> usize {
+    /// The same without the record of a collection's TTL.
+    pub(crate) fn holders(&self) -> impl Iterator<Item = &Record> {
+        self.iter().filter(|it| it.kind() != Kind::Expiry)
+    }
+
+    pub(super) fn records(&self) -> usize {
         match self {
             Self::One(_) => 1,
             Self::Many(many) => many.by_token.len(),
         }
+    }
+
+    /// The number of holders or elements.
+    pub(crate) fn count(&self) -> usize {
+        self.records() - usize::from(self.expiry().is_some())
     }
 
     /// The bytes of its records.
@@ -79,39 +165,92 @@ impl Entry {
         }
     }
 
-    pub(crate) fn with_value(&self, value: &[u8]) -> Option<&Record> {
+    /// An estimate of the memory that it takes beside its records.
+    pub(super) fn overhead(&self) -> usize {
+        let Self::Many(many) = self else { return 0 };
+        let copies = 1 + usize::from(self.kind() == Kind::Scored);
+        let index = INDEX_MEMORY.0 + copies * (self.records() * INDEX_MEMORY.1 + many.size);
+        NODE_MEMORY + many.index.as_ref().map_or(0, |_| index)
+    }
+
+    fn indexed(&self) -> Option<(&Index, &BTreeMap<u64, Record>)> {
         match self {
-            Self::One(record) => (record.value() == value).then_some(record),
-            Self::Many(many) => many.by_token.get(many.by_value.get(value)?),
+            Self::One(_) => None,
+            Self::Many(many) => Some((many.index.as_ref()?, &many.by_token)),
         }
     }
 
-    /// The holder whose deadline comes first.
+    fn expiry(&self) -> Option<&Record> {
+        let record = match self {
+            Self::One(record) => record,
+            Self::Many(many) => many.by_token.get(&EXPIRY_TOKEN)?,
+        };
+        (record.kind() == Kind::Expiry).then_some(record)
+    }
+
+    /// The holder with that value, or the element with that field or member.
+    pub(crate) fn with_member(&self, member: &[u8]) -> Option<&Record> {
+        match self.indexed() {
+            Some((index, records)) => records.get(index.by_member.get(member)?),
+            None => self
+                .iter()
+                .find(|it| has_member(it) && it.member() == member),
+        }
+    }
+
+    /// The record whose deadline comes first.
     pub(crate) fn earliest(&self) -> &Record {
-        match self {
-            Self::One(record) => record,
-            Self::Many(many) => many.at(many.by_deadline.first()),
-        }
+        let found = match (self, self.indexed()) {
+            (Self::One(record), _) => return record,
+            (_, Some((index, records))) => index.by_deadline.first().map(|it| &records[&it.1]),
+            (_, None) => self.iter().min_by_key(|it| it.deadline()),
+        };
+        found.unwrap_or_else(|| self.any())
     }
 
-    /// The holder whose deadline comes last.
-    pub(crate) fn latest(&self) -> &Record {
-        match self {
-            Self::One(record) => record,
-            Self::Many(many) => many.at(many.by_deadline.last()),
-        }
+    /// When the name ends.
+    pub(crate) fn deadline(&self) -> u64 {
+        let last = match (self.expiry(), self.indexed()) {
+            (Some(expiry), _) => Some(expiry.deadline()),
+            (None, Some((index, records))) if index.by_deadline.len() < records.len() => None,
+            (None, Some((index, _))) => index.by_deadline.last().map(|it| it.0),
+            (None, None) => self.iter().map(Record::deadline).max(),
+        };
+        last.unwrap_or(NEVER)
     }
 
-    /// Adds a holder, or replaces the one with the same token and returns that.
+    /// The elements of a list or a sorted set that have these ranks, in order.
+    pub(crate) fn ranked(
+        &self,
+        ranks: RangeInclusive<u64>,
+    ) -> Box<dyn DoubleEndedIterator<Item = &Record> + '_> {
+        if let Some((index, records)) = self.indexed().filter(|_| !ranks.is_empty()) {
+            let (first, last) = ranks.into_inner();
+            // No element has the highest rank: it is not a number.
+            let keys = (first, Box::default(), 0)..(last.saturating_add(1), Box::default(), 0);
+            return Box::new(index.by_rank.range(keys).map(|it| &records[&it.2]));
+        }
+        let few = self.holders().take(FEW);
+        let mut few: SmallVec<[_; FEW]> = few.filter(|it| ranks.contains(&it.rank())).collect();
+        few.sort_unstable_by_key(|it| (it.rank(), it.member()));
+        Box::new(few.into_iter())
+    }
+
+    /// All of them.
+    pub(crate) fn ordered(&self) -> Box<dyn DoubleEndedIterator<Item = &Record> + '_> {
+        self.ranked(0..=u64::MAX)
+    }
+
+    /// Adds a record, or replaces the one with the same token and returns that.
     pub(super) fn put(&mut self, record: Record) -> Option<Record> {
         match self {
             Self::One(old) if old.token() == record.token() => Some(std::mem::replace(old, record)),
-            Self::One(first) => {
-                let mut many = Many::default();
-                many.put(first.clone());
-                many.put(record);
-                *self = Self::Many(Box::new(many));
-                None
+            Self::One(_) => {
+                let one = std::mem::replace(self, Self::Many(Box::default()));
+                if let Self::One(first) = one {
+                    self.put(first);
+                }
+                self.put(record)
             }
             Self::Many(many) => many.put(record),
         }

@@ -18,13 +18,14 @@ pub(crate) type Db = u64;
 /// an earlier version. No command reads them, and their names are not granted.
 pub(crate) const BLOCKED: Db = 1 << 32;
 
+/// The scripts that clients have loaded, each under its SHA-1. No client can select it.
+pub(crate) const SCRIPTS: Db = BLOCKED - 1;
+
 /// The names of a database are in this many hash tables, so that growing or reading one of them is a short step.
 pub(crate) const STRIPES: usize = 1024;
 
 /// The memory of a record beside its bytes: allocation, slot, and deadline.
 const RECORD_MEMORY: usize = 80;
-/// What a record of a name with several holders takes in addition, beside a copy of its value.
-const SHARED_MEMORY: usize = 128;
 /// The cost of a batch beside its bytes, counted as bytes of the log.
 const BATCH_COST: usize = 64;
 
@@ -42,22 +43,65 @@ pub(crate) struct Table {
 }
 
 #[derive(Debug)]
-struct Database {
+pub(crate) struct Database {
     stripes: Box<[HashTable<Entry>]>,
     /// For each name with a TTL, its earliest deadline and its hash.
     deadlines: BTreeSet<(u64, u64)>,
+    totals: Totals,
+}
+
+/// Sums over entries.
+#[derive(Clone, Copy, Debug, Default)]
+struct Totals {
     names: usize,
+    holders: usize,
     records: usize,
     bytes: usize,
-    /// The memory that names with several holders take in addition.
-    shared: usize,
+    overhead: usize,
+}
+
+/// What a database has to know of an entry, before or after a change.
+#[derive(Clone, Copy)]
+struct Footprint {
+    totals: Totals,
+    deadline: u64,
+}
+
+impl Footprint {
+    fn none() -> Self {
+        Self {
+            totals: Totals::default(),
+            deadline: NEVER,
+        }
+    }
+
+    fn of(entry: &Entry) -> Self {
+        Self {
+            totals: Totals {
+                names: 1,
+                holders: entry.count(),
+                records: entry.records(),
+                bytes: entry.size(),
+                overhead: entry.overhead(),
+            },
+            deadline: entry.earliest().deadline(),
+        }
+    }
+}
+
+/// The names of a database, and how many of them have a TTL.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Usage {
+    pub(crate) db: Db,
+    pub(crate) names: usize,
+    pub(crate) expiring: usize,
 }
 
 /// A position in a walk through the table. The table may change between two steps.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct Cursor {
     pub(crate) db: Db,
-    stripe: usize,
+    pub(crate) stripe: usize,
 }
 
 impl Cursor {
@@ -71,10 +115,7 @@ impl Database {
         Self {
             stripes: (0..stripes).map(|_| HashTable::new()).collect(),
             deadlines: BTreeSet::new(),
-            names: 0,
-            records: 0,
-            bytes: 0,
-            shared: 0,
+            totals: Totals::default(),
         }
     }
 
@@ -83,7 +124,23 @@ impl Database {
         (hash >> 40) as usize & (self.stripes.len() - 1)
     }
 
-    fn reschedule(&mut self, hash: u64, before: u64, after: u64) {
+    /// Frees it, on another thread if it is large.
+    pub(crate) fn discard(self) {
+        if self.totals.records > 10_000 {
+            // Without a thread, it is dropped here.
+            let _ = std::thread::Builder::new().spawn(move || drop(self));
+        }
+    }
+
+    /// Takes note of a change of the name with that hash.
+    fn account(&mut self, hash: u64, before: Footprint, after: Footprint) {
+        let (sum, old, new) = (&mut self.totals, before.totals, after.totals);
+        sum.names = sum.names + new.names - old.names;
+        sum.holders = sum.holders + new.holders - old.holders;
+        sum.records = sum.records + new.records - old.records;
+        sum.bytes = sum.bytes + new.bytes - old.bytes;
+        sum.overhead = sum.overhead + new.overhead - old.overhead;
+        let (before, after) = (before.deadline, after.deadline);
         if before != after {
             if before != NEVER {
                 self.deadlines.remove(&(before, hash));
@@ -99,14 +156,6 @@ impl Database {
             let record = entry.earliest();
             record.deadline() == deadline && hasher.hash_one(record.name()) == hash
         })
-    }
-}
-
-fn shared_memory(entry: &Entry) -> usize {
-    match entry {
-        Entry::One(_) => 0,
-        // The last term is for the empty indexes.
-        Entry::Many(_) => entry.count() * SHARED_MEMORY + entry.size() + 1024,
     }
 }
 
@@ -126,7 +175,7 @@ impl Table {
     /// The holders of a name, expired ones included.
     pub(crate) fn get(&self, db: Db, name: &[u8]) -> Option<&Entry> {
         let (database, hash) = (self.databases.get(&db)?, self.hasher.hash_one(name));
-        database.stripes[database.stripe_of(hash)].find(hash, |entry| entry.first().name() == name)
+        database.stripes[database.stripe_of(hash)].find(hash, |entry| entry.name() == name)
     }
 
     /// Adds a holder, or replaces the one with the same name and token and returns that.
@@ -137,110 +186,111 @@ impl Table {
             .entry(db)
             .or_insert_with(|| Database::new(stripes));
         let hash = hasher.hash_one(record.name());
-        database.bytes += record.bytes().len();
         let slot = database.stripes[database.stripe_of(hash)].entry(
             hash,
-            |entry| entry.first().name() == record.name(),
-            |entry| hasher.hash_one(entry.first().name()),
+            |entry| entry.name() == record.name(),
+            |entry| hasher.hash_one(entry.name()),
         );
-        let (before, after, old) = match slot {
-            Slot::Vacant(slot) => {
-                database.names += 1;
-                let deadline = record.deadline();
-                slot.insert(Entry::One(record));
-                (NEVER, deadline, None)
-            }
+        let (before, old, entry) = match slot {
+            Slot::Vacant(slot) => (
+                Footprint::none(),
+                None,
+                slot.insert(Entry::One(record)).into_mut(),
+            ),
             Slot::Occupied(slot) => {
                 let entry = slot.into_mut();
-                let before = entry.earliest().deadline();
-                database.shared -= shared_memory(entry);
-                let old = entry.put(record);
-                database.shared += shared_memory(entry);
-                (before, entry.earliest().deadline(), old)
+                (Footprint::of(entry), entry.put(record), entry)
             }
         };
-        database.reschedule(hash, before, after);
-        match &old {
-            Some(old) => database.bytes -= old.bytes().len(),
-            None => database.records += 1,
-        }
+        let after = Footprint::of(entry);
+        database.account(hash, before, after);
         old
     }
 
     pub(crate) fn remove(&mut self, db: Db, name: &[u8], token: u64) -> Option<Record> {
+        let (database, hash) = (self.databases.get_mut(&db)?, self.hasher.hash_one(name));
+        let entry = database.stripes[database.stripe_of(hash)]
+            .find_mut(hash, |entry| entry.name() == name)?;
+        let before = Footprint::of(entry);
+        if let (Entry::Many(many), 2..) = (&mut *entry, before.totals.records) {
+            let (old, after) = (many.remove(token)?, Footprint::of(entry));
+            database.account(hash, before, after);
+            return Some(old);
+        } else if entry.any().token() != token {
+            return None;
+        }
+        Some(match self.delete(db, name)? {
+            Entry::One(record) => record,
+            many @ Entry::Many(_) => many.any().clone(),
+        })
+    }
+
+    /// Removes all records of a name.
+    pub(crate) fn delete(&mut self, db: Db, name: &[u8]) -> Option<Entry> {
         let (database, hasher) = (self.databases.get_mut(&db)?, &self.hasher);
         let hash = hasher.hash_one(name);
         let stripe = &mut database.stripes[database.stripe_of(hash)];
-        let mut found = stripe
-            .find_entry(hash, |entry| entry.first().name() == name)
-            .ok()?;
-        let entry = found.get_mut();
-        let (before, memory) = (entry.earliest().deadline(), shared_memory(entry));
-        let (old, after) = if entry.count() > 1
-            && let Entry::Many(many) = entry
-        {
-            let old = many.remove(token)?;
-            database.shared += shared_memory(entry);
-            (old, entry.earliest().deadline())
-        } else if entry.first().token() == token {
-            let old = match found.remove().0 {
-                Entry::One(record) => record,
-                many @ Entry::Many(_) => many.first().clone(),
-            };
-            if stripe.capacity() > 8 * stripe.len() + 32 {
-                stripe.shrink_to(2 * stripe.len(), |entry| {
-                    hasher.hash_one(entry.first().name())
-                });
-            }
-            database.names -= 1;
-            (old, NEVER)
-        } else {
-            return None;
-        };
-        database.reschedule(hash, before, after);
-        database.shared -= memory;
-        database.records -= 1;
-        database.bytes -= old.bytes().len();
-        Some(old)
-    }
-
-    /// Empties a database. Another thread frees a large one.
-    pub(crate) fn clear(&mut self, db: Db) {
-        if let Some(database) = self.databases.remove(&db).filter(|it| it.records > 10_000) {
-            // Without a thread, it is dropped here.
-            let _ = std::thread::Builder::new().spawn(move || drop(database));
+        let (entry, _) = stripe
+            .find_entry(hash, |entry| entry.name() == name)
+            .ok()?
+            .remove();
+        if stripe.capacity() > 8 * stripe.len() + 32 {
+            stripe.shrink_to(2 * stripe.len(), |entry| hasher.hash_one(entry.name()));
         }
+        database.account(hash, Footprint::of(&entry), Footprint::none());
+        Some(entry)
     }
 
-    /// The databases that have a name.
-    pub(crate) fn databases(&self) -> impl Iterator<Item = Db> {
-        self.databases
+    /// Empties a database.
+    pub(crate) fn clear(&mut self, db: Db) -> Option<Database> {
+        self.databases.remove(&db)
+    }
+
+    /// Takes back a [`clear`](Self::clear).
+    pub(crate) fn restore(&mut self, db: Db, database: Database) {
+        self.databases.insert(db, database);
+    }
+
+    /// The databases that have a name, without that of the scripts.
+    pub(crate) fn databases(&self) -> impl Iterator<Item = Usage> {
+        let used = self
+            .databases
             .iter()
-            .filter(|(_, it)| it.names > 0)
-            .map(|(db, _)| *db)
+            .filter(|(db, it)| it.totals.names > 0 && **db != SCRIPTS);
+        used.map(|(&db, it)| Usage {
+            db,
+            names: it.totals.names,
+            expiring: it.deadlines.len(),
+        })
     }
 
     pub(crate) fn names(&self, db: Db) -> usize {
-        self.databases.get(&db).map_or(0, |it| it.names)
+        self.databases.get(&db).map_or(0, |it| it.totals.names)
+    }
+
+    /// The bytes of a database's records.
+    pub(crate) fn size(&self, db: Db) -> usize {
+        self.databases.get(&db).map_or(0, |it| it.totals.bytes)
     }
 
     /// The number of holders, and that of names which are [blocked](BLOCKED).
     pub(crate) fn held_and_blocked(&self) -> (usize, usize) {
-        let held = self.databases.range(..BLOCKED).map(|(_, it)| it.records);
-        (
-            held.sum(),
-            self.databases
-                .range(BLOCKED..)
-                .map(|(_, it)| it.names)
-                .sum(),
-        )
+        let held = self
+            .databases
+            .range(..SCRIPTS)
+            .map(|(_, it)| it.totals.holders);
+        let blocked = self
+            .databases
+            .range(BLOCKED..)
+            .map(|(_, it)| it.totals.names);
+        (held.sum(), blocked.sum())
     }
 
     /// An estimate, in bytes.
     pub(crate) fn memory(&self) -> usize {
         let empty = self.stripes * size_of::<HashTable<Entry>>();
-        let of = |it: &Database| empty + it.bytes + it.records * RECORD_MEMORY + it.shared;
-        self.databases.values().map(of).sum()
+        let of = |it: Totals| empty + it.bytes + it.records * RECORD_MEMORY + it.overhead;
+        self.databases.values().map(|it| of(it.totals)).sum()
     }
 
     /// The holder whose deadline comes first, if one has a TTL.
@@ -275,7 +325,7 @@ impl Table {
             next if next < self.stripes => Cursor { db, stripe: next },
             _ => Cursor::at(db + 1),
         };
-        Some((db, &database.stripes[stripe]))
+        Some((db, database.stripes.get(stripe)?))
     }
 
     /// Puts the next locks of a rewrite into the batch, until that has `size` bytes. True if they were the last.
@@ -302,7 +352,7 @@ impl Table {
 
     /// Whether a rewrite would shrink the log to less than half, and by more than `slack` bytes.
     pub(crate) fn needs_rewrite(&self, slack: usize) -> bool {
-        let live = |it: &Database| it.bytes + it.records * BatchWriter::OVERHEAD;
+        let live = |it: &Database| it.totals.bytes + it.totals.records * BatchWriter::OVERHEAD;
         self.logged > 2 * self.databases.values().map(live).sum::<usize>() + slack
     }
 
@@ -328,7 +378,9 @@ impl Table {
                 (db, _) if db >= 2 * BLOCKED => return Err(Damaged),
                 (db, Effect::Put(record)) => drop(self.put(db, record)),
                 (db, Effect::Remove { name, token }) => drop(self.remove(db, name, token)),
-                (db, Effect::Clear) => self.clear(db),
+                (db, Effect::Clear) => self.clear(db).into_iter().for_each(Database::discard),
+                (db, Effect::Delete(name)) => drop(self.delete(db, name)),
+                (_, Effect::Publish) => {}
             }
         }
         self.record_batch(header, batch.len());

@@ -13,14 +13,17 @@
 //!
 //! Effects are idempotent, and `Put` carries a whole lock. So a *rewrite* logs every lock once more, a few in each batch,
 //! among the effects of clients. When its last batch has committed, the log before its first batch is not needed. There is
-//! no snapshot file, and nothing uncommitted can get into one.
+//! no snapshot file, and nothing uncommitted can get into one. A log that begins with a rewrite may change an element before
+//! it has the rest of that collection, so no effect depends on another record.
 
 mod batch;
 mod entry;
 mod locks;
 mod record;
 
-pub(super) use self::batch::{BatchWriter, Header};
+pub(super) use self::batch::{BatchWriter, Header, Message};
 pub(super) use self::entry::Entry;
-pub(super) use self::locks::{BLOCKED, Cursor, Db, STRIPES, Table};
-pub(super) use self::record::{Kind, MAX_TOKEN, NEVER, Record, millis_up};
+pub(super) use self::locks::{BLOCKED, Cursor, Database, Db, SCRIPTS, STRIPES, Table, Usage};
+pub(super) use self::record::{
+    EXPIRY_TOKEN, Element, Kind, MAX_TOKEN, NEVER, Record, millis_up, rank_of,
+};

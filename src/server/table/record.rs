@@ -8,6 +8,15 @@
 //! name
 //! value
 //! ```
+//!
+//! Each element of a collection is a record too. So it has a token, and a change logs that element alone.
+//!
+//! | kind | value |
+//! |---|---|
+//! | member of a set | the member |
+//! | field of a hash | length of the field (4 bytes), the field, its value |
+//! | member of a sorted set, item of a list | rank (8 bytes), the member or item |
+//! | TTL of a collection | none. The elements have no deadline, and end with this record |
 
 use std::fmt;
 use std::time::Duration;
@@ -16,6 +25,8 @@ use std::time::Duration;
 pub(crate) const NEVER: u64 = u64::MAX;
 /// Tokens are positive numbers of 64 bits in every client.
 pub(crate) const MAX_TOKEN: u64 = i64::MAX as u64;
+/// No holder has it.
+pub(crate) const EXPIRY_TOKEN: u64 = 0;
 
 const DEADLINE: usize = 8;
 const KIND: usize = 16;
@@ -33,15 +44,21 @@ pub(crate) enum Kind {
     Permit(u32),
     /// A member of a set.
     Member,
-    /// Tells a client of `BLPOP` to try its lock again.
-    Signal,
+    /// An item of a list.
+    Item,
+    /// A field of a hash.
+    Field,
+    /// A member of a sorted set.
+    Scored,
+    /// The TTL of a collection.
+    Expiry,
 }
 
 impl Kind {
     pub(crate) const MAX_PERMITS: u32 = PERMIT - 1;
 
     pub(crate) fn is_lock(self) -> bool {
-        !matches!(self, Self::Member | Self::Signal)
+        matches!(self, Self::Exclusive | Self::Shared | Self::Permit(_))
     }
 
     /// Whether a client that holds a lock of this kind has what it asks for as `wanted`.
@@ -54,7 +71,10 @@ impl Kind {
             Self::Exclusive => 0,
             Self::Shared => 1,
             Self::Member => 2,
-            Self::Signal => 3,
+            Self::Item => 3,
+            Self::Field => 4,
+            Self::Scored => 5,
+            Self::Expiry => 6,
             Self::Permit(of) => PERMIT | of & Self::MAX_PERMITS,
         }
     }
@@ -64,10 +84,70 @@ impl Kind {
             0 => Self::Exclusive,
             1 => Self::Shared,
             2 => Self::Member,
-            3 => Self::Signal,
+            3 => Self::Item,
+            4 => Self::Field,
+            5 => Self::Scored,
+            6 => Self::Expiry,
             PERMIT..UNLOGGED => Self::Permit(word - PERMIT),
             _ => return None,
         })
+    }
+}
+
+/// An element of a collection, before it has a token.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Element<'e> {
+    Member(&'e [u8]),
+    /// With its value.
+    Field(&'e [u8], &'e [u8]),
+    Scored(&'e [u8], f64),
+    /// With its rank.
+    Item(&'e [u8], u64),
+}
+
+impl<'e> Element<'e> {
+    pub(crate) fn member(self) -> &'e [u8] {
+        let (Self::Member(member)
+        | Self::Field(member, _)
+        | Self::Scored(member, _)
+        | Self::Item(member, _)) = self;
+        member
+    }
+
+    /// The length of its record's value.
+    pub(crate) fn size(self) -> usize {
+        match self {
+            Self::Member(member) => member.len(),
+            Self::Field(field, value) => 4 + field.len() + value.len(),
+            Self::Scored(member, _) | Self::Item(member, _) => 8 + member.len(),
+        }
+    }
+
+    pub(crate) fn record(self, name: &[u8], token: u64) -> Record {
+        let record = |kind, parts: &[&[u8]]| Record::of_parts(name, parts, kind, token, NEVER);
+        match self {
+            Self::Member(member) => record(Kind::Member, &[member]),
+            Self::Field(field, value) => record(
+                Kind::Field,
+                &[&(field.len() as u32).to_le_bytes(), field, value],
+            ),
+            Self::Scored(member, score) => {
+                record(Kind::Scored, &[&rank_of(score).to_le_bytes(), member])
+            }
+            Self::Item(item, rank) => record(Kind::Item, &[&rank.to_le_bytes(), item]),
+        }
+    }
+}
+
+const SIGN: u64 = 1 << 63;
+
+/// Ranks are in the order of their scores, and adjacent scores have adjacent ranks. Both zeros have the same.
+pub(crate) fn rank_of(score: f64) -> u64 {
+    let magnitude = score.abs().to_bits();
+    if score < 0.0 {
+        SIGN - magnitude
+    } else {
+        SIGN + magnitude
     }
 }
 
@@ -77,13 +157,20 @@ pub(crate) struct Record(Box<[u8]>);
 impl Record {
     /// The name has less than 4 GiB.
     pub(crate) fn new(name: &[u8], value: &[u8], kind: Kind, token: u64, deadline: u64) -> Self {
-        let mut bytes = Vec::with_capacity(NAME + name.len() + value.len());
+        Self::of_parts(name, &[value], kind, token, deadline)
+    }
+
+    fn of_parts(name: &[u8], value: &[&[u8]], kind: Kind, token: u64, deadline: u64) -> Self {
+        let length: usize = value.iter().map(|part| part.len()).sum();
+        let mut bytes = Vec::with_capacity(NAME + name.len() + length);
         bytes.extend_from_slice(&token.to_le_bytes());
         bytes.extend_from_slice(&deadline.to_le_bytes());
         bytes.extend_from_slice(&kind.word().to_le_bytes());
         bytes.extend_from_slice(&(name.len() as u32).to_le_bytes());
         bytes.extend_from_slice(name);
-        bytes.extend_from_slice(value);
+        for part in value {
+            bytes.extend_from_slice(part);
+        }
         Self(bytes.into())
     }
 
@@ -94,7 +181,7 @@ impl Record {
         (record.name_length() <= rest).then_some(record)
     }
 
-    pub(super) fn bytes(&self) -> &[u8] {
+    pub(crate) fn bytes(&self) -> &[u8] {
         &self.0
     }
 
@@ -124,6 +211,39 @@ impl Record {
 
     pub(crate) fn value(&self) -> &[u8] {
         &self.0[NAME + self.name_length()..]
+    }
+
+    /// What tells it from the other records of its name: a lock's value, a field or a member. Of a list, the item.
+    pub(crate) fn member(&self) -> &[u8] {
+        match self.kind() {
+            Kind::Field => self.field_and_value().0,
+            Kind::Scored | Kind::Item => self.value().get(8..).unwrap_or_default(),
+            _ => self.value(),
+        }
+    }
+
+    /// Of an element of a hash.
+    pub(crate) fn field_and_value(&self) -> (&[u8], &[u8]) {
+        let parts = self.value().split_first_chunk();
+        let parts = parts
+            .and_then(|(length, rest)| rest.split_at_checked(u32::from_le_bytes(*length) as usize));
+        parts.unwrap_or_default()
+    }
+
+    /// Its place in a list or a sorted set.
+    pub(crate) fn rank(&self) -> u64 {
+        self.value()
+            .first_chunk()
+            .map_or(rank_of(0.0), |it| u64::from_le_bytes(*it))
+    }
+
+    pub(crate) fn score(&self) -> f64 {
+        let magnitude = f64::from_bits(self.rank().abs_diff(SIGN));
+        if self.rank() < SIGN {
+            -magnitude
+        } else {
+            magnitude
+        }
     }
 
     pub(crate) fn is_logged(&self) -> bool {

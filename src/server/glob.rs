@@ -1,16 +1,23 @@
-//! The patterns of `KEYS`, as Redis reads them: `*`, `?`, `[a-c]`, `[^a]`, and `\` before a literal byte.
+//! The patterns of `KEYS` and `PSUBSCRIBE`, as Redis reads them: `*`, `?`, `[a-c]`, `[^a]`, and `\` before a literal byte.
 
-/// Whether the pattern matches the name. Takes time in the product of their lengths at most.
+/// A match is given up after reading this many bytes of the pattern, which takes some milliseconds. Only a pattern and a name
+/// of thousands of bytes each can need more.
+const MAX_STEPS: usize = 1 << 22;
+
+/// Whether the pattern matches the name.
 pub(crate) fn matches(mut pattern: &[u8], mut name: &[u8]) -> bool {
     if name.is_empty() {
         return matches!(pattern, b"" | b"*");
     }
     // The pattern after the last `*`, and the part of the name that this `*` has not taken.
-    let mut star = None;
+    let (mut star, mut steps) = (None, 0);
     while let [byte, others @ ..] = name {
-        if let [b'*', rest @ ..] = pattern {
+        steps += 1;
+        if steps > MAX_STEPS {
+            return false;
+        } else if let [b'*', rest @ ..] = pattern {
             (pattern, star) = (rest, Some((rest, name)));
-        } else if let Some(rest) = step(pattern, *byte) {
+        } else if let Some(rest) = step(pattern, *byte, &mut steps) {
             (pattern, name) = (rest, others);
         } else if let Some((rest, [_, later @ ..])) = star {
             (pattern, name, star) = (rest, later, Some((rest, later)));
@@ -22,7 +29,7 @@ pub(crate) fn matches(mut pattern: &[u8], mut name: &[u8]) -> bool {
 }
 
 /// The rest of the pattern, if its first element matches the byte.
-fn step(pattern: &[u8], byte: u8) -> Option<&[u8]> {
+fn step<'p>(pattern: &'p [u8], byte: u8, steps: &mut usize) -> Option<&'p [u8]> {
     let (is_match, rest) = match pattern {
         [] => return None,
         [b'?', rest @ ..] => (true, rest),
@@ -33,6 +40,7 @@ fn step(pattern: &[u8], byte: u8) -> Option<&[u8]> {
         [b'[', rest @ ..] => class(rest, byte),
         [b'\\', literal, rest @ ..] | [literal, rest @ ..] => (*literal == byte, rest),
     };
+    *steps += pattern.len() - rest.len() - 1;
     is_match.then_some(rest)
 }
 

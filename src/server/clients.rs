@@ -1,0 +1,149 @@
+//! The clients that are connected to this node, for `CLIENT LIST` and `CLIENT KILL`.
+
+use std::collections::BTreeMap;
+use std::fmt::{self, Display};
+use std::sync::Arc;
+use std::time::Instant;
+
+use parking_lot::Mutex;
+
+use super::credentials::DEFAULT_USER;
+use super::keyspace::Inbox;
+
+#[derive(Debug, Default)]
+pub(super) struct Clients(Mutex<BTreeMap<u64, Arc<Profile>>>);
+
+impl Clients {
+    pub(super) fn add(&self, profile: &Arc<Profile>) {
+        self.0.lock().insert(profile.id, Arc::clone(profile));
+    }
+
+    pub(super) fn remove(&self, id: u64) {
+        self.0.lock().remove(&id);
+    }
+
+    /// In the order of their IDs, without those that have been killed.
+    pub(super) fn all(&self) -> Vec<Arc<Profile>> {
+        self.0
+            .lock()
+            .values()
+            .filter(|it| !it.inbox.is_closed())
+            .cloned()
+            .collect()
+    }
+}
+
+/// Where a connection comes from.
+#[derive(Debug)]
+pub(super) enum Origin {
+    /// Another node of the group, which forwards one client's commands.
+    Peer,
+    Client {
+        remote: Box<str>,
+        local: Box<str>,
+    },
+}
+
+/// What other connections see of one.
+#[derive(Debug)]
+pub(super) struct Profile {
+    pub(super) id: u64,
+    pub(super) origin: Origin,
+    pub(super) inbox: Arc<Inbox>,
+    since: Instant,
+    pub(super) labels: Mutex<Labels>,
+    pub(super) activity: Mutex<Activity>,
+}
+
+/// What the client has said about itself. Each is printable, and has no space.
+#[derive(Debug, Default)]
+pub(super) struct Labels {
+    pub(super) name: String,
+    pub(super) user: Option<String>,
+    pub(super) library: String,
+    pub(super) version: String,
+}
+
+/// The state of the connection after its last commands.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Activity {
+    pub(super) at: Option<Instant>,
+    pub(super) command: Option<&'static str>,
+    pub(super) db: u32,
+    pub(super) is_resp3: bool,
+    pub(super) is_waiting: bool,
+    /// To channels, patterns and shard channels.
+    pub(super) subscriptions: [usize; 3],
+    /// The commands of an open transaction.
+    pub(super) queued: Option<usize>,
+}
+
+impl Profile {
+    pub(super) fn new(id: u64, origin: Origin) -> Self {
+        Self {
+            id,
+            origin,
+            inbox: Arc::default(),
+            since: Instant::now(),
+            labels: Mutex::default(),
+            activity: Mutex::default(),
+        }
+    }
+
+    /// The client's address, and the one at which it has connected.
+    pub(super) fn addresses(&self) -> [&str; 2] {
+        match &self.origin {
+            Origin::Peer => ["?:0"; 2],
+            Origin::Client { remote, local } => [remote, local],
+        }
+    }
+
+    pub(super) fn user(&self) -> String {
+        self.labels
+            .lock()
+            .user
+            .clone()
+            .unwrap_or_else(|| DEFAULT_USER.to_owned())
+    }
+
+    pub(super) fn is_subscriber(&self) -> bool {
+        self.activity.lock().subscriptions != [0; 3]
+    }
+}
+
+/// A line of `CLIENT LIST`. Clients parse the fields of Redis by their names, so those without a meaning here are 0.
+impl Display for Profile {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (activity, user, [remote, local]) =
+            (*self.activity.lock(), self.user(), self.addresses());
+        let Labels {
+            name,
+            library,
+            version,
+            ..
+        } = &*self.labels.lock();
+        let [channels, patterns, shard_channels] = activity.subscriptions;
+        let flags = [
+            (activity.subscriptions != [0; 3], 'P'),
+            (activity.queued.is_some(), 'x'),
+            (activity.is_waiting, 'b'),
+        ];
+        let flags: String = flags.iter().filter(|it| it.0).map(|it| it.1).collect();
+        writeln!(
+            f,
+            "id={} addr={remote} laddr={local} fd=0 name={name} age={} idle={} flags={} db={} sub={channels} psub={patterns} \
+             ssub={shard_channels} multi={} qbuf=0 qbuf-free=0 argv-mem=0 multi-mem=0 rbs=0 rbp=0 obl=0 oll=0 omem=0 tot-mem=0 \
+             events=r cmd={} user={user} redir=-1 resp={} lib-name={library} lib-ver={version}",
+            self.id,
+            self.since.elapsed().as_secs(),
+            activity.at.unwrap_or(self.since).elapsed().as_secs(),
+            if flags.is_empty() { "N" } else { &flags },
+            activity.db,
+            activity.queued.map_or(-1, usize::cast_signed),
+            activity
+                .command
+                .map_or("NULL".to_owned(), str::to_lowercase),
+            2 + u8::from(activity.is_resp3),
+        )
+    }
+}

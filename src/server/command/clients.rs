@@ -1,0 +1,167 @@
+//! `CLIENT`: the labels of a connection, and the list of this node's clients.
+
+use std::fmt::Write;
+
+use super::arguments::{integer, upper};
+use super::call::{Call, CommandResult, Next};
+use super::error::{CommandError, SYNTAX};
+use crate::server::clients::Profile;
+
+/// Of a library's name and version, this much is kept.
+const MAX_LABEL: usize = 256;
+
+pub(super) fn name_of(word: &[u8]) -> Result<String, CommandError> {
+    label(word).ok_or_else(|| {
+        "ERR Client names cannot contain spaces, newlines or special characters.".into()
+    })
+}
+
+fn label(word: &[u8]) -> Option<String> {
+    word.iter()
+        .all(u8::is_ascii_graphic)
+        .then(|| String::from_utf8_lossy(word).into_owned())
+}
+
+pub(super) fn setname(call: &mut Call<'_>) -> CommandResult {
+    call.client.profile.labels.lock().name = name_of(call.args[1])?;
+    call.replies.ok();
+    Ok(())
+}
+
+pub(super) fn getname(call: &mut Call<'_>) -> CommandResult {
+    let name = &call.client.profile.labels.lock().name;
+    call.replies
+        .bulk_or_nil((!name.is_empty()).then_some(name.as_bytes()));
+    Ok(())
+}
+
+pub(super) fn id(call: &mut Call<'_>) -> CommandResult {
+    call.replies.number(call.client.profile.id.cast_signed());
+    Ok(())
+}
+
+/// Clients send it on their own, so what can't be shown is ignored.
+pub(super) fn setinfo(call: &mut Call<'_>) -> CommandResult {
+    let (labels, word) = (&mut *call.client.profile.labels.lock(), call.args[2]);
+    let value = label(&word[..word.len().min(MAX_LABEL)]).unwrap_or_default();
+    match &*upper(call.args[1]) {
+        b"LIB-NAME" => labels.library = value,
+        b"LIB-VER" => labels.version = value,
+        _ => {}
+    }
+    call.replies.ok();
+    Ok(())
+}
+
+pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
+    call.client.report(call.replies.is_resp3, false);
+    call.replies.verbatim(&call.client.profile.to_string());
+    Ok(())
+}
+
+/// A condition on clients.
+enum Filter<'w> {
+    Id(u64),
+    /// The remote address, or the local one.
+    Address(usize, &'w [u8]),
+    User(&'w [u8]),
+    /// Subscribers, the others, or a type that this server does not have.
+    Type(Option<bool>),
+}
+
+impl Filter<'_> {
+    fn of_type(word: &[u8]) -> Result<Self, CommandError> {
+        Ok(Self::Type(match &*upper(word) {
+            b"PUBSUB" => Some(true),
+            b"NORMAL" => Some(false),
+            b"MASTER" | b"REPLICA" | b"SLAVE" => None,
+            _ => {
+                return Err(CommandError::quoting(
+                    "ERR Unknown client type '",
+                    word,
+                    "'",
+                ));
+            }
+        }))
+    }
+
+    fn matches(&self, client: &Profile) -> bool {
+        match *self {
+            Self::Id(id) => client.id == id,
+            Self::Address(side, address) => client.addresses()[side].as_bytes() == address,
+            Self::User(user) => client.user().as_bytes() == user,
+            Self::Type(is_subscriber) => is_subscriber == Some(client.is_subscriber()),
+        }
+    }
+}
+
+/// `CLIENT LIST [TYPE type | ID id…]`.
+pub(super) fn list(call: &mut Call<'_>) -> CommandResult {
+    call.client.report(call.replies.is_resp3, false);
+    let mut clients = call.node.clients.all();
+    match &call.args[1..] {
+        [] => {}
+        [option, kind] if option.eq_ignore_ascii_case(b"TYPE") => {
+            let filter = Filter::of_type(kind)?;
+            clients.retain(|it| filter.matches(it));
+        }
+        [option, ids @ ..] if option.eq_ignore_ascii_case(b"ID") && !ids.is_empty() => {
+            let ids: Result<Vec<_>, _> = ids.iter().map(|it| integer(it)).collect();
+            let ids = ids.map_err(|_| "ERR Invalid client ID")?;
+            clients.retain(|it| ids.contains(&it.id.cast_signed()));
+        }
+        _ => return Err(SYNTAX.into()),
+    }
+    let mut lines = String::new();
+    for client in clients {
+        let _ = write!(lines, "{client}");
+    }
+    call.replies.verbatim(&lines);
+    Ok(())
+}
+
+/// `CLIENT KILL address`, or `CLIENT KILL filter value…`. The locks of a client outlive its connection.
+pub(super) fn kill(call: &mut Call<'_>) -> CommandResult {
+    let (mut filters, mut skips_me) = (vec![], call.args.len() > 2);
+    match call.args[1..].as_chunks() {
+        ([], [address]) => filters.push(Filter::Address(0, address)),
+        (pairs, []) => {
+            for [option, value] in pairs {
+                match (&*upper(option), &*upper(value)) {
+                    (b"ID", _) => {
+                        let id = integer(value).ok().filter(|it| *it > 0);
+                        filters.push(Filter::Id(
+                            id.ok_or("ERR client-id should be greater than 0")?
+                                .unsigned_abs(),
+                        ));
+                    }
+                    (b"ADDR", _) => filters.push(Filter::Address(0, value)),
+                    (b"LADDR", _) => filters.push(Filter::Address(1, value)),
+                    (b"USER", _) => filters.push(Filter::User(value)),
+                    (b"TYPE", _) => filters.push(Filter::of_type(value)?),
+                    (b"SKIPME", choice @ (b"YES" | b"NO")) => skips_me = choice == b"YES",
+                    _ => return Err(SYNTAX.into()),
+                }
+            }
+        }
+        _ => return Err(SYNTAX.into()),
+    }
+    let (mut clients, own) = (call.node.clients.all(), call.client.profile.id);
+    clients.retain(|client| {
+        (client.id != own || !skips_me) && filters.iter().all(|it| it.matches(client))
+    });
+    for client in &clients {
+        if client.id == own {
+            call.next = Next::Close;
+        } else {
+            tracing::info!(client = client.id, by = own, "killed a client");
+            client.inbox.close();
+        }
+    }
+    match (call.args.len(), clients.len()) {
+        (2, 0) => return Err("ERR No such client".into()),
+        (2, _) => call.replies.ok(),
+        (_, count) => call.replies.count(count),
+    }
+    Ok(())
+}

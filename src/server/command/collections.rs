@@ -1,0 +1,108 @@
+//! What hashes, sets, sorted sets and lists have in common, and the rest of the commands of sets.
+
+use super::call::{Call, CommandResult};
+use crate::server::table::{Element, Entry, Kind, Record};
+
+/// The first letter of a command says which type it works on.
+pub(super) fn kind(call: &Call<'_>) -> Kind {
+    match call.command.name.as_bytes()[0] {
+        b'H' => Kind::Field,
+        b'S' => Kind::Member,
+        b'Z' => Kind::Scored,
+        _ => Kind::Item,
+    }
+}
+
+/// `HLEN`, `SCARD`, `ZCARD` and `LLEN`.
+pub(super) fn count(call: &mut Call<'_>) -> CommandResult {
+    let count = call
+        .view()
+        .collection(call.args[0], kind(call))?
+        .map_or(0, Entry::count);
+    call.replies.count(count);
+    Ok(())
+}
+
+/// `HEXISTS`, `SISMEMBER` and `SMISMEMBER`.
+pub(super) fn contains(call: &mut Call<'_>) -> CommandResult {
+    let mut view = call.view();
+    if call.command.name == "SMISMEMBER" {
+        call.replies.array(call.args.len() - 1);
+    }
+    for member in &call.args[1..] {
+        let exists = view.element(call.args[0], kind(call), member)?.is_some();
+        call.replies.number(exists.into());
+    }
+    Ok(())
+}
+
+/// `HDEL`, `SREM` and `ZREM`.
+pub(super) fn remove(call: &mut Call<'_>) -> CommandResult {
+    let mut view = call.view();
+    view.collection(call.args[0], kind(call))?;
+    call.replies
+        .count(view.remove_members(call.args[0], &call.args[1..]));
+    Ok(())
+}
+
+pub(super) fn sadd(call: &mut Call<'_>) -> CommandResult {
+    let mut view = call.view();
+    let set = view.collection(call.args[0], Kind::Member)?;
+    let new = call.args[1..]
+        .iter()
+        .filter(|member| set.is_none_or(|it| it.with_member(member).is_none()));
+    let new: Vec<_> = new.map(|it| Element::Member(it)).collect();
+    call.replies.count(view.store(call.args[0], &new)?);
+    Ok(())
+}
+
+pub(super) fn smembers(call: &mut Call<'_>) -> CommandResult {
+    let mut view = call.view();
+    let set = view.collection(call.args[0], Kind::Member)?;
+    call.replies.set(set.map_or(0, Entry::count));
+    for element in set.into_iter().flat_map(Entry::holders) {
+        call.replies.bulk(element.member());
+    }
+    Ok(())
+}
+
+/// The elements of a list or a sorted set from one index to another. A negative index counts from the end.
+pub(super) fn slice(
+    collection: Option<&Entry>,
+    (start, stop): (i64, i64),
+    is_reversed: bool,
+) -> Vec<&Record> {
+    let Some(collection) = collection else {
+        return vec![];
+    };
+    let count = collection.count();
+    let index = |it: i64| {
+        if it < 0 {
+            it.saturating_add_unsigned(count as u64)
+        } else {
+            it
+        }
+    };
+    let bound = |it: i64| usize::try_from(it.max(0)).map_or(count, |it| it.min(count));
+    let (start, end) = (bound(index(start)), bound(index(stop).saturating_add(1)));
+    let length = end.saturating_sub(start);
+    // From the nearer end.
+    let is_near = start <= count - end;
+    let (skipped, all) = (
+        if is_near { start } else { count - end },
+        collection.ordered(),
+    );
+    let mut found: Vec<_> = if is_near == is_reversed {
+        all.rev().skip(skipped).take(length).collect()
+    } else {
+        all.skip(skipped).take(length).collect()
+    };
+    if !is_near {
+        found.reverse();
+    }
+    found
+}
+
+pub(super) fn tokens(elements: &[&Record]) -> Vec<u64> {
+    elements.iter().map(|it| it.token()).collect()
+}

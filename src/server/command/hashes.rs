@@ -1,0 +1,91 @@
+//! Hashes.
+
+use super::arguments::integer;
+use super::call::{Call, CommandResult};
+use super::error::{CommandError, OVERFLOW};
+use crate::server::resp;
+use crate::server::table::{Element, Entry, Kind};
+
+/// `HSET` and `HMSET`.
+pub(super) fn set(call: &mut Call<'_>) -> CommandResult {
+    let (name, (pairs, [])) = (call.args[0], call.args[1..].as_chunks()) else {
+        return Err(CommandError::wrong_arity(call.command.name));
+    };
+    let mut view = call.view();
+    view.collection(name, Kind::Field)?;
+    let fields: Vec<_> = pairs
+        .iter()
+        .map(|[field, value]| Element::Field(field, value))
+        .collect();
+    let added = view.store(name, &fields)?;
+    match call.command.name {
+        "HMSET" => call.replies.ok(),
+        _ => call.replies.count(added),
+    }
+    Ok(())
+}
+
+pub(super) fn setnx(call: &mut Call<'_>) -> CommandResult {
+    let (mut view, name, field) = (call.view(), call.args[0], call.args[1]);
+    let is_new = view.element(name, Kind::Field, field)?.is_none();
+    if is_new {
+        view.store(name, &[Element::Field(field, call.args[2])])?;
+    }
+    call.replies.number(is_new.into());
+    Ok(())
+}
+
+pub(super) fn incrby(call: &mut Call<'_>) -> CommandResult {
+    let (mut view, name, field, step) = (
+        call.view(),
+        call.args[0],
+        call.args[1],
+        integer(call.args[2])?,
+    );
+    let old = view
+        .element(name, Kind::Field, field)?
+        .map_or(Some(0), |it| resp::integer(it.field_and_value().1));
+    let new = old
+        .ok_or("ERR hash value is not an integer")?
+        .checked_add(step)
+        .ok_or(OVERFLOW)?;
+    view.store(name, &[Element::Field(field, new.to_string().as_bytes())])?;
+    call.replies.number(new);
+    Ok(())
+}
+
+/// `HGET` and `HMGET`.
+pub(super) fn get(call: &mut Call<'_>) -> CommandResult {
+    let (mut view, start) = (call.view(), call.replies.bytes.len());
+    if call.command.name == "HMGET" {
+        call.replies.array(call.args.len() - 1);
+    }
+    for field in &call.args[1..] {
+        call.check_reply(start)?;
+        let element = view.element(call.args[0], Kind::Field, field)?;
+        call.replies
+            .bulk_or_nil(element.map(|it| it.field_and_value().1));
+    }
+    Ok(())
+}
+
+/// `HGETALL`, `HKEYS` and `HVALS`.
+pub(super) fn list(call: &mut Call<'_>) -> CommandResult {
+    let mut view = call.view();
+    let hash = view.collection(call.args[0], Kind::Field)?;
+    let (count, name) = (hash.map_or(0, Entry::count), call.command.name);
+    match name {
+        "HGETALL" => call.replies.map(count),
+        _ => call.replies.array(count),
+    }
+    for element in hash.into_iter().flat_map(Entry::holders) {
+        let (field, value) = element.field_and_value();
+        if name != "HVALS" {
+            call.replies.bulk(field);
+        }
+        if name != "HKEYS" {
+            call.replies.bulk(value);
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,169 @@
+//! `INFO`, `CONFIG GET` and the other commands that describe the server. The fields that Redis has mean the same here, so
+//! its exporters and dashboards read them.
+
+use std::fmt::{Display, Write};
+
+use super::arguments::integer;
+use super::call::{Call, CommandResult};
+use crate::server::glob;
+use crate::server::keyspace::Space;
+use crate::server::node::Node;
+
+/// The version that is announced. Clients choose commands by it, so it must be one that had no newer ones than these.
+pub(super) const REDIS_VERSION: &str = "7.0.0";
+
+pub(super) fn mode(node: &Node) -> &'static str {
+    if node.router.is_cluster() {
+        "cluster"
+    } else {
+        "standalone"
+    }
+}
+
+/// The sections of `INFO` that were requested.
+struct Sections<'r> {
+    requested: &'r [&'r [u8]],
+    text: String,
+}
+
+impl Sections<'_> {
+    /// False if it was not requested.
+    fn add(&mut self, title: &str, fields: &[(&str, &dyn Display)]) -> bool {
+        let is_named = |title: &str| {
+            self.requested
+                .iter()
+                .any(|it| it.eq_ignore_ascii_case(title.as_bytes()))
+        };
+        if !self.requested.is_empty()
+            && !["all", "default", "everything", title]
+                .into_iter()
+                .any(is_named)
+        {
+            return false;
+        }
+        let gap = if self.text.is_empty() { "" } else { "\r\n" };
+        let _ = write!(self.text, "{gap}# {title}\r\n");
+        for (name, value) in fields {
+            let _ = write!(self.text, "{name}:{value}\r\n");
+        }
+        true
+    }
+}
+
+#[rustfmt::skip]
+pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
+    let (node, stats, census) = (call.node, &call.node.stats, call.node.census(call.access));
+    let (uptime, channels) = (node.started.elapsed().as_secs(), node.shards.channels.sizes());
+    // A script that asks has the interpreter.
+    let (scripts, script_memory) = node.interpreter.try_lock().map_or((0, 0), |it| (it.cached(), it.memory()));
+    let mut sections = Sections { requested: call.args, text: String::new() };
+    sections.add("Server", &[
+        ("redis_version", &REDIS_VERSION),
+        ("tenure_version", &env!("CARGO_PKG_VERSION")),
+        ("redis_mode", &mode(node)),
+        ("os", &std::env::consts::OS),
+        ("arch_bits", &usize::BITS),
+        ("process_id", &std::process::id()),
+        ("run_id", &format_args!("{:040x}", node.run_id)),
+        ("tcp_port", &node.config.listen.port()),
+        ("uptime_in_seconds", &uptime),
+        ("uptime_in_days", &(uptime / 86_400)),
+    ]);
+    sections.add("Clients", &[
+        ("connected_clients", &stats.clients.get()),
+        ("maxclients", &node.config.max_clients),
+        ("blocked_clients", &stats.waiting.get()),
+    ]);
+    sections.add("Memory", &[
+        ("used_memory", &census.memory),
+        ("used_memory_lua", &script_memory),
+        ("number_of_cached_scripts", &scripts),
+        ("maxmemory", &node.config.max_memory),
+        ("maxmemory_policy", &"noeviction"),
+    ]);
+    sections.add("Persistence", &[("loading", &0), ("aof_enabled", &u8::from(census.is_durable))]);
+    sections.add("Stats", &[
+        ("total_connections_received", &stats.connections.get()),
+        ("total_commands_processed", &stats.commands.get()),
+        ("expired_keys", &stats.expired.get()),
+        ("evicted_keys", &0),
+        ("pubsub_channels", &channels[Space::Channels as usize]),
+        ("pubsub_patterns", &channels[Space::Patterns as usize]),
+        ("pubsubshard_channels", &channels[Space::ShardChannels as usize]),
+        ("tenure_granted", &stats.granted.get()),
+        ("tenure_expired", &stats.expired.get()),
+        ("tenure_stopped_scripts", &stats.stopped_scripts.get()),
+        ("tenure_quiet", &u8::from(census.is_recovering)),
+        ("tenure_unconfirmed", &census.blocked),
+    ]);
+    sections.add("Replication", &[("role", &"master"), ("connected_slaves", &0)]);
+    sections.add("Cluster", &[("cluster_enabled", &u8::from(node.router.is_cluster() || node.router.group().is_some()))]);
+    if sections.add("Keyspace", &[("tenure_locks", &census.held)]) {
+        for (db, (names, expiring)) in census.databases {
+            let _ = write!(sections.text, "db{db}:keys={names},expires={expiring},avg_ttl=0\r\n");
+        }
+    }
+    call.replies.verbatim(&sections.text);
+    Ok(())
+}
+
+/// The settings that Redis has, too.
+pub(super) fn config_get(call: &mut Call<'_>) -> CommandResult {
+    let (config, patterns) = (&call.node.config, &call.args[1..]);
+    let appendonly = if call.node.census(call.access).is_durable {
+        "yes"
+    } else {
+        "no"
+    };
+    let mut settings: Vec<(_, &dyn Display)> = vec![];
+    let timeout = config.idle_timeout.as_secs();
+    settings.extend([
+        ("databases", &config.databases as &dyn Display),
+        ("maxclients", &config.max_clients),
+        ("maxmemory", &config.max_memory),
+        ("maxmemory-policy", &"noeviction"),
+        ("timeout", &timeout),
+        ("appendonly", &appendonly),
+        ("appendfsync", &"always"),
+        ("save", &""),
+    ]);
+    settings.retain(|(name, _)| {
+        patterns
+            .iter()
+            .any(|it| glob::matches(&it.to_ascii_lowercase(), name.as_bytes()))
+    });
+    call.replies.map(settings.len());
+    for (name, value) in settings {
+        call.replies.text(name);
+        call.replies.text(&value.to_string());
+    }
+    Ok(())
+}
+
+pub(super) fn time(call: &mut Call<'_>) -> CommandResult {
+    let now = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
+    call.replies
+        .bulks([now.as_secs().to_string(), now.subsec_micros().to_string()].iter());
+    Ok(())
+}
+
+/// Every node takes writes.
+pub(super) fn role(call: &mut Call<'_>) -> CommandResult {
+    call.replies.array(3);
+    call.replies.text("master");
+    call.replies.number(0);
+    call.replies.array(0);
+    Ok(())
+}
+
+/// `WAIT replicas timeout`. A write has reached a majority before its reply. So there is nothing to wait for, and the reply
+/// is the number of other nodes in a majority.
+pub(super) fn wait(call: &mut Call<'_>) -> CommandResult {
+    integer(call.args[0])?;
+    if integer(call.args[1]).map_err(|_| "ERR timeout is not an integer or out of range")? < 0 {
+        return Err("ERR timeout is negative".into());
+    }
+    call.replies
+        .count(call.node.router.group().map_or(0, |it| it.voters() / 2));
+    Ok(())
+}

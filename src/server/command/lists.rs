@@ -1,0 +1,170 @@
+//! Lists.
+
+use std::time::Duration;
+
+use super::arguments::{count, integer, seconds, upper};
+use super::call::{Call, CommandResult};
+use super::collections::{slice, tokens};
+use super::error::{CommandError, SYNTAX};
+use crate::server::keyspace::{End, Want};
+use crate::server::table::{Entry, Kind};
+
+/// The end that the command's name has.
+fn end(call: &Call<'_>) -> End {
+    if call.command.name.trim_start_matches('B').starts_with('L') {
+        End::Left
+    } else {
+        End::Right
+    }
+}
+
+/// `LPUSH` and `RPUSH`, also with an `X`.
+pub(super) fn push(call: &mut Call<'_>) -> CommandResult {
+    let (mut view, name) = (call.view(), call.args[0]);
+    if view.collection(name, Kind::Item)?.is_some() || !call.command.name.ends_with('X') {
+        view.push(name, end(call), &call.args[1..])?;
+    }
+    call.replies.count(view.entry(name).map_or(0, Entry::count));
+    Ok(())
+}
+
+/// `LPOP name [count]` and `RPOP`.
+pub(super) fn pop(call: &mut Call<'_>) -> CommandResult {
+    let (mut view, name, end) = (call.view(), call.args[0], end(call));
+    let count = match call.args[1..] {
+        [] => None,
+        [word] => Some(count(word)?),
+        _ => return Err(CommandError::wrong_arity(call.command.name)),
+    };
+    match (view.collection(name, Kind::Item)?, count) {
+        (_, None) => call.replies.bulk_or_nil(view.pop(name, end).as_deref()),
+        (None, Some(_)) => call.replies.nil_array(),
+        (Some(_), Some(count)) => {
+            let items: Vec<_> = std::iter::from_fn(|| view.pop(name, end))
+                .take(count)
+                .collect();
+            call.replies.bulks(items.iter());
+        }
+    }
+    Ok(())
+}
+
+/// `BLPOP name… timeout` and `BRPOP`.
+pub(super) fn pop_blocking(call: &mut Call<'_>) -> CommandResult {
+    let (mut view, names, end) = (call.view(), call.keys(), end(call));
+    let timeout = seconds(call.args[names.len()])?;
+    for name in names {
+        view.collection(name, Kind::Item)?;
+        if let Some(item) = view.pop(name, end) {
+            call.replies.bulks([name, &item].iter());
+            return Ok(());
+        }
+    }
+    if call.is_queued {
+        call.replies.nil_array();
+        return Ok(());
+    }
+    call.wait(&mut view, &Want::Item(end), Duration::ZERO, timeout)
+}
+
+/// `LMOVE source destination from to`, and `RPOPLPUSH source destination`.
+pub(super) fn shift(call: &mut Call<'_>) -> CommandResult {
+    let end = |word| match &*upper(word) {
+        b"LEFT" => Ok(End::Left),
+        b"RIGHT" => Ok(End::Right),
+        _ => Err(SYNTAX),
+    };
+    let (from, to) = match call.args[2..] {
+        [from, to] => (end(from)?, end(to)?),
+        _ => (End::Right, End::Left),
+    };
+    let (mut view, source, destination) = (call.view(), call.args[0], call.args[1]);
+    let first = slice(
+        view.collection(source, Kind::Item)?,
+        (0, 0),
+        from == End::Right,
+    );
+    let Some((item, token)) = first.first().map(|it| (it.member().to_vec(), it.token())) else {
+        call.replies.nil();
+        return Ok(());
+    };
+    view.collection(destination, Kind::Item)?;
+    // In this order, a refusal loses no item.
+    view.push(destination, to, &[&item])?;
+    view.remove_elements(source, &[token]);
+    call.replies.bulk(&item);
+    Ok(())
+}
+
+pub(super) fn index(call: &mut Call<'_>) -> CommandResult {
+    let mut view = call.view();
+    let found = match view.collection(call.args[0], Kind::Item)? {
+        None => vec![],
+        list => integer(call.args[1]).map(|index| slice(list, (index, index), false))?,
+    };
+    call.replies
+        .bulk_or_nil(found.first().map(|it| it.member()));
+    Ok(())
+}
+
+pub(super) fn range(call: &mut Call<'_>) -> CommandResult {
+    let (mut view, range) = (
+        call.view(),
+        (integer(call.args[1])?, integer(call.args[2])?),
+    );
+    let found = slice(view.collection(call.args[0], Kind::Item)?, range, false);
+    call.replies.bulks(found.iter().map(|it| it.member()));
+    Ok(())
+}
+
+pub(super) fn trim(call: &mut Call<'_>) -> CommandResult {
+    let (mut view, name, start, stop) = (
+        call.view(),
+        call.args[0],
+        integer(call.args[1])?,
+        integer(call.args[2])?,
+    );
+    if let Some(list) = view.collection(name, Kind::Item)? {
+        let length = list.count() as u64;
+        let index = |it: i64| {
+            if it < 0 {
+                it.saturating_add_unsigned(length)
+            } else {
+                it
+            }
+        };
+        let (start, stop) = (index(start).max(0), index(stop));
+        let dropped = if start > stop {
+            slice(Some(list), (0, -1), false)
+        } else {
+            let head = slice(Some(list).filter(|_| start > 0), (0, start - 1), false);
+            [head, slice(Some(list), (stop.saturating_add(1), -1), false)].concat()
+        };
+        let dropped = tokens(&dropped);
+        view.remove_elements(name, &dropped);
+        view.touch(name);
+    }
+    call.replies.ok();
+    Ok(())
+}
+
+/// `LREM name count item`.
+pub(super) fn remove(call: &mut Call<'_>) -> CommandResult {
+    let (mut view, name, count) = (call.view(), call.args[0], integer(call.args[1])?);
+    let all = view
+        .collection(name, Kind::Item)?
+        .into_iter()
+        .flat_map(Entry::ordered);
+    let equal = all
+        .filter(|it| it.member() == call.args[2])
+        .map(|it| it.token());
+    let limit = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
+    let found: Vec<_> = match count {
+        0 => equal.collect(),
+        1.. => equal.take(limit).collect(),
+        _ => equal.rev().take(limit).collect(),
+    };
+    view.remove_elements(name, &found);
+    call.replies.count(found.len());
+    Ok(())
+}

@@ -1,0 +1,183 @@
+//! Publish and subscribe. A subscription is at the node to which its client is connected.
+
+use std::sync::Arc;
+
+use super::call::{Call, CommandResult, Next};
+use super::error::{CommandError, NOT_IN_TRANSACTION};
+use super::subscriptions::Subscriptions;
+use crate::server::group;
+use crate::server::keyspace::{Counts, LockError, Query, Space, Tickets, max_batch};
+use crate::server::resp::Replies;
+use crate::server::table::Message;
+
+/// The command's prefix says in which space it works.
+fn space(call: &Call<'_>) -> Space {
+    match call.command.name {
+        "PSUBSCRIBE" | "PUNSUBSCRIBE" => Space::Patterns,
+        "SSUBSCRIBE"
+        | "SUNSUBSCRIBE"
+        | "SPUBLISH"
+        | "PUBSUB|SHARDCHANNELS"
+        | "PUBSUB|SHARDNUMSUB" => Space::ShardChannels,
+        _ => Space::Channels,
+    }
+}
+
+/// A group's leader runs transactions, and has no subscriptions of another node's clients.
+fn check_local(call: &Call<'_>) -> CommandResult {
+    if call.is_queued && call.node.router.group().is_some() {
+        return Err(NOT_IN_TRANSACTION.into());
+    }
+    Ok(())
+}
+
+fn confirm(call: &mut Call<'_>, name: Option<&[u8]>) {
+    let [channels, patterns, shard_channels] = call.client.subscriptions.counts();
+    call.replies.push(3);
+    call.replies.text(&call.command.name.to_lowercase());
+    call.replies.bulk_or_nil(name);
+    call.replies.count(if space(call) == Space::ShardChannels {
+        shard_channels
+    } else {
+        channels + patterns
+    });
+}
+
+pub(super) fn subscribe(call: &mut Call<'_>) -> CommandResult {
+    check_local(call)?;
+    let (space, limit) = (space(call), call.node.config.max_memory);
+    let memory: u64 = call.args.iter().map(|it| Subscriptions::memory(it)).sum();
+    // With a reserve: a client that waits for a lock at the limit has to hear of its release.
+    if call.node.stats.memory.get() + memory > limit.saturating_add(max_batch(limit)) as u64 {
+        return Err(LockError::Memory.into());
+    }
+    for name in call.args {
+        call.client.subscriptions.add(space, name);
+        confirm(call, Some(name));
+    }
+    Ok(())
+}
+
+pub(super) fn unsubscribe(call: &mut Call<'_>) -> CommandResult {
+    check_local(call)?;
+    let space = space(call);
+    let names = match call.args {
+        [] => call.client.subscriptions.names(space),
+        names => names.iter().map(|it| it.to_vec()).collect(),
+    };
+    if names.is_empty() {
+        confirm(call, None);
+    }
+    for name in names {
+        call.client.subscriptions.remove(space, &name);
+        confirm(call, Some(&name));
+    }
+    Ok(())
+}
+
+pub(super) fn publish(call: &mut Call<'_>) -> CommandResult {
+    let (space, channel) = (space(call), call.args[0]);
+    let message = Message {
+        is_sharded: space == Space::ShardChannels,
+        channel: channel.to_vec(),
+        text: call.args[1].to_vec(),
+    };
+    let mut tickets = Tickets::new();
+    if call.node.router.group().is_some() {
+        for mut keyspace in call.access.keyspaces() {
+            keyspace.publish(&message);
+            tickets.extend(keyspace.ticket());
+        }
+    } else {
+        call.access.publish(message);
+    }
+    if call.is_queued {
+        call.replies
+            .count(call.node.shards.channels.receivers(space, channel));
+    } else {
+        ask(
+            call,
+            Query::Receivers(space, channel.to_vec()),
+            tickets,
+            |counts, replies| replies.count(counts.values().sum()),
+        );
+    }
+    Ok(())
+}
+
+/// Replies with the subscribers of all nodes of a group. A transaction or a script can't wait, and counts those of this node.
+fn ask(
+    call: &mut Call<'_>,
+    query: Query,
+    tickets: Tickets,
+    reply: impl FnOnce(Counts, &mut Replies) + Send + 'static,
+) {
+    let mut counts = call.node.shards.channels.answer(&query);
+    let Some(group) = call
+        .node
+        .router
+        .group()
+        .filter(|_| !call.is_queued)
+        .map(Arc::clone)
+    else {
+        return reply(counts, call.replies);
+    };
+    call.next = Next::Await(Box::pin(async move {
+        for (name, count) in group::subscribers(&group, query).await {
+            *counts.entry(name).or_default() += count;
+        }
+        let mut replies = Replies::default();
+        reply(counts, &mut replies);
+        (replies, tickets)
+    }));
+}
+
+/// `PUBSUB CHANNELS [pattern]` and `SHARDCHANNELS`.
+pub(super) fn channels(call: &mut Call<'_>) -> CommandResult {
+    let pattern = match call.args {
+        [_] => b"*".to_vec(),
+        [_, pattern] => pattern.to_vec(),
+        _ => {
+            return Err(CommandError::quoting(
+                "ERR unknown subcommand or wrong number of arguments for '",
+                call.args[0],
+                "'. Try PUBSUB HELP.",
+            ));
+        }
+    };
+    ask(
+        call,
+        Query::Matching(space(call), pattern),
+        Tickets::new(),
+        |counts, replies| replies.bulks(counts.keys()),
+    );
+    Ok(())
+}
+
+/// `PUBSUB NUMSUB channel…` and `SHARDNUMSUB`.
+pub(super) fn numsub(call: &mut Call<'_>) -> CommandResult {
+    let names: Vec<_> = call.args[1..].iter().map(|it| it.to_vec()).collect();
+    ask(
+        call,
+        Query::Named(space(call), names.clone()),
+        Tickets::new(),
+        move |counts, replies| {
+            replies.array(2 * names.len());
+            for name in names {
+                replies.bulk(&name);
+                replies.count(counts.get(&name).map_or(0, |it| *it));
+            }
+        },
+    );
+    Ok(())
+}
+
+pub(super) fn numpat(call: &mut Call<'_>) -> CommandResult {
+    ask(
+        call,
+        Query::Matching(Space::Patterns, b"*".to_vec()),
+        Tickets::new(),
+        |counts, replies| replies.count(counts.len()),
+    );
+    Ok(())
+}

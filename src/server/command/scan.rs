@@ -1,0 +1,288 @@
+//! The commands that list names or elements: `KEYS`, `SCAN` and its relatives, and `TENURE.LOCKS`.
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use super::arguments::{integer, upper};
+use super::call::{Call, CommandResult, MAX_REPLY, Next, REPLY_TOO_LARGE, SCRIPT_TIMEOUT};
+use super::collections;
+use super::error::{CommandError, SYNTAX};
+use super::keys::type_of;
+use crate::server::glob;
+use crate::server::keyspace::{Keyspace, Tickets};
+use crate::server::node::{CLOSED, Node};
+use crate::server::resp::{self, Replies};
+use crate::server::table::{Cursor, Entry, Kind};
+
+/// The names that `KEYS` reads between two other commands, and the most that a page of `SCAN` aims at.
+const STEP: usize = 1000;
+const MAX_COUNT: usize = 10 * STEP;
+
+/// What a command has found, encoded.
+#[derive(Default)]
+struct Search {
+    pattern: Option<Vec<u8>>,
+    /// That of a script.
+    deadline: Option<Instant>,
+    is_late: bool,
+    found: Replies,
+    count: usize,
+}
+
+impl Search {
+    fn new(call: &Call<'_>, pattern: Option<&[u8]>) -> Self {
+        Self {
+            pattern: pattern.map(<[u8]>::to_vec),
+            deadline: call.deadline,
+            ..Self::default()
+        }
+    }
+
+    fn matches(&mut self, name: &[u8]) -> bool {
+        self.is_late = self.is_late || self.deadline.is_some_and(|it| Instant::now() > it);
+        !self.is_late
+            && self
+                .pattern
+                .as_ref()
+                .is_none_or(|it| glob::matches(it, name))
+    }
+
+    fn add(&mut self, word: &[u8]) {
+        self.found.bulk(word);
+        self.count += 1;
+    }
+
+    /// False if the walk is over.
+    fn add_next_names(&mut self, keyspace: &Keyspace, cursor: &mut Cursor) -> bool {
+        let has_more = keyspace.scan(cursor, STEP, |entry| {
+            if self.matches(entry.name()) {
+                self.add(entry.name());
+            }
+        });
+        has_more && !self.is_late
+    }
+
+    fn reply(self, replies: &mut Replies) -> CommandResult {
+        if self.is_late {
+            return Err(SCRIPT_TIMEOUT.into());
+        }
+        replies.array(self.count);
+        replies.bytes.extend(self.found.bytes);
+        Ok(())
+    }
+
+    fn reply_page(self, next: u64, replies: &mut Replies) -> CommandResult {
+        replies.array(2);
+        replies.text(&next.to_string());
+        self.reply(replies)
+    }
+}
+
+/// Outside of a transaction, other commands run between its steps. It then finds each name that exists all the while.
+pub(super) fn keys(call: &mut Call<'_>) -> CommandResult {
+    let (start, mut search) = (
+        Cursor::at(call.client.db.into()),
+        Search::new(call, Some(call.args[0])),
+    );
+    if !call.is_queued {
+        let shards = call.access.served().collect();
+        call.next = Next::Await(Box::pin(walk(Arc::clone(call.node), shards, start, search)));
+        return Ok(());
+    }
+    for keyspace in call.access.keyspaces() {
+        let mut cursor = start;
+        while search.add_next_names(&keyspace, &mut cursor) {}
+    }
+    search.reply(call.replies)
+}
+
+/// `shards` has the number and the writer of each keyspace.
+async fn walk(
+    node: Arc<Node>,
+    shards: Vec<(usize, u64)>,
+    start: Cursor,
+    mut search: Search,
+) -> (Replies, Tickets) {
+    let (mut replies, mut tickets) = (Replies::default(), Tickets::new());
+    for (number, writer) in shards {
+        let mut cursor = start;
+        loop {
+            {
+                let access = node.shards.access();
+                let keyspace = access
+                    .keyspace(number)
+                    .ok()
+                    .filter(|it| it.writer == writer);
+                let Some(has_more) = keyspace.map(|it| search.add_next_names(&it, &mut cursor))
+                else {
+                    replies.error(CLOSED);
+                    return (replies, Tickets::new());
+                };
+                if !has_more {
+                    tickets.extend(access.finish().0);
+                    break;
+                }
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+    // It has no deadline.
+    let _ = search.reply(&mut replies);
+    (replies, tickets)
+}
+
+fn cursor(word: &[u8]) -> Result<u64, CommandError> {
+    let number = str::from_utf8(word)
+        .ok()
+        .and_then(|it| it.parse::<i128>().ok());
+    let number = number
+        .filter(|it| it.unsigned_abs() <= u64::MAX.into())
+        .ok_or("ERR invalid cursor")?;
+    Ok(u64::try_from(number).unwrap_or(u64::MAX))
+}
+
+/// `[MATCH pattern] [COUNT count] [TYPE type]`.
+struct Options<'w> {
+    pattern: Option<&'w [u8]>,
+    count: usize,
+    kind: Option<&'w [u8]>,
+}
+
+impl<'w> Options<'w> {
+    fn parse(words: &[&'w [u8]], takes_type: bool) -> Result<Self, CommandError> {
+        let mut options = Self {
+            pattern: None,
+            count: 10,
+            kind: None,
+        };
+        for pair in words.chunks(2) {
+            match (&*upper(pair[0]), pair.get(1)) {
+                (b"MATCH", Some(pattern)) => options.pattern = Some(pattern),
+                (b"COUNT", Some(count)) => {
+                    let count = usize::try_from(integer(count)?).ok().filter(|it| *it > 0);
+                    options.count = count.ok_or(SYNTAX)?.min(MAX_COUNT);
+                }
+                (b"TYPE", Some(kind)) if takes_type => options.kind = Some(kind),
+                _ => return Err(SYNTAX.into()),
+            }
+        }
+        Ok(options)
+    }
+}
+
+/// Passes the entries of a page to `found`, and returns the cursor of the next.
+///
+/// A cursor has 20 bits of a keyspace's writer, its shard, and a stripe: 50 bits, which every client can hold. Another
+/// keyspace orders its names differently, so its walk begins again. A name may then come twice, as in Redis.
+fn page(
+    call: &Call<'_>,
+    cursor: u64,
+    count: usize,
+    mut found: impl FnMut(&Keyspace, &Entry),
+) -> u64 {
+    let position = |shard: usize, writer: u64| (writer & 0xf_ffff) << 30 | (shard as u64) << 16;
+    let first = (cursor >> 16 & 0x3fff) as usize;
+    for (shard, writer) in call.access.served().filter(|it| it.0 >= first) {
+        let (mut walk, start) = (Cursor::at(call.client.db.into()), position(shard, writer));
+        if cursor & !0xffff == start {
+            walk.stripe = (cursor & 0xffff) as usize;
+        }
+        let Ok(keyspace) = call.access.keyspace(shard) else {
+            continue;
+        };
+        if keyspace.scan(&mut walk, count, |entry| found(&keyspace, entry)) {
+            return start | walk.stripe as u64;
+        }
+    }
+    0
+}
+
+pub(super) fn scan(call: &mut Call<'_>) -> CommandResult {
+    let (cursor, options) = (
+        cursor(call.args[0])?,
+        Options::parse(&call.args[1..], true)?,
+    );
+    let mut search = Search::new(call, options.pattern);
+    let next = page(call, cursor, options.count, |_, entry| {
+        let has_type = |kind: &[u8]| kind.eq_ignore_ascii_case(type_of(entry.kind()).as_bytes());
+        if options.kind.is_none_or(has_type) && search.matches(entry.name()) {
+            search.add(entry.name());
+        }
+    });
+    search.reply_page(next, call.replies)
+}
+
+/// `HSCAN`, `SSCAN` and `ZSCAN`. All elements are on one page, as those of a small collection are in Redis.
+pub(super) fn scan_elements(call: &mut Call<'_>) -> CommandResult {
+    cursor(call.args[1])?;
+    let (mut view, kind) = (call.view(), collections::kind(call));
+    let Some(collection) = view.collection(call.args[0], kind)? else {
+        return Search::default().reply_page(0, call.replies);
+    };
+    let mut search = Search::new(call, Options::parse(&call.args[2..], false)?.pattern);
+    let elements: Box<dyn Iterator<Item = _>> = match kind {
+        Kind::Scored => collection.ordered(),
+        _ => Box::new(collection.holders()),
+    };
+    for element in elements {
+        if search.matches(element.member()) {
+            search.add(element.member());
+            match kind {
+                Kind::Field => search.add(element.field_and_value().1),
+                Kind::Scored => search.add(resp::double(element.score()).as_bytes()),
+                _ => {}
+            }
+        }
+    }
+    search.reply_page(0, call.replies)
+}
+
+/// `TENURE.LOCKS cursor [MATCH pattern] [COUNT count]`: as `SCAN`, with the kind, the waiters and the holders of each name.
+pub(super) fn locks(call: &mut Call<'_>) -> CommandResult {
+    let (cursor, options) = (
+        cursor(call.args[0])?,
+        Options::parse(&call.args[1..], false)?,
+    );
+    let (mut search, db) = (Search::new(call, options.pattern), call.client.db.into());
+    let mut describe = |keyspace: &Keyspace, name: &[u8], entry: Option<&Entry>| {
+        if search.found.bytes.len() > 4 * MAX_REPLY || !search.matches(name) {
+            return;
+        }
+        let holders: Vec<_> = entry
+            .into_iter()
+            .flat_map(|it| keyspace.living(it))
+            .collect();
+        search.count += 1;
+        let found = &mut search.found;
+        found.array(4);
+        found.bulk(name);
+        found.text(match entry.map(Entry::kind) {
+            None => "none",
+            Some(Kind::Exclusive) => "exclusive",
+            Some(Kind::Shared) => "shared",
+            Some(Kind::Permit(_)) => "permit",
+            Some(kind) => type_of(kind),
+        });
+        found.count(keyspace.waiting(db, name));
+        found.array(holders.len());
+        for (holder, remaining) in holders {
+            found.array(3);
+            found.bulk(holder.member());
+            found.number(holder.token().cast_signed());
+            found.number(remaining.unwrap_or(-1));
+        }
+    };
+    for keyspace in call.access.keyspaces().filter(|_| cursor == 0) {
+        keyspace
+            .awaited(db)
+            .into_iter()
+            .for_each(|name| describe(&keyspace, name, None));
+    }
+    let next = page(call, cursor, options.count, |keyspace, entry| {
+        describe(keyspace, entry.name(), Some(entry))
+    });
+    if search.found.bytes.len() > 4 * MAX_REPLY {
+        return Err(REPLY_TOO_LARGE.into());
+    }
+    search.reply_page(next, call.replies)
+}

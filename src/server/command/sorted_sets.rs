@@ -1,0 +1,359 @@
+//! Sorted sets. Semaphores and fair locks keep their holders or waiters in them, with a time as the score.
+
+use std::collections::HashMap;
+use std::ops::RangeInclusive;
+
+use super::arguments::{count, float, integer, upper};
+use super::call::{Call, CommandResult};
+use super::collections::{slice, tokens};
+use super::error::{CommandError, SYNTAX, WRONG_TYPE};
+use crate::server::resp::Replies;
+use crate::server::table::{Element, Entry, Kind, Record, rank_of};
+
+const NOT_A_FLOAT: &str = "ERR value is not a valid float";
+
+/// The options of `ZADD`.
+#[derive(Clone, Copy, Default)]
+#[expect(
+    clippy::struct_excessive_bools,
+    reason = "each is a word of the command"
+)]
+struct Add {
+    nx: bool,
+    xx: bool,
+    gt: bool,
+    lt: bool,
+    ch: bool,
+    incr: bool,
+}
+
+impl Add {
+    /// Takes the options off the words.
+    fn parse(words: &mut &[&[u8]]) -> Self {
+        let mut options = Self::default();
+        while let Some((word, rest)) = words.split_first() {
+            *match &*upper(word) {
+                b"NX" => &mut options.nx,
+                b"XX" => &mut options.xx,
+                b"GT" => &mut options.gt,
+                b"LT" => &mut options.lt,
+                b"CH" => &mut options.ch,
+                b"INCR" => &mut options.incr,
+                _ => break,
+            } = true;
+            *words = rest;
+        }
+        options
+    }
+
+    /// The new score. `None` if a condition is not met.
+    fn score(self, old: Option<f64>, given: f64) -> Result<Option<f64>, CommandError> {
+        let Some(old) = old else {
+            return Ok((!self.xx).then_some(given));
+        };
+        let new = if self.incr { old + given } else { given };
+        if new.is_nan() && !self.nx {
+            return Err("ERR resulting score is not a number (NaN)".into());
+        }
+        Ok((!(self.nx || self.gt && new <= old || self.lt && new >= old)).then_some(new))
+    }
+}
+
+/// `ZADD` and `ZINCRBY`.
+pub(super) fn add(call: &mut Call<'_>) -> CommandResult {
+    let (name, mut words) = (call.args[0], &call.args[1..]);
+    let mut options = Add::parse(&mut words);
+    options.incr |= call.command.name == "ZINCRBY";
+    let (pairs @ [_, ..], []) = words.as_chunks() else {
+        return Err(SYNTAX.into());
+    };
+    if options.nx && options.xx {
+        return Err("ERR XX and NX options at the same time are not compatible".into());
+    } else if u8::from(options.nx) + u8::from(options.gt) + u8::from(options.lt) > 1 {
+        return Err("ERR GT, LT, and/or NX options at the same time are not compatible".into());
+    } else if options.incr && pairs.len() > 1 {
+        return Err("ERR INCR option supports a single increment-element pair".into());
+    }
+    let scores: Option<Vec<_>> = pairs.iter().map(|[score, _]| float(score)).collect();
+    let (scores, mut view) = (scores.ok_or(NOT_A_FLOAT)?, call.view());
+    let set = view.collection(name, Kind::Scored)?;
+    // A member may be given twice.
+    let (mut changes, mut latest, mut last) = (vec![], HashMap::new(), None);
+    for (given, [_, member]) in scores.into_iter().zip(pairs) {
+        let old = latest
+            .get(member)
+            .copied()
+            .or_else(|| Some(set?.with_member(member)?.score()));
+        last = options.score(old, given)?;
+        if let Some(new) = last.filter(|_| last != old) {
+            changes.push(Element::Scored(member, new));
+            if pairs.len() > 1 {
+                latest.insert(member, new);
+            }
+        }
+    }
+    let added = view.store(name, &changes)?;
+    match options {
+        Add { incr: true, .. } => reply_score(last, call.replies),
+        Add { ch: true, .. } => call.replies.count(changes.len()),
+        _ => call.replies.count(added),
+    }
+    Ok(())
+}
+
+fn reply_score(score: Option<f64>, replies: &mut Replies) {
+    match score {
+        Some(score) => replies.double(score),
+        None => replies.nil(),
+    }
+}
+
+/// `ZSCORE` and `ZMSCORE`.
+pub(super) fn score(call: &mut Call<'_>) -> CommandResult {
+    let mut view = call.view();
+    if call.command.name == "ZMSCORE" {
+        call.replies.array(call.args.len() - 1);
+    }
+    for member in &call.args[1..] {
+        reply_score(
+            view.element(call.args[0], Kind::Scored, member)?
+                .map(Record::score),
+            call.replies,
+        );
+    }
+    Ok(())
+}
+
+/// `ZRANK` and `ZREVRANK`.
+pub(super) fn rank(call: &mut Call<'_>) -> CommandResult {
+    let mut view = call.view();
+    let set = view
+        .collection(call.args[0], Kind::Scored)?
+        .filter(|it| it.with_member(call.args[1]).is_some());
+    let (mut all, is_it) = (set.into_iter().flat_map(Entry::ordered), |it: &Record| {
+        it.member() == call.args[1]
+    });
+    let rank = match call.command.name {
+        "ZRANK" => all.position(is_it),
+        _ => all.rev().position(is_it),
+    };
+    match rank {
+        Some(rank) => call.replies.count(rank),
+        None => call.replies.nil(),
+    }
+    Ok(())
+}
+
+/// The ranks of the scores between two bounds. A bound that begins with `(` is left out.
+fn ranks(min: &[u8], max: &[u8]) -> Result<RangeInclusive<u64>, CommandError> {
+    let bound = |word: &[u8]| {
+        let number = word.strip_prefix(b"(").unwrap_or(word);
+        let score = if number.is_empty() {
+            Some(0.0)
+        } else {
+            float(number)
+        };
+        Some((rank_of(score?), u64::from(number.len() < word.len())))
+    };
+    let (min, max) = bound(min)
+        .zip(bound(max))
+        .ok_or("ERR min or max is not a float")?;
+    Ok(min.0 + min.1..=max.0 - max.1)
+}
+
+fn within(
+    set: Option<&Entry>,
+    ranks: RangeInclusive<u64>,
+) -> impl DoubleEndedIterator<Item = &Record> {
+    set.map(|it| it.ranked(ranks)).into_iter().flatten()
+}
+
+pub(super) fn count_scores(call: &mut Call<'_>) -> CommandResult {
+    let (mut view, ranks) = (call.view(), ranks(call.args[1], call.args[2])?);
+    call.replies
+        .count(within(view.collection(call.args[0], Kind::Scored)?, ranks).count());
+    Ok(())
+}
+
+/// `ZRANGE` without `BYLEX`, `ZREVRANGE`, `ZRANGEBYSCORE` and `ZREVRANGEBYSCORE`.
+pub(super) fn range(call: &mut Call<'_>) -> CommandResult {
+    let (command, mut words) = (call.command.name, call.args[3..].iter());
+    let (mut is_reversed, mut is_by_score) =
+        (command.starts_with("ZREV"), command.ends_with("SCORE"));
+    let (mut has_scores, mut offset, mut limit) = (false, 0, -1);
+    while let Some(word) = words.next() {
+        match &*upper(word) {
+            b"WITHSCORES" => has_scores = true,
+            b"LIMIT" if words.len() >= 2 => {
+                let mut number = || integer(words.next().ok_or(SYNTAX)?);
+                (offset, limit) = (number()?, number()?);
+            }
+            b"REV" if command == "ZRANGE" && !is_reversed => is_reversed = true,
+            b"BYSCORE" if command == "ZRANGE" && !is_by_score => is_by_score = true,
+            _ => return Err(SYNTAX.into()),
+        }
+    }
+    let (mut view, name, start, stop) = (call.view(), call.args[0], call.args[1], call.args[2]);
+    let found = if is_by_score {
+        let ranks = if is_reversed {
+            ranks(stop, start)
+        } else {
+            ranks(start, stop)
+        }?;
+        let all = within(view.collection(name, Kind::Scored)?, ranks);
+        let [offset, limit] = [offset, limit].map(|it| usize::try_from(it).unwrap_or(usize::MAX));
+        if is_reversed {
+            all.rev().skip(offset).take(limit).collect()
+        } else {
+            all.skip(offset).take(limit).collect()
+        }
+    } else if limit == -1 {
+        let range = (integer(start)?, integer(stop)?);
+        slice(view.collection(name, Kind::Scored)?, range, is_reversed)
+    } else {
+        return Err(
+            "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"
+                .into(),
+        );
+    };
+    if has_scores {
+        reply_with_scores(&found, call.replies.is_resp3, call.replies);
+    } else {
+        call.replies.bulks(found.iter().map(|it| it.member()));
+    }
+    Ok(())
+}
+
+fn reply_with_scores(elements: &[&Record], has_pairs: bool, replies: &mut Replies) {
+    replies.array(if has_pairs {
+        elements.len()
+    } else {
+        2 * elements.len()
+    });
+    for element in elements {
+        if has_pairs {
+            replies.array(2);
+        }
+        replies.bulk(element.member());
+        replies.double(element.score());
+    }
+}
+
+/// `ZREMRANGEBYSCORE` and `ZREMRANGEBYRANK`.
+pub(super) fn remove_range(call: &mut Call<'_>) -> CommandResult {
+    let (mut view, name, start, stop) = (call.view(), call.args[0], call.args[1], call.args[2]);
+    let found = if call.command.name.ends_with("SCORE") {
+        let ranks = ranks(start, stop)?;
+        within(view.collection(name, Kind::Scored)?, ranks)
+            .map(Record::token)
+            .collect()
+    } else {
+        let range = (integer(start)?, integer(stop)?);
+        tokens(&slice(view.collection(name, Kind::Scored)?, range, false))
+    };
+    view.remove_elements(name, &found);
+    call.replies.count(found.len());
+    Ok(())
+}
+
+/// `ZPOPMIN name [count]` and `ZPOPMAX`.
+pub(super) fn pop(call: &mut Call<'_>) -> CommandResult {
+    let (mut view, name) = (call.view(), call.args[0]);
+    let count = match call.args[1..] {
+        [] => 1,
+        [word] => count(word)?,
+        _ => return Err(SYNTAX.into()),
+    };
+    let all = within(view.collection(name, Kind::Scored)?, 0..=u64::MAX);
+    let found: Vec<_> = match call.command.name {
+        "ZPOPMIN" => all.take(count).collect(),
+        _ => all.rev().take(count).collect(),
+    };
+    reply_with_scores(
+        &found,
+        call.replies.is_resp3 && call.args.len() > 1,
+        call.replies,
+    );
+    let found = tokens(&found);
+    view.remove_elements(name, &found);
+    Ok(())
+}
+
+/// `ZINTERSTORE destination count name… [WEIGHTS weight…] [AGGREGATE how]`. Fair semaphores drop expired holders with it,
+/// so the members that stay in the destination keep their tokens.
+pub(super) fn intersect(call: &mut Call<'_>) -> CommandResult {
+    let (mut view, destination) = (call.view(), call.args[0]);
+    let count = usize::try_from(integer(call.args[1])?)
+        .ok()
+        .filter(|it| *it > 0);
+    let count = count.ok_or("ERR at least 1 input key is needed for 'zinterstore' command")?;
+    let (names, options) = call.args[2..].split_at_checked(count).ok_or(SYNTAX)?;
+    if names
+        .iter()
+        .any(|it| !matches!(view.kind(it), None | Some(Kind::Scored | Kind::Member)))
+    {
+        return Err(WRONG_TYPE.into());
+    }
+    let (weights, aggregate) = intersection_options(options, count)?;
+    let number = |it: f64| if it.is_nan() { 0.0 } else { it };
+    let weighted = |it: &Record, weight| {
+        number(if it.kind() == Kind::Scored {
+            it.score() * weight
+        } else {
+            weight
+        })
+    };
+    let first = view.entry(names[0]).into_iter().flat_map(Entry::holders);
+    let mut found: Vec<_> = first
+        .map(|it| (it.member().to_vec(), weighted(it, weights[0])))
+        .collect();
+    for (name, weight) in names.iter().zip(weights).skip(1) {
+        call.check_deadline()?;
+        let set = view.entry(name);
+        found.retain_mut(|(member, score)| {
+            let element = set.and_then(|it| it.with_member(member));
+            element
+                .map(|it| *score = number(aggregate(*score, weighted(it, weight))))
+                .is_some()
+        });
+    }
+    let elements: Vec<_> = found
+        .iter()
+        .map(|(member, score)| Element::Scored(member, *score))
+        .collect();
+    view.assign(destination, Kind::Scored, &elements)?;
+    call.replies.count(found.len());
+    Ok(())
+}
+
+type Aggregate = fn(f64, f64) -> f64;
+
+fn intersection_options(
+    mut words: &[&[u8]],
+    count: usize,
+) -> Result<(Vec<f64>, Aggregate), CommandError> {
+    let (mut weights, mut aggregate): (_, Aggregate) = (vec![1.0; count], |one, other| one + other);
+    while let Some(word) = words.split_off_first() {
+        match &*upper(word) {
+            b"WEIGHTS" => {
+                let given: Option<_> = words
+                    .split_off(..count)
+                    .ok_or(SYNTAX)?
+                    .iter()
+                    .map(|it| float(it))
+                    .collect();
+                weights = given.ok_or("ERR weight value is not a float")?;
+            }
+            b"AGGREGATE" => {
+                aggregate = match &*upper(words.split_off_first().ok_or(SYNTAX)?) {
+                    b"SUM" => |one, other| one + other,
+                    b"MIN" => f64::min,
+                    b"MAX" => f64::max,
+                    _ => return Err(SYNTAX.into()),
+                };
+            }
+            _ => return Err(SYNTAX.into()),
+        }
+    }
+    Ok((weights, aggregate))
+}

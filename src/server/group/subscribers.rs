@@ -1,0 +1,50 @@
+//! Counts the subscribers at the other nodes.
+//!
+//! A client is subscribed at its node before it gets the reply. So of two clients that subscribe and then count, at least
+//! one sees the other, whichever node leads. Some libraries build their lock on that.
+
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use tokio::time::{Instant, timeout};
+
+use super::node::{CONTACT_TIMEOUT, Group};
+use super::wire::{Call, decode};
+use crate::server::keyspace::{Counts, Query};
+
+/// After a node has failed to answer, `PUBLISH` does not wait for its count for this time. It still gets the messages.
+const SILENCE: Duration = Duration::from_secs(5);
+
+/// A node that does not answer counts as one without subscribers.
+pub(crate) async fn subscribers(group: &Group, query: Query) -> Vec<(Vec<u8>, usize)> {
+    let members = group.metrics().membership_config;
+    let may_skip = matches!(query, Query::Receivers(..));
+    let is_silent = |node: &u64| {
+        group
+            .links
+            .silent
+            .lock()
+            .get(node)
+            .is_some_and(|it| it.elapsed() < SILENCE)
+    };
+    let nodes = members.nodes().map(|(node, at)| {
+        // Only leaders and candidates have learnt the addresses.
+        group.links.addresses.lock().insert(*node, at.addr.clone());
+        *node
+    });
+    let others = nodes.filter(|it| *it != group.node && !(may_skip && is_silent(it)));
+    let answers = others.map(async |node| {
+        let answer = timeout(
+            CONTACT_TIMEOUT,
+            group.links.call(node, Call::Subscribers(query.clone())),
+        )
+        .await;
+        let counts = answer.ok().and_then(|it| decode::<Counts>(&it.ok()?).ok());
+        if counts.is_none() {
+            group.links.silent.lock().insert(node, Instant::now());
+        }
+        counts.unwrap_or_default()
+    });
+    let answers: Vec<_> = answers.collect();
+    join_all(answers).await.into_iter().flatten().collect()
+}

@@ -1,0 +1,217 @@
+//! The subscribers of this node, and the messages that they have yet to be sent.
+//!
+//! A message goes into the [`Inbox`] of each subscriber, with the tickets of the command that has published it. So no
+//! subscriber hears of a release that a crash could still undo. A group logs its messages instead, and each node delivers
+//! them when it applies their batch: a subscription does not depend on the leader.
+//!
+//! The mutex of the channels is taken after that of the shards, and before that of an inbox. A connection registers its
+//! waker before it reads `has_news` with `Acquire`. A sender stores `has_news` with `Release` before it wakes. So either
+//! the connection sees the news, or it is woken.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::Waker;
+
+use futures_util::task::AtomicWaker;
+use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
+
+use super::ticket::Tickets;
+use crate::server::glob;
+use crate::server::table::Message;
+
+/// A subscriber that is further behind is disconnected.
+const MAX_INBOX: usize = 32 << 20;
+
+/// The three kinds of subscriptions have names of their own.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum Space {
+    Channels,
+    Patterns,
+    ShardChannels,
+}
+
+/// A question about the subscribers of a node.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) enum Query {
+    /// The subscribers of each of these names.
+    Named(Space, Vec<Vec<u8>>),
+    /// Those of each name that matches a pattern.
+    Matching(Space, Vec<u8>),
+    /// Those that get a message of this channel, also by their patterns.
+    Receivers(Space, Vec<u8>),
+}
+
+/// The answer: numbers of subscribers, by name.
+pub(crate) type Counts = BTreeMap<Vec<u8>, usize>;
+
+/// A message for one subscriber.
+#[derive(Debug)]
+pub(crate) struct Delivery {
+    pub(crate) message: Arc<Message>,
+    /// The pattern that has matched, if the subscription is one.
+    pub(crate) pattern: Option<Arc<[u8]>>,
+    pub(crate) tickets: Tickets,
+}
+
+impl Delivery {
+    /// The subscription that it is for.
+    pub(crate) fn subscription(&self) -> (Space, &[u8]) {
+        match &self.pattern {
+            Some(pattern) => (Space::Patterns, pattern),
+            None => (Space::of(&self.message), &self.message.channel),
+        }
+    }
+}
+
+impl Space {
+    pub(crate) fn of(message: &Message) -> Self {
+        if message.is_sharded {
+            Self::ShardChannels
+        } else {
+            Self::Channels
+        }
+    }
+}
+
+/// What other tasks tell a connection.
+#[derive(Debug, Default)]
+pub(crate) struct Inbox {
+    /// With their size.
+    deliveries: Mutex<(Vec<Delivery>, usize)>,
+    has_news: AtomicBool,
+    is_closed: AtomicBool,
+    waker: AtomicWaker,
+}
+
+impl Inbox {
+    fn push(&self, delivery: Delivery) {
+        let (deliveries, size) = &mut *self.deliveries.lock();
+        *size += delivery.message.size() + size_of::<Delivery>();
+        if *size > MAX_INBOX {
+            *deliveries = vec![];
+            if !self.is_closed() {
+                tracing::warn!("closed a subscriber that does not read its messages");
+            }
+            return self.close();
+        }
+        deliveries.push(delivery);
+        self.has_news.store(true, Ordering::Release);
+        self.waker.wake();
+    }
+
+    /// Has the connection closed at once.
+    pub(crate) fn close(&self) {
+        self.is_closed.store(true, Ordering::Release);
+        self.waker.wake();
+    }
+
+    pub(crate) fn register(&self, waker: &Waker) {
+        self.waker.register(waker);
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Acquire)
+    }
+
+    pub(crate) fn take(&self) -> Vec<Delivery> {
+        if !self.has_news.load(Ordering::Acquire) {
+            return vec![];
+        }
+        let mut deliveries = self.deliveries.lock();
+        self.has_news.store(false, Ordering::Relaxed);
+        std::mem::take(&mut *deliveries).0
+    }
+}
+
+/// The subscribers of each name, by their client IDs.
+type Names = HashMap<Arc<[u8]>, BTreeMap<u64, Arc<Inbox>>>;
+
+#[derive(Debug, Default)]
+pub(crate) struct Channels(Mutex<[Names; 3]>);
+
+impl Channels {
+    pub(crate) fn subscribe(&self, space: Space, name: &[u8], client: u64, inbox: &Arc<Inbox>) {
+        let names = &mut self.0.lock()[space as usize];
+        names
+            .entry(name.into())
+            .or_default()
+            .insert(client, Arc::clone(inbox));
+    }
+
+    pub(crate) fn unsubscribe(&self, space: Space, name: &[u8], client: u64) {
+        let names = &mut self.0.lock()[space as usize];
+        if let Some(subscribers) = names.get_mut(name) {
+            subscribers.remove(&client);
+            if subscribers.is_empty() {
+                names.remove(name);
+            }
+        }
+    }
+
+    /// The number of names with subscribers in each space.
+    pub(crate) fn sizes(&self) -> [usize; 3] {
+        self.0.lock().each_ref().map(Names::len)
+    }
+
+    pub(crate) fn deliver(&self, message: Message, tickets: &Tickets) {
+        let (spaces, message) = (self.0.lock(), Arc::new(message));
+        for (pattern, inbox) in receivers(&spaces, Space::of(&message), &message.channel) {
+            inbox.push(Delivery {
+                message: Arc::clone(&message),
+                pattern: pattern.cloned(),
+                tickets: tickets.clone(),
+            });
+        }
+    }
+
+    /// Delivers the messages of a committed batch.
+    pub(crate) fn deliver_batch(&self, batch: &[u8]) {
+        if self.sizes() != [0; 3] {
+            Message::all_of(batch).for_each(|it| self.deliver(it, &Tickets::new()));
+        }
+    }
+
+    pub(crate) fn receivers(&self, space: Space, channel: &[u8]) -> usize {
+        receivers(&self.0.lock(), space, channel).count()
+    }
+
+    pub(crate) fn answer(&self, query: &Query) -> Counts {
+        match query {
+            Query::Named(space, names) => {
+                let known = &self.0.lock()[*space as usize];
+                let counts = names
+                    .iter()
+                    .filter_map(|name| Some((name.clone(), known.get(&name[..])?.len())));
+                counts.collect()
+            }
+            Query::Matching(space, pattern) => {
+                let known = &self.0.lock()[*space as usize];
+                let found = known
+                    .iter()
+                    .filter(|(name, _)| glob::matches(pattern, name));
+                found.map(|(name, it)| (name.to_vec(), it.len())).collect()
+            }
+            Query::Receivers(space, channel) => [(vec![], self.receivers(*space, channel))].into(),
+        }
+    }
+}
+
+/// Each with the pattern by which it gets the channel, if any.
+fn receivers<'s>(
+    spaces: &'s [Names; 3],
+    space: Space,
+    channel: &'s [u8],
+) -> impl Iterator<Item = (Option<&'s Arc<[u8]>>, &'s Arc<Inbox>)> {
+    let named = spaces[space as usize].get(channel).map(|it| (None, it));
+    let patterns = (space == Space::Channels).then(|| &spaces[Space::Patterns as usize]);
+    let matching = patterns
+        .into_iter()
+        .flatten()
+        .filter(|(pattern, _)| glob::matches(pattern, channel));
+    let all = named
+        .into_iter()
+        .chain(matching.map(|(pattern, it)| (Some(pattern), it)));
+    all.flat_map(|(pattern, subscribers)| subscribers.values().map(move |it| (pattern, it)))
+}

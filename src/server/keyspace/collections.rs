@@ -1,0 +1,183 @@
+//! What commands do with hashes, sets, sorted sets and lists.
+//!
+//! An element gets a token when it appears, and keeps it while its value or score changes. So a holder of a reentrant lock
+//! or of a semaphore has one token from its grant to its release, however long the key lives.
+
+use std::collections::HashSet;
+
+use super::error::{LockError, WrongType};
+use super::state::Keyspace;
+use super::view::{COUNTER_SIZE, View};
+use super::waiters::End;
+use crate::server::table::{Db, Element, Entry, Kind, Record, rank_of};
+
+/// The bytes of a record beside its name and value, as far as the limits count them.
+const RECORD_HEAD: usize = 24;
+
+impl End {
+    fn of(self, list: &Entry) -> Option<&Record> {
+        match self {
+            Self::Left => list.ordered().next(),
+            Self::Right => list.ordered().next_back(),
+        }
+    }
+}
+
+impl Keyspace {
+    /// The last element takes the name and its TTL with it.
+    fn remove_element(&mut self, db: Db, name: &[u8], token: u64) {
+        if self.table.get(db, name).is_some_and(|it| it.count() == 1) {
+            self.delete(db, name);
+        } else {
+            self.remove(db, name, token);
+        }
+    }
+
+    /// The name is a list, or is free.
+    pub(super) fn pop(&mut self, db: Db, name: &[u8], end: End) -> Option<Vec<u8>> {
+        let record = end.of(self.entry(db, name)?)?;
+        let (item, token) = (record.member().to_vec(), record.token());
+        self.remove_element(db, name, token);
+        Some(item)
+    }
+}
+
+impl View<'_> {
+    /// The collection whose elements are of that kind, if the name exists. The methods below rely on this check.
+    pub(crate) fn collection(
+        &mut self,
+        name: &[u8],
+        kind: Kind,
+    ) -> Result<Option<&Entry>, WrongType> {
+        match self.entry(name) {
+            Some(entry) if entry.kind() != kind => Err(WrongType),
+            entry => Ok(entry),
+        }
+    }
+
+    pub(crate) fn element(
+        &mut self,
+        name: &[u8],
+        kind: Kind,
+        member: &[u8],
+    ) -> Result<Option<&Record>, WrongType> {
+        Ok(self
+            .collection(name, kind)?
+            .and_then(|it| it.with_member(member)))
+    }
+
+    /// Adds or changes all these elements, or none. Returns how many are new.
+    ///
+    /// A new score or count needs no room, since that is how holders renew and release.
+    pub(crate) fn store(
+        &mut self,
+        name: &[u8],
+        elements: &[Element<'_>],
+    ) -> Result<usize, LockError> {
+        let entry = self.entry(name);
+        let growth =
+            |element: &Element<'_>| match entry.and_then(|it| it.with_member(element.member())) {
+                Some(old)
+                    if element.size()
+                        <= old.value().len().max(4 + old.member().len() + COUNTER_SIZE) =>
+                {
+                    0
+                }
+                Some(old) => element.size() - old.value().len(),
+                None => RECORD_HEAD + name.len() + element.size(),
+            };
+        let (is_new, growth) = (entry.is_none(), elements.iter().map(growth).sum());
+        let (keyspace, db) = (&mut *self.keyspace, self.db);
+        if growth > 0 {
+            if is_new && keyspace.is_blocked(db, name) {
+                return Err(LockError::Recovering);
+            }
+            keyspace.admit_to(db, name, growth)?;
+        }
+        let mut added = 0;
+        for element in elements {
+            let old = keyspace
+                .table
+                .get(db, name)
+                .and_then(|it| it.with_member(element.member()));
+            let token = old.map(Record::token).unwrap_or_else(|| {
+                added += 1;
+                keyspace.next_token()
+            });
+            keyspace.put(db, element.record(name, token));
+        }
+        Ok(added)
+    }
+
+    /// Makes the name a collection of these elements, without a TTL. Those that it has already keep their tokens.
+    pub(crate) fn assign(
+        &mut self,
+        name: &[u8],
+        kind: Kind,
+        elements: &[Element<'_>],
+    ) -> Result<(), LockError> {
+        if elements.is_empty() {
+            self.remove(name, None);
+            return Ok(());
+        } else if self.collection(name, kind).is_err() {
+            let size = elements
+                .iter()
+                .map(|it| RECORD_HEAD + name.len() + it.size());
+            self.keyspace.admit(size.sum())?;
+            self.remove(name, None);
+        }
+        self.store(name, elements)?;
+        let kept: HashSet<_> = elements.iter().map(|it| it.member()).collect();
+        let all = self.entry(name).into_iter().flat_map(Entry::holders);
+        let others: Vec<_> = all
+            .filter(|it| !kept.contains(it.member()))
+            .map(Record::token)
+            .collect();
+        self.remove_elements(name, &others);
+        self.set_ttl_of_all(name, None);
+        Ok(())
+    }
+
+    /// Returns how many of the members were there.
+    pub(crate) fn remove_members(&mut self, name: &[u8], members: &[&[u8]]) -> usize {
+        let mut remove = |member: &[u8]| {
+            let token = self.entry(name)?.with_member(member)?.token();
+            self.keyspace.remove_element(self.db, name, token);
+            Some(())
+        };
+        members.iter().filter_map(|it| remove(it)).count()
+    }
+
+    /// Each token is that of another element.
+    pub(crate) fn remove_elements(&mut self, name: &[u8], tokens: &[u64]) {
+        if self
+            .entry(name)
+            .is_some_and(|it| it.count() == tokens.len())
+        {
+            return self.keyspace.delete(self.db, name);
+        }
+        for token in tokens {
+            self.keyspace.remove(self.db, name, *token);
+        }
+    }
+
+    /// Adds all these items to a list, or none.
+    pub(crate) fn push(&mut self, name: &[u8], end: End, items: &[&[u8]]) -> Result<(), LockError> {
+        let last = self.entry(name).and_then(|it| end.of(it));
+        let first = last.map_or(rank_of(0.0), Record::rank);
+        let rank = |step| match end {
+            End::Left => first.wrapping_sub(step),
+            End::Right => first.wrapping_add(step),
+        };
+        let items: Vec<_> = items
+            .iter()
+            .zip(1..)
+            .map(|(item, step)| Element::Item(item, rank(step)))
+            .collect();
+        self.store(name, &items).map(drop)
+    }
+
+    pub(crate) fn pop(&mut self, name: &[u8], end: End) -> Option<Vec<u8>> {
+        self.keyspace.pop(self.db, name, end)
+    }
+}
