@@ -58,6 +58,7 @@ mod legacy;
 mod lifecycle;
 mod limits;
 mod log;
+mod lua;
 mod net;
 mod node;
 mod recovery;

@@ -1,0 +1,218 @@
+//! Lua 5.1 as in `EVAL` of Redis 7.0, with limits on time and memory.
+//!
+//! All scripts share one Lua state, since a new one costs as much as hundreds of runs. Two rules make that safe:
+//!
+//! 1. No script changes anything that a later script sees (`sandbox.lua`).
+//! 2. A script that is over a limit is stopped and cannot catch that (`budget.rs`).
+//!
+//! This file is the interface and the cache of compiled scripts.
+
+mod bit;
+mod budget;
+mod convert;
+mod json;
+mod native;
+mod pattern;
+mod redis;
+mod sandbox;
+mod shebang;
+mod strings;
+
+use std::fmt;
+use std::time::Duration;
+
+use foldhash::HashMap;
+
+use self::sandbox::{Compiled, Sandbox};
+use crate::server::resp::Replies;
+
+/// The SHA-1 digest of a script, in lower-case hexadecimal.
+pub(super) type Sha = [u8; 40];
+
+pub(super) fn sha(source: &[u8]) -> Sha {
+    let digest = sha1_smol::Sha1::from(source).digest().bytes();
+    std::array::from_fn(|at| {
+        let shift = if at % 2 == 0 { 4 } else { 0 };
+        b"0123456789abcdef"[usize::from((digest[at / 2] >> shift) & 15)]
+    })
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Limits {
+    /// The CPU time of one run, or of one compilation.
+    pub(super) time: Duration,
+    /// The bytes that one run or compilation may add to the Lua state. Uncollected garbage counts.
+    pub(super) memory: usize,
+    /// The bytes of all compiled scripts and their sources.
+    pub(super) cache: usize,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            time: Duration::from_millis(200),
+            memory: 64 << 20,
+            cache: 16 << 20,
+        }
+    }
+}
+
+/// The flags in the first line of a script: `#!lua flags=…`.
+#[derive(Clone, Copy, Debug, Default)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
+pub(super) struct Flags {
+    pub(super) has_shebang: bool,
+    pub(super) no_writes: bool,
+    pub(super) allow_oom: bool,
+    pub(super) no_cluster: bool,
+}
+
+/// Runs the commands of a script.
+pub(super) trait Host {
+    /// Appends one reply, which may be an error. `words` is never empty.
+    ///
+    /// `Err` stops the script like a limit, with that error reply.
+    fn call(&mut self, words: &[&[u8]], replies: &mut Replies) -> Result<(), &'static str>;
+}
+
+/// How a run has ended. In each case it has appended one reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Outcome {
+    Returned,
+    /// The script has raised an error. Its effects stay, as in Redis.
+    Failed,
+    /// A limit or the host has stopped the script. The caller has to undo its effects.
+    Stopped,
+}
+
+struct Script {
+    compiled: Compiled,
+    flags: Flags,
+    last_use: u64,
+}
+
+/// Compiles, caches and runs scripts.
+pub(super) struct Interpreter {
+    limits: Limits,
+    scripts: HashMap<Sha, Script>,
+    /// The sum of the sizes of `scripts`.
+    bytes: usize,
+    /// Counts loads and runs.
+    uses: u64,
+    /// Made for the first script.
+    sandbox: Option<Sandbox>,
+}
+
+impl Interpreter {
+    pub(super) fn new(limits: Limits) -> Self {
+        Self {
+            limits,
+            scripts: HashMap::default(),
+            bytes: 0,
+            uses: 0,
+            sandbox: None,
+        }
+    }
+
+    /// Compiles and caches a script, and may evict others. An error is the text of an error reply.
+    pub(super) fn load(&mut self, source: &[u8]) -> Result<Sha, String> {
+        let sha = sha(source);
+        self.uses += 1;
+        if let Some(script) = self.scripts.get_mut(&sha) {
+            script.last_use = self.uses;
+            return Ok(sha);
+        }
+
+        let (flags, body) = shebang::split(source)?;
+        let sandbox = match &mut self.sandbox {
+            Some(sandbox) => sandbox,
+            empty => empty.insert(
+                Sandbox::new(self.limits)
+                    .map_err(|error| format!("ERR Lua could not start: {error}"))?,
+            ),
+        };
+        let compiled = sandbox
+            .compile(body)
+            .map_err(|error| format!("ERR Error compiling script (new function): {error}"))?;
+        self.bytes += compiled.size();
+        if self.bytes > self.limits.cache {
+            self.evict();
+        }
+        let script = Script {
+            compiled,
+            flags,
+            last_use: self.uses,
+        };
+        self.scripts.insert(sha, script);
+        Ok(sha)
+    }
+
+    /// Evicts the least recently used scripts. It frees a quarter of the cache, so that the sorting is rare.
+    #[cold]
+    fn evict(&mut self) {
+        let scripts = self.scripts.iter();
+        let mut by_age: Vec<_> = scripts.map(|(sha, it)| (it.last_use, *sha)).collect();
+        by_age.sort_unstable();
+        for (_, sha) in by_age {
+            if self.bytes <= self.limits.cache / 4 * 3 {
+                break;
+            }
+            if let Some(script) = self.scripts.remove(&sha) {
+                self.bytes -= script.compiled.size();
+            }
+        }
+        if let Some(sandbox) = &mut self.sandbox {
+            sandbox.collect_garbage();
+        }
+    }
+
+    /// `None` if the script is not cached.
+    pub(super) fn flags(&self, sha: &Sha) -> Option<Flags> {
+        self.scripts.get(sha).map(|script| script.flags)
+    }
+
+    /// Forgets all scripts and frees the Lua state.
+    pub(super) fn flush(&mut self) {
+        *self = Self::new(self.limits);
+    }
+
+    /// The number of cached scripts.
+    pub(super) fn cached(&self) -> usize {
+        self.scripts.len()
+    }
+
+    /// The bytes of the Lua state, with the compiled scripts.
+    pub(super) fn memory(&self) -> usize {
+        self.sandbox.as_ref().map_or(0, Sandbox::memory)
+    }
+
+    /// Runs a script and appends one reply. That is `NOSCRIPT` if the script is not cached.
+    pub(super) fn run(
+        &mut self,
+        sha: &Sha,
+        keys: &[&[u8]],
+        args: &[&[u8]],
+        host: &mut dyn Host,
+        replies: &mut Replies,
+    ) -> Outcome {
+        let (Some(script), Some(sandbox)) = (self.scripts.get_mut(sha), &mut self.sandbox) else {
+            replies.error("NOSCRIPT No matching script. Please use EVAL.");
+            return Outcome::Failed;
+        };
+        self.uses += 1;
+        script.last_use = self.uses;
+        sandbox.run(&script.compiled, sha, [keys, args], host, replies)
+    }
+}
+
+impl fmt::Debug for Interpreter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Interpreter")
+            .field("limits", &self.limits)
+            .field("cached", &self.cached())
+            .finish_non_exhaustive()
+    }
+}
+
+#[cfg(test)]
+mod tests;
