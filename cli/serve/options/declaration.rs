@@ -209,7 +209,7 @@ pub(crate) struct Options {
         long,
         value_name = "DURATION",
         env = "TENURE_SCRIPT_TIME_LIMIT",
-        default_value = "200ms"
+        default_value = "200ms", value_parser = values::parse_duration
     )]
     #[serde(deserialize_with = "values::duration")]
     script_time_limit: Option<Duration>,

@@ -47,6 +47,8 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("max-waiting", "7", "max_waiting: 7", "8"),
     ("max-memory", "7m", "max_memory: Some(7340032)", "8m"),
     ("max-argument", "7", "max_argument: 7", "8"),
+    ("script-time-limit", "7ms", "script_time_limit: Some(7ms)", "8ms"),
+    ("script-memory", "7m", "script_memory: 7340032", "8m"),
     ("idle-timeout", "7", "idle_timeout: 7", "8"),
     ("token-suffix", "/t", r#"token_suffix: "/t""#, "/u"),
 ];
