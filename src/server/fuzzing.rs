@@ -3,7 +3,8 @@
 use super::glob;
 use super::legacy::format::{Manifest, Replay, Snapshot};
 use super::log::Entry;
-use super::resp::{Limits, Parsed, parse, unquote};
+use super::lua::{self, Host, Interpreter};
+use super::resp::{Limits, Parsed, Replies, parse, unquote};
 use super::table::{BatchWriter, Header, Table};
 
 const LIMITS: Limits = Limits {
@@ -83,12 +84,52 @@ pub fn files(stripes: u8, data: &[u8]) {
     assert_eq!(summary(&copy), summary(&table));
 }
 
+/// Answers each command with its words.
+struct Echo;
+
+impl Host for Echo {
+    fn call(&mut self, words: &[&[u8]], replies: &mut Replies) -> Result<(), &'static str> {
+        replies.bulks(words.iter());
+        Ok(())
+    }
+}
+
+/// Any bytes as a script, and their first two lines as a pattern, a subject and JSON: each run ends with a reply, and
+/// the next script still works.
+pub fn scripts(data: &[u8]) {
+    const PARSERS: &str = "
+        for _, use in ipairs{string.find, string.match, string.gsub} do pcall(use, ARGV[2], ARGV[1], ARGV[3]) end
+        pcall(function() for _ in string.gmatch(ARGV[2], ARGV[1]) do end end)
+        local is_json, value = pcall(cjson.decode, ARGV[1])
+        return is_json and {value, cjson.encode(value)}";
+    let limits = lua::Limits {
+        time: std::time::Duration::from_millis(20),
+        memory: 1 << 20,
+        cache: 1 << 20,
+    };
+    let mut interpreter = Interpreter::new(limits);
+    let lines: Vec<_> = data.splitn(3, |byte| *byte == b'\n').collect();
+    let mut run = |source: &[u8]| {
+        let (sha, mut replies) = (interpreter.load(source).ok()?, Replies::default());
+        interpreter.run(&sha, &[], &lines, &mut Echo, &mut replies);
+        assert!(replies.bytes.ends_with(b"\r\n"));
+        Some(replies.bytes)
+    };
+    run(data);
+    run(PARSERS.as_bytes());
+    assert_eq!(
+        run(b"return #redis.call(('ab'):match('.(.)'), 2)").as_deref(),
+        Some(&b":2\r\n"[..])
+    );
+}
+
 #[cfg(test)]
 mod tests {
     #[test]
     fn the_properties_hold_for_ordinary_input() {
         let data = b"*2\r\n$3\r\nGET\r\n$1\r\na\r\nKEYS 'a[b-c]*'\n*1\r\n";
         super::requests(data);
+        super::scripts(b"return {ARGV[2]}\n--(%a+)\n");
         for offset in [0, 5, u8::MAX] {
             super::files(offset, data);
         }

@@ -3,6 +3,7 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use super::scripts::{FILL, eval};
 use super::servers::{Etcd, Postgres, unique};
 use super::transactions::transact;
 use super::{Array, Client, Error, Nil, Number, Reply, Server, text};
@@ -90,11 +91,26 @@ fn locks_survive_moves_and_crashes(store: &str) {
     ));
     assert_eq!(client.ask("DEL {large}0"), Number(1));
 
+    client.pipeline(FILL.into_iter().map(String::from));
+    let field = client.ask("TENURE.TOKEN {k}hash a");
+    let stray = eval(
+        "for i = 0, 19 do redis.call('get', 'lock-' .. i) end",
+        "1 lock-0",
+    );
+    assert!(matches!(client.ask(&stray), Error(why) if why.contains("non local key")));
+    assert_eq!(
+        client.ask(&stray.replace("1 lock-0", "0")),
+        Nil,
+        "without keys, it has all shards"
+    );
+
     let second = start();
     first.end();
     check(&second, &tokens);
     // The store never gets this one, and its token is not given again.
     let short = ask(&mut second.client(), "TENURE.LOCK short a PX 300");
+    let incr = eval("return redis.call('incr', KEYS[1])", "1 {k}counter");
+    assert_eq!(ask(&mut second.client(), &incr), Number(8));
     let third = start();
     second.kill();
     check(&third, &tokens);
@@ -106,6 +122,8 @@ fn locks_survive_moves_and_crashes(store: &str) {
         ask(&mut third.client(), "MGET {large}0 {large}1"),
         Array(vec![Nil, text(&format!("29{value}"))])
     );
+    assert_eq!(ask(&mut third.client(), &incr), Number(9));
+    assert_eq!(ask(&mut third.client(), "TENURE.TOKEN {k}hash a"), field);
     third.end();
     check(&start(), &tokens);
 }

@@ -6,7 +6,9 @@ use std::path::PathBuf;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
+use super::operators::{page, scan};
 use super::options::flags;
+use super::scripts::{FILL, contents, eval, load};
 use super::transactions::transact;
 use super::{
     Array, Client, Error, Nil, Number, Reply, Server, Text, eventually, http_get, is_error, metric,
@@ -493,4 +495,70 @@ fn a_new_node_has_all_locks_before_it_votes() {
             .expect("a number")
             > last
     );
+}
+
+#[test]
+fn collections_scripts_and_scans_survive_the_leader() {
+    let mut group = Group::founded();
+    let [leader, one, other] = group.roles();
+    let mut client = group.client(one);
+    client.pipeline(FILL.into_iter().map(String::from));
+    let (before, sha) = (
+        contents(&mut client),
+        load(&mut client, "return redis.call('incr', KEYS[1])"),
+    );
+    client.ask("SELECT 2");
+    client.pipeline((0..300).map(|it| format!("SET lock{it} x")));
+    let (cursor, _) = page(&mut client, "SCAN 0 COUNT 150");
+    eventually(|| {
+        (group.client(other).field("INFO", "db2") == "keys=300,expires=0,avg_ttl=0").then_some(())
+    });
+
+    group.take(leader).kill();
+    group.ask(one, "DBSIZE");
+    assert_eq!(
+        scan(&mut client, cursor, |_| ()).len(),
+        300,
+        "it begins again"
+    );
+    assert_eq!(contents(&mut client), before);
+    assert_eq!(
+        group.ask(other, &format!("EVALSHA {sha} 1 {{k}}counter")),
+        Number(8)
+    );
+}
+
+#[test]
+fn subscribers_at_all_nodes_are_counted_and_stay_subscribed_through_a_failover() {
+    let mut group = Group::founded();
+    let nodes @ [leader, one, other] = group.roles();
+    let mut subscribers = nodes.map(|node| group.client(node));
+    for subscriber in &mut subscribers {
+        subscriber.ask("SUBSCRIBE news");
+    }
+    let counted = |count| Array(vec![text("news"), Number(count)]);
+    let message = |body| Array(["message", "news", body].map(text).into());
+    for node in nodes {
+        assert_eq!(group.ask(node, "PUBSUB NUMSUB news"), counted(3));
+        assert_eq!(group.ask(node, "PUBLISH news before"), Number(3));
+        assert_eq!(
+            subscribers.each_mut().map(Client::read),
+            ["before"; 3].map(message)
+        );
+    }
+    assert!(
+        matches!(transact(&mut group.client(one), &["SUBSCRIBE news"]), Array(it) if is_error(&it[0], "ERR"))
+    );
+
+    group.take(leader).kill();
+    assert_eq!(
+        group.ask(one, "PUBSUB NUMSUB news"),
+        counted(2),
+        "also without a leader"
+    );
+    group.ask(other, "DBSIZE");
+    group.ask(other, &eval("redis.call('publish', 'news', 'after')", "0"));
+    for subscriber in &mut subscribers[1..] {
+        assert_eq!(subscriber.read(), message("after"));
+    }
 }

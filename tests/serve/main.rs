@@ -7,12 +7,14 @@ mod group;
 mod killed;
 mod like_redis;
 mod limits;
+mod operators;
 mod options;
 #[cfg(feature = "quorum-servers")]
 mod quorum;
 mod recovery;
 #[cfg(feature = "cluster")]
 mod released_cluster;
+mod scripts;
 #[cfg(feature = "cluster")]
 #[path = "../common/servers.rs"]
 mod servers;
@@ -252,7 +254,10 @@ fn a_lock_is_taken_kept_and_given_back_by_its_value() {
         assert_eq!(b.ask("SET lock yours NX PX 60000"), Nil);
         assert_eq!(b.ask("GET lock"), text("mine"));
         assert!(matches!(a.ask("PTTL lock"), Number(59_000..=60_000)));
-        let delete = "4e92fdc63815b3a0a2dd1c1df3694de73607c88d";
+        let delete = scripts::load(
+            &mut a,
+            "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('del', KEYS[1]) end return 0",
+        );
         assert_eq!(b.ask(&format!("EVALSHA {delete} 1 lock yours")), Number(0));
         assert_eq!(a.ask(&format!("EVALSHA {delete} 1 lock mine")), Number(1));
         assert_eq!(b.ask("SET lock yours NX EX 60"), text("OK"));
@@ -261,41 +266,6 @@ fn a_lock_is_taken_kept_and_given_back_by_its_value() {
         assert_eq!(a.ask("TTL lock"), Number(-1));
         assert_eq!(a.ask("TTL none"), Number(-2));
         assert!(matches!(a.ask("EVAL x"), Error(why) if why.contains("wrong number")));
-        assert!(matches!(a.ask("EVAL return 1 lock mine"), Error(why) if why.contains("no Lua")));
-    });
-}
-
-/// By their sums: the scripts of redis-py 8.2, and those of redlock (npm) 5, which name all their keys.
-#[test]
-fn the_scripts_of_current_clients_renew_and_take_what_they_name() {
-    let (renew, extend) = (
-        "86adac77e1e4eac7090cbbe12386ad98a2b4124c",
-        "f335028e570b0f7f958d558097d9857b8dd9b09b",
-    );
-    let take = "96da70f7716f27d278a5218544df37fd8b0a5e4c";
-    with_server(&["--in-memory"], |server| {
-        let mut client = server.client();
-        assert_eq!(
-            client.ask(&format!("EVALSHA {take} 3 a b a mine 100000")),
-            Number(3)
-        );
-        for (script, arguments, seconds) in [
-            (renew, "200000", 200),
-            (renew, "0", 200),
-            (extend, "100000 0", 300),
-            (extend, "0 1", 300),
-            (extend, "500000 1", 500),
-        ] {
-            assert_eq!(
-                client.ask(&format!("EVALSHA {script} 2 a b mine {arguments}")),
-                Number(1)
-            );
-            assert!(
-                (seconds - 50..=seconds).contains(&client.token("TTL a")),
-                "{arguments}"
-            );
-            assert!(matches!(client.ask("TTL b"), Number(1..=100)));
-        }
     });
 }
 

@@ -10,11 +10,9 @@ use std::time::{Duration, Instant};
 
 use tempfile::TempDir;
 
+use super::scripts::eval;
 use super::transactions::transact;
 use super::{Array, Client, Nil, Number, Server, eventually, is_error, metric, own_address, text};
-
-/// The script with which redis-py renews a lock.
-const RENEW: &str = "1cac51482acf5858da00f6d685d68f886cd6b6b2";
 
 /// Also those of its folders.
 fn files(path: &Path) -> Vec<PathBuf> {
@@ -92,7 +90,13 @@ fn assert_unconfirmed(client: &mut Client, name: &str) {
         ("MGET @ @:token", Array(vec![Nil, Nil])),
         ("TENURE.TOKEN @ a", Nil),
         ("TENURE.RENEW @ a PX 100", Number(0)),
-        (&format!("EVALSHA {RENEW} 1 @ a 100"), Number(0)),
+        (
+            &eval(
+                "return redis.call('get', KEYS[1]) and redis.call('pexpire', KEYS[1], 100)",
+                "1 @",
+            ),
+            Nil,
+        ),
         ("PEXPIRE @ 100", Number(0)),
         ("PERSIST @", Number(0)),
         ("SET @ a XX PX 100", Nil),
@@ -112,6 +116,15 @@ fn assert_unconfirmed(client: &mut Client, name: &str) {
         "SET @ c NX",
         "SET @ a NX GET",
         "TENURE.LOCK @ a PX 100",
+        "SETNX @ c",
+        "INCR @",
+        "HINCRBY @ c 1",
+        "ZADD @ 1 c",
+        &eval("return redis.pcall('set', KEYS[1], 'c', 'nx') and 1", "1 @"),
+        &eval(
+            "if redis.call('exists', KEYS[1]) == 0 then redis.call('set', 'reader', 'c') end",
+            "1 @",
+        ),
         "TENURE.LOCK @ c PX 100 WAIT 10",
     ] {
         let reply = client.ask(&command.replace('@', name));

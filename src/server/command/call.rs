@@ -287,6 +287,12 @@ impl Client {
         }
     }
 
+    /// Whether its last command can have been one.
+    pub(crate) fn has_run_script(&self) -> bool {
+        self.last_command
+            .is_some_and(|it| it.starts_with("EVAL") || it == "EXEC" || it == "SCRIPT|LOAD")
+    }
+
     /// Shows the state of the connection in `CLIENT LIST`.
     pub(crate) fn report(&self, is_resp3: bool, is_waiting: bool) {
         *self.profile.activity.lock() = Activity {

@@ -80,7 +80,7 @@ pub(crate) struct Keyspace {
     pub(super) unblocked: Vec<QueueKey>,
     pub(super) watches: Watches,
     /// While a script runs.
-    pub(super) savepoint: Option<Savepoint>,
+    savepoint: Option<Savepoint>,
     pub(super) stats: Arc<Stats>,
     pub(crate) writer: u64,
     clock: Clock,
@@ -95,7 +95,7 @@ pub(crate) struct Keyspace {
     horizon: Option<u64>,
     pub(super) room: Room,
     pub(super) is_closed: bool,
-    pub(super) max_memory: usize,
+    max_memory: usize,
     /// This table's part of the sum in `stats`.
     memory: usize,
     /// The timer has to be woken for a deadline before this one.
@@ -239,6 +239,26 @@ impl Keyspace {
         self.stats
             .memory
             .update(&mut self.memory, self.table.memory());
+    }
+
+    /// Begins one, if there is none.
+    pub(super) fn savepoint(&mut self) -> &mut Savepoint {
+        self.savepoint
+            .get_or_insert_with(|| Savepoint::new(self.journal.as_ref()))
+    }
+
+    pub(super) fn has_changed_too_much(&self) -> bool {
+        self.savepoint
+            .as_ref()
+            .is_some_and(|it| it.size > max_batch(self.max_memory))
+    }
+
+    pub(super) fn end_savepoint(&mut self, is_kept: bool) {
+        match self.savepoint.take() {
+            Some(savepoint) if is_kept => savepoint.keep(),
+            Some(savepoint) => savepoint.undo(&mut self.table, self.journal.as_mut()),
+            None => {}
+        }
     }
 
     pub(crate) fn ticket(&mut self) -> Option<Ticket> {

@@ -9,7 +9,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::*;
-use crate::server::table::{Cursor, Entry, Header, Kind, Record, Table};
+use crate::server::table::{Cursor, Element, Entry, Header, Kind, Message, Record, Table};
 
 /// A keyspace, and a log that is cut at each complete rewrite.
 struct Rig {
@@ -52,7 +52,7 @@ impl Rig {
     fn lock(&self, name: &[u8], value: &[u8], ttl: u64) -> (Result<u64, LockError>, Tickets) {
         self.run(0, |view| {
             view.grant(
-                &[name],
+                name,
                 value,
                 Some(Duration::from_millis(ttl)),
                 Kind::Exclusive,
@@ -90,14 +90,14 @@ impl Rig {
     }
 }
 
-fn records(table: &Table) -> BTreeMap<u64, (u64, Record)> {
+fn records(table: &Table) -> BTreeMap<(u64, u64, Vec<u8>), (u64, Record)> {
     let mut cursor = Cursor::default();
     let stripes = std::iter::from_fn(|| table.step(&mut cursor));
     let all = stripes.flat_map(|(db, stripe)| {
         stripe
             .iter()
             .flat_map(Entry::iter)
-            .map(move |it| (it.token(), (db, it.clone())))
+            .map(move |it| ((it.token(), db, it.name().to_vec()), (db, it.clone())))
     });
     all.collect()
 }
@@ -120,15 +120,15 @@ proptest! {
             let kind = [Kind::Exclusive, Kind::Shared, Kind::Permit(2)][millis as usize % 3];
             match step {
                 0..=2 => {
-                    let grant = |view: &mut View<'_>| view.holder(name, value).is_ok_and(|it| it.is_none()).then(|| view.grant(&[name], value, Some(ttl), kind));
+                    let grant = |view: &mut View<'_>| view.holder(name, value).is_ok_and(|it| it.is_none()).then(|| view.grant(name, value, Some(ttl), kind));
                     if let Some(Ok(token)) = rig.run(db, grant).0 {
                         prop_assert!(token > std::mem::replace(&mut last_token, token), "I2");
                     }
                 }
                 3 => drop(rig.run(db, |view| view.remove(name, Some(value)))),
                 4 => drop(rig.run(db, |view| view.set_ttl(name, value, (millis > 9).then_some(ttl)))),
-                5 => drop(rig.run(db, |view| view.replace(&[name], value, Some(ttl)))),
-                6 => waits.push(rig.run(db, |view| view.wait(&[name], &Want { value: value.to_vec(), kind }, ttl))),
+                5 => drop(rig.run(db, |view| view.replace(&[[name, value]], Some(ttl)))),
+                6 => waits.push(rig.run(db, |view| view.wait(&[name], &Want::Lock { value: value.to_vec(), kind }, ttl))),
                 7 => _ = rig.millis.fetch_add(millis / 4, Ordering::Relaxed),
                 8 => drop(rig.shards.with(0, Keyspace::maintain)),
                 9 if millis == 1 => drop(rig.shards.with(0, |it| it.clear(Some(db)))),
@@ -146,6 +146,87 @@ proptest! {
             }
         }
     }
+
+    #[test]
+    fn the_log_gives_the_collections_and_an_undo_leaves_no_trace(
+        scripts in prop::collection::vec((prop::collection::vec((0..9_u8, 0..8_u8, 0..14_u8), 1..12), 0..6_u8), 1..60),
+    ) {
+        let mut rig = Rig::new(false);
+        let state = |rig: &Rig| rig.shards.with(0, |it| (records(it.table()), it.table().held_and_blocked())).expect("it is open");
+        for (steps, fate) in scripts {
+            let (before, access) = (state(&rig), rig.shards.access());
+            access.begin_script();
+            for (step, name, member) in steps {
+                let mut keyspace = access.keyspace(0).expect("it is open");
+                if step == 8 && member == 0 {
+                    keyspace.clear(None);
+                }
+                change(&mut View::new(keyspace, 0), step, name, member);
+            }
+            access.end_script(fate > 1);
+            access.finish();
+            prop_assert!(fate > 1 || state(&rig) == before);
+            rig.millis.fetch_add(fate.into(), Ordering::Relaxed);
+            if fate % 2 == 0 {
+                rig.shards.with(0, Keyspace::maintain);
+                rig.commit(|_| ());
+                let recovered = rig.recover();
+                prop_assert!((records(&recovered), recovered.held_and_blocked()) == state(&rig));
+            }
+        }
+    }
+}
+
+/// A name's number says which type it has. The members are large, so that a rewrite takes several batches.
+fn change(view: &mut View<'_>, step: u8, name: u8, member: u8) {
+    let members = [member, member + 1, member + 2].map(|it| vec![it; 3000]);
+    let (kind, name, members) = (name % 4, &[name][..], members.each_ref().map(Vec::as_slice));
+    let elements = members.map(|it| match kind {
+        0 => Element::Member(it),
+        1 => Element::Field(it, name),
+        _ => Element::Scored(it, step.into()),
+    });
+    match (step, kind) {
+        (0..4, 3) => view
+            .push(
+                name,
+                [End::Left, End::Right][usize::from(step % 2)],
+                &members,
+            )
+            .expect("there is room"),
+        (0..4, _) => _ = view.store(name, &elements).expect("there is room"),
+        (4 | 5, 3) => _ = view.pop(name, End::Left),
+        (4 | 5, _) => _ = view.remove_members(name, &members),
+        (6 | 7, _) => {
+            _ = view.set_ttl_of_all(
+                name,
+                (member > 3).then(|| Duration::from_millis(member.into())),
+            )
+        }
+        _ => _ = view.remove(name, None),
+    }
+}
+
+#[test]
+fn a_subscriber_gets_a_message_only_after_the_release_before_it_has_committed() {
+    let (mut rig, inbox) = (Rig::new(false), Arc::<Inbox>::default());
+    rig.shards
+        .channels
+        .subscribe(Space::Channels, b"news", 1, &inbox);
+    assert_eq!(rig.lock(b"job", b"a", 10).0, Ok(1));
+    rig.commit(|_| ());
+    let access = rig.shards.access();
+    access.publish(Message {
+        is_sharded: false,
+        channel: b"news".to_vec(),
+        text: vec![],
+    });
+    View::new(access.keyspace(0).expect("it is open"), 0).remove(b"job", None);
+    access.finish();
+    let mut delivery = inbox.take().pop().expect("a message");
+    assert_eq!(poll(&mut delivery.tickets), Poll::Pending);
+    rig.commit(|_| ());
+    assert_eq!(poll(&mut delivery.tickets), Poll::Ready(true));
 }
 
 #[test]

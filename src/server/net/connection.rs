@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::watch;
+use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::session::Session;
@@ -104,6 +105,7 @@ struct Connection<'n, S> {
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let (session, mut has_read) = (&mut self.session, false);
+        session.must_yield = false;
         loop {
             session.advance(context);
             session.check_wait(self.is_reading);
@@ -133,6 +135,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 }
                 Poll::Ready(_) => (has_read, self.timer) = (true, None),
             }
+        }
+        if session.must_yield {
+            // Unlike a wake, this has the runtime poll its sockets and timers first.
+            let _ = pin!(yield_now()).poll(context);
         }
         self.poll_timer(context)
     }

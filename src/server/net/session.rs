@@ -28,6 +28,9 @@ const MAX_INPUT: usize = 16 << 20;
 /// The requests, and their bytes, that a client may have on their way to the leader.
 const MAX_FORWARDED: (usize, usize) = (256, 1 << 20);
 
+/// After running commands for this long, a connection lets the other tasks of its thread run.
+const TIME_SLICE: Duration = Duration::from_millis(5);
+
 /// A command that the later ones wait for.
 enum Blocked {
     Wait(Box<Waiting>, Option<Pin<Box<Sleep>>>),
@@ -60,6 +63,8 @@ pub(super) struct Session<'n> {
     /// The next command has to wait: for the leader's answers, or for the commit of a large batch.
     awaits_answers: bool,
     awaits_commit: bool,
+    /// It has used up its time slice. The connection resets this.
+    pub(super) must_yield: bool,
     /// No more commands run. The connection closes after the last reply.
     pub(super) is_closing: bool,
 }
@@ -86,6 +91,7 @@ impl<'n> Session<'n> {
             forwarded: VecDeque::new(),
             awaits_answers: false,
             awaits_commit: false,
+            must_yield: false,
             is_closing: false,
         }
     }
@@ -173,6 +179,7 @@ impl<'n> Session<'n> {
         });
         let must_wait = self.blocked.is_some()
             || self.awaits_commit
+            || self.must_yield
             || self.awaits_answers
             || is_forwarding_much;
         !must_wait && !self.is_closing && !self.output.is_full()
@@ -222,6 +229,8 @@ impl<'n> Session<'n> {
                     let words: SmallVec<[&[u8]; 8]> =
                         ranges.iter().map(|range| &command[range.clone()]).collect();
                     unheld += u64::from(self.run(&words, since));
+                    // Only a script takes long without waiting.
+                    self.must_yield = self.client.has_run_script() && since.elapsed() > TIME_SLICE;
                     done += if self.awaits_answers { 0 } else { length };
                 }
                 Err(_) if !self.forwarded.is_empty() => self.awaits_answers = true,

@@ -1,0 +1,152 @@
+//! What operators see: names, holders, waiters and clients. Real time.
+
+use std::collections::BTreeSet;
+
+use super::{Array, Client, Number, Reply, Text, eventually, is_error, text, with_server};
+
+/// The cursor and the entries of a page.
+pub(super) fn page(client: &mut Client, command: &str) -> (String, Vec<Reply>) {
+    match client.ask(command) {
+        Array(parts) if matches!(parts[..], [Text(_), Array(_)]) => match <[_; 2]>::try_from(parts)
+        {
+            Ok([Text(cursor), Array(entries)]) => (cursor, entries),
+            other => panic!("{other:?}"),
+        },
+        other => panic!("{command}: {other:?}"),
+    }
+}
+
+/// The names from that cursor on. `between` runs after each page.
+pub(super) fn scan(
+    client: &mut Client,
+    mut cursor: String,
+    mut between: impl FnMut(&mut Client),
+) -> BTreeSet<String> {
+    let mut names = BTreeSet::new();
+    loop {
+        let (next, found) = page(client, &format!("SCAN {cursor} MATCH lock* COUNT 20"));
+        names.extend(found.iter().map(|it| format!("{it:?}")));
+        if next == "0" {
+            return names;
+        }
+        between(client);
+        cursor = next;
+    }
+}
+
+#[test]
+fn a_scan_finds_each_name_that_exists_all_the_while() {
+    with_server(&["--in-memory"], |server| {
+        let (mut client, mut pages) = (server.client(), 0);
+        client.pipeline((0..1000).map(|it| format!("SET lock{it} x")));
+        let names = scan(&mut client, "0".to_owned(), |client| {
+            pages += 1;
+            client.pipeline((0..20).map(|it| format!("SET other{pages}-{it} x")));
+        });
+        assert_eq!(names.len(), 1000);
+        assert!(pages > 20, "{pages}");
+    });
+}
+
+#[test]
+fn holders_waiters_and_keys_are_counted() {
+    with_server(&["--in-memory"], |server| {
+        let [mut client, mut waiter, mut popper] = [(); 3].map(|()| server.client());
+        client.pipeline(
+            [
+                "SET job a",
+                "HSET map f v",
+                "PEXPIRE map 60000",
+                "SELECT 3",
+                "SADD s a b",
+                "SELECT 0",
+            ]
+            .into_iter()
+            .map(String::from),
+        );
+        waiter.send("TENURE.LOCK job b PX 100 WAIT 60000");
+        popper.send("BLPOP jobs 0");
+        eventually(|| (client.field("INFO", "blocked_clients") == "2").then_some(()));
+        let entry =
+            |name, kind, holders| Array(vec![text(name), text(kind), Number(1), Array(holders)]);
+        assert_eq!(
+            page(&mut client, "TENURE.LOCKS 0 MATCH job*").1,
+            [
+                entry("jobs", "none", vec![]),
+                entry(
+                    "job",
+                    "exclusive",
+                    vec![Array(vec![text("a"), Number(1), Number(-1)])]
+                )
+            ]
+        );
+        assert_eq!(
+            client.field("INFO keyspace", "db0"),
+            "keys=2,expires=1,avg_ttl=0"
+        );
+        assert_eq!(
+            client.field("INFO keyspace", "db3"),
+            "keys=1,expires=0,avg_ttl=0"
+        );
+        assert_eq!(client.field("INFO keyspace", "tenure_locks"), "4");
+    });
+}
+
+#[test]
+fn a_client_that_is_killed_leaves_its_queue_and_its_channels_and_keeps_its_locks() {
+    with_server(&["--in-memory"], |server| {
+        let [mut operator, mut waiter, mut subscriber] = [(); 3].map(|()| server.client());
+        waiter.pipeline(
+            ["CLIENT SETNAME worker", "SET job a"]
+                .into_iter()
+                .map(String::from),
+        );
+        let id = waiter.token("CLIENT ID");
+        waiter.send("TENURE.LOCK job b PX 100 WAIT 60000");
+        subscriber.ask("SUBSCRIBE news");
+        let line = eventually(|| match operator.ask(&format!("CLIENT LIST ID {id}")) {
+            Text(line) if line.contains(" flags=b ") => Some(line),
+            _ => None,
+        });
+        let address = waiter
+            .replies
+            .get_ref()
+            .local_addr()
+            .expect("it is connected");
+        for field in [
+            &*format!(" addr={address} "),
+            " name=worker ",
+            " cmd=tenure.lock ",
+        ] {
+            assert!(line.contains(field), "{line}");
+        }
+        assert_eq!(operator.ask(&format!("CLIENT KILL {address}")), text("OK"));
+        assert!(is_error(
+            &operator.ask(&format!("CLIENT KILL {address}")),
+            "ERR No such"
+        ));
+        assert_eq!(operator.ask("CLIENT KILL TYPE pubsub"), Number(1));
+        assert!(waiter.is_closed() && subscriber.is_closed());
+        assert_eq!(operator.ask("PUBLISH news x"), Number(0));
+        assert_eq!(operator.field("INFO", "blocked_clients"), "0");
+        assert_eq!(operator.ask("GET job"), text("a"));
+    });
+}
+
+#[test]
+fn a_subscriber_has_no_idle_timeout_but_is_disconnected_if_it_does_not_read() {
+    with_server(&["--in-memory", "--idle-timeout", "1"], |server| {
+        let (mut subscriber, mut idle) = (server.client(), server.client());
+        subscriber.ask("SUBSCRIBE news");
+        idle.ask("PING");
+        assert!(idle.is_closed());
+        let (mut publisher, command) = (
+            server.client(),
+            format!("PUBLISH news {}", "m".repeat(60_000)),
+        );
+        let heard = (0..5000)
+            .take_while(|_| publisher.ask(&command) == Number(1))
+            .count();
+        assert!((1000..5000).contains(&heard), "{heard}");
+    });
+}

@@ -1,0 +1,261 @@
+//! Scripts where they differ from those of Redis: limits, the undo, and loaded scripts that last. Real time.
+
+use super::transactions::transact;
+use super::{Array, Client, Nil, Number, Reply, Server, Text, is_error, text, with_server};
+
+/// `EVAL` of a script. The test's client splits commands at spaces.
+pub(super) fn eval(script: &str, rest: &str) -> String {
+    format!("EVAL {} {rest}", script.replace(' ', "\t"))
+}
+
+/// Returns the SHA-1.
+pub(super) fn load(client: &mut Client, script: &str) -> String {
+    match client.ask(&format!("SCRIPT LOAD {}", script.replace(' ', "\t"))) {
+        Text(sha) => sha,
+        other => panic!("{other:?}"),
+    }
+}
+
+/// All names of two databases, with their holders and tokens, and whether each has a TTL.
+pub(super) fn contents(client: &mut Client) -> Vec<String> {
+    let mut lines = vec![];
+    for db in [1, 0] {
+        client.ask(&format!("SELECT {db}"));
+        let Array(page) = client.ask("TENURE.LOCKS 0 COUNT 1000") else {
+            panic!("no page")
+        };
+        let [_, Array(entries)] = &page[..] else {
+            panic!("{page:?}")
+        };
+        lines.extend(
+            entries
+                .iter()
+                .map(|entry| format!("{db} {:?}", without_times(entry))),
+        );
+    }
+    lines.sort();
+    lines
+}
+
+fn without_times(reply: &Reply) -> Reply {
+    match reply {
+        Array(parts) => match &parts[..] {
+            [holder, token, Number(left)] => {
+                Array(vec![holder.clone(), token.clone(), Number(left.signum())])
+            }
+            parts => Array(parts.iter().map(without_times).collect()),
+        },
+        other => other.clone(),
+    }
+}
+
+/// A name of each type.
+pub(super) const FILL: [&str; 9] = [
+    "SET {k}lock a PX 3600000",
+    "INCRBY {k}counter 7",
+    "HSET {k}hash a 1 b 2",
+    "PEXPIRE {k}hash 3600000",
+    "SADD {k}set a b c d e f g h i j",
+    "ZADD {k}zset 2 a 1 b",
+    "RPUSH {k}list a b a",
+    "LPOP {k}list",
+    "HINCRBY {k}hash a 1",
+];
+
+const CHANGES: &str = "redis.call('del', '{k}lock', '{k}set'); redis.call('incr', '{k}counter'); \
+    redis.call('hdel', '{k}hash', 'a'); redis.call('persist', '{k}hash'); redis.call('zadd', '{k}zset', 3, 'b', 4, 'c'); \
+    redis.call('lpop', '{k}list', 2); redis.call('publish', 'news', 'undone'); redis.call('flushall'); \
+    redis.call('select', 1); redis.call('set', 'new', 'x');";
+
+#[test]
+fn a_script_that_is_stopped_leaves_no_effect_in_the_table_in_the_log_or_with_other_clients() {
+    let data = tempfile::tempdir().expect("a directory");
+    let server = Server::start(
+        data.path(),
+        &["--script-memory", "8m", "--max-memory", "64m"],
+    );
+    let [mut client, mut watcher, mut waiter, mut subscriber] = [(); 4].map(|()| server.client());
+    client.pipeline(FILL.into_iter().map(String::from));
+    waiter.send("TENURE.LOCK {k}lock b PX 60000 WAIT 60000");
+    super::eventually(|| (client.field("INFO", "blocked_clients") == "1").then_some(()));
+    let before = contents(&mut client);
+    watcher.ask("WATCH {k}lock {k}hash");
+    subscriber.ask("SUBSCRIBE news");
+    let endings = [
+        "while true do pcall(function() while true do end end) end",
+        "return string.find(string.rep('a', 1e5), '.-.-.-.-b')",
+        "local t = {} while true do pcall(function() t[#t + 1] = string.rep('x', 1e6) .. #t end) end",
+        "local v = string.rep('v', 6e4) for i = 1, 1e6 do redis.pcall('set', 'big', v .. i) end",
+        "local v = string.rep('v', 6e4) for i = 1, 1e6 do redis.pcall('publish', 'news', v) end",
+        "for i = 1, 40 do redis.call('set', string.rep('a', 3e4) .. i, 'x') end \
+         while true do redis.pcall('keys', '*' .. string.rep('a', 1e4) .. 'b') end",
+    ];
+    for ending in endings {
+        let reply = client.ask(&eval(&format!("{CHANGES} {ending}"), "0"));
+        assert!(
+            matches!(&reply, Reply::Error(why) if why.contains("no effect")),
+            "{ending}: {reply:?}"
+        );
+        assert_eq!(
+            client.ask("GET {k}counter"),
+            text("7"),
+            "in its own database"
+        );
+        assert_eq!(contents(&mut client), before, "{ending}");
+    }
+    assert_eq!(
+        client.field("INFO", "tenure_stopped_scripts"),
+        endings.len().to_string()
+    );
+    assert_eq!(transact(&mut watcher, &["PING"]), Array(vec![text("PONG")]));
+    // The other commands of a transaction stay.
+    transact(
+        &mut client,
+        &[
+            "PUBLISH news kept",
+            &eval(&format!("{CHANGES} while true do end"), "0"),
+            "PUBLISH news too",
+        ],
+    );
+    for message in ["kept", "too"] {
+        assert_eq!(
+            subscriber.read(),
+            Array(["message", "news", message].map(text).into())
+        );
+    }
+    drop(waiter);
+    super::eventually(|| (client.field("INFO", "blocked_clients") == "0").then_some(()));
+    let before = contents(&mut client);
+    server.kill();
+    assert_eq!(
+        contents(&mut Server::start(data.path(), &[]).client()),
+        before
+    );
+}
+
+#[test]
+fn other_clients_are_served_between_the_slow_scripts_of_a_pipeline() {
+    with_server(
+        &[
+            "--in-memory",
+            "--threads",
+            "1",
+            "--script-time-limit",
+            "20ms",
+        ],
+        |server| {
+            let (mut slow, mut other) = (server.client(), server.client());
+            let script = "EVAL \"while redis.call('exists', 'go') == 0 do end return 1\" 0\r\n";
+            std::io::Write::write_all(slow.replies.get_mut(), script.repeat(200).as_bytes())
+                .expect("it is connected");
+            assert!(is_error(&slow.read(), "ERR"));
+            other.ask("SET go 1");
+            assert!((1..200).any(|_| slow.read() == Number(1)));
+        },
+    );
+}
+
+#[test]
+fn collections_and_loaded_scripts_survive_a_crash_with_their_tokens() {
+    let data = tempfile::tempdir().expect("a directory");
+    let server = Server::start(data.path(), &[]);
+    let mut client = server.client();
+    client.pipeline(FILL.into_iter().map(String::from));
+    let (before, sha) = (
+        contents(&mut client),
+        load(&mut client, "return redis.call('incr', KEYS[1])"),
+    );
+    assert_eq!(before.len(), 6);
+    server.kill();
+
+    let server = Server::start(data.path(), &[]);
+    let (mut client, run) = (server.client(), format!("EVALSHA {sha} 1 {{k}}counter"));
+    assert_eq!(contents(&mut client), before);
+    assert_eq!(
+        client.ask("ZRANGE {k}zset 0 -1 WITHSCORES"),
+        Array(["b", "1", "a", "2"].map(text).into())
+    );
+    assert_eq!(client.ask(&run), Number(8));
+    client.ask("FLUSHALL");
+    assert_eq!(client.ask(&run), Number(1));
+    client.ask("SCRIPT FLUSH");
+    server.kill();
+    assert!(is_error(
+        &Server::start(data.path(), &[]).client().ask(&run),
+        "NOSCRIPT"
+    ));
+}
+
+#[test]
+fn a_field_or_member_keeps_its_token_until_it_is_removed_and_the_next_one_is_higher() {
+    with_server(&["--in-memory"], |server| {
+        let mut client = server.client();
+        for (add, again, remove) in [
+            ("HINCRBY k @ 1", "HINCRBY k @ 1", "HDEL k @"),
+            ("SADD k @", "SADD k @", "SREM k @"),
+            ("ZADD k 1 @", "ZADD k 2 @", "ZREMRANGEBYSCORE k 2 2"),
+            ("ZADD k 1 @", "ZINTERSTORE k 2 k k", "ZREM k @"),
+        ] {
+            client.ask("DEL k");
+            client.ask(&add.replace('@', "other"));
+            let mut last = client.token("TENURE.TOKEN k other");
+            for _ in 0..2 {
+                client.ask(&add.replace('@', "me"));
+                let token = client.token("TENURE.TOKEN k me");
+                assert!(token > std::mem::replace(&mut last, token), "I2");
+                client
+                    .pipeline([again.replace('@', "me"), "PEXPIRE k 60000".to_owned()].into_iter());
+                assert_eq!(client.ask("TENURE.TOKEN k me"), Number(token), "{again}");
+                client.ask(&remove.replace('@', "me"));
+                assert_eq!(client.ask("TENURE.TOKEN k me"), Nil);
+            }
+        }
+    });
+}
+
+#[test]
+fn at_the_memory_limit_a_script_can_release_but_not_acquire() {
+    with_server(&["--in-memory", "--max-memory", "1m"], |server| {
+        let mut client = server.client();
+        let acquire = "redis.pcall('hincrby', KEYS[1], 'me', 1); return redis.call('pexpire', KEYS[1], 60000)";
+        let mut acquire = (0..).map(|it| client.ask(&eval(acquire, &format!("1 lock{it}"))));
+        assert!(
+            is_error(
+                &acquire.find(|it| *it != Number(1)).expect("it is endless"),
+                "OOM"
+            ),
+            "`pcall` does not hide it"
+        );
+        let value = "v".repeat(2000);
+        for command in [
+            "HSET lock0 you",
+            "HSET lock0 me",
+            "RPUSH list",
+            "ZADD zset 1",
+            "MSET a 1 b",
+        ] {
+            assert!(
+                is_error(&client.ask(&format!("{command} {value}")), "OOM"),
+                "{command}"
+            );
+        }
+        assert_eq!(client.ask("EXISTS list zset a"), Number(0));
+        assert_eq!(client.ask("HINCRBY lock0 me 1000"), Number(1001));
+        let release =
+            "redis.call('hincrby', KEYS[1], 'me', -1); return redis.call('set', KEYS[2], ARGV[1])";
+        let mut releases =
+            (0..).map(|it| client.ask(&eval(release, &format!("2 lock0 latch{it} {value}"))));
+        let released = releases
+            .position(|it| it != text("OK"))
+            .expect("it is endless");
+        assert!(
+            (20..40).contains(&released),
+            "the reserve is a sixteenth: {released}"
+        );
+        assert_eq!(
+            client.ask("HGET lock0 me"),
+            text(&(1001 - released).to_string()),
+            "the last one is undone"
+        );
+    });
+}
