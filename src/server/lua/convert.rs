@@ -3,7 +3,7 @@
 use std::io::Write;
 
 use bstr::BStr;
-use mlua::{BString, Error, Lua, LuaString, Result, Table, Value};
+use mlua::{BString, Either, Error, Lua, LuaString, Result, Table, Value};
 
 use super::budget::{Budget, MAX_REPLY, Stop};
 use super::native::{Call, Run, as_number};
@@ -40,7 +40,10 @@ impl Fields {
 /// Makes `KEYS` or `ARGV`.
 pub(super) fn words_to_lua(lua: &Lua, budget: &Budget, words: &[&[u8]]) -> Result<Table> {
     if words.len() <= 64 && words.iter().all(|word| word.len() <= 512) {
-        return lua.create_sequence_from(words.iter().map(BStr::new));
+        // `mlua` pushes a `str` without making a handle for it, at half the cost.
+        return lua.create_sequence_from(words.iter().map(|word| {
+            str::from_utf8(word).map_or(Either::Right(BStr::new(word)), Either::Left)
+        }));
     }
     let table = lua.create_table()?;
     for (at, word) in words.iter().enumerate() {
@@ -169,12 +172,12 @@ impl Writer<'_> {
             Value::Integer(integer) if integer < i64::MAX => self.replies.number(integer),
             // Redis on x86-64 gives the lowest integer for all that is out of range.
             Value::Number(number) if number.abs() < 2f64.powi(63) => {
-                self.replies.number(number as i64)
+                self.replies.number(number as i64);
             }
             Value::Integer(_) | Value::Number(_) => self.replies.number(i64::MIN),
             Value::Boolean(is_true) => self.boolean(is_true),
             Value::Table(_) if depth == MAX_DEPTH => {
-                self.replies.error("ERR reached lua stack limit")
+                self.replies.error("ERR reached lua stack limit");
             }
             Value::Table(ref table) => self.table(table, depth + 1)?,
             _ => self.replies.nil(),
