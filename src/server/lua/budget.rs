@@ -4,9 +4,9 @@
 //! instruction can take time in proportion to the script's data, as a comparison of long strings does. So the period of
 //! the hook shrinks as the data grows.
 //!
-//! **Memory.** The allocator refuses to go over the limit while Lua code runs. With that limit set, `mlua` wraps each of
-//! its operations in a protected call, which doubles the cost of a short script. So the limit is lifted while Rust code
-//! runs, and that code has to call [`Budget::reserve`] or [`Budget::check`] as it allocates.
+//! **Memory.** The allocator refuses to go over the limit while Lua code runs. With that limit set, `mlua` wraps each
+//! of its operations in a protected call, which is slow. So the limit is lifted while Rust code runs, and that code
+//! has to call [`Budget::reserve`] or [`Budget::check`] as it allocates.
 //!
 //! **Stopping.** A stop is a Lua error, and the budget remembers it. Every function that catches errors checks the
 //! budget, and so raises the error again.
@@ -27,7 +27,7 @@ const PERIOD: u32 = 128;
 /// The same for a script with the operator `..`, which can double the data every three instructions.
 const PERIOD_WITH_CONCAT: u32 = 16;
 /// The period times the bytes of the script's data stays below this, as long as the period is above one.
-const BYTES_PER_PERIOD: usize = 8 << 20;
+const BYTES_PER_PERIOD: usize = 32 << 20;
 /// Reading the CPU time is a system call. So the start of a run is measured in wall time, for at most this long.
 const WALL_TIME: Duration = Duration::from_millis(1);
 

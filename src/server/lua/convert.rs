@@ -9,8 +9,8 @@ use super::budget::{Budget, MAX_REPLY, Stop};
 use super::native::{Call, Run, as_number};
 use crate::server::resp::{self, Replies};
 
-/// How deep replies and JSON documents may nest. Their conversions are recursive.
-pub(super) const MAX_DEPTH: usize = 128;
+/// How deep replies and JSON documents may nest. In a debug build each level takes 5 KiB of the stack.
+pub(super) const MAX_DEPTH: usize = 64;
 
 /// The keys that give a table a RESP type. They are made once, since short scripts use them.
 pub(super) struct Fields {

@@ -3,8 +3,8 @@
 //! The functions are made once and find the current run in a thread-local, since new closures would cost more than a
 //! short script.
 //!
-//! `mlua` raises the error of a Rust function as a userdata, but scripts expect a string or a table. So a function leaves
-//! that value in [`Run::raised`], and all code that catches errors gets it from [`Call::caught`].
+//! `mlua` raises the error of a Rust function as a userdata, but scripts expect a string or a table. So a function
+//! leaves that value in [`Run::raised`], and all code that catches errors gets it from [`Call::caught`].
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};

@@ -1,6 +1,6 @@
 -- Turns Lua's standard environment into that of scripts. It runs once, and returns the real globals and the compiler.
 --
--- Lua 5.1 has no read-only tables. So scripts see empty proxies, and each function that ignores metatables has a wrapper.
+-- Lua 5.1 has no read-only tables. So scripts see empty proxies, and functions that ignore metatables have wrappers.
 -- The hook cannot interrupt C code. So each C function that can run long, or catch an error, has a wrapper too.
 --
 -- A local has the name of the C function that it holds, because Lua puts that name into error messages.
@@ -233,11 +233,10 @@ end
 
 -- Lua's own count of the results can overflow (CVE-2025-46817).
 function globals.unpack(t, first, last)
-  if first or last then
-    local from, to = tonumber(first) or 1, tonumber(last) or type(t) == "table" and #t or 0
-    if not (from > -2 ^ 31 and from < 2 ^ 31 and to > -2 ^ 31 and to < 2 ^ 31 and to - from < 2 ^ 30) then
-      error("too many results to unpack")
-    end
+  if not (first or last) then return unpack(t) end
+  local from, to = tonumber(first) or 1, tonumber(last) or type(t) == "table" and #t or 0
+  if not (from > -2 ^ 31 and from < 2 ^ 31 and to > -2 ^ 31 and to < 2 ^ 31 and to - from < 2 ^ 30) then
+    error("too many results to unpack")
   end
   return unpack(t, first, last)
 end

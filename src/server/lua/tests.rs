@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Host, Interpreter, Limits, Outcome, sha};
 use crate::server::resp::Replies;
 
-/// Has the commands `reply <bytes>`, `protocol`, `stop` and `panic`. It echoes all others.
+/// Has the commands `reply <bytes>`, `protocol`, `count …`, `stop` and `panic`. It echoes all others.
 struct Echo;
 
 impl Host for Echo {
@@ -14,6 +14,7 @@ impl Host for Echo {
         match words {
             [b"reply", bytes] => replies.bytes.extend_from_slice(bytes),
             [b"protocol"] => replies.number(2 + i64::from(replies.is_resp3)),
+            [b"count", rest @ ..] => replies.count(rest.len()),
             [b"stop"] => return Err("ERR stopped by the host"),
             [b"panic"] => panic!("on request"),
             _ => replies.bulks(words.iter()),
@@ -122,6 +123,7 @@ fn commands_take_and_give_values() {
         return redis.call('reply', '%1\r\n,1.5\r\n~1\r\n(12\r\n') => %1 ,1.5 ~1 (12
         return redis.call('reply', '=6\r\ntxt:hi\r\n') => =6 txt:hi
         return {type(redis.call('reply', '_\r\n')), type(server.call('reply', '*-1\r\n'))} => *2 $3 nil $7 boolean
+        local t = {} for i = 1, 7999 do t[i] = 1 end return redis.call('count', 1, unpack(t)) => :8000
         redis.setresp(3) return redis.call('protocol') => :3
         return redis.call('protocol') => :2
     ",
@@ -154,6 +156,27 @@ fn errors_have_the_texts_of_redis() {
         patient().load(b"return +").unwrap_err(),
         "ERR Error compiling script (new function): user_script:1: unexpected symbol near '+'"
     );
+}
+
+#[test]
+fn any_number_of_keys_and_arguments_arrives() {
+    let mut lua = patient();
+    let sha = lua.load(b"return {#KEYS, #ARGV, KEYS, ARGV}").unwrap();
+    let words: Vec<_> = (0..200).map(|byte| [byte]).collect();
+    let words: Vec<_> = words.iter().map(|word| &word[..]).collect();
+    for key_count in [0, 1, 2, 100] {
+        for count in [0, 1, 2, 7, 100] {
+            let (keys, args) = (&words[..key_count], &words[200 - count..]);
+            let (mut replies, mut expected) = (Replies::default(), Replies::default());
+            lua.run(&sha, keys, args, &mut Echo, &mut replies);
+            expected.array(4);
+            expected.count(key_count);
+            expected.count(count);
+            expected.bulks(keys.iter());
+            expected.bulks(args.iter());
+            assert_eq!(replies.bytes, expected.bytes, "{key_count}, {count}");
+        }
+    }
 }
 
 #[test]
@@ -269,8 +292,8 @@ fn nothing_escapes_the_time_limit() {
         string.gsub(('a'):rep(1e6), '', ('%0'):rep(1e6))
         local s, t = ('x'):rep(1e6), {} for i = 1, 1e5 do t[i] = s end table.sort(t)
         loadstring('local a return a' .. (' or a'):rep(1e6))
-        local t = {} for i = 1, 100 do t = {t, t} end return t
-        local t = {} for i = 1, 100 do t = {t, t} end cjson.encode(t)
+        local t = {} for i = 1, 60 do t = {t, t} end return t
+        local t = {} for i = 1, 60 do t = {t, t} end cjson.encode(t)
     ",
     );
 }
