@@ -22,6 +22,9 @@ pub(crate) enum Command {
     Crash(crash::Args),
     #[cfg(feature = "serve")]
     Serve(crate::serve::Flags),
+    #[cfg(feature = "serve")]
+    #[command(flatten)]
+    Shell(crate::shell::Command),
     /// The process that `crash` kills.
     #[command(name = crash::CHILD, hide = true)]
     CrashChild(crash::Shard),
@@ -49,7 +52,7 @@ where
             .or_else(|| password_in_address(&matches)),
         Command::Crash(args) => args.contradiction(),
         #[cfg(feature = "serve")]
-        Command::Serve(_) => None,
+        Command::Serve(_) | Command::Shell(_) => None,
         Command::CrashChild(_) => None,
     };
     match contradiction {

@@ -1,7 +1,7 @@
 //! The `tenure` command line: watch fencing work (`demo`), or try to break it (`stress`, `crash`).
 //!
 //! The feature `demo` builds the demo alone, which is quick. The feature `cli` adds the commands that try to break it, and
-//! `serve` the server.
+//! `serve` the server and its clients `run` and `locks`.
 
 #[cfg(feature = "cli")]
 mod cli;
@@ -16,6 +16,8 @@ mod secrets;
 mod serve;
 #[cfg(all(feature = "serve", not(feature = "cli")))]
 mod serve_cli;
+#[cfg(feature = "serve")]
+mod shell;
 
 #[cfg(feature = "cli")]
 mod stress;
@@ -50,6 +52,8 @@ fn run() -> io::Result<bool> {
         Command::Crash(args) => crash::run(&args, &mut anstream::stdout().lock()),
         #[cfg(feature = "serve")]
         Command::Serve(flags) => serve::run(&flags, &mut anstream::stdout()),
+        #[cfg(feature = "serve")]
+        Command::Shell(command) => shell::run(&command),
         // The threads of the child write to the standard output themselves, so it is not locked here.
         Command::CrashChild(shard) => crash::run_child(&shard),
     }
@@ -61,7 +65,7 @@ fn run() -> io::Result<bool> {
     demo_only::run(std::env::args_os().skip(1), &mut anstream::stdout().lock())
 }
 
-/// Runs the demo or the server.
+/// Runs the demo, the server or one of its clients.
 #[cfg(all(feature = "serve", not(feature = "cli")))]
 fn run() -> io::Result<bool> {
     serve_cli::run(&mut anstream::stdout())

@@ -1,10 +1,10 @@
-//! The command line of a build with the feature `serve` and without `cli`: the demo and the server.
+//! The command line of a build with the feature `serve` and without `cli`: the demo, the server and its clients.
 
 use std::io::{self, Write};
 
 use clap::{Parser, Subcommand};
 
-use crate::{demo, secrets, serve};
+use crate::{demo, secrets, serve, shell};
 
 /// Leases with fencing tokens: watch them work, or serve them to Redis clients.
 #[derive(Debug, Parser)]
@@ -19,6 +19,8 @@ enum Command {
     /// Tell the story of the paused holder, live, without fencing and with it
     Demo,
     Serve(serve::Flags),
+    #[command(flatten)]
+    Shell(shell::Command),
 }
 
 /// Runs the command that the arguments name; `Ok(true)` if it has ended as it should.
@@ -29,5 +31,6 @@ pub(crate) fn run(out: &mut impl Write) -> io::Result<bool> {
     match cli.command {
         None | Some(Command::Demo) => demo::run(out),
         Some(Command::Serve(flags)) => serve::run(&flags, out),
+        Some(Command::Shell(command)) => shell::run(&command),
     }
 }

@@ -1,0 +1,191 @@
+//! A client of one server, group or cluster. It sends one request at a time, and changes the node when one fails.
+
+mod connection;
+mod failure;
+mod nodes;
+mod options;
+mod tls;
+
+use std::io;
+use std::time::Duration;
+
+pub(super) use redis_protocol::resp2::types::OwnedFrame as Frame;
+
+use self::connection::{Connection, Connector};
+pub(super) use self::failure::Failure;
+pub(super) use self::nodes::Node;
+pub(super) use self::options::{Endpoint, Options};
+
+/// The timeout of a request that does not wait. A group delays requests for up to 3 s during an election.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
+/// The pause before a request is repeated.
+pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
+/// How long the first connection is tried. The server may have been started just before.
+pub(super) const CONNECT_PERIOD: Duration = Duration::from_secs(1);
+/// How long a group or cluster may take for a failover.
+pub(super) const FAILOVER_PERIOD: Duration = Duration::from_secs(10);
+
+/// Nodes may redirect to each other while a shard moves.
+const MAX_REDIRECTS: usize = 5;
+
+pub(super) struct Client {
+    connector: Connector,
+    /// The addresses that the user has given, then those that servers have named.
+    endpoints: Vec<Endpoint>,
+    /// The index of the endpoint for the next request.
+    current: usize,
+    /// `None` during a request, so that a cancelled request closes its connection.
+    connection: Option<Connection>,
+    has_connected: bool,
+    /// The number of failures since the last success.
+    failures: usize,
+}
+
+impl Client {
+    /// Reads the files that the options name. It does not connect yet.
+    pub(super) fn new(options: &Options) -> io::Result<Self> {
+        Ok(Self {
+            connector: Connector::new(options)?,
+            endpoints: options.endpoints(),
+            current: 0,
+            connection: None,
+            has_connected: false,
+            failures: 0,
+        })
+    }
+
+    /// Whether a server has ever replied.
+    pub(super) fn has_connected(&self) -> bool {
+        self.has_connected
+    }
+
+    /// Whether each known node has been tried since the last success.
+    pub(super) fn has_tried_all(&self) -> bool {
+        self.failures >= self.endpoints.len()
+    }
+
+    /// Sends the next request to this node.
+    pub(super) fn switch_to(&mut self, endpoint: Endpoint) {
+        let index = self.learn(endpoint);
+        if index != self.current {
+            (self.current, self.connection) = (index, None);
+        }
+    }
+
+    /// Sends a request, and follows redirects. After a failure, the next request goes to the next node.
+    ///
+    /// # Cancel safety
+    ///
+    /// The connection is closed, which ends a wait in the server. The request may have run.
+    pub(super) async fn call(
+        &mut self,
+        request: &[&[u8]],
+        timeout: Duration,
+    ) -> Result<Frame, Failure> {
+        let reply = tokio::time::timeout(timeout, self.follow_redirects(request, false)).await;
+        self.record(reply.unwrap_or_else(|_| Err(Failure::timeout())))
+    }
+
+    /// Like [`call`](Self::call), for a request that may wait in the server.
+    ///
+    /// It has no timeout, since a repeated request would lose its place in the queue. Heartbeats on other connections
+    /// detect a node that hangs.
+    pub(super) async fn call_waiting(&mut self, request: &[&[u8]]) -> Result<Frame, Failure> {
+        let reply = self.follow_redirects(request, true).await;
+        self.record(reply)
+    }
+
+    /// The nodes of the group or cluster; none for a single server.
+    pub(super) async fn nodes(&mut self) -> Result<Vec<Node>, Failure> {
+        match self.call(nodes::REQUEST, TIMEOUT).await {
+            Ok(reply) => Ok(nodes::parse(&reply)),
+            Err(failure) if failure.text.contains(nodes::SINGLE_SERVER) => Ok(vec![]),
+            Err(failure) => Err(failure),
+        }
+    }
+
+    fn record(&mut self, reply: Result<Frame, Failure>) -> Result<Frame, Failure> {
+        let Err(mut failure) = reply else {
+            self.failures = 0;
+            return reply;
+        };
+        failure.text = format!("{}: {}", self.endpoints[self.current], failure.text);
+        // A node that refuses the login leaves no connection either.
+        if failure.is_transient || self.connection.is_none() {
+            self.connection = None;
+            self.current = (self.current + 1) % self.endpoints.len();
+            self.failures += 1;
+        }
+        Err(failure)
+    }
+
+    async fn follow_redirects(&mut self, request: &[&[u8]], waits: bool) -> Result<Frame, Failure> {
+        for _ in 0..MAX_REDIRECTS {
+            let mut connection = match self.connection.take() {
+                Some(connection) => connection,
+                None => tokio::time::timeout(TIMEOUT, self.connect())
+                    .await
+                    .map_err(|_| Failure::timeout())??,
+            };
+            let reply = tokio::select! {
+                biased;
+                reply = connection.call(request) => reply?,
+                failure = self.send_heartbeats(), if waits => return Err(failure),
+            };
+            self.connection = Some(connection);
+            let Frame::Error(error) = reply else {
+                return Ok(reply);
+            };
+            self.switch_to(nodes::redirect(&error).ok_or_else(|| Failure::reply(&error))?);
+        }
+        Err(Failure::transient("too many redirects"))
+    }
+
+    /// Also learns the other nodes, so that one address is enough to follow a failover.
+    async fn connect(&mut self) -> Result<Connection, Failure> {
+        let mut connection = self.connector.open(&self.endpoints[self.current]).await?;
+        self.connector.log_in(&mut connection).await?;
+        let reply = connection.call(nodes::REQUEST).await?;
+        self.has_connected = true;
+        for node in nodes::parse(&reply) {
+            if !node.is_connected {
+                self.learn(node.endpoint);
+            }
+        }
+        Ok(connection)
+    }
+
+    /// Resolves when the current node fails to reply. An error reply, such as `NOAUTH`, is a sign of life.
+    async fn send_heartbeats(&self) -> Failure {
+        loop {
+            tokio::time::sleep(TIMEOUT).await;
+            let heartbeat = async {
+                let mut connection = self.connector.open(&self.endpoints[self.current]).await?;
+                connection.call(&[b"PING"]).await
+            };
+            // A node that refuses connections may be at its limit of clients. If it has died, the request fails by itself.
+            if tokio::time::timeout(TIMEOUT, heartbeat).await.is_err() {
+                return Failure::timeout();
+            }
+        }
+    }
+
+    /// Returns the index of the endpoint.
+    fn learn(&mut self, endpoint: Endpoint) -> usize {
+        let known = self.endpoints.iter().position(|it| *it == endpoint);
+        known.unwrap_or_else(|| {
+            self.endpoints.push(endpoint);
+            self.endpoints.len() - 1
+        })
+    }
+}
+
+/// Runs a future on this thread. It does not wait for a lookup of a host name that hangs.
+pub(super) fn block_on<T>(future: impl Future<Output = io::Result<T>>) -> io::Result<T> {
+    let runtime = tokio::runtime::Builder::new_current_thread()
+        .enable_all()
+        .build()?;
+    let output = runtime.block_on(future);
+    runtime.shutdown_background();
+    output
+}

@@ -1,0 +1,65 @@
+//! Failed requests, and whether to repeat them.
+
+use std::io;
+
+use crate::shell::escape;
+
+/// The beginnings of the error replies that may be gone at the next try.
+const TRANSIENT: [&str; 6] = [
+    "CLUSTERDOWN",
+    "ERR max number of clients",
+    "LOADING",
+    "MISCONF",
+    "OOM",
+    "TRYAGAIN",
+];
+
+#[derive(Debug)]
+pub(crate) struct Failure {
+    pub(crate) text: String,
+    /// A later try, or another node, may succeed.
+    pub(crate) is_transient: bool,
+}
+
+impl Failure {
+    pub(crate) fn transient(text: &str) -> Self {
+        Self {
+            text: escape::message(text),
+            is_transient: true,
+        }
+    }
+
+    /// A reply of the wrong shape.
+    pub(crate) fn unexpected() -> Self {
+        Self {
+            text: "the reply is not that of a lock server".to_owned(),
+            is_transient: false,
+        }
+    }
+
+    pub(super) fn timeout() -> Self {
+        Self::transient("no reply in time")
+    }
+
+    /// An error reply.
+    pub(super) fn reply(error: &str) -> Self {
+        let text = if error.starts_with("NOAUTH") {
+            "the server needs a password: set TENURE_PASSWORD, or give --password-file".to_owned()
+        } else if error.starts_with("ERR unknown command") {
+            // The rest of the reply repeats the arguments, which may be a password.
+            "the server lacks a command: it is not `tenure serve`, or an older version".to_owned()
+        } else {
+            escape::message(error)
+        };
+        Self {
+            text,
+            is_transient: TRANSIENT.iter().any(|it| error.starts_with(it)),
+        }
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Self {
+        Self::transient(&error.to_string())
+    }
+}

@@ -1,0 +1,60 @@
+//! Names and holders are arbitrary bytes. These forms of them are safe for a terminal.
+
+use std::fmt::{self, Display, Formatter, Write};
+
+/// Bytes as one word: as they are if that is unambiguous, and otherwise in quotes with escapes.
+pub(super) struct Word<'a>(pub(super) &'a [u8]);
+
+impl Display for Word<'_> {
+    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        if let Ok(text) = str::from_utf8(self.0)
+            && !matches!(text, "" | "-")
+            && text.chars().all(|it| it != ' ' && is_plain(it))
+        {
+            return out.write_str(text);
+        }
+        out.write_char('"')?;
+        for chunk in self.0.utf8_chunks() {
+            for character in chunk.valid().chars() {
+                if is_plain(character) {
+                    out.write_char(character)?;
+                } else {
+                    write!(out, "{}", character.escape_debug())?;
+                }
+            }
+            write!(out, "{}", chunk.invalid().escape_ascii())?;
+        }
+        out.write_char('"')
+    }
+}
+
+/// A JSON string. Beyond what JSON requires, it escapes all characters that are not printable.
+pub(super) struct JsonString<'a>(pub(super) &'a str);
+
+impl Display for JsonString<'_> {
+    fn fmt(&self, out: &mut Formatter<'_>) -> fmt::Result {
+        out.write_char('"')?;
+        for character in self.0.chars() {
+            if is_plain(character) {
+                out.write_char(character)?;
+            } else if matches!(character, '"' | '\\') {
+                write!(out, "\\{character}")?;
+            } else {
+                for unit in character.encode_utf16(&mut [0; 2]) {
+                    write!(out, "\\u{unit:04x}")?;
+                }
+            }
+        }
+        out.write_char('"')
+    }
+}
+
+/// A server's message, without control characters.
+pub(super) fn message(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+/// Whether the character is printable, and neither a double quote nor a backslash.
+fn is_plain(character: char) -> bool {
+    character == '\'' || character.escape_debug().len() == 1
+}

@@ -1,0 +1,118 @@
+//! The options of `tenure run`.
+
+use std::ffi::OsString;
+use std::time::Duration;
+
+use clap::builder::{OsStringValueParser, TypedValueParser};
+use clap::error::ErrorKind;
+use tenure::server::syntax::MAX_DURATION;
+
+use super::report;
+use super::schedule::{MIN_TTL, Schedule};
+use crate::shell::client;
+
+/// Run a command while holding a lock of a lock server
+///
+/// The command finds the fencing token in the variable `TENURE_TOKEN`. If the lock can't be renewed, the command and its
+/// children get SIGTERM and then SIGKILL, both before the lock expires.
+///
+/// The exit code is the command's, or 75 if the lock is busy, 76 if it was lost, and 69 if the server is unreachable or
+/// refuses.
+#[derive(Debug, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
+pub(crate) struct Args {
+    /// The name of the lock
+    #[arg(value_parser = OsStringValueParser::new().try_map(not_empty))]
+    pub(super) name: OsString,
+
+    /// The command and its arguments. No shell reads them
+    #[arg(last = true, required = true)]
+    pub(super) command: Vec<OsString>,
+
+    /// How long the lock lasts without a renewal. The command may run for longer
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    ttl: Duration,
+
+    /// Wait at most this long for the lock [default: no limit]
+    #[arg(long, short, value_name = "DURATION", value_parser = parse_duration)]
+    wait: Option<Duration>,
+
+    /// Fail at once if the lock is busy
+    #[arg(long, short, conflicts_with = "wait")]
+    no_wait: bool,
+
+    /// Share the lock with others that give this flag
+    #[arg(long, short)]
+    pub(super) shared: bool,
+
+    /// Let up to this many holders have the lock at once
+    #[arg(long, value_name = "NUMBER", conflicts_with = "shared", value_parser = clap::value_parser!(u32).range(1..))]
+    pub(super) permits: Option<u32>,
+
+    /// The time from SIGTERM to SIGKILL, up to half of the TTL [default: a quarter of the TTL]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration)]
+    grace: Option<Duration>,
+
+    /// Release the lock when the command exits, and let its background processes run on
+    #[arg(long)]
+    pub(super) leave_background: bool,
+
+    /// The exit code if the lock is busy
+    #[arg(long, short = 'E', value_name = "CODE", default_value_t = report::BUSY)]
+    pub(super) busy_exit_code: u8,
+
+    /// Print errors only
+    #[arg(long, short)]
+    pub(super) quiet: bool,
+
+    #[command(flatten)]
+    pub(super) connection: client::Options,
+}
+
+impl Args {
+    pub(super) fn check(&self) -> Result<(), clap::Error> {
+        let mistake = if self.ttl < MIN_TTL {
+            format!("--ttl must be at least {MIN_TTL:?}\n")
+        } else if self.grace.is_some_and(|grace| grace > self.ttl / 2) {
+            "--grace must be at most half of --ttl\n".to_owned()
+        } else {
+            return Ok(());
+        };
+        Err(clap::Error::raw(ErrorKind::ValueValidation, mistake))
+    }
+
+    pub(super) fn schedule(&self) -> Schedule {
+        Schedule::new(self.ttl, self.grace)
+    }
+
+    /// The longest wait for the lock; `None` without a limit.
+    pub(super) fn wait(&self) -> Option<Duration> {
+        self.wait.or(self.no_wait.then_some(Duration::ZERO))
+    }
+
+    /// Reports progress, unless the user wants errors only.
+    pub(super) fn note(&self, text: &str) {
+        if !self.quiet {
+            report::print(text);
+        }
+    }
+}
+
+/// An empty name is most likely an unset variable of a script.
+fn not_empty(name: OsString) -> Result<OsString, &'static str> {
+    if name.is_empty() {
+        return Err("the name is empty");
+    }
+    Ok(name)
+}
+
+fn parse_duration(text: &str) -> Result<Duration, &'static str> {
+    // In lower case, or `5M` would be five months.
+    let mut text = text.trim().to_lowercase();
+    if text.chars().all(|it| it.is_ascii_digit() || it == '.') {
+        text.push('s');
+    }
+    humantime::parse_duration(&text)
+        .map(|duration| duration.min(MAX_DURATION))
+        .map_err(|_| "write a duration, such as 500ms, 30s or 5m; a bare number is seconds")
+}
