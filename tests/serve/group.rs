@@ -16,9 +16,9 @@ use super::{
 const SECRET: &str = "0123456789abcdef";
 
 /// The first three nodes found it.
-struct Group {
+pub(super) struct Group {
     directory: TempDir,
-    addresses: Vec<String>,
+    pub(super) addresses: Vec<String>,
     metrics: Vec<String>,
     nodes: Vec<Option<Server>>,
 }
@@ -34,7 +34,7 @@ impl Group {
         }
     }
 
-    fn founded() -> Self {
+    pub(super) fn founded() -> Self {
         let mut group = Self::new();
         for node in 0..3 {
             group.start(node, &[]);
@@ -63,11 +63,11 @@ impl Group {
         self.nodes[node] = Some(Server::start(&self.data(node), &[&options, more].concat()));
     }
 
-    fn take(&mut self, node: usize) -> Server {
+    pub(super) fn take(&mut self, node: usize) -> Server {
         self.nodes[node].take().expect("it runs")
     }
 
-    fn client(&self, node: usize) -> Client {
+    pub(super) fn client(&self, node: usize) -> Client {
         self.nodes[node].as_ref().expect("it runs").client()
     }
 
@@ -75,7 +75,7 @@ impl Group {
         self.client(node).field("TENURE.GROUP STATUS", field)
     }
 
-    fn leader(&self) -> usize {
+    pub(super) fn leader(&self) -> usize {
         let serves = |node: &usize| {
             self.nodes[*node].is_some() && metric(&self.metrics[*node], "tenure_shards") > 0.0
         };
@@ -83,7 +83,7 @@ impl Group {
     }
 
     /// The leader, and the other two founders.
-    fn roles(&self) -> [usize; 3] {
+    pub(super) fn roles(&self) -> [usize; 3] {
         let leader = self.leader();
         [leader, (leader + 1) % 3, (leader + 2) % 3]
     }

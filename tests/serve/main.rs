@@ -16,6 +16,8 @@ mod released_cluster;
 #[cfg(feature = "cluster")]
 #[path = "../common/servers.rs"]
 mod servers;
+#[cfg(target_os = "linux")]
+mod shell;
 mod signals;
 #[cfg(feature = "cluster")]
 mod stores;
