@@ -103,6 +103,7 @@ pub mod manual {
     #[cfg(any(feature = "serve", not(doctest)))]
     page!(server, "../docs/server.md");
     page!(shards, "../docs/shards.md");
+    page!(shell, "../docs/shell.md");
     page!(transactions, "../docs/transactions.md");
     page!(verification, "../docs/verification.md");
 }
