@@ -18,6 +18,8 @@ mod scripts;
 #[cfg(feature = "cluster")]
 #[path = "../common/servers.rs"]
 mod servers;
+#[cfg(target_os = "linux")]
+mod shell;
 mod signals;
 #[cfg(feature = "cluster")]
 mod stores;
