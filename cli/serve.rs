@@ -9,7 +9,7 @@ use tenure::server::{self, ServerError};
 use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::prelude::*;
 
-pub(crate) use self::options::Flags;
+pub(crate) use self::options::{Flags, parse_duration};
 use self::options::{Log, Options};
 
 /// Serves until a signal asks for a graceful shutdown; then `Ok(true)`. Invalid options end the process with exit code

@@ -96,6 +96,7 @@ pub mod manual {
     page!(guarantees, "../docs/guarantees.md");
     page!(guide, "../docs/guide.md");
     page!(performance, "../docs/performance.md");
+    page!(redis, "../docs/redis.md");
     page!(replication, "../docs/replication.md");
     page!(reservations, "../docs/reservations.md");
     page!(security, "../SECURITY.md");

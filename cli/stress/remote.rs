@@ -32,7 +32,7 @@ use tenure::{Fenced, FencingToken};
 use self::client::Client;
 use super::args::Args;
 
-/// The scripts of the recipe, which `tenure serve` knows.
+/// The scripts of the recipe.
 const DELETE: &str = r#"if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("del", KEYS[1]) else return 0 end"#;
 const RENEW: &str = r#"if redis.call("get", KEYS[1]) == ARGV[1] then return redis.call("pexpire", KEYS[1], ARGV[2]) else return 0 end"#;
 

@@ -7,7 +7,7 @@
 #   bash tests/cluster/run.sh quick               the part that CI runs
 #   bash tests/cluster/run.sh kills [MODE...]     many kills under load, of one server and of a group
 #   bash tests/cluster/run.sh early               a build that replies before its commit, which the checks must catch
-#   bash tests/cluster/run.sh bench [PART...]     speed beside Redis and etcd: server, group, failover, million
+#   bash tests/cluster/run.sh bench [PART...]     speed beside Redis and etcd: server, scripts, group, failover, million
 #
 #   TENURE_BIN             the program; without it, a release build
 #   TENURE_EARLY_BIN       the program of `early`; without it, a build with reply-before-commit.patch

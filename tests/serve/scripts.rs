@@ -134,7 +134,7 @@ fn a_script_that_is_stopped_leaves_no_effect_in_the_table_in_the_log_or_with_oth
 }
 
 #[test]
-fn other_clients_are_served_between_the_slow_scripts_of_a_pipeline() {
+fn neither_a_pipeline_nor_a_transaction_of_slow_scripts_keeps_other_clients_out() {
     with_server(
         &[
             "--in-memory",
@@ -149,6 +149,14 @@ fn other_clients_are_served_between_the_slow_scripts_of_a_pipeline() {
             std::io::Write::write_all(slow.replies.get_mut(), script.repeat(200).as_bytes())
                 .expect("it is connected");
             assert!(is_error(&slow.read(), "ERR"));
+            let endless = eval("while true do end", "0");
+            let Array(replies) = transact(&mut other, &[endless.as_str(); 20]) else {
+                panic!("it has run")
+            };
+            assert!(
+                is_error(&replies[19], "ERR the transaction has taken too long"),
+                "{replies:?}"
+            );
             other.ask("SET go 1");
             assert!((1..200).any(|_| slow.read() == Number(1)));
         },

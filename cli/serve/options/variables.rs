@@ -93,10 +93,19 @@ fn texts<'a>(name: &str, value: &'a OsStr) -> Result<Vec<&'a OsStr>, Error> {
     }
 }
 
-/// Whether the variable belongs to tests, or is one that Kubernetes sets for a service such as `tenure` or `tenure-tls`.
+/// Whether the variable belongs to tests or to `tenure run`, or is one that Kubernetes sets for a service such as `tenure` or `tenure-tls`.
 fn is_foreign(name: &str, value: &OsStr) -> bool {
     let is_numbered = |(_, port): (&str, &str)| port.starts_with(|it: char| it.is_ascii_digit());
+    let of_run = [
+        "TENURE_SERVER",
+        "TENURE_DB",
+        "TENURE_CA_FILE",
+        "TENURE_LOCK",
+        "TENURE_TOKEN",
+        "TENURE_HOLDERS",
+    ];
     name.starts_with("TENURE_TEST_")
+        || of_run.contains(&name)
         || name.ends_with("_SERVICE_HOST")
         || name.contains("_SERVICE_PORT")
         || name.split_once("_PORT_").is_some_and(is_numbered)

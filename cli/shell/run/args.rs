@@ -5,7 +5,8 @@ use std::time::Duration;
 
 use clap::builder::{OsStringValueParser, TypedValueParser};
 use clap::error::ErrorKind;
-use tenure::server::syntax::MAX_DURATION;
+
+use crate::serve::parse_duration;
 
 use super::report;
 use super::schedule::{MIN_TTL, Schedule};
@@ -104,15 +105,4 @@ fn not_empty(name: OsString) -> Result<OsString, &'static str> {
         return Err("the name is empty");
     }
     Ok(name)
-}
-
-fn parse_duration(text: &str) -> Result<Duration, &'static str> {
-    // In lower case, or `5M` would be five months.
-    let mut text = text.trim().to_lowercase();
-    if text.chars().all(|it| it.is_ascii_digit() || it == '.') {
-        text.push('s');
-    }
-    humantime::parse_duration(&text)
-        .map(|duration| duration.min(MAX_DURATION))
-        .map_err(|_| "write a duration, such as 500ms, 30s or 5m; a bare number is seconds")
 }

@@ -91,6 +91,11 @@ impl Command {
         self.keys != Keys::None && !self.has(CHANNELS) || self.has(USES_LOCKS)
     }
 
+    /// Only such a command takes long without waiting.
+    pub(super) fn may_run_lua(&self) -> bool {
+        self.keys == Keys::Counted || matches!(self.name, "EXEC" | "SCRIPT|LOAD")
+    }
+
     pub(super) fn named(table: &'static [Self], name: &[u8]) -> Option<&'static Self> {
         // Its key would be that of a shorter word.
         let key = (!name.ends_with(&[0])).then(|| upper(name).key())?;
@@ -270,7 +275,7 @@ pub(crate) struct Client {
     pub(crate) authenticated: bool,
     /// Another node has commands of this client that are not answered yet. No command may run here before they are.
     pub(crate) is_forwarding: bool,
-    pub(super) last_command: Option<&'static str>,
+    pub(super) last_command: Option<&'static Command>,
     pub(super) transaction: Transaction,
 }
 
@@ -287,17 +292,15 @@ impl Client {
         }
     }
 
-    /// Whether its last command can have been one.
-    pub(crate) fn has_run_script(&self) -> bool {
-        self.last_command
-            .is_some_and(|it| it.starts_with("EVAL") || it == "EXEC" || it == "SCRIPT|LOAD")
+    pub(crate) fn may_have_run_lua(&self) -> bool {
+        self.last_command.is_some_and(Command::may_run_lua)
     }
 
     /// Shows the state of the connection in `CLIENT LIST`.
     pub(crate) fn report(&self, is_resp3: bool, is_waiting: bool) {
         *self.profile.activity.lock() = Activity {
             at: Some(Instant::now()),
-            command: self.last_command,
+            command: self.last_command.map(|it| it.name),
             db: self.db,
             is_resp3,
             is_waiting,

@@ -28,7 +28,7 @@ pub(crate) fn dispatch(
         else {
             return Next::Retry;
         };
-        client.last_command = Some(command.name);
+        client.last_command = Some(command);
         node.stats.commands.add(1);
         return forward::command(client, replies.is_resp3, words);
     }
@@ -63,7 +63,7 @@ fn try_dispatch(
     if !client.authenticated && !command.has(NO_AUTH) {
         return Err(transaction.reject(name, "NOAUTH Authentication required.".into()));
     }
-    client.last_command = Some(command.name);
+    client.last_command = Some(command);
     if !replies.is_resp3 && !client.subscriptions.is_empty() && !command.has(SUBSCRIBER) {
         let command = command.name.to_lowercase();
         let text = format!(

@@ -10,6 +10,7 @@
 //! and a command, and its effects are in one batch.
 
 use std::mem::take;
+use std::time::Instant;
 
 use super::call::{
     Call, Command, CommandResult, MAX_REPLY, NO_QUEUE, Next, REPLY_TOO_LARGE, Transaction,
@@ -20,6 +21,8 @@ use crate::server::keyspace::{Access, LockError, View, max_batch};
 
 /// The approximate memory for a word, beside its bytes.
 const OVERHEAD: usize = 64;
+/// A transaction begins no script after this many time limits of one.
+const SCRIPT_LIMITS: u32 = 5;
 
 impl Transaction {
     /// Whether the command waits for `EXEC`.
@@ -155,6 +158,7 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
         return Ok(());
     }
     let limit = replies.bytes.len() + MAX_REPLY;
+    let deadline = Instant::now() + node.config.script_time.saturating_mul(SCRIPT_LIMITS);
     replies.array(transaction.queue.len());
     for (command, words) in &transaction.queue {
         if replies.bytes.len() > limit {
@@ -164,6 +168,9 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
             .is_some_and(|it| access.keyspace(it.shard).is_ok_and(|it| it.is_overloaded()))
         {
             replies.error("OOM the transaction changes too much: split it");
+            continue;
+        } else if command.may_run_lua() && Instant::now() > deadline {
+            replies.error("ERR the transaction has taken too long to run this script: split it, or raise script-time-limit");
             continue;
         }
         let args: Vec<&[u8]> = words[1..].iter().map(Vec::as_slice).collect();

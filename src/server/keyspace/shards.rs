@@ -213,3 +213,12 @@ impl Access<'_> {
         (tickets, is_congested)
     }
 }
+
+impl Drop for Access<'_> {
+    /// After a panic in a script. Its savepoint must not stay, or a later undo would take back other clients' changes.
+    fn drop(&mut self) {
+        if self.script.get().is_some() {
+            self.end_script(false);
+        }
+    }
+}

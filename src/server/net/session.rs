@@ -229,8 +229,8 @@ impl<'n> Session<'n> {
                     let words: SmallVec<[&[u8]; 8]> =
                         ranges.iter().map(|range| &command[range.clone()]).collect();
                     unheld += u64::from(self.run(&words, since));
-                    // Only a script takes long without waiting.
-                    self.must_yield = self.client.has_run_script() && since.elapsed() > TIME_SLICE;
+                    self.must_yield =
+                        self.client.may_have_run_lua() && since.elapsed() > TIME_SLICE;
                     done += if self.awaits_answers { 0 } else { length };
                 }
                 Err(_) if !self.forwarded.is_empty() => self.awaits_answers = true,

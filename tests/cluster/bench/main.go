@@ -13,7 +13,7 @@ import (
 	"tenure/tests/cluster/lab"
 )
 
-var parts = map[string]func(){"server": server, "group": group, "failover": failover, "million": million}
+var parts = map[string]func(){"server": server, "scripts": scripts, "group": group, "failover": failover, "million": million}
 
 // root has the directories of all runs.
 var root string
@@ -33,11 +33,11 @@ func dispatch(names []string) {
 		return
 	}
 	if len(names) == 0 {
-		names = []string{"server", "group", "failover", "million"}
+		names = []string{"server", "scripts", "group", "failover", "million"}
 	}
 	for _, name := range names {
 		if parts[name] == nil {
-			lab.Failf("there is no part %q: the parts are server, group, failover and million", name)
+			lab.Failf("there is no part %q: the parts are server, scripts, group, failover and million", name)
 		}
 	}
 	root = lab.Must(os.MkdirTemp("", "tenure-bench-"))
