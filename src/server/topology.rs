@@ -11,6 +11,8 @@ pub(super) struct Member {
     pub(super) is_myself: bool,
     /// A node of a group that is not its leader.
     pub(super) is_replica: bool,
+    /// Cluster clients would wait for a connection to it.
+    pub(super) is_offline: bool,
 }
 
 /// Which node serves which shards.

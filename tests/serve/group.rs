@@ -516,6 +516,15 @@ fn collections_scripts_and_scans_survive_the_leader() {
 
     group.take(leader).kill();
     group.ask(one, "DBSIZE");
+    for node in [one, other] {
+        eventually(|| match group.ask(node, "CLUSTER NODES") {
+            Text(nodes) => nodes
+                .lines()
+                .all(|it| it.contains(",fail ") == it.contains(&group.addresses[leader]))
+                .then_some(()),
+            other => panic!("{other:?}"),
+        });
+    }
     assert_eq!(
         scan(&mut client, cursor, |_| ()).len(),
         300,

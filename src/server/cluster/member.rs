@@ -116,6 +116,7 @@ impl router::Cluster for Member {
                 shards,
                 is_myself,
                 is_replica: false,
+                is_offline: false,
             }
         };
         let members = [member(own.to_owned(), true)]

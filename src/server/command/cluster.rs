@@ -62,11 +62,12 @@ fn id(address: &str) -> String {
     sha1_smol::Sha1::from(address).digest().to_string()
 }
 
+/// Those that are online.
 fn replicas(topology: &Topology) -> Vec<&str> {
     topology
         .members
         .iter()
-        .filter(|it| it.is_replica)
+        .filter(|it| it.is_replica && !it.is_offline)
         .map(|it| &*it.address)
         .collect()
 }
@@ -93,8 +94,13 @@ pub(super) fn slots(call: &mut Call<'_>) -> CommandResult {
 pub(super) fn shards(call: &mut Call<'_>) -> CommandResult {
     let (topology, replies) = (topology(call)?, &mut *call.replies);
     let (ranges, replicas) = (topology.ranges(), replicas(&topology));
-    replies.array(topology.members.len() - replicas.len());
-    for member in topology.members.iter().filter(|it| !it.is_replica) {
+    let masters: Vec<_> = topology
+        .members
+        .iter()
+        .filter(|it| !it.is_replica)
+        .collect();
+    replies.array(masters.len());
+    for member in masters {
         let own = ranges
             .iter()
             .filter(|(address, _)| *address == member.address);
@@ -151,12 +157,17 @@ pub(super) fn nodes(call: &mut Call<'_>) -> CommandResult {
         } else {
             ("master", "-")
         };
+        let (fail, link) = if member.is_offline {
+            (",fail", "disconnected")
+        } else {
+            ("", "connected")
+        };
         let own = ranges.iter().filter(|(owner, _)| owner == address);
         let own: Vec<String> = own
             .map(|(_, (first, last))| format!(" {first}-{last}"))
             .collect();
         format!(
-            "{} {host}:{port}@{port} {myself}{role} {master} 0 0 {index} connected{}\n",
+            "{} {host}:{port}@{port} {myself}{role}{fail} {master} 0 0 {index} {link}{}\n",
             id(address),
             own.concat()
         )

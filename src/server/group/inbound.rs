@@ -144,7 +144,8 @@ async fn answer(
             group.hear(&request);
             reply(stream, raft.append_entries(request).await).await
         }
-        Call::Heartbeat(request) => {
+        Call::Heartbeat(request, offline) => {
+            *group.links.offline.lock() = offline;
             group.hear(&request);
             // `openraft` answers only after all earlier entries are synced, so a slow disk would depose the leader. The
             // log's vote changes before this node supports another leader.

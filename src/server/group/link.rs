@@ -38,6 +38,8 @@ pub(super) struct Links {
     pub(super) addresses: Arc<Mutex<HashMap<u64, String>>>,
     /// The nodes whose disks were nearly full at their last heartbeat.
     pub(super) low_on_disk: Mutex<HashSet<u64>>,
+    /// The nodes whose last heartbeat or vote has failed. A follower has those of its leader.
+    pub(super) offline: Arc<Mutex<HashSet<u64>>>,
     /// When nodes have last failed to count their subscribers.
     pub(super) silent: Mutex<HashMap<u64, Instant>>,
     queues: Mutex<HashMap<(u64, Lane), mpsc::Sender<Queued>>>,
@@ -50,6 +52,7 @@ impl Links {
             stats,
             addresses: Arc::default(),
             low_on_disk: Mutex::default(),
+            offline: Arc::default(),
             silent: Mutex::default(),
             queues: Mutex::default(),
         }
@@ -59,7 +62,7 @@ impl Links {
     pub(super) async fn call(&self, node: u64, call: Call) -> io::Result<Vec<u8>> {
         let lane = match call {
             Call::Append(_) | Call::Snapshot(..) => Lane::Entries,
-            Call::Heartbeat(_) => Lane::Heartbeats,
+            Call::Heartbeat(..) => Lane::Heartbeats,
             Call::Vote(_) | Call::PreVote(_) | Call::Transfer(_) => Lane::Elections,
             Call::Subscribers(_) => Lane::Subscribers,
         };
@@ -69,6 +72,8 @@ impl Links {
                 dialer: self.dialer.clone(),
                 stats: Arc::clone(&self.stats),
                 addresses: Arc::clone(&self.addresses),
+                offline: matches!(lane, Lane::Heartbeats | Lane::Elections)
+                    .then(|| Arc::clone(&self.offline)),
                 node,
                 stream: None,
             };
@@ -94,6 +99,8 @@ struct Link {
     dialer: Dialer,
     stats: Arc<Stats>,
     addresses: Arc<Mutex<HashMap<u64, String>>>,
+    /// `None` if the calls wait for the other node's disk, and so fail while it is online.
+    offline: Option<Arc<Mutex<HashSet<u64>>>>,
     node: u64,
     stream: Option<Stream>,
 }
@@ -114,6 +121,11 @@ impl Link {
                     .is_err_and(|it| it.kind() != io::ErrorKind::TimedOut)
             {
                 answer = self.exchange(&call).await;
+            }
+            match (&self.offline, &answer) {
+                (Some(offline), Ok(_)) => _ = offline.lock().remove(&self.node),
+                (Some(offline), Err(_)) => _ = offline.lock().insert(self.node),
+                (None, _) => {}
             }
             match &answer {
                 Ok(_) => logged = None,

@@ -64,7 +64,8 @@ impl RaftNetworkV2<Types> for Peer {
         if !self.sends_heartbeats {
             return Ok(self.call(Call::Append(request)).await?);
         }
-        let (answer, is_low) = self.call(Call::Heartbeat(request)).await?;
+        let offline = self.links.offline.lock().clone();
+        let (answer, is_low) = self.call(Call::Heartbeat(request, offline)).await?;
         let mut low = self.links.low_on_disk.lock();
         if is_low {
             low.insert(self.node);

@@ -189,6 +189,9 @@ impl Group {
             },
             is_myself: *node == self.node,
             is_replica: Some(*node) != leader,
+            is_offline: *node != self.node
+                && Some(*node) != leader
+                && self.links.offline.lock().contains(node),
         });
         Topology {
             members: members.collect(),

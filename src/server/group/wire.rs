@@ -3,6 +3,7 @@
 //! After the [`PREAMBLE`] comes TLS. A message is its length in 4 bytes, and postcard. The first is a [`Hello`], and its
 //! answer is a [`Description`] or the reason for a refusal.
 
+use std::collections::HashSet;
 use std::io;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -25,7 +26,7 @@ use crate::server::keyspace::Query;
 use crate::server::log::{Base, Log};
 
 /// A byte with which no request of a client begins, and the version of this protocol.
-pub(crate) const PREAMBLE: [u8; 2] = [0xf7, 1];
+pub(crate) const PREAMBLE: [u8; 2] = [0xf7, 2];
 /// For a connection with its handshakes.
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -98,9 +99,9 @@ pub(super) struct Description {
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) enum Call {
     Append(AppendEntriesRequest<Types>),
-    /// An append without entries. Its success says only that the node follows this leader. The answer also says whether
+    /// An append without entries, and the nodes that the leader can't reach. Its success says only that the node follows this leader. The answer also says whether
     /// its disk is nearly full.
-    Heartbeat(AppendEntriesRequest<Types>),
+    Heartbeat(AppendEntriesRequest<Types>, HashSet<u64>),
     Vote(VoteRequest<Types>),
     PreVote(VoteRequest<Types>),
     Snapshot(VoteOf<Types>, Option<Base>),
@@ -111,7 +112,7 @@ pub(super) enum Call {
 impl Call {
     pub(super) fn timeout(&self) -> Duration {
         let size = match self {
-            Self::Heartbeat(_) | Self::PreVote(_) | Self::Transfer(_) => {
+            Self::Heartbeat(..) | Self::PreVote(_) | Self::Transfer(_) => {
                 return Duration::from_secs(1);
             }
             Self::Append(request) => request.entries.iter().map(size).sum(),
