@@ -77,7 +77,7 @@ fn the_largest_integers_are_read_as_by_redis() {
 
 #[test]
 fn scores_are_read_and_written_as_by_redis() {
-    let numbers = "0 +1 01 1. .5 . 1e 1E2 1e+2 0.1 0.30000000000000004 1e15 1e16 1e17 123456789012345678 1e-4 1e-5 \
+    let numbers = "0 -0 +1 01 1. .5 . 1e 1E2 1e+2 0.1 0.30000000000000004 1e15 1e16 1e17 123456789012345678 1e-4 1e-5 \
                    9007199254740993 4.9e-324 1.7976931348623157e308 1e309 -1e309 1e-400 0e999 inf +INF -Infinity infx \
                    nan -nan \t1 1\t ( (1 ((1 1_0 ";
     let case = "ZADD k # a; ZSCORE k a; ZINCRBY k # a; ZADD k 1 b; ZCOUNT k # inf; ZRANGEBYSCORE k -inf (# WITHSCORES; \

@@ -21,6 +21,7 @@ pub(super) const FAMILIES: [(&str, &[&str]); 5] = [
     ("list", LISTS),
 ];
 
+/// `SET` gets no time in the past: Redis would count the key until its next sweep.
 const STRINGS: &[&str] = &[
     "SET key value NX/XX? EX,seconds/PX,millis/EXAT,at/PXAT,millisat/KEEPTTL? GET?",
     "GET key",
@@ -119,8 +120,8 @@ pub(super) const GENERIC: &[&str] = &[
     "TYPE key",
     "EXPIRE key seconds NX/XX/GT/LT?",
     "PEXPIRE key millis XX? NX/GT/LT?",
-    "EXPIREAT key at NX/XX/GT/LT?",
-    "PEXPIREAT key millisat NX/XX/GT/LT?",
+    "EXPIREAT key at/at/at/1 NX/XX/GT/LT?",
+    "PEXPIREAT key millisat/millisat/1 NX/XX/GT/LT?",
     "PERSIST key",
     "TTL key",
     "PTTL key",
@@ -234,7 +235,6 @@ impl Grammar {
             "index" if self.one_in(2) => self.pick("0|1|-1|-2"),
             "index" => self.random.i8(-14..14).to_string(),
             "seconds" | "millis" | "at" | "millisat" if self.one_in(10) => self.pick("0|-1"),
-            "at" | "millisat" if self.one_in(10) => "1".to_owned(),
             "seconds" => self.ttl().to_string(),
             "millis" => (1000 * self.ttl()).to_string(),
             "at" => (self.now + self.ttl()).to_string(),

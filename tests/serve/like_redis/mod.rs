@@ -159,7 +159,7 @@ impl Both {
     fn differences(&mut self, commands: &str) -> Vec<String> {
         let differences = commands.split("; ").filter_map(|command| {
             let replies = self.ask(&words(command));
-            difference(&replies, format_args!("{command} of {commands:.300}"))
+            difference(&replies, format_args!("{command} of {commands:.200}"))
         });
         differences.collect()
     }

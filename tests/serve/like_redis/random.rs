@@ -38,7 +38,7 @@ fn compare_sequences(first_seed: u64, command: impl Fn(&mut Grammar) -> Vec<Stri
             let (client, words) = (grammar.random.usize(..2), command(&mut grammar));
             let replies = clients[client].ask(&words.iter().map(|it| &**it).collect::<Vec<_>>());
             history.push((client, words));
-            let (step, last) = (history.len(), history.last());
+            let (step, last) = (history.len(), &history[history.len() - 1]);
             difference(&replies, format_args!("seed {seed}, step {step}: {last:?}"))
                 .inspect(|_| println!("seed {seed}: {history:?}"))
         })

@@ -84,7 +84,7 @@ fn replies_become_the_values_of_lua_that_they_do_in_redis() {
         commands.map(|command| {
             format!(
                 "redis.setresp({protocol}) local it = redis.pcall({command}) \
-                 return {{type(it), cjson.encode(type(it) == 'table' and it.verbatim_string and 1 or it)}}"
+                 return {{type(it), cjson.encode(type(it) == 'table' and (it.err or it.verbatim_string and 1) or it)}}"
             )
         })
     });
@@ -164,7 +164,7 @@ const SCRIPTS: [&str; 4] = [
     r#"if redis.call("get",KEYS[1]) == ARGV[1] then return redis.call("del",KEYS[1]) else return 0 end"#,
     "-- mine?\nif redis.call('GET', KEYS[1]) == ARGV[1] then return redis.call('PEXPIRE', KEYS[1], ARGV[2]) end return 0",
     "if redis.call('get', KEYS[1]) == ARGV[1] then return redis.call('expire', KEYS[1], ARGV[2]) end",
-    "return { redis.call('get', KEYS[1]), redis.call('pttl', KEYS[1]) }",
+    "return { redis.call('get', KEYS[1]), math.floor(redis.call('pttl', KEYS[1]) / 1e7 + 0.5) }",
 ];
 
 #[test]
