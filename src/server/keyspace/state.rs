@@ -233,8 +233,11 @@ impl Keyspace {
 
     /// Ends a command: serves the waiters that it has unblocked.
     pub(super) fn finish(&mut self) {
-        while let Some(key) = self.unblocked.pop() {
-            self.serve_queue(&key);
+        // In order: a client that waits for several lists gets an item of the one that was filled first.
+        while !self.unblocked.is_empty() {
+            for key in std::mem::take(&mut self.unblocked) {
+                self.serve_queue(&key);
+            }
         }
         self.stats
             .memory
