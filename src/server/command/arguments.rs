@@ -80,21 +80,22 @@ pub(super) fn count(word: &[u8]) -> Result<usize, CommandError> {
 
 /// A score. It may be infinite, but not by overflow.
 pub(super) fn float(word: &[u8]) -> Option<f64> {
-    let number: f64 = str::from_utf8(word).ok()?.parse().ok()?;
+    let number = lenient_float(word)?;
     let mut digits = word.iter().take_while(|it| !it.eq_ignore_ascii_case(&b'e'));
     let is_out_of_range =
         (number.is_infinite() || number == 0.0) && digits.any(|it| matches!(it, b'1'..=b'9'));
-    (!number.is_nan() && !is_out_of_range).then_some(number)
+    (!is_out_of_range).then_some(number)
+}
+
+/// A number that becomes infinite or zero if it is out of range.
+pub(super) fn lenient_float(word: &[u8]) -> Option<f64> {
+    let number: f64 = str::from_utf8(word).ok()?.parse().ok()?;
+    (!number.is_nan()).then_some(number)
 }
 
 /// A timeout; `None` for none.
 pub(super) fn seconds(word: &[u8]) -> Result<Option<Duration>, CommandError> {
-    let number = str::from_utf8(word)
-        .ok()
-        .and_then(|text| text.parse::<f64>().ok());
-    let number = number
-        .filter(|number| !number.is_nan())
-        .ok_or("ERR timeout is not a float or out of range")?;
+    let number = lenient_float(word).ok_or("ERR timeout is not a float or out of range")?;
     // Redis gives the same error for a timeout that overflows.
     let time = Duration::try_from_secs_f64(number)
         .ok()

@@ -1,9 +1,10 @@
 //! Sorted sets. Semaphores and fair locks keep their holders or waiters in them, with a time as the score.
 
+use std::cmp::Ordering;
 use std::collections::HashMap;
 use std::ops::RangeInclusive;
 
-use super::arguments::{count, float, integer, upper};
+use super::arguments::{count, float, integer, lenient_float, upper};
 use super::call::{Call, CommandResult};
 use super::collections::{slice, tokens};
 use super::error::{CommandError, SYNTAX, WRONG_TYPE};
@@ -11,6 +12,10 @@ use crate::server::resp::Replies;
 use crate::server::table::{Element, Entry, Kind, Record, rank_of};
 
 const NOT_A_FLOAT: &str = "ERR value is not a valid float";
+const LIMIT_BY_INDEX: &str =
+    "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX";
+const SCORES_BY_MEMBER: &str =
+    "ERR syntax error, WITHSCORES not supported in combination with BYLEX";
 
 /// The options of `ZADD`.
 #[derive(Clone, Copy, Default)]
@@ -148,10 +153,10 @@ pub(super) fn rank(call: &mut Call<'_>) -> CommandResult {
 fn ranks(min: &[u8], max: &[u8]) -> Result<RangeInclusive<u64>, CommandError> {
     let bound = |word: &[u8]| {
         let number = word.strip_prefix(b"(").unwrap_or(word);
-        let score = if number.is_empty() {
-            Some(0.0)
-        } else {
-            float(number)
+        // Unlike a score, it may be empty, begin with spaces, or overflow.
+        let score = match number {
+            [] => Some(0.0),
+            _ => lenient_float(number.trim_ascii_start()),
         };
         Some((rank_of(score?), u64::from(number.len() < word.len())))
     };
@@ -175,46 +180,95 @@ pub(super) fn count_scores(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// `ZRANGE` without `BYLEX`, `ZREVRANGE`, `ZRANGEBYSCORE` and `ZREVRANGEBYSCORE`.
+/// Whether a member is on the `inner` side of a bound of `BYLEX`.
+fn member_bound(word: &[u8], inner: Ordering) -> Result<impl Fn(&Record) -> bool, CommandError> {
+    if !matches!(word, b"-" | b"+" | [b'(' | b'[', ..]) {
+        return Err("ERR min or max not valid string range item".into());
+    }
+    Ok(move |element: &Record| match word[0] {
+        b'-' => inner.is_gt(),
+        b'+' => inner.is_lt(),
+        b'(' => element.member().cmp(&word[1..]) == inner,
+        _ => element.member().cmp(&word[1..]) != inner.reverse(),
+    })
+}
+
+/// What the bounds of a range are.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum By {
+    Index,
+    Score,
+    Member,
+}
+
+/// The elements that `LIMIT offset count` selects.
+fn limited<'e>(
+    all: impl DoubleEndedIterator<Item = &'e Record>,
+    limit: [i64; 2],
+    is_reversed: bool,
+) -> Vec<&'e Record> {
+    let [offset, count] = limit.map(|it| usize::try_from(it).unwrap_or(usize::MAX));
+    if is_reversed {
+        all.rev().skip(offset).take(count).collect()
+    } else {
+        all.skip(offset).take(count).collect()
+    }
+}
+
+/// `ZRANGE`, `ZREVRANGE`, `ZRANGEBYSCORE` and `ZREVRANGEBYSCORE`.
 pub(super) fn range(call: &mut Call<'_>) -> CommandResult {
     let (command, mut words) = (call.command.name, call.args[3..].iter());
-    let (mut is_reversed, mut is_by_score) =
-        (command.starts_with("ZREV"), command.ends_with("SCORE"));
-    let (mut has_scores, mut offset, mut limit) = (false, 0, -1);
+    let mut by = if command.ends_with("SCORE") {
+        By::Score
+    } else {
+        By::Index
+    };
+    let (mut is_reversed, mut has_scores, mut limit) =
+        (command.starts_with("ZREV"), false, [0, -1]);
     while let Some(word) = words.next() {
         match &*upper(word) {
             b"WITHSCORES" => has_scores = true,
             b"LIMIT" if words.len() >= 2 => {
                 let mut number = || integer(words.next().ok_or(SYNTAX)?);
-                (offset, limit) = (number()?, number()?);
+                limit = [number()?, number()?];
             }
             b"REV" if command == "ZRANGE" && !is_reversed => is_reversed = true,
-            b"BYSCORE" if command == "ZRANGE" && !is_by_score => is_by_score = true,
+            b"BYSCORE" if command == "ZRANGE" && by == By::Index => by = By::Score,
+            b"BYLEX" if command == "ZRANGE" && by == By::Index => by = By::Member,
             _ => return Err(SYNTAX.into()),
         }
     }
     let (mut view, name, start, stop) = (call.view(), call.args[0], call.args[1], call.args[2]);
-    let found = if is_by_score {
-        let ranks = if is_reversed {
-            ranks(stop, start)
-        } else {
-            ranks(start, stop)
-        }?;
-        let all = within(view.collection(name, Kind::Scored)?, ranks);
-        let [offset, limit] = [offset, limit].map(|it| usize::try_from(it).unwrap_or(usize::MAX));
-        if is_reversed {
-            all.rev().skip(offset).take(limit).collect()
-        } else {
-            all.skip(offset).take(limit).collect()
-        }
-    } else if limit == -1 {
-        let range = (integer(start)?, integer(stop)?);
-        slice(view.collection(name, Kind::Scored)?, range, is_reversed)
+    let (min, max) = if is_reversed {
+        (stop, start)
     } else {
-        return Err(
-            "ERR syntax error, LIMIT is only supported in combination with either BYSCORE or BYLEX"
-                .into(),
-        );
+        (start, stop)
+    };
+    let found = match by {
+        By::Index if limit[1] != -1 => return Err(LIMIT_BY_INDEX.into()),
+        By::Index => {
+            let range = (integer(start)?, integer(stop)?);
+            slice(view.collection(name, Kind::Scored)?, range, is_reversed)
+        }
+        By::Score => {
+            let ranks = ranks(min, max)?;
+            limited(
+                within(view.collection(name, Kind::Scored)?, ranks),
+                limit,
+                is_reversed,
+            )
+        }
+        By::Member if has_scores => return Err(SCORES_BY_MEMBER.into()),
+        By::Member => {
+            let is_above = member_bound(min, Ordering::Greater)?;
+            let is_below = member_bound(max, Ordering::Less)?;
+            let all = within(view.collection(name, Kind::Scored)?, 0..=u64::MAX);
+            limited(
+                all.filter(|it| is_above(it) && is_below(it)),
+                limit,
+                is_reversed,
+            )
+        }
     };
     if has_scores {
         reply_with_scores(&found, call.replies.is_resp3, call.replies);
@@ -295,25 +349,32 @@ pub(super) fn intersect(call: &mut Call<'_>) -> CommandResult {
         return Err(WRONG_TYPE.into());
     }
     let (weights, aggregate) = intersection_options(options, count)?;
-    let number = |it: f64| if it.is_nan() { 0.0 } else { it };
-    let weighted = |it: &Record, weight| {
-        number(if it.kind() == Kind::Scored {
-            it.score() * weight
-        } else {
-            weight
-        })
+    let weighted = |it: &Record, weight| match it.kind() {
+        Kind::Scored => it.score() * weight,
+        _ => weight,
     };
-    let first = view.entry(names[0]).into_iter().flat_map(Entry::holders);
+    // The smallest first, as in Redis: the order decides how a sum is rounded.
+    let mut sources: Vec<_> = names.iter().zip(weights).collect();
+    sources.sort_by_cached_key(|(name, _)| view.entry(name).map_or(0, Entry::count));
+    let first = view
+        .entry(sources[0].0)
+        .into_iter()
+        .flat_map(Entry::holders);
     let mut found: Vec<_> = first
-        .map(|it| (it.member().to_vec(), weighted(it, weights[0])))
+        .map(|it| {
+            (
+                it.member().to_vec(),
+                zero_if_nan(weighted(it, sources[0].1)),
+            )
+        })
         .collect();
-    for (name, weight) in names.iter().zip(weights).skip(1) {
+    for &(name, weight) in &sources[1..] {
         call.check_deadline()?;
         let set = view.entry(name);
         found.retain_mut(|(member, score)| {
             let element = set.and_then(|it| it.with_member(member));
             element
-                .map(|it| *score = number(aggregate(*score, weighted(it, weight))))
+                .map(|it| *score = zero_if_nan(aggregate(*score, weighted(it, weight))))
                 .is_some()
         });
     }
@@ -324,6 +385,10 @@ pub(super) fn intersect(call: &mut Call<'_>) -> CommandResult {
     view.assign(destination, Kind::Scored, &elements)?;
     call.replies.count(found.len());
     Ok(())
+}
+
+fn zero_if_nan(number: f64) -> f64 {
+    if number.is_nan() { 0.0 } else { number }
 }
 
 type Aggregate = fn(f64, f64) -> f64;
