@@ -49,6 +49,15 @@ impl Credentials {
         self.password.is_some() || self.users.is_some()
     }
 
+    pub(super) fn has_user(&self, user: &[u8]) -> bool {
+        user == DEFAULT_USER.as_bytes()
+            || self
+                .users
+                .iter()
+                .flatten()
+                .any(|it| it.0.as_bytes() == user)
+    }
+
     /// Whether a client with these credentials is served. The time depends on their lengths only.
     pub(super) fn accept(&self, user: &[u8], password: &[u8]) -> bool {
         if !self.are_required() {

@@ -137,7 +137,12 @@ pub(super) fn kill(call: &mut Call<'_>) -> CommandResult {
                     }
                     (b"ADDR", _) => filters.push(Filter::Address(0, value)),
                     (b"LADDR", _) => filters.push(Filter::Address(1, value)),
-                    (b"USER", _) => filters.push(Filter::User(value)),
+                    (b"USER", _) if call.node.config.credentials.has_user(value) => {
+                        filters.push(Filter::User(value))
+                    }
+                    (b"USER", _) => {
+                        return Err(CommandError::quoting("ERR No such user '", value, "'"));
+                    }
                     (b"TYPE", _) => filters.push(Filter::of_type(value)?),
                     (b"SKIPME", choice @ (b"YES" | b"NO")) => skips_me = choice == b"YES",
                     _ => return Err(SYNTAX.into()),

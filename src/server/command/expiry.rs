@@ -58,19 +58,25 @@ fn set_ttl(view: &mut View<'_>, name: &[u8], millis: i64) -> bool {
 /// `GETEX name [EX | PX | EXAT | PXAT number | PERSIST]`.
 pub(super) fn getex(call: &mut Call<'_>) -> CommandResult {
     let (mut view, name) = (call.view(), call.args[0]);
-    let options = match call.args[1..] {
-        [] => None,
-        [option] if option.eq_ignore_ascii_case(b"PERSIST") => None,
-        [option, number] if matches!(&*upper(option), b"EX" | b"PX" | b"EXAT" | b"PXAT") => {
-            Some((option, number))
+    // An option may be repeated, and its last number counts.
+    let (mut words, mut options, mut persists) =
+        (call.args[1..].iter(), None::<(&[u8], &[u8])>, false);
+    while let Some(word) = words.next() {
+        match &*upper(word) {
+            b"PERSIST" if options.is_none() => persists = true,
+            b"EX" | b"PX" | b"EXAT" | b"PXAT"
+                if !persists && options.is_none_or(|it| it.0.eq_ignore_ascii_case(word)) =>
+            {
+                options = Some((word, words.next().ok_or(SYNTAX)?));
+            }
+            _ => return Err(SYNTAX.into()),
         }
-        _ => return Err(SYNTAX.into()),
-    };
+    }
     let held = view.first(name)?;
     call.replies.bulk_or_nil(held.map(Record::value));
     match options.filter(|_| held.is_some()) {
         Some((option, number)) => _ = set_ttl(&mut view, name, expiry(option, number, "getex")?),
-        None if call.args.len() == 2 => _ = remove_ttl(&mut view, name),
+        None if persists => _ = remove_ttl(&mut view, name),
         None => {}
     }
     Ok(())

@@ -134,7 +134,11 @@ pub(super) fn config_get(call: &mut Call<'_>) -> CommandResult {
     });
     call.replies.map(settings.len());
     for (name, value) in settings {
-        call.replies.text(name);
+        // A client finds a setting under its own spelling.
+        let spelling = patterns
+            .iter()
+            .find(|it| it.eq_ignore_ascii_case(name.as_bytes()));
+        call.replies.bulk(spelling.map_or(name.as_bytes(), |it| it));
         call.replies.text(&value.to_string());
     }
     Ok(())

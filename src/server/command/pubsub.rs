@@ -46,6 +46,9 @@ fn confirm(call: &mut Call<'_>, name: Option<&[u8]>) {
 pub(super) fn subscribe(call: &mut Call<'_>) -> CommandResult {
     check_local(call)?;
     let (space, limit) = (space(call), call.node.config.max_memory);
+    if call.is_queued && space == Space::ShardChannels {
+        return Err("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client".into());
+    }
     let memory: u64 = call.args.iter().map(|it| Subscriptions::memory(it)).sum();
     // With a reserve: a client that waits for a lock at the limit has to hear of its release.
     if call.node.stats.memory.get() + memory > limit.saturating_add(max_batch(limit)) as u64 {

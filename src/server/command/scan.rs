@@ -132,6 +132,9 @@ async fn walk(
 }
 
 fn cursor(word: &[u8]) -> Result<u64, CommandError> {
+    if word.is_empty() {
+        return Ok(0);
+    }
     let number = str::from_utf8(word)
         .ok()
         .and_then(|it| it.parse::<i128>().ok());

@@ -180,12 +180,12 @@ pub(super) static COMMANDS: &[Command] = &[
         row("COMMAND|DOCS",         -2, Keys::None,            0,                       introspection::command_docs),
         row("COMMAND|GETKEYS",      -3, Keys::None,            0,                       introspection::command_getkeys),
     ]),
-    row("CLUSTER",                  -2, Keys::None,            NO_SCRIPT,               introspection::help).with(&[
-        row("CLUSTER|SLOTS",         2, Keys::None,            NO_SCRIPT,               cluster::slots),
-        row("CLUSTER|SHARDS",        2, Keys::None,            NO_SCRIPT,               cluster::shards),
-        row("CLUSTER|NODES",         2, Keys::None,            NO_SCRIPT,               cluster::nodes),
-        row("CLUSTER|INFO",          2, Keys::None,            NO_SCRIPT,               cluster::info),
-        row("CLUSTER|MYID",          2, Keys::None,            NO_SCRIPT,               cluster::myid),
+    row("CLUSTER",                  -2, Keys::None,            0,                       introspection::help).with(&[
+        row("CLUSTER|SLOTS",         2, Keys::None,            0,                       cluster::slots),
+        row("CLUSTER|SHARDS",        2, Keys::None,            0,                       cluster::shards),
+        row("CLUSTER|NODES",         2, Keys::None,            0,                       cluster::nodes),
+        row("CLUSTER|INFO",          2, Keys::None,            0,                       cluster::info),
+        row("CLUSTER|MYID",          2, Keys::None,            0,                       cluster::myid),
         row("CLUSTER|KEYSLOT",       3, Keys::None,            0,                       cluster::keyslot),
     ]),
     row("TENURE.GROUP",             -2, Keys::None,            NO_SCRIPT,               introspection::help).with(&[
