@@ -1,6 +1,9 @@
 //! The commands that describe commands: `COMMAND` and `HELP`.
 
+use super::arguments::upper;
 use super::call::{BLOCKING, Call, Command, CommandResult, Keys, NO_SCRIPT, WRITE};
+use super::error::SYNTAX;
+use crate::server::glob;
 use crate::server::resp::Replies;
 
 /// Lists the subcommands of the command.
@@ -33,22 +36,45 @@ pub(super) fn command_docs(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
+/// The commands and their subcommands.
+fn rows(table: &'static [Command]) -> impl Iterator<Item = &'static Command> {
+    table
+        .iter()
+        .flat_map(|row| [row].into_iter().chain(row.subcommands))
+}
+
+/// `COMMAND LIST [FILTERBY PATTERN pattern]`.
 pub(super) fn command_list(call: &mut Call<'_>) -> CommandResult {
-    call.replies
-        .bulks(call.table.iter().map(|row| row.name.to_lowercase()));
+    let pattern = match call.args[1..] {
+        [] => b"*".to_vec(),
+        [option, filter, pattern]
+            if *upper(option) == *b"FILTERBY" && *upper(filter) == *b"PATTERN" =>
+        {
+            pattern.to_ascii_lowercase()
+        }
+        _ => return Err(SYNTAX.into()),
+    };
+    let mut names: Vec<_> = rows(call.table)
+        .map(|row| row.name.to_lowercase())
+        .collect();
+    names.retain(|name| glob::matches(&pattern, name.as_bytes()));
+    call.replies.bulks(names.iter());
     Ok(())
 }
 
 pub(super) fn command_getkeys(call: &mut Call<'_>) -> CommandResult {
     let words = &call.args[1..];
-    Command::named(call.table, words[0]).ok_or("ERR Invalid command specified")?;
-    let row = Command::find(call.table, words)
-        .map_err(|_| "ERR Invalid number of arguments specified for command")?;
-    if row.keys == Keys::None {
+    let row = Command::named(call.table, words[0]).ok_or("ERR Invalid command specified")?;
+    if row.keys == Keys::None || matches!(row.name, "SPUBLISH" | "SSUBSCRIBE") {
         return Err("ERR The command has no key arguments".into());
     }
-    call.replies
-        .bulks(row.keys(&words[1..]).collect::<Vec<_>>().iter());
+    Command::find(call.table, words)
+        .map_err(|_| "ERR Invalid number of arguments specified for command")?;
+    let keys: Vec<_> = row.keys(&words[1..]).collect();
+    if row.keys == Keys::FirstAndCounted && keys.len() == 1 {
+        return Err("ERR Invalid arguments specified for command".into());
+    }
+    call.replies.bulks(keys.iter());
     Ok(())
 }
 
@@ -59,7 +85,7 @@ pub(super) fn command_info(call: &mut Call<'_>) -> CommandResult {
     } else {
         names
             .iter()
-            .map(|name| Command::named(call.table, name))
+            .map(|name| rows(call.table).find(|row| name.eq_ignore_ascii_case(row.name.as_bytes())))
             .collect()
     };
     call.replies.array(rows.len());
@@ -96,6 +122,8 @@ fn describe(command: &Command, replies: &mut Replies) {
         .filter(|it| it.0)
         .for_each(|it| replies.simple(it.1));
     let first_last_step = match command.keys {
+        // Any node runs it, but a client has to send it where it has subscribed.
+        Keys::None if command.name == "SUNSUBSCRIBE" => [1, -1, 1],
         Keys::None | Keys::Counted => [0, 0, 0],
         Keys::First | Keys::FirstAndCounted => [1, 1, 1],
         Keys::FirstTwo => [1, 2, 1],

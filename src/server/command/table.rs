@@ -176,9 +176,9 @@ pub(super) static COMMANDS: &[Command] = &[
     row("COMMAND",                  -1, Keys::None,            0,                       introspection::command).with(&[
         row("COMMAND|COUNT",         2, Keys::None,            0,                       introspection::command_count),
         row("COMMAND|INFO",         -2, Keys::None,            0,                       introspection::command_info),
-        row("COMMAND|LIST",          2, Keys::None,            0,                       introspection::command_list),
+        row("COMMAND|LIST",         -2, Keys::None,            0,                       introspection::command_list),
         row("COMMAND|DOCS",         -2, Keys::None,            0,                       introspection::command_docs),
-        row("COMMAND|GETKEYS",      -3, Keys::None,            0,                       introspection::command_getkeys),
+        row("COMMAND|GETKEYS",      -4, Keys::None,            0,                       introspection::command_getkeys),
     ]),
     row("CLUSTER",                  -2, Keys::None,            0,                       introspection::help).with(&[
         row("CLUSTER|SLOTS",         2, Keys::None,            0,                       cluster::slots),

@@ -18,13 +18,7 @@ const NOT_IN_REDIS: &[&str] = &[
 ];
 
 /// The replies of these describe the server, its clock or its connections.
-const OF_ONE_SERVER: &[&str] = &[
-    "client|id",
-    "client|info",
-    "command|count",
-    "command|list",
-    "time",
-];
+const OF_ONE_SERVER: &[&str] = &["client|id", "client|info", "command|count", "time"];
 
 fn commands(servers: &Servers) -> BTreeSet<String> {
     let [_, list] = servers.connect(2).ask(&["COMMAND", "LIST"]);
