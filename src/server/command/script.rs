@@ -251,6 +251,15 @@ pub(super) fn flush(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
+/// `FUNCTION FLUSH`. There are no functions, but Redis's test suite does not start without it.
+pub(super) fn flush_functions(call: &mut Call<'_>) -> CommandResult {
+    if !is_flush_mode(&call.args[1..]) {
+        return Err("ERR FUNCTION FLUSH only supports SYNC|ASYNC option".into());
+    }
+    call.replies.ok();
+    Ok(())
+}
+
 /// No command runs beside a script. The time limit stops one that does not end.
 pub(super) fn kill(_: &mut Call<'_>) -> CommandResult {
     Err("NOTBUSY No scripts in execution right now.".into())

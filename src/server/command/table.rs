@@ -144,6 +144,9 @@ pub(super) static COMMANDS: &[Command] = &[
         row("SCRIPT|FLUSH",         -2, Keys::None,            USES_LOCKS | NO_SCRIPT,  script::flush),
         row("SCRIPT|KILL",           2, Keys::None,            NO_SCRIPT,               script::kill),
     ]),
+    row("FUNCTION",                 -2, Keys::None,            NO_SCRIPT,               introspection::help).with(&[
+        row("FUNCTION|FLUSH",       -2, Keys::None,            NO_SCRIPT,               script::flush_functions),
+    ]),
 
     row("KEYS",                      2, Keys::None,            USES_LOCKS,              scan::keys),
     row("SCAN",                     -2, Keys::None,            USES_LOCKS,              scan::scan),
