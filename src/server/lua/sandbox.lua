@@ -268,7 +268,13 @@ function string.gmatch(text, pattern)
   end
 end
 string.gfind = string.gmatch
-string.dump = nil
+
+-- Nothing loads the result: `compile` takes no bytecode.
+local dump = string.dump
+
+function string.dump(...)
+  return checked(dump(...))
+end
 
 -- Locking up. `_G` itself becomes a proxy, since it is the environment of all code that is compiled later.
 

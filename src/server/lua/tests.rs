@@ -255,7 +255,8 @@ fn there_are_no_files_processes_or_bytecode() {
         let (_, reply) = run(&mut lua, &format!("return {name}"));
         assert!(reply.contains("nonexistent global"), "{name}");
     }
-    assert_eq!(run(&mut lua, "return string.dump or ('').dump").1, "$-1");
+    let source = "return loadstring(string.dump(function() end)) == nil";
+    assert_eq!(run(&mut lua, source).1, ":1");
 
     let plain = mlua::Lua::new();
     let code = plain.load("return 1").into_function().unwrap().dump(false);

@@ -104,6 +104,7 @@ fn errors_of_scripts_are_those_of_redis() {
         "global = 1",
         "redis.call = nil",
         "return os.time()",
+        "return loadstring(string.dump(function() return 1 end))()",
         "redis.call('set', 'k', 'y') redis.call('incr', 'k') redis.call('del', 'k')",
         "redis.pcall('incr', 'k') return redis.call('del', 'k')",
         "return {pcall(redis.call, 'incr', 'k')}",
