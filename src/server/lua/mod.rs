@@ -183,7 +183,7 @@ impl Interpreter {
 
     /// The bytes of the Lua state, with the compiled scripts.
     pub(super) fn memory(&self) -> usize {
-        self.sandbox.as_ref().map_or(0, Sandbox::memory)
+        self.sandbox.as_ref().map_or(0, Sandbox::live_memory)
     }
 
     /// Runs a script and appends one reply. That is `NOSCRIPT` if the script is not cached.

@@ -74,6 +74,14 @@ impl Sandbox {
         self.lua.used_memory()
     }
 
+    /// The same without garbage, if the state is so small that a collection is quick.
+    pub(super) fn live_memory(&self) -> usize {
+        if self.memory() < MAX_GARBAGE {
+            let _ = self.lua.gc_collect();
+        }
+        self.memory()
+    }
+
     pub(super) fn compile(&mut self, source: &[u8]) -> std::result::Result<Compiled, String> {
         let Self { lua, run, .. } = &*self;
         let result = RUN.set(run, || {
