@@ -33,7 +33,13 @@ pub(crate) fn run(flags: &Flags, out: &mut impl Write) -> io::Result<bool> {
     for warning in &options.warnings {
         tracing::warn!("{warning}");
     }
-    let runtime = tokio::runtime::Builder::new_multi_thread()
+    // The scheduler for several threads runs the task first that was woken last. One thread would then answer two clients
+    // in the reverse order of their requests.
+    let mut builder = match usize::from(options.threads) {
+        1 => tokio::runtime::Builder::new_current_thread(),
+        _ => tokio::runtime::Builder::new_multi_thread(),
+    };
+    let runtime = builder
         .worker_threads(options.threads.into())
         .enable_all()
         .build()?;
