@@ -96,6 +96,7 @@ pub mod manual {
     page!(guarantees, "../docs/guarantees.md");
     page!(guide, "../docs/guide.md");
     page!(performance, "../docs/performance.md");
+    page!(redis, "../docs/redis.md");
     page!(replication, "../docs/replication.md");
     page!(reservations, "../docs/reservations.md");
     page!(security, "../SECURITY.md");
@@ -103,6 +104,7 @@ pub mod manual {
     #[cfg(any(feature = "serve", not(doctest)))]
     page!(server, "../docs/server.md");
     page!(shards, "../docs/shards.md");
+    page!(shell, "../docs/shell.md");
     page!(transactions, "../docs/transactions.md");
     page!(verification, "../docs/verification.md");
 }
