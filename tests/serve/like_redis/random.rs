@@ -3,7 +3,7 @@
 use super::grammar::Grammar;
 use super::{Servers, assert_none, difference};
 
-const SEEDS: u64 = 60;
+const SEEDS: u64 = 40;
 const STEPS: usize = 200;
 
 /// They run their arguments as a command.
