@@ -138,7 +138,7 @@ pub(super) fn kill(call: &mut Call<'_>) -> CommandResult {
                     (b"ADDR", _) => filters.push(Filter::Address(0, value)),
                     (b"LADDR", _) => filters.push(Filter::Address(1, value)),
                     (b"USER", _) if call.node.config.credentials.has_user(value) => {
-                        filters.push(Filter::User(value))
+                        filters.push(Filter::User(value));
                     }
                     (b"USER", _) => {
                         return Err(CommandError::quoting("ERR No such user '", value, "'"));

@@ -7,7 +7,7 @@ use super::call::{Call, CommandResult};
 use super::collections::{slice, tokens};
 use super::error::{CommandError, SYNTAX};
 use crate::server::keyspace::{End, Want};
-use crate::server::table::{Entry, Kind};
+use crate::server::table::{Entry, Kind, Record};
 
 /// The end that the command's name has.
 fn end(call: &Call<'_>) -> End {
@@ -157,7 +157,7 @@ pub(super) fn remove(call: &mut Call<'_>) -> CommandResult {
         .flat_map(Entry::ordered);
     let equal = all
         .filter(|it| it.member() == call.args[2])
-        .map(|it| it.token());
+        .map(Record::token);
     let limit = usize::try_from(count.unsigned_abs()).unwrap_or(usize::MAX);
     let found: Vec<_> = match count {
         0 => equal.collect(),

@@ -282,7 +282,7 @@ pub(super) fn locks(call: &mut Call<'_>) -> CommandResult {
             .for_each(|name| describe(&keyspace, name, None));
     }
     let next = page(call, cursor, options.count, |keyspace, entry| {
-        describe(keyspace, entry.name(), Some(entry))
+        describe(keyspace, entry.name(), Some(entry));
     });
     if search.found.bytes.len() > 4 * MAX_REPLY {
         return Err(REPLY_TOO_LARGE.into());
