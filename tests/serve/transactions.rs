@@ -1,4 +1,4 @@
-//! `MULTI`, `EXEC` and `WATCH` with threads, waiters and expiry, in real time. `like_redis.rs` compares their replies.
+//! `MULTI`, `EXEC` and `WATCH` with threads, waiters and expiry, in real time. `like_redis/` compares their replies.
 
 use std::thread;
 
