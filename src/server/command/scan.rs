@@ -132,6 +132,9 @@ async fn walk(
 }
 
 fn cursor(word: &[u8]) -> Result<u64, CommandError> {
+    if word.is_empty() {
+        return Ok(0);
+    }
     let number = str::from_utf8(word)
         .ok()
         .and_then(|it| it.parse::<i128>().ok());
@@ -279,7 +282,7 @@ pub(super) fn locks(call: &mut Call<'_>) -> CommandResult {
             .for_each(|name| describe(&keyspace, name, None));
     }
     let next = page(call, cursor, options.count, |keyspace, entry| {
-        describe(keyspace, entry.name(), Some(entry))
+        describe(keyspace, entry.name(), Some(entry));
     });
     if search.found.bytes.len() > 4 * MAX_REPLY {
         return Err(REPLY_TOO_LARGE.into());

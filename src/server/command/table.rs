@@ -144,6 +144,9 @@ pub(super) static COMMANDS: &[Command] = &[
         row("SCRIPT|FLUSH",         -2, Keys::None,            USES_LOCKS | NO_SCRIPT,  script::flush),
         row("SCRIPT|KILL",           2, Keys::None,            NO_SCRIPT,               script::kill),
     ]),
+    row("FUNCTION",                 -2, Keys::None,            NO_SCRIPT,               introspection::help).with(&[
+        row("FUNCTION|FLUSH",       -2, Keys::None,            NO_SCRIPT,               script::flush_functions),
+    ]),
 
     row("KEYS",                      2, Keys::None,            USES_LOCKS,              scan::keys),
     row("SCAN",                     -2, Keys::None,            USES_LOCKS,              scan::scan),
@@ -176,16 +179,16 @@ pub(super) static COMMANDS: &[Command] = &[
     row("COMMAND",                  -1, Keys::None,            0,                       introspection::command).with(&[
         row("COMMAND|COUNT",         2, Keys::None,            0,                       introspection::command_count),
         row("COMMAND|INFO",         -2, Keys::None,            0,                       introspection::command_info),
-        row("COMMAND|LIST",          2, Keys::None,            0,                       introspection::command_list),
+        row("COMMAND|LIST",         -2, Keys::None,            0,                       introspection::command_list),
         row("COMMAND|DOCS",         -2, Keys::None,            0,                       introspection::command_docs),
-        row("COMMAND|GETKEYS",      -3, Keys::None,            0,                       introspection::command_getkeys),
+        row("COMMAND|GETKEYS",      -4, Keys::None,            0,                       introspection::command_getkeys),
     ]),
-    row("CLUSTER",                  -2, Keys::None,            NO_SCRIPT,               introspection::help).with(&[
-        row("CLUSTER|SLOTS",         2, Keys::None,            NO_SCRIPT,               cluster::slots),
-        row("CLUSTER|SHARDS",        2, Keys::None,            NO_SCRIPT,               cluster::shards),
-        row("CLUSTER|NODES",         2, Keys::None,            NO_SCRIPT,               cluster::nodes),
-        row("CLUSTER|INFO",          2, Keys::None,            NO_SCRIPT,               cluster::info),
-        row("CLUSTER|MYID",          2, Keys::None,            NO_SCRIPT,               cluster::myid),
+    row("CLUSTER",                  -2, Keys::None,            0,                       introspection::help).with(&[
+        row("CLUSTER|SLOTS",         2, Keys::None,            0,                       cluster::slots),
+        row("CLUSTER|SHARDS",        2, Keys::None,            0,                       cluster::shards),
+        row("CLUSTER|NODES",         2, Keys::None,            0,                       cluster::nodes),
+        row("CLUSTER|INFO",          2, Keys::None,            0,                       cluster::info),
+        row("CLUSTER|MYID",          2, Keys::None,            0,                       cluster::myid),
         row("CLUSTER|KEYSLOT",       3, Keys::None,            0,                       cluster::keyslot),
     ]),
     row("TENURE.GROUP",             -2, Keys::None,            NO_SCRIPT,               introspection::help).with(&[
