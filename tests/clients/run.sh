@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Redis clients and lock libraries, from their packages, against `tenure serve`. Prints a line for each, and fails if one does.
+# Redis clients and lock libraries, from their packages, against `tenure serve`. Prints a line for each.
 # Usage: bash tests/clients/run.sh [SUITE...]     all but `control` without a name
 #
 #   server, group        the scenario of libraries/scenario.py, on one server and on a group that loses its leader
