@@ -8,7 +8,7 @@
     <lettuce.version>7.9.0.RELEASE</lettuce.version>
     <redisson.version>4.8.0</redisson.version>
     <shedlock.version>7.10.1</shedlock.version>
-    <spring-integration.version>7.2.0</spring-integration.version>
+    <spring-integration.version>7.2.1</spring-integration.version>
   </properties>
 
   <dependencies>
