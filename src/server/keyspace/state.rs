@@ -88,6 +88,7 @@ pub(crate) struct Keyspace {
     origin: (Duration, Duration),
     /// The table's time. It stands still during a command, or a transaction.
     pub(super) now: Duration,
+    millis: u64,
     last_token: u64,
     /// That of the last committed batch.
     committed_token: u64,
@@ -98,7 +99,7 @@ pub(crate) struct Keyspace {
     max_memory: usize,
     /// This table's part of the sum in `stats`.
     memory: usize,
-    /// The timer has to be woken for a deadline before this one.
+    /// No record has an earlier deadline. The timer has to be woken if one gets it.
     alarm: u64,
     pub(super) timer: Arc<Notify>,
     /// The waiters have yet to be told that the recovery wait is over.
@@ -126,6 +127,7 @@ impl Keyspace {
             origin: (clock.0(), now),
             clock,
             now,
+            millis: table.header.time,
             last_token: table.header.last_token,
             committed_token: 0,
             horizon: None,
@@ -133,7 +135,7 @@ impl Keyspace {
             is_closed: false,
             max_memory,
             memory: 0,
-            alarm: NEVER,
+            alarm: 0,
             timer: Arc::default(),
             was_recovering: table.header.recovery_end > table.header.time,
             table,
@@ -228,6 +230,7 @@ impl Keyspace {
         self.now = self
             .now
             .max(self.origin.1 + self.clock.0().saturating_sub(self.origin.0));
+        self.millis = self.now.as_millis() as u64;
         !self.is_closed && self.horizon.is_none_or(|horizon| self.millis() < horizon)
     }
 
@@ -269,7 +272,7 @@ impl Keyspace {
     }
 
     pub(super) fn millis(&self) -> u64 {
-        self.now.as_millis() as u64
+        self.millis
     }
 
     pub(super) fn deadline(&self, ttl: Option<Duration>) -> u64 {
@@ -283,13 +286,20 @@ impl Keyspace {
 
     /// The holders of a name. Those that have expired are dropped first.
     pub(super) fn entry(&mut self, db: Db, name: &[u8]) -> Option<&Entry> {
-        while let Some(record) = self.table.get(db, name).map(Entry::earliest) {
-            if record.deadline() > self.millis() {
-                return self.table.get(db, name);
-            }
+        if self.millis() >= self.alarm {
+            self.expire_all(db, name);
+        }
+        let entry = self.table.get(db, name)?;
+        debug_assert!(entry.earliest().deadline() > self.millis());
+        Some(entry)
+    }
+
+    fn expire_all(&mut self, db: Db, name: &[u8]) {
+        while let Some(record) = self.table.get(db, name).map(Entry::earliest)
+            && record.deadline() <= self.millis()
+        {
             self.expire(db, name, record.token(), record.kind());
         }
-        None
     }
 
     fn expire(&mut self, db: Db, name: &[u8], token: u64, kind: Kind) {

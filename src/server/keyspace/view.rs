@@ -21,12 +21,13 @@ pub(super) const COUNTER_SIZE: usize = 20;
 impl Keyspace {
     /// Whether the name shows no holder, although a client may have it.
     pub(super) fn is_blocked(&mut self, db: Db, name: &[u8]) -> bool {
-        self.entry(db | BLOCKED, name).is_some() || !self.recovery_wait().is_zero()
+        self.has_blocked()
+            && (self.entry(db | BLOCKED, name).is_some() || !self.recovery_wait().is_zero())
     }
 
     /// Whether any name is.
     pub(crate) fn has_blocked(&self) -> bool {
-        self.table.held_and_blocked().1 > 0 || !self.recovery_wait().is_zero()
+        self.table.has_blocked() || self.table.header.recovery_end > self.millis()
     }
 
     /// Whether a client waits for the lock, and so comes first.
@@ -316,7 +317,9 @@ impl<'s> View<'s> {
     /// Removes the lock of the client with that value, or all that the name has. False if nothing was there.
     pub(crate) fn remove(&mut self, name: &[u8], value: Option<&[u8]>) -> bool {
         // A blocked lock does not count: its client would take that as proof that it has held the lock until now.
-        self.remove_from(self.db | BLOCKED, name, value);
+        if self.keyspace.has_blocked() {
+            self.remove_from(self.db | BLOCKED, name, value);
+        }
         self.remove_from(self.db, name, value)
     }
 

@@ -286,6 +286,17 @@ impl Table {
         (held.sum(), blocked.sum())
     }
 
+    pub(crate) fn has_blocked(&self) -> bool {
+        let blocked = self
+            .databases
+            .iter()
+            .rev()
+            .take_while(|(db, _)| **db >= BLOCKED);
+        blocked
+            .map(|(_, it)| it.totals.names)
+            .any(|names| names > 0)
+    }
+
     /// An estimate, in bytes.
     pub(crate) fn memory(&self) -> usize {
         let empty = self.stripes * size_of::<HashTable<Entry>>();
