@@ -41,7 +41,7 @@
 // clients       the list of connections
 // keyspace/     a table that is served: grants, waiters, subscribers, group commit
 // table/        locks as data, and the effects that change them
-// config, credentials, error, glob, lifecycle, limits, resp, stats, syntax/, topology
+// config, credentials, error, glob, lifecycle, limits, resp, stats, syntax/, throttle, topology
 
 mod builder;
 mod clients;
@@ -74,6 +74,7 @@ mod storage;
 #[doc(hidden)]
 pub mod syntax;
 mod table;
+mod throttle;
 mod topology;
 
 pub use self::builder::ServerBuilder;

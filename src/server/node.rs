@@ -13,6 +13,7 @@ use super::lua::{self, Interpreter};
 use super::router::{Placement, Router};
 use super::stats::Stats;
 use super::table::{BLOCKED, Db, Usage};
+use super::throttle::Throttle;
 
 /// The error for a command of a single server whose keyspace has closed.
 pub(super) const CLOSED: &str = "TRYAGAIN the shard is moving, or the server is shutting down";
@@ -25,6 +26,7 @@ pub(super) struct Node {
     /// Taken after the mutex of the shards.
     pub(super) interpreter: Mutex<Interpreter>,
     pub(super) clients: Clients,
+    pub(super) throttle: Throttle,
     pub(super) run_id: u64,
     pub(super) stats: Arc<Stats>,
     pub(super) started: Instant,
@@ -61,12 +63,13 @@ impl Node {
             interpreter: Mutex::new(Interpreter::new(lua::Limits {
                 time: config.script_time,
                 memory: config.script_memory,
-                cache: max_batch(config.max_memory),
+                cache: max_batch(config.max_memory).min(lua::Limits::default().cache),
             })),
             config,
             stats: Arc::clone(&shards.stats),
             shards,
             clients: Clients::default(),
+            throttle: Throttle::new(Instant::now()),
             run_id: random(),
             started: Instant::now(),
         }

@@ -3,6 +3,9 @@
 use std::fmt;
 use std::ops::Range;
 
+/// The version that is announced. Clients choose commands by it, so it must be one that had no newer ones than these.
+pub(super) const REDIS_VERSION: &str = "7.0.0";
+
 /// The size limits of a command.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Limits {
@@ -246,24 +249,35 @@ pub(super) fn unquote(command: &mut [u8], arguments: &mut [Range<usize>]) {
     }
 }
 
-/// A number as Redis writes it, which is `%.17g` of C.
+/// A number as Redis writes it.
 pub(super) fn double(number: f64) -> String {
-    let scientific = format!("{number:.16e}");
-    let Some((mantissa, Ok(exponent))) = scientific
-        .split_once('e')
-        .map(|(it, exponent)| (it, exponent.parse::<i32>()))
-    else {
-        return scientific.to_lowercase();
+    format_number(number, 17)
+}
+
+/// Formats a number as `%.{digits}g` does in C.
+pub(super) fn format_number(number: f64, digits: usize) -> String {
+    if number.is_nan() {
+        return if number.is_sign_negative() {
+            "-nan"
+        } else {
+            "nan"
+        }
+        .to_owned();
+    }
+    let scientific = format!("{number:.*e}", digits - 1);
+    let Some((mantissa, exponent)) = scientific.split_once('e') else {
+        return scientific;
     };
-    let trim = |digits: &str| {
-        digits
-            .trim_end_matches('0')
-            .trim_end_matches('.')
-            .to_owned()
+    let trim = |text: &str| {
+        if text.contains('.') {
+            text.trim_end_matches('0').trim_end_matches('.').to_owned()
+        } else {
+            text.to_owned()
+        }
     };
-    match usize::try_from(16 - exponent) {
-        Ok(0) => format!("{number:.0}"),
-        Ok(decimals @ ..=20) => trim(&format!("{number:.decimals$}")),
+    let exponent: isize = exponent.parse().unwrap_or(0);
+    match (digits - 1).checked_add_signed(-exponent) {
+        Some(decimals) if exponent >= -4 => trim(&format!("{number:.decimals$}")),
         _ => format!("{}e{exponent:+03}", trim(mantissa)),
     }
 }

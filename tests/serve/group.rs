@@ -571,3 +571,19 @@ fn subscribers_at_all_nodes_are_counted_and_stay_subscribed_through_a_failover()
         assert_eq!(subscriber.read(), message("after"));
     }
 }
+
+#[test]
+fn a_subscriber_is_disconnected_if_its_node_has_missed_messages() {
+    let group = Group::founded();
+    let [leader, follower, _] = group.roles();
+    let (mut subscriber, mut client) = (group.client(follower), group.client(leader));
+    subscriber.ask("SUBSCRIBE news");
+    let paused = group.nodes[follower].as_ref().expect("it runs");
+    paused.signal(Signal::STOP);
+    let value = "v".repeat(60_000);
+    while metric(&group.metrics[leader], "tenure_compactions_total") < 5.0 {
+        client.pipeline((0..20).map(|it| format!("SET large {it}{value}")));
+    }
+    paused.signal(Signal::CONT);
+    assert!(subscriber.is_closed());
+}

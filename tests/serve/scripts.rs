@@ -247,6 +247,11 @@ fn at_the_memory_limit_a_script_can_release_but_not_acquire() {
                 "{command}"
             );
         }
+        let semaphore = "redis.call('zremrangebyscore', KEYS[1], 0, 1); redis.call('zadd', KEYS[1], 2, ARGV[1])";
+        assert!(is_error(
+            &client.ask(&eval(semaphore, &format!("1 zset {value}"))),
+            "OOM"
+        ));
         assert_eq!(client.ask("EXISTS list zset a"), Number(0));
         assert_eq!(client.ask("HINCRBY lock0 me 1000"), Number(1001));
         let release =

@@ -91,7 +91,6 @@ impl Command {
         self.keys != Keys::None && !self.has(CHANNELS) || self.has(USES_LOCKS)
     }
 
-    /// Only such a command takes long without waiting.
     pub(super) fn may_run_lua(&self) -> bool {
         self.keys == Keys::Counted || matches!(self.name, "EXEC" | "SCRIPT|LOAD")
     }
@@ -233,10 +232,11 @@ impl<'a> Call<'a> {
         )
     }
 
-    /// Has the connection wait for the command's keys.
+    /// Has the connection wait for these names.
     pub(super) fn wait(
         &mut self,
         view: &mut View<'_>,
+        names: &[&[u8]],
         want: &Want,
         ttl: Duration,
         timeout: Option<Duration>,
@@ -249,10 +249,10 @@ impl<'a> Call<'a> {
             .chain(self.args.iter().copied());
         self.next = Next::Wait(Box::new(Waiting {
             shard: self.shard,
-            wait: view.wait(&self.keys(), want, ttl),
+            wait: view.wait(names, want, ttl),
             timeout,
             since: Instant::now(),
-            is_for_item: matches!(want, Want::Item(_)),
+            is_for_item: matches!(want, Want::Item(..)),
             words: words.map(<[u8]>::to_vec).collect(),
         }));
         Ok(())

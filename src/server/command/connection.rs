@@ -6,8 +6,9 @@ use super::arguments::{integer, upper};
 use super::call::{Call, Client, CommandResult, Next};
 use super::clients::name_of;
 use super::error::{CommandError, SYNTAX};
-use super::info::{REDIS_VERSION, mode};
+use super::info::mode;
 use crate::server::credentials::DEFAULT_USER;
+use crate::server::resp::REDIS_VERSION;
 
 const NO_PASSWORD: &str = "ERR AUTH <password> called without any password configured for the default user. Are you \
                            sure your configuration is correct?";

@@ -8,9 +8,7 @@ use super::call::{Call, CommandResult};
 use crate::server::glob;
 use crate::server::keyspace::Space;
 use crate::server::node::Node;
-
-/// The version that is announced. Clients choose commands by it, so it must be one that had no newer ones than these.
-pub(super) const REDIS_VERSION: &str = "7.0.0";
+use crate::server::resp::REDIS_VERSION;
 
 pub(super) fn mode(node: &Node) -> &'static str {
     if node.router.is_cluster() {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::arguments::{count, integer, seconds, upper};
-use super::call::{Call, CommandResult};
+use super::call::{BLOCKING, Call, CommandResult};
 use super::collections::{slice, tokens};
 use super::error::{CommandError, SYNTAX};
 use crate::server::keyspace::{End, Want};
@@ -53,7 +53,7 @@ pub(super) fn pop(call: &mut Call<'_>) -> CommandResult {
 pub(super) fn pop_blocking(call: &mut Call<'_>) -> CommandResult {
     let (mut view, names, end) = (call.view(), call.keys(), end(call));
     let timeout = seconds(call.args[names.len()])?;
-    for name in names {
+    for &name in &names {
         view.collection(name, Kind::Item)?;
         if let Some(item) = view.pop(name, end) {
             call.replies.bulks([name, &item].iter());
@@ -64,10 +64,16 @@ pub(super) fn pop_blocking(call: &mut Call<'_>) -> CommandResult {
         call.replies.nil_array();
         return Ok(());
     }
-    call.wait(&mut view, &Want::Item(end), Duration::ZERO, timeout)
+    call.wait(
+        &mut view,
+        &names,
+        &Want::Item(end, None),
+        Duration::ZERO,
+        timeout,
+    )
 }
 
-/// `LMOVE source destination from to`, and `RPOPLPUSH source destination`.
+/// `LMOVE source destination from to`, and `RPOPLPUSH source destination`. With a `B`, a timeout follows.
 pub(super) fn shift(call: &mut Call<'_>) -> CommandResult {
     let end = |word| match &*upper(word) {
         b"LEFT" => Ok(End::Left),
@@ -75,24 +81,24 @@ pub(super) fn shift(call: &mut Call<'_>) -> CommandResult {
         _ => Err(SYNTAX),
     };
     let (from, to) = match call.args[2..] {
-        [from, to] => (end(from)?, end(to)?),
+        [from, to, ..] => (end(from)?, end(to)?),
         _ => (End::Right, End::Left),
     };
+    let timeout = call
+        .args
+        .last()
+        .filter(|_| call.command.has(BLOCKING))
+        .map(|it| seconds(it))
+        .transpose()?;
     let (mut view, source, destination) = (call.view(), call.args[0], call.args[1]);
-    let first = slice(
-        view.collection(source, Kind::Item)?,
-        (0, 0),
-        from == End::Right,
-    );
-    let Some((item, token)) = first.first().map(|it| (it.member().to_vec(), it.token())) else {
-        call.replies.nil();
-        return Ok(());
-    };
-    view.collection(destination, Kind::Item)?;
-    // In this order, a refusal loses no item.
-    view.push(destination, to, &[&item])?;
-    view.remove_elements(source, &[token]);
-    call.replies.bulk(&item);
+    view.collection(source, Kind::Item)?;
+    match (view.shift((source, from), (destination, to))?, timeout) {
+        (None, Some(timeout)) if !call.is_queued => {
+            let want = Want::Item(from, Some((destination.to_vec(), to)));
+            call.wait(&mut view, &[source], &want, Duration::ZERO, timeout)?;
+        }
+        (item, _) => call.replies.bulk_or_nil(item.as_deref()),
+    }
     Ok(())
 }
 

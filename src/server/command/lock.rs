@@ -56,6 +56,7 @@ pub(super) fn lock(call: &mut Call<'_>) -> CommandResult {
         Err(LockError::Held | LockError::Recovering) if timeout.is_some() && !call.is_queued => {
             call.wait(
                 &mut view,
+                &[name],
                 &Want::Lock {
                     value: value.to_vec(),
                     kind: mode,

@@ -87,15 +87,17 @@ fn run(
         is_read_only: is_read_only || flags.no_writes,
         has_keys: count > 0,
         has_seen_blocked: false,
-        published: 0,
         deadline: None,
     };
     let outcome = interpreter.run(sha, keys, args, &mut script, &mut replies);
-    let is_stopped = matches!(outcome, Outcome::Stopped);
+    let refusal = access
+        .script_refusal()
+        .filter(|_| outcome != Outcome::Stopped && !flags.allow_oom);
+    let is_stopped = outcome == Outcome::Stopped || refusal.is_some();
     access.end_script(!is_stopped);
     call.node.stats.stopped_scripts.add(is_stopped.into());
     (call.client.db, *call.replies) = (db, replies);
-    Ok(())
+    refusal.map_or(Ok(()), |it| Err(it.into()))
 }
 
 /// A script that runs.
@@ -105,8 +107,6 @@ struct Script<'s, 'c> {
     has_keys: bool,
     /// It has seen a name as free that a client may hold.
     has_seen_blocked: bool,
-    /// The bytes of its messages.
-    published: usize,
     /// For its commands that search. The interpreter has the time of the others.
     deadline: Option<Instant>,
 }
@@ -146,8 +146,10 @@ impl Script<'_, '_> {
             self.has_seen_blocked |= command.keys(args).any(|it| view.is_blocked(it));
         }
         if command.name.ends_with("PUBLISH") {
-            self.published += 128 + args[0].len() + args[1].len();
-            if self.published > max_batch(node.config.max_memory) {
+            access
+                .published
+                .set(access.published.get() + 128 + args[0].len() + args[1].len());
+            if access.published.get() > max_batch(node.config.max_memory) {
                 return Err(TOO_LARGE.into());
             }
         } else if command.name.ends_with("SCAN") || matches!(command.name, "KEYS" | "ZINTERSTORE") {

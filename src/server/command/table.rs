@@ -108,6 +108,8 @@ pub(super) static COMMANDS: &[Command] = &[
     row("RPOP",                     -2, Keys::First,           WRITE,                   lists::pop),
     row("BLPOP",                    -3, Keys::AllButLast,      WRITE | NO_SCRIPT | BLOCKING, lists::pop_blocking),
     row("BRPOP",                    -3, Keys::AllButLast,      WRITE | NO_SCRIPT | BLOCKING, lists::pop_blocking),
+    row("BLMOVE",                    6, Keys::FirstTwo,        WRITE | NO_SCRIPT | BLOCKING, lists::shift),
+    row("BRPOPLPUSH",                4, Keys::FirstTwo,        WRITE | NO_SCRIPT | BLOCKING, lists::shift),
     row("LMOVE",                     5, Keys::FirstTwo,        WRITE,                   lists::shift),
     row("RPOPLPUSH",                 3, Keys::FirstTwo,        WRITE,                   lists::shift),
     row("LLEN",                      2, Keys::First,           0,                       collections::count),

@@ -215,6 +215,7 @@ impl RaftStateMachine<Types> for Machine {
         snapshot: &SnapshotMetaOf<Types>,
         (): (),
     ) -> io::Result<()> {
+        self.channels.close_all();
         let saved = {
             let mut state = self.state.lock();
             (state.applied, state.base, state.rewrite) = (snapshot.clone(), snapshot.clone(), None);

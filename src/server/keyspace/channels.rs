@@ -88,7 +88,7 @@ pub(crate) struct Inbox {
 impl Inbox {
     fn push(&self, delivery: Delivery) {
         let (deliveries, size) = &mut *self.deliveries.lock();
-        *size += delivery.message.size() + size_of::<Delivery>();
+        *size += delivery.message.size() + delivery.subscription().1.len() + size_of::<Delivery>();
         if *size > MAX_INBOX {
             *deliveries = vec![];
             if !self.is_closed() {
@@ -164,6 +164,16 @@ impl Channels {
                 tickets: tickets.clone(),
             });
         }
+    }
+
+    /// Disconnects all subscribers. So they learn that they have missed messages.
+    pub(crate) fn close_all(&self) {
+        let spaces = self.0.lock();
+        spaces
+            .iter()
+            .flat_map(Names::values)
+            .flat_map(BTreeMap::values)
+            .for_each(|it| it.close());
     }
 
     /// Delivers the messages of a committed batch.

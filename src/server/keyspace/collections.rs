@@ -33,6 +33,87 @@ impl Keyspace {
         }
     }
 
+    /// A new score or count needs no room, since that is how holders renew and release.
+    fn store(&mut self, db: Db, name: &[u8], elements: &[Element<'_>]) -> Result<usize, LockError> {
+        let entry = self.entry(db, name);
+        let growth =
+            |element: &Element<'_>| match entry.and_then(|it| it.with_member(element.member())) {
+                Some(old)
+                    if element.size()
+                        <= old.value().len().max(4 + old.member().len() + COUNTER_SIZE) =>
+                {
+                    0
+                }
+                Some(old) => element.size() - old.value().len(),
+                None => RECORD_HEAD + name.len() + element.size(),
+            };
+        let (is_new, growth) = (entry.is_none(), elements.iter().map(growth).sum());
+        if growth > 0 {
+            if is_new && self.is_blocked(db, name) {
+                return Err(LockError::Recovering);
+            }
+            self.admit_to(db, name, growth)?;
+        }
+        let mut added = 0;
+        for element in elements {
+            let old = self
+                .table
+                .get(db, name)
+                .and_then(|it| it.with_member(element.member()));
+            let record = match old.map(|it| (it, element.record(name, it.token()))) {
+                Some((old, new)) if *old == new => {
+                    self.touch(db, name);
+                    continue;
+                }
+                Some((_, new)) => new,
+                None => {
+                    added += 1;
+                    element.record(name, self.next_token())
+                }
+            };
+            self.put(db, record);
+        }
+        Ok(added)
+    }
+
+    fn push(&mut self, db: Db, name: &[u8], end: End, items: &[&[u8]]) -> Result<(), LockError> {
+        let last = self.entry(db, name).and_then(|it| end.of(it));
+        let first = last.map_or(rank_of(0.0), Record::rank);
+        let rank = |step| match end {
+            End::Left => first.wrapping_sub(step),
+            End::Right => first.wrapping_add(step),
+        };
+        let items: Vec<_> = items
+            .iter()
+            .zip(1..)
+            .map(|(item, step)| Element::Item(item, rank(step)))
+            .collect();
+        self.store(db, name, &items).map(drop)
+    }
+
+    /// The source is a list, or is free.
+    pub(super) fn shift(
+        &mut self,
+        db: Db,
+        (source, from): (&[u8], End),
+        (destination, to): (&[u8], End),
+    ) -> Result<Option<Vec<u8>>, LockError> {
+        let first = self.entry(db, source).and_then(|it| from.of(it));
+        let Some((item, token)) = first.map(|it| (it.member().to_vec(), it.token())) else {
+            return Ok(None);
+        };
+        if self
+            .entry(db, destination)
+            .is_some_and(|it| it.kind() != Kind::Item)
+        {
+            return Err(LockError::WrongType);
+        }
+        // In this order, a refusal loses no item.
+        self.push(db, destination, to, &[&item])?;
+        self.remove_element(db, source, token);
+        Ok(Some(item))
+    }
+
     /// The name is a list, or is free.
     pub(super) fn pop(&mut self, db: Db, name: &[u8], end: End) -> Option<Vec<u8>> {
         let record = end.of(self.entry(db, name)?)?;
@@ -67,46 +148,12 @@ impl View<'_> {
     }
 
     /// Adds or changes all these elements, or none. Returns how many are new.
-    ///
-    /// A new score or count needs no room, since that is how holders renew and release.
     pub(crate) fn store(
         &mut self,
         name: &[u8],
         elements: &[Element<'_>],
     ) -> Result<usize, LockError> {
-        let entry = self.entry(name);
-        let growth =
-            |element: &Element<'_>| match entry.and_then(|it| it.with_member(element.member())) {
-                Some(old)
-                    if element.size()
-                        <= old.value().len().max(4 + old.member().len() + COUNTER_SIZE) =>
-                {
-                    0
-                }
-                Some(old) => element.size() - old.value().len(),
-                None => RECORD_HEAD + name.len() + element.size(),
-            };
-        let (is_new, growth) = (entry.is_none(), elements.iter().map(growth).sum());
-        let (keyspace, db) = (&mut *self.keyspace, self.db);
-        if growth > 0 {
-            if is_new && keyspace.is_blocked(db, name) {
-                return Err(LockError::Recovering);
-            }
-            keyspace.admit_to(db, name, growth)?;
-        }
-        let mut added = 0;
-        for element in elements {
-            let old = keyspace
-                .table
-                .get(db, name)
-                .and_then(|it| it.with_member(element.member()));
-            let token = old.map(Record::token).unwrap_or_else(|| {
-                added += 1;
-                keyspace.next_token()
-            });
-            keyspace.put(db, element.record(name, token));
-        }
-        Ok(added)
+        self.keyspace.store(self.db, name, elements)
     }
 
     /// Makes the name a collection of these elements, without a TTL. Those that it has already keep their tokens.
@@ -163,21 +210,19 @@ impl View<'_> {
 
     /// Adds all these items to a list, or none.
     pub(crate) fn push(&mut self, name: &[u8], end: End, items: &[&[u8]]) -> Result<(), LockError> {
-        let last = self.entry(name).and_then(|it| end.of(it));
-        let first = last.map_or(rank_of(0.0), Record::rank);
-        let rank = |step| match end {
-            End::Left => first.wrapping_sub(step),
-            End::Right => first.wrapping_add(step),
-        };
-        let items: Vec<_> = items
-            .iter()
-            .zip(1..)
-            .map(|(item, step)| Element::Item(item, rank(step)))
-            .collect();
-        self.store(name, &items).map(drop)
+        self.keyspace.push(self.db, name, end, items)
     }
 
     pub(crate) fn pop(&mut self, name: &[u8], end: End) -> Option<Vec<u8>> {
         self.keyspace.pop(self.db, name, end)
+    }
+
+    /// Moves an item from the end of one list to that of another, and returns it.
+    pub(crate) fn shift(
+        &mut self,
+        source: (&[u8], End),
+        destination: (&[u8], End),
+    ) -> Result<Option<Vec<u8>>, LockError> {
+        self.keyspace.shift(self.db, source, destination)
     }
 }

@@ -4,6 +4,11 @@
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct WrongType;
 
+impl WrongType {
+    pub(crate) const REPLY: &str =
+        "WRONGTYPE Operation against a key holding the wrong kind of value";
+}
+
 /// Why a lock was not granted. Nothing has changed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum LockError {
@@ -11,6 +16,8 @@ pub(crate) enum LockError {
     Held,
     /// A client may hold it by a grant that the log lacks.
     Recovering,
+    /// The list to which an item should move is none.
+    WrongType,
     Memory,
     TooManyHolders,
     Disk,
@@ -37,6 +44,7 @@ impl LockError {
             Self::Recovering => {
                 "LOADING recovering from a crash: a client may still hold this lock"
             }
+            Self::WrongType => WrongType::REPLY,
             Self::Memory => {
                 "OOM the locks have reached the memory limit: release some, or raise max-memory"
             }

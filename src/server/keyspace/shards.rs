@@ -9,6 +9,7 @@ use parking_lot::{Mutex, MutexGuard};
 use smallvec::SmallVec;
 
 use super::channels::Channels;
+use super::error::LockError;
 use super::journal::Policy;
 use super::state::{Clock, Keyspace, Room};
 use super::ticket::Tickets;
@@ -80,6 +81,7 @@ impl Shards {
             used: RefCell::default(),
             channels: &self.channels,
             messages: RefCell::default(),
+            published: Cell::default(),
             script: Cell::default(),
         }
     }
@@ -101,6 +103,8 @@ pub(crate) struct Access<'s> {
     channels: &'s Channels,
     /// For the subscribers of this node, when the command has ended.
     messages: RefCell<Vec<Message>>,
+    /// The bytes that the scripts of this command or transaction have published, in a group too.
+    pub(crate) published: Cell<usize>,
     script: Cell<Option<Script>>,
 }
 
@@ -153,6 +157,11 @@ impl Access<'_> {
     /// Whether the changes of the script are more than a batch may have.
     pub(crate) fn is_script_too_large(&self) -> bool {
         self.used().any(|it| it.has_changed_too_much())
+    }
+
+    /// The error for a script that has ended, if it has used the reserve for new locks alone.
+    pub(crate) fn script_refusal(&self) -> Option<LockError> {
+        self.used().find_map(|it| it.script_refusal())
     }
 
     pub(crate) fn end_script(&self, is_kept: bool) {

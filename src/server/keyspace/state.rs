@@ -28,7 +28,7 @@ const SWEEP_STEP: usize = 500;
 const UNLOGGED_TOKENS: u64 = 1 << 24;
 /// The most by which one command raises the tokens, so that a mistake does not use them up.
 const MAX_RAISE: u64 = 1 << 48;
-/// Scripts that have begun to write may exceed the memory limit by this part of it, since a release often adds a key.
+/// Scripts that release or renew may exceed the memory limit by this part of it, since they often add a key.
 const RESERVE: usize = 16;
 /// The garbage that is worth a rewrite on a disk that is nearly full.
 const LOW_SLACK: usize = 256 << 10;
@@ -78,6 +78,7 @@ pub(crate) struct Keyspace {
     pub(super) waiters: Waiters,
     /// The queues that the present command may have unblocked.
     pub(super) unblocked: Vec<QueueKey>,
+    are_all_unblocked: bool,
     pub(super) watches: Watches,
     /// While a script runs.
     savepoint: Option<Savepoint>,
@@ -120,6 +121,7 @@ impl Keyspace {
             journal: policy.map(Journal::new),
             waiters: Waiters::default(),
             unblocked: vec![],
+            are_all_unblocked: false,
             watches: Watches::default(),
             savepoint: None,
             stats,
@@ -236,6 +238,9 @@ impl Keyspace {
 
     /// Ends a command: serves the waiters that it has unblocked.
     pub(super) fn finish(&mut self) {
+        if std::mem::take(&mut self.are_all_unblocked) {
+            self.unblocked.extend(self.waiters.keys().cloned());
+        }
         // In order: a client that waits for several lists gets an item of the one that was filled first.
         while !self.unblocked.is_empty() {
             for key in std::mem::take(&mut self.unblocked) {
@@ -250,13 +255,17 @@ impl Keyspace {
     /// Begins one, if there is none.
     pub(super) fn savepoint(&mut self) -> &mut Savepoint {
         self.savepoint
-            .get_or_insert_with(|| Savepoint::new(self.journal.as_ref()))
+            .get_or_insert_with(|| Savepoint::new(self.journal.as_ref(), self.last_token))
     }
 
     pub(super) fn has_changed_too_much(&self) -> bool {
         self.savepoint
             .as_ref()
             .is_some_and(|it| it.size > max_batch(self.max_memory))
+    }
+
+    pub(super) fn script_refusal(&self) -> Option<LockError> {
+        self.savepoint.as_ref()?.refusal()
     }
 
     pub(super) fn end_savepoint(&mut self, is_kept: bool) {
@@ -312,23 +321,21 @@ impl Keyspace {
     }
 
     /// Whether there is room for new records of that many bytes.
-    pub(super) fn admit(&self, size: usize) -> Result<(), LockError> {
+    pub(super) fn admit(&mut self, size: usize) -> Result<(), LockError> {
         let others = (self.stats.memory.get() as usize).saturating_sub(self.memory);
-        let has_reserve = self.savepoint.as_ref().is_some_and(|it| it.has_reserve);
-        let reserve = if has_reserve {
-            self.max_memory / RESERVE
-        } else {
-            0
-        };
-        if self.room != Room::Plenty && !has_reserve {
-            Err(LockError::Disk)
-        } else if others + self.table.memory() + size > self.max_memory.saturating_add(reserve)
-            || size > max_batch(self.max_memory)
-        {
-            Err(LockError::Memory)
-        } else {
-            self.admit_tokens()
+        let excess = (others + self.table.memory() + size).saturating_sub(self.max_memory);
+        if excess > self.max_memory / RESERVE || size > max_batch(self.max_memory) {
+            return Err(LockError::Memory);
         }
+        let refusal = match self.room {
+            Room::Plenty => (excess > 0).then_some(LockError::Memory),
+            Room::Low | Room::None(_) => Some(LockError::Disk),
+        };
+        if let Some(refusal) = refusal {
+            let savepoint = self.savepoint.as_mut().filter(|it| it.has_reserve);
+            savepoint.ok_or(refusal)?.overdraft = Some(refusal);
+        }
+        self.admit_tokens()
     }
 
     /// Whether there are tokens for one command.
@@ -339,7 +346,7 @@ impl Keyspace {
     }
 
     /// The same for records that join those of a name. One command may have to log all of them.
-    pub(super) fn admit_to(&self, db: Db, name: &[u8], size: usize) -> Result<(), LockError> {
+    pub(super) fn admit_to(&mut self, db: Db, name: &[u8], size: usize) -> Result<(), LockError> {
         if self
             .table
             .get(db, name)
@@ -490,7 +497,7 @@ impl Keyspace {
         for of in selected {
             self.clear_one(of);
         }
-        self.unblocked.extend(self.waiters.keys().cloned());
+        self.are_all_unblocked = true;
     }
 
     fn clear_one(&mut self, db: Db) {
@@ -501,7 +508,10 @@ impl Keyspace {
             journal.change().clear(db);
         }
         match &mut self.savepoint {
-            Some(savepoint) => savepoint.add(db, Undo::Refill(database), 0),
+            Some(savepoint) => {
+                let size = database.empty_memory();
+                savepoint.add(db, Undo::Refill(database), size);
+            }
             None => database.discard(),
         }
     }
@@ -549,7 +559,7 @@ impl Keyspace {
         let has_more = self.sweep();
         if self.was_recovering && self.recovery_wait().is_zero() {
             self.was_recovering = false;
-            self.unblocked.extend(self.waiters.keys().cloned());
+            self.are_all_unblocked = true;
             self.journal.as_mut().map(Journal::write_soon);
         }
         self.finish();

@@ -5,9 +5,10 @@
 
 use smallvec::SmallVec;
 
+use super::error::LockError;
 use super::journal::Journal;
 use super::watch::Watch;
-use crate::server::table::{Database, Db, Entry, Record, Table};
+use crate::server::table::{Database, Db, Entry, Kind, Record, Table};
 
 /// How to take back one change.
 #[derive(Debug)]
@@ -29,16 +30,22 @@ pub(super) struct Savepoint {
     /// They are set only if the changes stay.
     pub(super) touched: Vec<Watch>,
     pub(super) has_reserve: bool,
+    /// The refusal that the reserve has averted.
+    pub(super) overdraft: Option<LockError>,
+    /// Records up to this one are older than the script.
+    last_token: u64,
 }
 
 impl Savepoint {
-    pub(super) fn new(journal: Option<&Journal>) -> Self {
+    pub(super) fn new(journal: Option<&Journal>, last_token: u64) -> Self {
         Self {
             batch: journal.map_or(0, Journal::size),
             steps: vec![],
             size: 0,
             touched: vec![],
             has_reserve: false,
+            overdraft: None,
+            last_token,
         }
     }
 
@@ -46,6 +53,19 @@ impl Savepoint {
     pub(super) fn add(&mut self, db: Db, undo: Undo, size: usize) {
         self.size += size + size_of::<Undo>();
         self.steps.push((db, undo));
+    }
+
+    /// The refusal for a script that has used the reserve although it has released or renewed nothing.
+    pub(super) fn refusal(&self) -> Option<LockError> {
+        let is_holder = |it: &Record| it.kind() != Kind::Expiry && it.token() <= self.last_token;
+        let is_of_holder = |(_, undo): &(Db, Undo)| match undo {
+            Undo::Remove(..) => false,
+            Undo::Put(record) => is_holder(record),
+            Undo::Restore(entry) => is_holder(entry.first()),
+            Undo::Refill(_) => true,
+        };
+        self.overdraft
+            .filter(|_| !self.steps.iter().any(is_of_holder))
     }
 
     pub(super) fn keep(self) {
@@ -65,7 +85,7 @@ impl Savepoint {
             match undo {
                 Undo::Remove(name, token) => drop(table.remove(db, &name, token)),
                 Undo::Put(record) => drop(table.put(db, record)),
-                Undo::Restore(entry) => entry.iter().for_each(|it| drop(table.put(db, it.clone()))),
+                Undo::Restore(entry) => table.reinsert(db, entry),
                 Undo::Refill(database) => table.restore(db, database),
             }
         }

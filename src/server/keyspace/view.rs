@@ -61,11 +61,11 @@ impl Keyspace {
                 Want::Lock { value, .. } => {
                     self.entry(db, name).and_then(|it| it.with_member(value))
                 }
-                Want::Item(_) => None,
+                Want::Item(..) => None,
             };
             let own = own.filter(|it| it.kind().is_lock()).cloned();
             let is_due = match (&want, &own) {
-                (Want::Item(_), _) => self
+                (Want::Item(..), _) => self
                     .entry(db, name)
                     .is_some_and(|it| it.kind() == Kind::Item),
                 (Want::Lock { kind, .. }, Some(own)) => own.kind().covers(*kind),
@@ -76,7 +76,10 @@ impl Keyspace {
             };
             let deadline = self.deadline(Some(waiter.ttl));
             let outcome = match (want, own) {
-                (Want::Item(end), _) => Ok(Grant::Item {
+                (Want::Item(from, Some((list, to))), _) => self
+                    .shift(db, (name, from), (&list, to))
+                    .map(|item| Grant::Moved(item.unwrap_or_default())),
+                (Want::Item(end, None), _) => Ok(Grant::Item {
                     list: name.to_vec(),
                     item: self.pop(db, name, end).unwrap_or_default(),
                 }),
@@ -403,7 +406,7 @@ impl<'s> View<'s> {
             keyspace.timer.notify_one();
         }
         let places = names.iter().map(|name| {
-            let key = (self.db, name.to_vec(), matches!(want, Want::Item(_)));
+            let key = (self.db, name.to_vec(), matches!(want, Want::Item(..)));
             (key.clone(), keyspace.waiters.push(key, want, ttl, &sender))
         });
         Wait {

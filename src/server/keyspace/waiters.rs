@@ -18,8 +18,12 @@ use crate::server::table::{Db, Kind};
 /// What a client waits for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Want {
-    Lock { value: Vec<u8>, kind: Kind },
-    Item(End),
+    Lock {
+        value: Vec<u8>,
+        kind: Kind,
+    },
+    /// With the list and the end to which it moves, if any.
+    Item(End, Option<(Vec<u8>, End)>),
 }
 
 /// An end of a list.
@@ -33,6 +37,7 @@ pub(crate) enum End {
 #[derive(Clone, Debug)]
 pub(crate) enum Grant {
     Token(u64),
+    Moved(Vec<u8>),
     Item { list: Vec<u8>, item: Vec<u8> },
 }
 
@@ -121,7 +126,7 @@ impl Waiters {
         let queue = self.queues.entry(key).or_default();
         self.next_place += 1;
         let place = match want {
-            Want::Item(_) => self.next_place,
+            Want::Item(..) => self.next_place,
             Want::Lock { .. } => *queue.places.entry(want.clone()).or_insert(self.next_place),
         };
         let new = || Waiter {

@@ -7,7 +7,7 @@ use mlua::{BString, Either, Error, Lua, LuaString, Result, Table, Value};
 
 use super::budget::{Budget, MAX_REPLY, Stop};
 use super::native::{Call, Run, as_number};
-use crate::server::resp::{self, Replies};
+use crate::server::resp::{self, Replies, format_number};
 
 /// How deep replies and JSON documents may nest. In a debug build each level takes 5 KiB of the stack.
 pub(super) const MAX_DEPTH: usize = 64;
@@ -309,32 +309,4 @@ fn trim_line_breaks(text: &[u8]) -> &[u8] {
 /// The part of a text that C code sees.
 pub(super) fn until_zero(text: &[u8]) -> &[u8] {
     &text[..memchr::memchr(0, text).unwrap_or(text.len())]
-}
-
-/// Formats a number as `%.{digits}g` does in C.
-pub(super) fn format_number(number: f64, digits: usize) -> String {
-    if number.is_nan() {
-        return if number.is_sign_negative() {
-            "-nan"
-        } else {
-            "nan"
-        }
-        .to_owned();
-    }
-    let scientific = format!("{number:.*e}", digits - 1);
-    let Some((mantissa, exponent)) = scientific.split_once('e') else {
-        return scientific;
-    };
-    let trim = |text: &str| {
-        if text.contains('.') {
-            text.trim_end_matches('0').trim_end_matches('.').to_owned()
-        } else {
-            text.to_owned()
-        }
-    };
-    let exponent: isize = exponent.parse().unwrap_or(0);
-    match (digits - 1).checked_add_signed(-exponent) {
-        Some(decimals) if exponent >= -4 => trim(&format!("{number:.decimals$}")),
-        _ => format!("{}e{exponent:+03}", trim(mantissa)),
-    }
 }

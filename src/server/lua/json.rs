@@ -2,9 +2,10 @@
 
 use mlua::{Error, Lua, Result, Table, Value};
 
-use super::convert::{MAX_DEPTH, format_number};
+use super::convert::MAX_DEPTH;
 use super::native::{Call, as_number, define, type_name};
 use super::strings::Output;
+use crate::server::resp::format_number;
 
 /// An array with holes may have this many elements, or twice the number of its values.
 const MAX_SPARSE: usize = 10;

@@ -1,11 +1,12 @@
 //! Lua 5.1 as in `EVAL` of Redis 7.0, with limits on time and memory.
 //!
-//! All scripts share one Lua state, since a new one costs as much as hundreds of runs. Two rules make that safe:
+//! The scripts that a thread runs share one Lua state, since a new one costs as much as hundreds of runs. Two rules make that safe:
 //!
 //! 1. No script changes anything that a later script sees (`sandbox.lua`).
 //! 2. A script that is over a limit is stopped and cannot catch that (`budget.rs`).
 //!
-//! This file is the interface and the cache of compiled scripts.
+//! A state that moves between threads needs atomic operations for each value that Rust touches. So each thread has its own,
+//! and compiles a script when it first runs it. This file is the interface, and the cache of sources that they share.
 
 mod bit;
 mod budget;
@@ -18,7 +19,10 @@ mod sandbox;
 mod shebang;
 mod strings;
 
+use std::cell::RefCell;
+use std::collections::hash_map::Entry;
 use std::fmt;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use foldhash::HashMap;
@@ -86,9 +90,39 @@ pub(super) enum Outcome {
 }
 
 struct Script {
-    compiled: Compiled,
+    /// Without the shebang.
+    body: Box<[u8]>,
     flags: Flags,
+    /// Its bytes with those of one compilation.
+    size: usize,
     last_use: u64,
+}
+
+/// The Lua state of one thread for one interpreter.
+struct State {
+    owner: Weak<()>,
+    compiled: HashMap<Sha, Compiled>,
+    sandbox: Sandbox,
+}
+
+thread_local! {
+    static STATES: RefCell<Vec<State>> = const { RefCell::new(vec![]) };
+}
+
+impl State {
+    /// An error is the text of an error reply.
+    fn compile(&mut self, sha: &Sha, body: &[u8]) -> Result<(&Compiled, &mut Sandbox), String> {
+        let compiled = match self.compiled.entry(*sha) {
+            Entry::Occupied(entry) => entry.into_mut(),
+            Entry::Vacant(entry) => {
+                let compiled = self.sandbox.compile(body);
+                entry.insert(compiled.map_err(|error| {
+                    format!("ERR Error compiling script (new function): {error}")
+                })?)
+            }
+        };
+        Ok((compiled, &mut self.sandbox))
+    }
 }
 
 /// Compiles, caches and runs scripts.
@@ -99,8 +133,8 @@ pub(super) struct Interpreter {
     bytes: usize,
     /// Counts loads and runs.
     uses: u64,
-    /// Made for the first script.
-    sandbox: Option<Sandbox>,
+    /// Replaced when scripts are forgotten. Each thread then drops its state before it makes the next one.
+    identity: Arc<()>,
 }
 
 impl Interpreter {
@@ -110,8 +144,34 @@ impl Interpreter {
             scripts: HashMap::default(),
             bytes: 0,
             uses: 0,
-            sandbox: None,
+            identity: Arc::default(),
         }
+    }
+
+    fn owns(&self, state: &State) -> bool {
+        std::ptr::eq(state.owner.as_ptr(), Arc::as_ptr(&self.identity))
+    }
+
+    /// Works with this thread's state. `work` must not use an interpreter.
+    fn with_state<T>(
+        &self,
+        work: impl FnOnce(&mut State) -> Result<T, String>,
+    ) -> Result<T, String> {
+        STATES.with_borrow_mut(|states| {
+            if let Some(state) = states.iter_mut().find(|it| self.owns(it)) {
+                return work(state);
+            }
+            states.retain(|it| it.owner.strong_count() > 0);
+            let sandbox = Sandbox::new(self.limits)
+                .map_err(|error| format!("ERR Lua could not start: {error}"))?;
+            let at = states.len();
+            states.push(State {
+                owner: Arc::downgrade(&self.identity),
+                compiled: HashMap::default(),
+                sandbox,
+            });
+            work(&mut states[at])
+        })
     }
 
     /// Compiles and caches a script, and may evict others. An error is the text of an error reply.
@@ -122,32 +182,25 @@ impl Interpreter {
             script.last_use = self.uses;
             return Ok(sha);
         }
-
         let (flags, body) = shebang::split(source)?;
-        let sandbox = match &mut self.sandbox {
-            Some(sandbox) => sandbox,
-            empty => empty.insert(
-                Sandbox::new(self.limits)
-                    .map_err(|error| format!("ERR Lua could not start: {error}"))?,
-            ),
-        };
-        let compiled = sandbox
-            .compile(body)
-            .map_err(|error| format!("ERR Error compiling script (new function): {error}"))?;
-        self.bytes += compiled.size();
+        let size = self.with_state(|state| Ok(state.compile(&sha, body)?.0.size()))?;
+        self.bytes += size;
         if self.bytes > self.limits.cache {
             self.evict();
         }
-        let script = Script {
-            compiled,
-            flags,
-            last_use: self.uses,
-        };
-        self.scripts.insert(sha, script);
+        self.scripts.insert(
+            sha,
+            Script {
+                body: body.into(),
+                flags,
+                size,
+                last_use: self.uses,
+            },
+        );
         Ok(sha)
     }
 
-    /// Evicts the least recently used scripts. It frees a quarter of the cache, so that the sorting is rare.
+    /// Evicts the least recently used scripts. It frees a quarter of the cache, so that it is rare.
     #[cold]
     fn evict(&mut self) {
         let scripts = self.scripts.iter();
@@ -157,13 +210,9 @@ impl Interpreter {
             if self.bytes <= self.limits.cache / 4 * 3 {
                 break;
             }
-            if let Some(script) = self.scripts.remove(&sha) {
-                self.bytes -= script.compiled.size();
-            }
+            self.bytes -= self.scripts.remove(&sha).map_or(0, |it| it.size);
         }
-        if let Some(sandbox) = &mut self.sandbox {
-            sandbox.collect_garbage();
-        }
+        self.identity = Arc::default();
     }
 
     /// `None` if the script is not cached.
@@ -171,7 +220,7 @@ impl Interpreter {
         self.scripts.get(sha).map(|script| script.flags)
     }
 
-    /// Forgets all scripts and frees the Lua state.
+    /// Forgets all scripts.
     pub(super) fn flush(&mut self) {
         *self = Self::new(self.limits);
     }
@@ -181,9 +230,15 @@ impl Interpreter {
         self.scripts.len()
     }
 
-    /// The bytes of the Lua state, with the compiled scripts.
+    /// The bytes of this thread's Lua state, with its compiled scripts.
     pub(super) fn memory(&self) -> usize {
-        self.sandbox.as_ref().map_or(0, Sandbox::live_memory)
+        STATES.with_borrow(|states| {
+            states
+                .iter()
+                .filter(|it| self.owns(it))
+                .map(|it| it.sandbox.live_memory())
+                .sum()
+        })
     }
 
     /// Runs a script and appends one reply. That is `NOSCRIPT` if the script is not cached.
@@ -195,13 +250,25 @@ impl Interpreter {
         host: &mut dyn Host,
         replies: &mut Replies,
     ) -> Outcome {
-        let (Some(script), Some(sandbox)) = (self.scripts.get_mut(sha), &mut self.sandbox) else {
+        let Some(script) = self.scripts.get_mut(sha) else {
             replies.error("NOSCRIPT No matching script. Please use EVAL.");
             return Outcome::Failed;
         };
         self.uses += 1;
         script.last_use = self.uses;
-        sandbox.run(&script.compiled, sha, [keys, args], host, replies)
+        let outcome = self.with_state(|state| {
+            if let Some(compiled) = state.compiled.get(sha) {
+                return Ok(state
+                    .sandbox
+                    .run(compiled, sha, [keys, args], host, replies));
+            }
+            let (compiled, sandbox) = state.compile(sha, &self.scripts[sha].body)?;
+            Ok(sandbox.run(compiled, sha, [keys, args], host, replies))
+        });
+        outcome.unwrap_or_else(|error| {
+            replies.error(&error);
+            Outcome::Failed
+        })
     }
 }
 

@@ -10,7 +10,8 @@ use std::any::Any;
 use std::cell::{Cell, RefCell};
 
 use mlua::{
-    BorrowedBytes, Error, Function, IntoLuaMulti, Lua, LuaString, MultiValue, Result, Table, Value,
+    BorrowedBytes, Error, Function, IntoLuaMulti, Lua, LuaString, MaybeSend, MultiValue, Result,
+    Table, Value,
 };
 use scoped_tls_hkt::scoped_thread_local;
 
@@ -76,7 +77,7 @@ impl Run {
 /// Makes a Lua function. It checks the budget after `body`.
 pub(super) fn function<R: IntoLuaMulti>(
     lua: &Lua,
-    body: impl Fn(&Call<'_>) -> Result<R> + Send + 'static,
+    body: impl Fn(&Call<'_>) -> Result<R> + MaybeSend + 'static,
 ) -> Result<Function> {
     lua.create_function(move |lua, args: MultiValue| {
         RUN.with(|run| {
@@ -94,7 +95,7 @@ pub(super) fn define<R: IntoLuaMulti>(
     lua: &Lua,
     table: &Table,
     name: &str,
-    body: impl Fn(&Call<'_>) -> Result<R> + Send + 'static,
+    body: impl Fn(&Call<'_>) -> Result<R> + MaybeSend + 'static,
 ) -> Result<()> {
     table.raw_set(name, function(lua, body)?)
 }

@@ -8,9 +8,10 @@ use scoped_tls_hkt::scoped_thread_local;
 use smallvec::SmallVec;
 
 use super::budget::Stop;
-use super::convert::{error_to_lua, format_number, reply_to_lua, tagged, until_zero};
+use super::convert::{error_to_lua, reply_to_lua, tagged, until_zero};
 use super::native::{Call, as_number, define};
 use super::{Host, sha};
+use crate::server::resp::{REDIS_VERSION, format_number};
 
 scoped_thread_local!(pub(super) static mut HOST: for<'a> &'a mut dyn Host);
 
@@ -31,7 +32,7 @@ pub(super) fn install(lua: &Lua) -> Result<()> {
         ("REPL_ALL", 3),
         ("REDIS_VERSION_NUM", 0x07_00_00),
     ])?;
-    redis.raw_set("REDIS_VERSION", "7.0.0")?;
+    redis.raw_set("REDIS_VERSION", REDIS_VERSION)?;
     define(lua, &redis, "call", |call| match command(call)? {
         Ok(reply) => Ok(reply),
         Err(error) => Err(call.raise(error)),

@@ -17,7 +17,7 @@ const MAX_GARBAGE: usize = 1 << 20;
 /// The bytes of a script's closure and its entries in the tables, roughly.
 const SCRIPT_OVERHEAD: usize = 384;
 
-/// A compiled script. After it is dropped, [`Sandbox::collect_garbage`] frees its memory.
+/// A compiled script. It lives as long as its state.
 pub(super) struct Compiled {
     /// Not a `Function`: `mlua` has only 8,000 slots for those.
     function: RegistryKey,
@@ -70,7 +70,7 @@ impl Sandbox {
         })
     }
 
-    pub(super) fn memory(&self) -> usize {
+    fn memory(&self) -> usize {
         self.lua.used_memory()
     }
 
@@ -153,9 +153,8 @@ impl Sandbox {
         let result = self.xpcall.call((&script.function, &self.on_error));
         Budget::lift(lua)?;
         let (has_returned, value): (bool, Value) = result?;
-        if let Some(stop) = run.budget.stopped() {
-            return Err(run.budget.stop(stop));
-        }
+        // The last instructions may have been the long ones.
+        run.budget.check(lua)?;
         if has_returned {
             convert::write_reply(lua, run, &value, replies)?;
             return Ok(Outcome::Returned);
@@ -197,12 +196,11 @@ impl Sandbox {
     }
 
     #[cold]
-    pub(super) fn collect_garbage(&mut self) {
+    fn collect_garbage(&mut self) {
         // These fail only at the memory limit, which is lifted.
         for name in &self.inputs {
             let _ = self.globals.raw_set(name, false);
         }
-        self.lua.expire_registry_values();
         let _ = self.lua.gc_collect();
     }
 }

@@ -386,6 +386,12 @@ fn the_cache_evicts_the_least_recently_used_scripts() {
     }
     assert!(lua.flags(&sha(b"return 0")).is_none());
     assert!((10..30).contains(&lua.cached()), "{}", lua.cached());
+    let elsewhere = || lua.run(&busy, &[], &[], &mut Echo, &mut Replies::default());
+    assert_eq!(
+        std::thread::scope(|it| it.spawn(elsewhere).join().unwrap()),
+        Outcome::Returned,
+        "on another thread"
+    );
     lua.flush();
     assert_eq!((lua.cached(), lua.memory()), (0, 0));
 }

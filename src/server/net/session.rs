@@ -11,7 +11,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use smallvec::SmallVec;
-use tokio::time::{Sleep, sleep};
+use tokio::time::{Sleep, sleep, sleep_until};
 
 use super::output::Output;
 use crate::server::clients::{Origin, Profile};
@@ -65,6 +65,8 @@ pub(super) struct Session<'n> {
     awaits_commit: bool,
     /// It has used up its time slice. The connection resets this.
     pub(super) must_yield: bool,
+    /// Its next command waits for the throttle.
+    pause: Option<Pin<Box<Sleep>>>,
     /// No more commands run. The connection closes after the last reply.
     pub(super) is_closing: bool,
 }
@@ -92,6 +94,7 @@ impl<'n> Session<'n> {
             awaits_answers: false,
             awaits_commit: false,
             must_yield: false,
+            pause: None,
             is_closing: false,
         }
     }
@@ -149,6 +152,8 @@ impl<'n> Session<'n> {
             if !self.output.poll_commits(context) {
                 self.close();
             }
+            self.pause
+                .take_if(|it| it.as_mut().poll(context).is_ready());
             let has_answers = self.poll_blocked(context) | self.poll_forwarded(context);
             if !self.execute() && !has_answers {
                 return;
@@ -180,6 +185,7 @@ impl<'n> Session<'n> {
         let must_wait = self.blocked.is_some()
             || self.awaits_commit
             || self.must_yield
+            || self.pause.is_some()
             || self.awaits_answers
             || is_forwarding_much;
         !must_wait && !self.is_closing && !self.output.is_full()
@@ -202,16 +208,21 @@ impl<'n> Session<'n> {
         }
     }
 
-    /// Runs the commands that are complete. True if there was one.
+    /// Runs the commands that are complete. True if there was one, or a pause has begun.
     fn execute(&mut self) -> bool {
         if self.input.len() < self.needed || !self.may_execute() {
             return false;
+        }
+        let since = Instant::now();
+        if let Some(end) = self.node.throttle.pause(since) {
+            self.pause = Some(Box::pin(sleep_until(end.into())));
+            return true;
         }
         let (mut input, mut ranges) = (
             std::mem::take(&mut self.input),
             Vec::<Range<usize>>::with_capacity(8),
         );
-        let (since, mut done, mut unheld) = (Instant::now(), 0, 0);
+        let (mut done, mut unheld) = (0, 0);
         self.output.replies.bytes.reserve(256);
         while input.len() - done >= self.needed && self.may_execute() {
             match parse(&input[done..], &mut ranges, self.limits()) {
@@ -229,8 +240,7 @@ impl<'n> Session<'n> {
                     let words: SmallVec<[&[u8]; 8]> =
                         ranges.iter().map(|range| &command[range.clone()]).collect();
                     unheld += u64::from(self.run(&words, since));
-                    self.must_yield =
-                        self.client.may_have_run_lua() && since.elapsed() > TIME_SLICE;
+                    self.check_time(since);
                     done += if self.awaits_answers { 0 } else { length };
                 }
                 Err(_) if !self.forwarded.is_empty() => self.awaits_answers = true,
@@ -249,6 +259,16 @@ impl<'n> Session<'n> {
         // An idle client holds no buffer.
         self.input = if input.is_empty() { vec![] } else { input };
         done > 0
+    }
+
+    /// Ends the time slice that has begun at `since`, if it is used up.
+    fn check_time(&mut self, since: Instant) {
+        let now = Instant::now();
+        self.must_yield = now - since > TIME_SLICE;
+        if self.must_yield && self.client.may_have_run_lua() {
+            let turn = self.node.throttle.charge(since, now);
+            self.pause = turn.map(|it| Box::pin(sleep_until(it.into())));
+        }
     }
 
     /// True if the command has a reply that waits for nothing.
@@ -445,6 +465,7 @@ impl<'n> Session<'n> {
             served.ticket.into_iter().collect(),
             |replies| match served.outcome {
                 Ok(Grant::Item { list, item }) => replies.bulks([list, item].iter()),
+                Ok(Grant::Moved(item)) => replies.bulk(&item),
                 Ok(Grant::Token(token)) => replies.number(token.cast_signed()),
                 Err(LockError::Held) if waiting.is_for_item => replies.nil_array(),
                 Err(LockError::Held) => replies.nil(),

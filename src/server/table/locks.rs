@@ -124,6 +124,10 @@ impl Database {
         (hash >> 40) as usize & (self.stripes.len() - 1)
     }
 
+    pub(crate) fn empty_memory(&self) -> usize {
+        size_of_val(&*self.stripes)
+    }
+
     /// Frees it, on another thread if it is large.
     pub(crate) fn discard(self) {
         if self.totals.records > 10_000 {
@@ -241,6 +245,19 @@ impl Table {
         Some(entry)
     }
 
+    /// Takes back a [`delete`](Self::delete). The name is free.
+    pub(crate) fn reinsert(&mut self, db: Db, entry: Entry) {
+        let (hasher, stripes) = (&self.hasher, self.stripes);
+        let database = self
+            .databases
+            .entry(db)
+            .or_insert_with(|| Database::new(stripes));
+        let hash = hasher.hash_one(entry.name());
+        database.account(hash, Footprint::none(), Footprint::of(&entry));
+        database.stripes[database.stripe_of(hash)]
+            .insert_unique(hash, entry, |it| hasher.hash_one(it.name()));
+    }
+
     /// Empties a database.
     pub(crate) fn clear(&mut self, db: Db) -> Option<Database> {
         self.databases.remove(&db)
@@ -299,9 +316,11 @@ impl Table {
 
     /// An estimate, in bytes.
     pub(crate) fn memory(&self) -> usize {
-        let empty = self.stripes * size_of::<HashTable<Entry>>();
-        let of = |it: Totals| empty + it.bytes + it.records * RECORD_MEMORY + it.overhead;
-        self.databases.values().map(|it| of(it.totals)).sum()
+        let of = |it: Totals| it.bytes + it.records * RECORD_MEMORY + it.overhead;
+        self.databases
+            .values()
+            .map(|it| it.empty_memory() + of(it.totals))
+            .sum()
     }
 
     /// The holder whose deadline comes first, if one has a TTL.

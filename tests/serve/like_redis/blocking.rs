@@ -3,7 +3,12 @@
 use super::grammar::Grammar;
 use super::{Both, Servers, assert_none, difference, words};
 
-pub(super) const POPS: &[&str] = &["BLPOP a/b/c a/b/c? 0", "BRPOP a/b/c a/b/c? 0"];
+pub(super) const POPS: &[&str] = &[
+    "BLPOP a/b/c a/b/c? 0",
+    "BRPOP a/b/c a/b/c? 0",
+    "BLMOVE a/b/c a/b/d LEFT/RIGHT LEFT/RIGHT 0",
+    "BRPOPLPUSH a/b/c a/b/c 0",
+];
 
 const WRITES: &[&str] = &[
     "LPUSH a/b/c member+",
