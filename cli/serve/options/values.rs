@@ -70,6 +70,10 @@ pub(crate) fn parse_duration(text: &str) -> Result<Duration, String> {
     if text.chars().all(|it| it.is_ascii_digit() || it == '.') {
         text.push('s');
     }
+    // `humantime` needs a digit before the point.
+    if text.starts_with('.') {
+        text.insert(0, '0');
+    }
     let duration = humantime::parse_duration(&text);
     let duration = duration
         .map_err(|_| "write a duration, such as 30s, 5m or 1h; a bare number is seconds")?;
