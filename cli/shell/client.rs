@@ -20,9 +20,9 @@ pub(super) use self::options::{Endpoint, Options};
 pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
 /// The pause before a request is repeated.
 pub(super) const RETRY_PAUSE: Duration = Duration::from_millis(50);
-/// How long the first connection is tried. The server may have been started just before.
+/// The shortest time for which a connection is tried. The server may have been started just before.
 pub(super) const CONNECT_PERIOD: Duration = Duration::from_secs(1);
-/// How long a group or cluster may take for a failover.
+/// How long a group or cluster may take for a failover, or a server for a restart.
 pub(super) const FAILOVER_PERIOD: Duration = Duration::from_secs(10);
 
 /// Nodes may redirect to each other while a shard moves.

@@ -54,7 +54,7 @@ pub(super) fn run(args: &Args) -> io::Result<()> {
 
 /// Starts again after a failure, since a cursor is of no use on another node.
 async fn list_with_retries(client: &mut Client, pattern: Option<&[u8]>) -> io::Result<Vec<Entry>> {
-    let mut first_failure = None;
+    let (start, mut first_failure, mut has_noted_failure) = (Instant::now(), None, false);
     loop {
         let failure = match list(client, pattern).await {
             Ok(entries) => return Ok(entries),
@@ -68,6 +68,10 @@ async fn list_with_retries(client: &mut Client, pattern: Option<&[u8]>) -> io::R
         };
         if is_over || !failure.is_transient {
             return Err(io::Error::other(failure.text));
+        }
+        if !has_noted_failure && start.elapsed() > CONNECT_PERIOD * 2 {
+            has_noted_failure = true;
+            let _ = writeln!(io::stderr(), "tenure: {}; retrying", failure.text);
         }
         tokio::time::sleep(RETRY_PAUSE).await;
     }

@@ -2,6 +2,7 @@
 //!
 //! ```text
 //! args.rs         the options
+//! tips.rs         errors for the options of `flock`
 //! schedule.rs     when to renew, and when to stop the command
 //! lock.rs         acquire, renew and release
 //! supervisor.rs   from the wait for the lock to the exit code
@@ -30,6 +31,7 @@ mod portable;
 mod report;
 mod schedule;
 mod supervisor;
+mod tips;
 mod tree;
 #[cfg(unix)]
 mod unix;

@@ -1,4 +1,4 @@
-//! `tenure run` and `tenure locks`, as a script uses them. Real time, but no assertion is about a duration.
+//! `tenure run` and `tenure locks`, as a script uses them. Real time, but no assertion is an upper bound on a duration.
 
 use std::ffi::OsStr;
 use std::fs;
@@ -8,6 +8,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::process::{Child, ChildStdout, Command, Output, Stdio};
 use std::thread;
+use std::time::Instant;
 
 use rustix::process::{Pid, Signal, kill_process, kill_process_group, test_kill_process};
 use serde_json::{Value, json};
@@ -16,6 +17,7 @@ use super::group::Group;
 use super::{Client, Number, Server, eventually, own_address, with_server};
 
 const TENURE: &str = env!("CARGO_BIN_EXE_tenure");
+const INVALID: i32 = 2;
 const UNAVAILABLE: i32 = 69;
 const BUSY: i32 = 75;
 const LOST: i32 = 76;
@@ -182,10 +184,13 @@ fn invalid_arguments_are_refused_without_showing_a_password() {
             "locks --server redis://ann:hunter2,hunter2@localhost",
             "locks --password hunter2 hunter2 hunter2",
         ] {
-            let (_, error) = expect(&mut tenure(&server.address, words), 2);
+            let (_, error) = expect(&mut tenure(&server.address, words), INVALID);
             assert!(!error.contains("hunter2"), "{error}");
         }
-        expect(tenure(&server.address, "run").args(["", "--", "true"]), 2);
+        expect(
+            tenure(&server.address, "run").args(["", "--", "true"]),
+            INVALID,
+        );
         let mut help = tenure(&server.address, "run --help");
         let (help, _) = expect(help.env("TENURE_PASSWORD", "hunter2"), 0);
         assert!(!help.contains("hunter2"));
@@ -202,10 +207,60 @@ fn a_busy_lock_and_a_missing_server_have_their_own_codes() {
         }
         expect(&mut script(&server.address, "-n --db 1", "true"), 0);
         let absent = own_address();
-        expect(&mut script(&absent, "", "true"), UNAVAILABLE);
+        expect(&mut script(&absent, "-n", "true"), UNAVAILABLE);
         let both = format!("{absent},{}", server.address);
         expect(&mut script(&both, "-n", "true"), BUSY);
     });
+}
+
+#[test]
+fn the_habits_of_flock_and_redis_get_a_tip() {
+    in_memory(|server, _| {
+        let at = &server.address;
+        for (words, tip) in [
+            ("run job echo hi", "put '--' before"),
+            ("run job ls -l", "put '--' before"),
+            ("run job -c true", "-- sh -c"),
+            ("run -x job -- true", "the default"),
+            ("run job --nonblock -- true", "write --no-wait"),
+            ("run job --timeout 1 -- true", "write --wait"),
+            (&format!("locks --server redis://{at}/2"), "--db"),
+            (&format!("locks --server rediss://{at}/2"), "--db"),
+        ] {
+            let (_, error) = expect(&mut tenure(&server.address, words), INVALID);
+            assert!(error.contains(tip), "{words}: {error}");
+        }
+        let url = format!("redis://{at}/");
+        expect(&mut script(&url, "-w .5", "true"), 0);
+        expect(&mut script(&url, "-w .", "true"), INVALID);
+    });
+}
+
+#[test]
+fn a_server_that_was_never_reached_is_retried_but_not_for_ever() {
+    let start = Instant::now();
+    let mut job = Job::start(&mut script(&own_address(), "", "true"));
+    assert_eq!(job.code(), UNAVAILABLE);
+    assert!(start.elapsed().as_secs() >= 10);
+}
+
+/// A run that goes on for more than 2 s says that it retries.
+#[test]
+fn no_wait_does_not_wait_for_the_end_of_an_outage() {
+    let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+    let address = listener.local_addr().expect("it is bound");
+    thread::spawn(move || {
+        for mut stream in listener.incoming().flatten() {
+            let requests = BufReader::new(stream.try_clone().expect("a descriptor"));
+            let lines = requests.lines().map_while(Result::ok);
+            for _ in lines.filter(|line| line.starts_with('*')) {
+                let _ = stream.write_all(b"-CLUSTERDOWN no leader\r\n");
+            }
+        }
+    });
+    let (_, error) = expect(&mut script(&address, "-n", "true"), UNAVAILABLE);
+    assert!(error.contains("CLUSTERDOWN"), "{error}");
+    assert!(!error.contains("retrying"), "{error}");
 }
 
 #[test]
@@ -407,8 +462,13 @@ fn runs_nest_but_not_on_one_name() {
             "inner\n"
         );
         let same = format!("{run} inner -- {run} job --wait 20s -- true");
-        let (_, error) = expect(&mut script(&server.address, "", &same), BUSY);
+        let (_, error) = expect(&mut script(&server.address, "", &same), INVALID);
         assert!(error.contains("enclosing"), "{error}");
+        for mode in ["", "--shared", "--permits 2"] {
+            let same = format!("{run} job {mode} -nq -E 0 -- true");
+            let (_, error) = expect(&mut script(&server.address, mode, &same), INVALID);
+            assert!(error.contains("enclosing"), "{error}");
+        }
     });
 }
 
@@ -449,7 +509,7 @@ fn a_grant_whose_reply_was_lost_is_used() {
             }
             lost
         });
-        let (token, _) = expect(&mut script(&address, "-n", "printf $TENURE_TOKEN"), 0);
+        let (token, _) = expect(&mut script(&address, "-w 20", "printf $TENURE_TOKEN"), 0);
         assert_eq!(token, proxy.join().expect("no panic"));
         assert_eq!(client.ask("EXISTS job"), Number(0));
     });
@@ -503,7 +563,7 @@ fn passwords_tls_and_unix_sockets_work() {
             ("--ca-file other.pem", UNAVAILABLE),
             (&other_name, UNAVAILABLE),
         ] {
-            let mut run = script(&server.address, options, "true");
+            let mut run = script(&server.address, &format!("-n {options}"), "true");
             expect(
                 run.env("TENURE_PASSWORD", "first").current_dir(&directory),
                 code,

@@ -148,6 +148,10 @@ fn parse_servers(list: &str) -> Result<Servers, String> {
         if list.contains('@') {
             return Err("give the user and the password with --user and TENURE_PASSWORD".into());
         }
+        let url_path = text.split_once("://").and_then(|it| it.1.split_once('/'));
+        if url_path.is_some_and(|(_, path)| path.starts_with(|it: char| it.is_ascii_digit())) {
+            return Err("give the database with --db or TENURE_DB, not in the URL".into());
+        }
         let secure = text.strip_prefix("rediss://");
         servers.uses_tls |= secure.is_some();
         let address: Address = secure.map_or(text, |it| it.trim_end_matches('/')).parse()?;

@@ -8,8 +8,8 @@ use clap::error::ErrorKind;
 
 use crate::serve::parse_duration;
 
-use super::report;
 use super::schedule::{MIN_TTL, Schedule};
+use super::{report, tips};
 use crate::shell::client;
 
 /// Run a command while holding a lock of a lock server
@@ -20,14 +20,15 @@ use crate::shell::client;
 /// The exit code is the command's, or 75 if the lock is busy, 76 if it was lost, and 69 if the server is unreachable or
 /// refuses.
 #[derive(Debug, clap::Args)]
+#[command(args = tips::arguments())]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 pub(crate) struct Args {
     /// The name of the lock
-    #[arg(value_parser = OsStringValueParser::new().try_map(not_empty))]
+    #[arg(index = 1, value_parser = OsStringValueParser::new().try_map(not_empty))]
     pub(super) name: OsString,
 
     /// The command and its arguments. No shell reads them
-    #[arg(last = true, required = true)]
+    #[arg(index = tips::COMMAND_INDEX, last = true, required = true)]
     pub(super) command: Vec<OsString>,
 
     /// How long the lock lasts without a renewal. The command may run for longer

@@ -29,6 +29,8 @@ pub(super) struct Lock<'a> {
     client: Client,
     name: &'a [u8],
     holder: String,
+    /// The values of enclosing runs that may hold this lock.
+    unchecked_holders: Vec<String>,
 }
 
 /// A granted lock, and the results of its renewals.
@@ -44,7 +46,8 @@ pub(super) struct Lease {
 
 pub(super) enum Refusal {
     Busy,
-    /// An enclosing run holds the lock, so a wait might never end.
+    /// An enclosing run holds the lock, so a wait might never end. A shared lock is refused too: otherwise the result
+    /// would depend on whether another client waits.
     Nested,
     Failed(String),
 }
@@ -68,6 +71,7 @@ impl<'a> Lock<'a> {
             client: Client::new(&args.connection)?,
             name: args.name.as_encoded_bytes(),
             holder: format!("{host}:{}:{random:016x}", process::id()),
+            unchecked_holders: enclosing_holders(),
         })
     }
 
@@ -96,7 +100,12 @@ impl<'a> Lock<'a> {
             let sent = now();
             let wait = end.saturating_sub(sent);
             let wait = Some(wait).filter(|wait| is_busy && !wait.is_zero());
-            match self.request(wait).await {
+            let reply = match self.is_nested().await {
+                Ok(true) => return Err(Refusal::Nested),
+                Ok(false) => self.request(wait).await,
+                Err(failure) => Err(Some(failure)),
+            };
+            match reply {
                 Ok(token) if wait.is_none() && now() < sent + self.schedule.renewal_timeout() => {
                     return Ok(Lease {
                         token,
@@ -118,9 +127,6 @@ impl<'a> Lock<'a> {
                 Err(None) => {
                     is_busy = true;
                     if !std::mem::replace(&mut has_noted_wait, true) {
-                        if self.is_nested().await {
-                            return Err(Refusal::Nested);
-                        }
                         self.args.note(&format!("waiting for {}", Word(self.name)));
                     }
                 }
@@ -143,11 +149,10 @@ impl<'a> Lock<'a> {
     /// For how long `acquire` repeats requests that fail.
     fn retry_period(&self) -> Duration {
         match self.args.wait() {
-            Some(wait) if !wait.is_zero() => wait,
-            // The address may be wrong.
-            _ if !self.client.has_connected() => CONNECT_PERIOD,
-            Some(_) => FAILOVER_PERIOD,
-            None => MAX_DURATION,
+            Some(wait) => wait.max(CONNECT_PERIOD),
+            None if self.client.has_connected() => MAX_DURATION,
+            // The server may be restarting, but a wrong address must not hang.
+            None => FAILOVER_PERIOD,
         }
     }
 
@@ -178,14 +183,16 @@ impl<'a> Lock<'a> {
         }
     }
 
-    async fn is_nested(&mut self) -> bool {
-        for holder in enclosing_holders() {
+    /// Whether an enclosing run holds the lock. It sends no request once all have been checked.
+    async fn is_nested(&mut self) -> Result<bool, Failure> {
+        while let Some(holder) = self.unchecked_holders.last() {
             let request = [b"TENURE.TOKEN", self.name, holder.as_bytes()];
-            if let Ok(Frame::Integer(_)) = self.client.call(&request, TIMEOUT).await {
-                return true;
+            if let Frame::Integer(_) = self.client.call(&request, TIMEOUT).await? {
+                return Ok(true);
             }
+            self.unchecked_holders.pop();
         }
-        false
+        Ok(false)
     }
 
     /// Renews the lease until the future is dropped. It retries after any failure: the caller watches the deadline.

@@ -5,7 +5,9 @@ use std::io::{self, Write};
 
 use crate::shell::escape::Word;
 
-// The first three are those of `sysexits.h`, which few commands use. The others are those of shells.
+/// The code of invalid arguments. A nested run is a mistake in the script too, and no retry helps.
+pub(super) const NESTED: i32 = 2;
+// The next three are those of `sysexits.h`, which few commands use. The others are those of shells.
 pub(super) const UNAVAILABLE: i32 = 69;
 pub(super) const BUSY: u8 = 75;
 pub(super) const LOST: i32 = 76;

@@ -12,7 +12,7 @@ use super::event::{Event, Exit, SIGINT, TICK};
 use super::lock::{Lease, Lock, Refusal, Release};
 #[cfg(not(unix))]
 use super::portable::{Events, Job};
-use super::report::{self, LOST, SIGNALLED, UNAVAILABLE};
+use super::report::{self, LOST, NESTED, SIGNALLED, UNAVAILABLE};
 use super::schedule::{Schedule, now};
 use super::tree::Tree;
 #[cfg(unix)]
@@ -61,7 +61,7 @@ async fn acquire(args: &Args, lock: &mut Lock<'_>, events: &mut Events) -> Resul
             }
             Err(Refusal::Nested) => {
                 report::print(&format!("{name} is held by an enclosing `tenure run`"));
-                return Err(args.busy_exit_code.into());
+                return Err(NESTED);
             }
             Err(Refusal::Failed(cause)) => {
                 report::print(&format!("can't acquire {name}: {cause}"));
