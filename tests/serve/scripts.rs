@@ -256,9 +256,9 @@ fn at_the_memory_limit_a_script_can_release_but_not_acquire() {
         assert_eq!(client.ask("HINCRBY lock0 me 1000"), Number(1001));
         let release =
             "redis.call('hincrby', KEYS[1], 'me', -1); return redis.call('set', KEYS[2], ARGV[1])";
-        let mut releases =
+        let mut replies =
             (0..).map(|it| client.ask(&eval(release, &format!("2 lock0 latch{it} {value}"))));
-        let released = releases
+        let released = replies
             .position(|it| it != text("OK"))
             .expect("it is endless");
         assert!(

@@ -201,7 +201,7 @@ fn change(view: &mut View<'_>, step: u8, name: u8, member: u8) {
             _ = view.set_ttl_of_all(
                 name,
                 (member > 3).then(|| Duration::from_millis(member.into())),
-            )
+            );
         }
         _ => _ = view.remove(name, None),
     }

@@ -16,8 +16,7 @@ use std::time::{Duration, Instant};
 
 use mlua::{Error, HookTriggers, Lua, Result, VmState};
 
-use super::Limits;
-use super::native::RUN;
+use super::interface::Limits;
 
 /// The most bytes in the reply of a script.
 pub(super) const MAX_REPLY: usize = 64 << 20;
@@ -42,6 +41,8 @@ pub(super) enum Stop {
 
 pub(super) struct Budget {
     limits: Limits,
+    /// Finds this budget, and checks it.
+    hook: fn(&Lua) -> Result<()>,
     stop: Cell<Option<Stop>>,
     started: Cell<Instant>,
     /// The time limit cannot be reached before this much wall time has passed.
@@ -57,9 +58,10 @@ pub(super) struct Budget {
 }
 
 impl Budget {
-    pub(super) fn new(limits: Limits) -> Self {
+    pub(super) fn new(limits: Limits, hook: fn(&Lua) -> Result<()>) -> Self {
         Self {
             limits,
+            hook,
             stop: Cell::new(None),
             started: Cell::new(Instant::now()),
             safe_until: Cell::default(),
@@ -137,9 +139,9 @@ impl Budget {
             return Ok(());
         }
         let triggers = HookTriggers::new().every_nth_instruction(period);
-        lua.set_global_hook(triggers, |lua, _| {
-            RUN.with(|run| run.budget.check(lua))?;
-            Ok(VmState::Continue)
+        let hook = self.hook;
+        lua.set_global_hook(triggers, move |lua, _| {
+            hook(lua).map(|()| VmState::Continue)
         })
     }
 

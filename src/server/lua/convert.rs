@@ -7,35 +7,8 @@ use mlua::{BString, Either, Error, Lua, LuaString, Result, Table, Value};
 
 use super::budget::{Budget, MAX_REPLY, Stop};
 use super::native::{Call, Run, as_number};
+use super::settings::MAX_DEPTH;
 use crate::server::resp::{self, Replies, format_number};
-
-/// How deep replies and JSON documents may nest. In a debug build each level takes 5 KiB of the stack.
-pub(super) const MAX_DEPTH: usize = 64;
-
-/// The keys that give a table a RESP type. They are made once, since short scripts use them.
-pub(super) struct Fields {
-    pub(super) err: LuaString,
-    pub(super) ok: LuaString,
-    double: LuaString,
-    big_number: LuaString,
-    verbatim_string: LuaString,
-    map: LuaString,
-    set: LuaString,
-}
-
-impl Fields {
-    pub(super) fn new(lua: &Lua) -> Result<Self> {
-        Ok(Self {
-            err: lua.create_string("err")?,
-            ok: lua.create_string("ok")?,
-            double: lua.create_string("double")?,
-            big_number: lua.create_string("big_number")?,
-            verbatim_string: lua.create_string("verbatim_string")?,
-            map: lua.create_string("map")?,
-            set: lua.create_string("set")?,
-        })
-    }
-}
 
 /// Makes `KEYS` or `ARGV`.
 pub(super) fn words_to_lua(lua: &Lua, budget: &Budget, words: &[&[u8]]) -> Result<Table> {

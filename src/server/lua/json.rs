@@ -2,34 +2,13 @@
 
 use mlua::{Error, Lua, Result, Table, Value};
 
-use super::convert::MAX_DEPTH;
 use super::native::{Call, as_number, define, type_name};
+use super::settings::{MAX_DEPTH, Settings};
 use super::strings::Output;
 use crate::server::resp::format_number;
 
 /// An array with holes may have this many elements, or twice the number of its values.
 const MAX_SPARSE: usize = 10;
-
-/// The settings of one run.
-#[derive(Clone, Copy)]
-pub(super) struct Settings {
-    encode_depth: usize,
-    decode_depth: usize,
-    precision: usize,
-    /// Whether infinity and NaN are encoded.
-    has_invalid_numbers: bool,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self {
-            encode_depth: MAX_DEPTH,
-            decode_depth: MAX_DEPTH,
-            precision: 14,
-            has_invalid_numbers: false,
-        }
-    }
-}
 
 pub(super) fn install(lua: &Lua) -> Result<()> {
     let cjson = lua.create_table()?;

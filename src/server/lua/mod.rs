@@ -6,16 +6,20 @@
 //! 2. A script that is over a limit is stopped and cannot catch that (`budget.rs`).
 //!
 //! A state that moves between threads needs atomic operations for each value that Rust touches. So each thread has its own,
-//! and compiles a script when it first runs it. This file is the interface, and the cache of sources that they share.
+//! and compiles a script when it first runs it. This file is the cache of sources that they share.
 
 mod bit;
 mod budget;
 mod convert;
+mod fields;
+mod interface;
 mod json;
 mod native;
 mod pattern;
+mod random;
 mod redis;
 mod sandbox;
+mod settings;
 mod shebang;
 mod strings;
 
@@ -23,71 +27,12 @@ use std::cell::RefCell;
 use std::collections::hash_map::Entry;
 use std::fmt;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use foldhash::HashMap;
 
+pub(super) use self::interface::{Flags, Host, Limits, Outcome, Sha, sha};
 use self::sandbox::{Compiled, Sandbox};
 use crate::server::resp::Replies;
-
-/// The SHA-1 digest of a script, in lower-case hexadecimal.
-pub(super) type Sha = [u8; 40];
-
-pub(super) fn sha(source: &[u8]) -> Sha {
-    let digest = sha1_smol::Sha1::from(source).digest().bytes();
-    std::array::from_fn(|at| {
-        let shift = if at % 2 == 0 { 4 } else { 0 };
-        b"0123456789abcdef"[usize::from((digest[at / 2] >> shift) & 15)]
-    })
-}
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Limits {
-    /// The CPU time of one run, or of one compilation.
-    pub(super) time: Duration,
-    /// The bytes that one run or compilation may add to the Lua state. Uncollected garbage counts.
-    pub(super) memory: usize,
-    /// The bytes of all compiled scripts and their sources.
-    pub(super) cache: usize,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        Self {
-            time: Duration::from_millis(200),
-            memory: 64 << 20,
-            cache: 16 << 20,
-        }
-    }
-}
-
-/// The flags in the first line of a script: `#!lua flags=…`.
-#[derive(Clone, Copy, Debug, Default)]
-#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
-pub(super) struct Flags {
-    pub(super) has_shebang: bool,
-    pub(super) no_writes: bool,
-    pub(super) allow_oom: bool,
-    pub(super) no_cluster: bool,
-}
-
-/// Runs the commands of a script.
-pub(super) trait Host {
-    /// Appends one reply, which may be an error. `words` is never empty.
-    ///
-    /// `Err` stops the script like a limit, with that error reply.
-    fn call(&mut self, words: &[&[u8]], replies: &mut Replies) -> Result<(), &'static str>;
-}
-
-/// How a run has ended. In each case it has appended one reply.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Outcome {
-    Returned,
-    /// The script has raised an error. Its effects stay, as in Redis.
-    Failed,
-    /// A limit or the host has stopped the script. The caller has to undo its effects.
-    Stopped,
-}
 
 struct Script {
     /// Without the shebang.

@@ -16,9 +16,10 @@ use mlua::{
 use scoped_tls_hkt::scoped_thread_local;
 
 use super::budget::{Budget, Stop};
-use super::convert::Fields;
-use super::redis::Random;
-use super::{Limits, json};
+use super::fields::Fields;
+use super::interface::Limits;
+use super::random::Random;
+use super::settings::Settings;
 use crate::server::resp::Replies;
 
 scoped_thread_local!(pub(super) static RUN: Run);
@@ -37,7 +38,7 @@ pub(super) struct Run {
     /// The reply of the latest command, in the protocol that the script has chosen.
     pub(super) reply: RefCell<Replies>,
     pub(super) random: Random,
-    pub(super) json: Cell<json::Settings>,
+    pub(super) json: Cell<Settings>,
     /// A panic of the host. It must not pass through Lua, where the script could catch it.
     pub(super) panic: Cell<Option<Box<dyn Any + Send>>>,
     /// The value of the error that a Rust function is raising.
@@ -50,7 +51,7 @@ pub(super) struct Run {
 impl Run {
     pub(super) fn new(lua: &Lua, limits: Limits) -> Result<Self> {
         Ok(Self {
-            budget: Budget::new(limits),
+            budget: Budget::new(limits, |lua| RUN.with(|run| run.budget.check(lua))),
             fields: Fields::new(lua)?,
             reply: RefCell::default(),
             random: Random::new(),

@@ -1,6 +1,5 @@
-//! The table `redis`, and the random numbers of Redis.
+//! The table `redis`, and the functions of `math` that Redis replaces.
 
-use std::cell::Cell;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use mlua::{BorrowedBytes, Error, Lua, Result, Table, Value};
@@ -9,8 +8,8 @@ use smallvec::SmallVec;
 
 use super::budget::Stop;
 use super::convert::{error_to_lua, reply_to_lua, tagged, until_zero};
+use super::interface::{Host, sha};
 use super::native::{Call, as_number, define};
-use super::{Host, sha};
 use crate::server::resp::{REDIS_VERSION, format_number};
 
 scoped_thread_local!(pub(super) static mut HOST: for<'a> &'a mut dyn Host);
@@ -196,42 +195,6 @@ fn set_replication(call: &Call<'_>) -> Result<()> {
             call,
             "Invalid replication flags. Use REPL_AOF, REPL_REPLICA, REPL_ALL or REPL_NONE.",
         )),
-    }
-}
-
-/// The generator `lrand48` of POSIX. As in Redis 7.0, one fixed sequence goes on from run to run.
-pub(super) struct Random {
-    shared: Cell<u64>,
-    /// The state after `math.randomseed`. Unlike in Redis it ends with the run, so it cannot steer other scripts.
-    seeded: Cell<Option<u64>>,
-}
-
-impl Random {
-    pub(super) fn new() -> Self {
-        Self {
-            shared: Cell::new(0x1234_ABCD_330E),
-            seeded: Cell::new(None),
-        }
-    }
-
-    fn seed(&self, seed: i32) {
-        let state = (u64::from(seed.cast_unsigned()) << 16) | 0x330E;
-        self.seeded.set(Some(state));
-    }
-
-    pub(super) fn forget_seed(&self) {
-        self.seeded.set(None);
-    }
-
-    /// A number from 0 up to, but not including, 1.
-    fn next(&self) -> f64 {
-        let state = self.seeded.get().unwrap_or(self.shared.get());
-        let state = state.wrapping_mul(0x5_DEEC_E66D).wrapping_add(11) % (1 << 48);
-        match self.seeded.get() {
-            Some(_) => self.seeded.set(Some(state)),
-            None => self.shared.set(state),
-        }
-        f64::from((state >> 17) as i32 % i32::MAX) / f64::from(i32::MAX)
     }
 }
 

@@ -7,9 +7,10 @@ use mlua::{
 };
 
 use super::budget::{Budget, Stop};
+use super::interface::{Host, Limits, Outcome, Sha};
 use super::native::{self, Call, OUT_OF_MEMORY, RUN, Run, SANDBOX, define};
 use super::redis::HOST;
-use super::{Host, Limits, Outcome, Sha, bit, convert, json, redis, strings};
+use super::{bit, convert, json, redis, strings};
 use crate::server::resp::Replies;
 
 /// After a run that leaves more bytes than this, they are collected at once. They would raise the next run's limit.

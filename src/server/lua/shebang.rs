@@ -1,6 +1,6 @@
 //! The optional first line of a script: `#!lua flags=no-writes,allow-oom`.
 
-use super::Flags;
+use super::interface::Flags;
 
 /// Returns the flags and the Lua code. The code keeps the line break, so that line numbers are those of the source.
 pub(super) fn split(source: &[u8]) -> Result<(Flags, &[u8]), String> {

@@ -37,10 +37,10 @@ pub(crate) struct Many {
 #[derive(Debug, Default)]
 struct Index {
     /// Without the items of a list, which may repeat.
-    by_member: HashMap<Box<[u8]>, u64>,
+    members: HashMap<Box<[u8]>, u64>,
     /// Only the records that have one.
-    by_deadline: BTreeSet<(u64, u64)>,
-    by_rank: BTreeSet<(u64, Box<[u8]>, u64)>,
+    deadlines: BTreeSet<(u64, u64)>,
+    ranks: BTreeSet<(u64, Box<[u8]>, u64)>,
 }
 
 /// Equal scores are ordered by their members. The ranks of a list differ.
@@ -60,26 +60,24 @@ fn has_member(record: &Record) -> bool {
 impl Index {
     fn add(&mut self, record: &Record) {
         if has_member(record) {
-            self.by_member
-                .insert(record.member().into(), record.token());
+            self.members.insert(record.member().into(), record.token());
         }
         if record.deadline() != NEVER {
-            self.by_deadline.insert((record.deadline(), record.token()));
+            self.deadlines.insert((record.deadline(), record.token()));
         }
-        self.by_rank.extend(rank_key(record));
+        self.ranks.extend(rank_key(record));
     }
 
     fn remove(&mut self, record: &Record) {
-        if self.by_member.get(record.member()) == Some(&record.token()) {
-            self.by_member.remove(record.member());
-            if self.by_member.capacity() > 4 * self.by_member.len() + 32 {
-                self.by_member.shrink_to(2 * self.by_member.len());
+        if self.members.get(record.member()) == Some(&record.token()) {
+            self.members.remove(record.member());
+            if self.members.capacity() > 4 * self.members.len() + 32 {
+                self.members.shrink_to(2 * self.members.len());
             }
         }
-        self.by_deadline
-            .remove(&(record.deadline(), record.token()));
+        self.deadlines.remove(&(record.deadline(), record.token()));
         if let Some(key) = rank_key(record) {
-            self.by_rank.remove(&key);
+            self.ranks.remove(&key);
         }
     }
 }
@@ -191,7 +189,7 @@ impl Entry {
     /// The holder with that value, or the element with that field or member.
     pub(crate) fn with_member(&self, member: &[u8]) -> Option<&Record> {
         match self.indexed() {
-            Some((index, records)) => records.get(index.by_member.get(member)?),
+            Some((index, records)) => records.get(index.members.get(member)?),
             None => self
                 .iter()
                 .find(|it| has_member(it) && it.member() == member),
@@ -202,7 +200,7 @@ impl Entry {
     pub(crate) fn earliest(&self) -> &Record {
         let found = match (self, self.indexed()) {
             (Self::One(record), _) => return record,
-            (_, Some((index, records))) => index.by_deadline.first().map(|it| &records[&it.1]),
+            (_, Some((index, records))) => index.deadlines.first().map(|it| &records[&it.1]),
             (_, None) => self.iter().min_by_key(|it| it.deadline()),
         };
         found.unwrap_or_else(|| self.any())
@@ -212,8 +210,8 @@ impl Entry {
     pub(crate) fn deadline(&self) -> u64 {
         let last = match (self.expiry(), self.indexed()) {
             (Some(expiry), _) => Some(expiry.deadline()),
-            (None, Some((index, records))) if index.by_deadline.len() < records.len() => None,
-            (None, Some((index, _))) => index.by_deadline.last().map(|it| it.0),
+            (None, Some((index, records))) if index.deadlines.len() < records.len() => None,
+            (None, Some((index, _))) => index.deadlines.last().map(|it| it.0),
             (None, None) => self.iter().map(Record::deadline).max(),
         };
         last.unwrap_or(NEVER)
@@ -228,7 +226,7 @@ impl Entry {
             let (first, last) = ranks.into_inner();
             // No element has the highest rank: it is not a number.
             let keys = (first, Box::default(), 0)..(last.saturating_add(1), Box::default(), 0);
-            return Box::new(index.by_rank.range(keys).map(|it| &records[&it.2]));
+            return Box::new(index.ranks.range(keys).map(|it| &records[&it.2]));
         }
         let few = self.holders().take(FEW);
         let mut few: SmallVec<[_; FEW]> = few.filter(|it| ranks.contains(&it.rank())).collect();

@@ -1,0 +1,25 @@
+//! The limit of nesting, and the settings that a script may change.
+
+/// How deep replies and JSON documents may nest. In a debug build each level takes 5 KiB of the stack.
+pub(super) const MAX_DEPTH: usize = 64;
+
+/// Those of `cjson`, for one run.
+#[derive(Clone, Copy)]
+pub(super) struct Settings {
+    pub(super) encode_depth: usize,
+    pub(super) decode_depth: usize,
+    pub(super) precision: usize,
+    /// Whether infinity and NaN are encoded.
+    pub(super) has_invalid_numbers: bool,
+}
+
+impl Default for Settings {
+    fn default() -> Self {
+        Self {
+            encode_depth: MAX_DEPTH,
+            decode_depth: MAX_DEPTH,
+            precision: 14,
+            has_invalid_numbers: false,
+        }
+    }
+}
