@@ -1,31 +1,54 @@
 //! The patterns of `KEYS` and `PSUBSCRIBE`, as Redis reads them: `*`, `?`, `[a-c]`, `[^a]`, and `\` before a literal byte.
 
-/// A match is given up after reading this many bytes of the pattern, which takes some milliseconds. Only a pattern and a name
-/// of thousands of bytes each can need more.
-const MAX_STEPS: usize = 1 << 22;
+/// The steps of one [`Budget`], which take some milliseconds. A step reads one byte of a pattern.
+const SHARED_STEPS: usize = 1 << 22;
+/// Each match has these steps for itself. So short patterns and names are always matched, however many there are.
+const OWN_STEPS: usize = 1 << 10;
 
-/// Whether the pattern matches the name.
-pub(crate) fn matches(mut pattern: &[u8], mut name: &[u8]) -> bool {
+/// Limits the work of all matches for one message or command.
+pub(crate) struct Budget(usize);
+
+impl Budget {
+    pub(crate) fn new() -> Self {
+        Self(SHARED_STEPS)
+    }
+
+    /// Whether the pattern matches the name. `None` if the budget is too small to tell.
+    pub(crate) fn matches(&mut self, pattern: &[u8], name: &[u8]) -> Option<bool> {
+        let mut steps = OWN_STEPS + self.0;
+        let answer = search(pattern, name, &mut steps);
+        self.0 = self.0.min(steps);
+        answer
+    }
+}
+
+/// Whether the pattern matches the name. False if that takes a whole budget: both need thousands of bytes for that.
+pub(crate) fn matches(pattern: &[u8], name: &[u8]) -> bool {
+    Budget::new().matches(pattern, name) == Some(true)
+}
+
+/// Counts `steps` down, and gives up at zero.
+fn search(mut pattern: &[u8], mut name: &[u8], steps: &mut usize) -> Option<bool> {
     if name.is_empty() {
-        return matches!(pattern, b"" | b"*");
+        return Some(matches!(pattern, b"" | b"*"));
     }
     // The pattern after the last `*`, and the part of the name that this `*` has not taken.
-    let (mut star, mut steps) = (None, 0);
-    while let [byte, others @ ..] = name {
-        steps += 1;
-        if steps > MAX_STEPS {
-            return false;
-        } else if let [b'*', rest @ ..] = pattern {
+    let mut star = None;
+    while let [byte, others @ ..] = name
+        && pattern != b"*"
+    {
+        *steps = steps.checked_sub(1)?;
+        if let [b'*', rest @ ..] = pattern {
             (pattern, star) = (rest, Some((rest, name)));
-        } else if let Some(rest) = step(pattern, *byte, &mut steps) {
+        } else if let Some(rest) = step(pattern, *byte, steps) {
             (pattern, name) = (rest, others);
         } else if let Some((rest, [_, later @ ..])) = star {
             (pattern, name, star) = (rest, later, Some((rest, later)));
         } else {
-            return false;
+            return Some(false);
         }
     }
-    pattern.iter().all(|&byte| byte == b'*')
+    Some(pattern.iter().all(|&byte| byte == b'*'))
 }
 
 /// The rest of the pattern, if its first element matches the byte.
@@ -40,7 +63,7 @@ fn step<'p>(pattern: &'p [u8], byte: u8, steps: &mut usize) -> Option<&'p [u8]> 
         [b'[', rest @ ..] => class(rest, byte),
         [b'\\', literal, rest @ ..] | [literal, rest @ ..] => (*literal == byte, rest),
     };
-    *steps += pattern.len() - rest.len() - 1;
+    *steps = steps.saturating_sub(pattern.len() - rest.len() - 1);
     is_match.then_some(rest)
 }
 
@@ -85,5 +108,16 @@ mod tests {
         }
         let long = "a".repeat(20_000);
         assert!(!matches(b"*a*a*a*a*b", long.as_bytes()));
+    }
+
+    #[test]
+    fn long_matches_share_a_budget_and_short_ones_need_none() {
+        let (pattern, name) = (format!("*{}b", "a".repeat(1000)), "a".repeat(4000));
+        let mut budget = Budget::new();
+        let mut matches = |pattern: &str| budget.matches(pattern.as_bytes(), name.as_bytes());
+        assert_eq!(matches(&pattern), Some(false));
+        assert_eq!(matches(&pattern), None);
+        assert_eq!(matches("a*"), Some(true));
+        assert_eq!(matches("b*"), Some(false));
     }
 }

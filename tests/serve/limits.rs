@@ -161,3 +161,47 @@ fn a_transaction_may_take_a_sixteenth_of_the_memory_limit() {
         assert_eq!(client.ask("DBSIZE"), Number(0));
     });
 }
+
+/// A pattern that takes more than half of the work that one command may do, on [`long_channel`].
+fn slow_pattern(number: usize) -> String {
+    format!("*{}b{number}", "a".repeat(1000))
+}
+
+fn long_channel(number: usize) -> String {
+    format!("{}{number}", "a".repeat(4000))
+}
+
+#[test]
+fn a_subscriber_whose_patterns_take_too_long_is_disconnected_and_others_get_the_message() {
+    with_server(&["--in-memory"], |server| {
+        let (mut slow, mut usual) = (server.client(), server.client());
+        for number in 0..200 {
+            slow.ask(&format!("PSUBSCRIBE {}", slow_pattern(number)));
+        }
+        usual.ask("PSUBSCRIBE a*");
+        let channel = long_channel(0);
+        assert_eq!(
+            server.client().ask(&format!("PUBLISH {channel} hello")),
+            Number(1)
+        );
+        assert!(slow.is_closed());
+        let message = ["pmessage", "a*", &channel, "hello"].map(text);
+        assert_eq!(usual.read(), Array(message.into()));
+    });
+}
+
+#[test]
+fn a_search_for_channels_that_takes_too_long_is_refused() {
+    with_server(&["--in-memory"], |server| {
+        let (mut subscriber, mut client) = (server.client(), server.client());
+        for number in 0..200 {
+            subscriber.ask(&format!("SUBSCRIBE {}", long_channel(number)));
+        }
+        let refused = client.ask(&format!("PUBSUB CHANNELS {}", slow_pattern(0)));
+        assert!(is_error(&refused, "ERR the pattern takes too long"));
+        assert_eq!(
+            client.ask("PUBSUB CHANNELS *a7"),
+            Array(vec![text(&long_channel(7))])
+        );
+    });
+}

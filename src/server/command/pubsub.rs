@@ -10,6 +10,8 @@ use crate::server::keyspace::{Counts, LockError, Query, Space, Tickets, max_batc
 use crate::server::resp::Replies;
 use crate::server::table::Message;
 
+const SLOW_PATTERN: &str = "ERR the pattern takes too long to match: shorten it";
+
 /// The command's prefix says in which space it works.
 fn space(call: &Call<'_>) -> Space {
     match call.command.name {
@@ -97,15 +99,15 @@ pub(super) fn publish(call: &mut Call<'_>) -> CommandResult {
     if call.is_queued {
         call.replies
             .count(call.node.shards.channels.receivers(space, channel));
+        Ok(())
     } else {
         ask(
             call,
             Query::Receivers(space, channel.to_vec()),
             tickets,
             |counts, replies| replies.count(counts.values().sum()),
-        );
+        )
     }
-    Ok(())
 }
 
 /// Replies with the subscribers of all nodes of a group. A transaction or a script can't wait, and counts those of this node.
@@ -114,8 +116,13 @@ fn ask(
     query: Query,
     tickets: Tickets,
     reply: impl FnOnce(Counts, &mut Replies) + Send + 'static,
-) {
-    let mut counts = call.node.shards.channels.answer(&query);
+) -> CommandResult {
+    let mut counts = call
+        .node
+        .shards
+        .channels
+        .answer(&query)
+        .ok_or(SLOW_PATTERN)?;
     let Some(group) = call
         .node
         .router
@@ -123,7 +130,8 @@ fn ask(
         .filter(|_| !call.is_queued)
         .map(Arc::clone)
     else {
-        return reply(counts, call.replies);
+        reply(counts, call.replies);
+        return Ok(());
     };
     call.next = Next::Await(Box::pin(async move {
         for (name, count) in group::subscribers(&group, query).await {
@@ -133,6 +141,7 @@ fn ask(
         reply(counts, &mut replies);
         (replies, tickets)
     }));
+    Ok(())
 }
 
 /// `PUBSUB CHANNELS [pattern]` and `SHARDCHANNELS`.
@@ -153,8 +162,7 @@ pub(super) fn channels(call: &mut Call<'_>) -> CommandResult {
         Query::Matching(space(call), pattern),
         Tickets::new(),
         |counts, replies| replies.bulks(counts.keys()),
-    );
-    Ok(())
+    )
 }
 
 /// `PUBSUB NUMSUB channel…` and `SHARDNUMSUB`.
@@ -171,8 +179,7 @@ pub(super) fn numsub(call: &mut Call<'_>) -> CommandResult {
                 replies.count(counts.get(&name).map_or(0, |it| *it));
             }
         },
-    );
-    Ok(())
+    )
 }
 
 pub(super) fn numpat(call: &mut Call<'_>) -> CommandResult {
@@ -181,6 +188,5 @@ pub(super) fn numpat(call: &mut Call<'_>) -> CommandResult {
         Query::Matching(Space::Patterns, b"*".to_vec()),
         Tickets::new(),
         |counts, replies| replies.count(counts.len()),
-    );
-    Ok(())
+    )
 }

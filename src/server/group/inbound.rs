@@ -170,7 +170,10 @@ async fn answer(
             reply(stream, raft.install_full_snapshot(vote, snapshot).await).await
         }
         Call::Transfer(request) => reply(stream, raft.handle_transfer_leader(request).await).await,
-        Call::Subscribers(query) => send(stream, &group.shards.channels.answer(&query)).await,
+        Call::Subscribers(query) => {
+            let counts = group.shards.channels.answer(&query);
+            send(stream, &counts.unwrap_or_default()).await
+        }
     }
 }
 

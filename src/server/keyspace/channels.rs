@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::ticket::Tickets;
-use crate::server::glob;
+use crate::server::glob::Budget;
 use crate::server::table::Message;
 
 /// A subscriber that is further behind is disconnected.
@@ -187,28 +187,34 @@ impl Channels {
         receivers(&self.0.lock(), space, channel).count()
     }
 
-    pub(crate) fn answer(&self, query: &Query) -> Counts {
+    /// `None` if the query's pattern takes too long to match.
+    pub(crate) fn answer(&self, query: &Query) -> Option<Counts> {
         match query {
             Query::Named(space, names) => {
                 let known = &self.0.lock()[*space as usize];
                 let counts = names
                     .iter()
                     .filter_map(|name| Some((name.clone(), known.get(&name[..])?.len())));
-                counts.collect()
+                Some(counts.collect())
             }
             Query::Matching(space, pattern) => {
-                let known = &self.0.lock()[*space as usize];
-                let found = known
-                    .iter()
-                    .filter(|(name, _)| glob::matches(pattern, name));
-                found.map(|(name, it)| (name.to_vec(), it.len())).collect()
+                let (mut counts, mut budget) = (Counts::new(), Budget::new());
+                for (name, subscribers) in &self.0.lock()[*space as usize] {
+                    if budget.matches(pattern, name)? {
+                        counts.insert(name.to_vec(), subscribers.len());
+                    }
+                }
+                Some(counts)
             }
-            Query::Receivers(space, channel) => [(vec![], self.receivers(*space, channel))].into(),
+            Query::Receivers(space, channel) => {
+                Some([(vec![], self.receivers(*space, channel))].into())
+            }
         }
     }
 }
 
-/// Each with the pattern by which it gets the channel, if any.
+/// Each with the pattern by which it gets the channel, if any. The subscribers of a pattern that takes too long to match are
+/// disconnected, since they may miss the message.
 fn receivers<'s>(
     spaces: &'s [Names; 3],
     space: Space,
@@ -216,10 +222,19 @@ fn receivers<'s>(
 ) -> impl Iterator<Item = (Option<&'s Arc<[u8]>>, &'s Arc<Inbox>)> {
     let named = spaces[space as usize].get(channel).map(|it| (None, it));
     let patterns = (space == Space::Channels).then(|| &spaces[Space::Patterns as usize]);
+    let mut budget = Budget::new();
     let matching = patterns
         .into_iter()
         .flatten()
-        .filter(|(pattern, _)| glob::matches(pattern, channel));
+        .filter(move |(pattern, subscribers)| {
+            budget.matches(pattern, channel).unwrap_or_else(|| {
+                for inbox in subscribers.values().filter(|it| !it.is_closed()) {
+                    tracing::warn!("closed a subscriber whose pattern takes too long to match");
+                    inbox.close();
+                }
+                false
+            })
+        });
     let all = named
         .into_iter()
         .chain(matching.map(|(pattern, it)| (Some(pattern), it)));
