@@ -22,7 +22,7 @@ impl Budget {
     }
 }
 
-/// Whether the pattern matches the name. False if that takes a whole budget: both need thousands of bytes for that.
+/// For the names of commands and settings, which are too short to use up a budget.
 pub(crate) fn matches(pattern: &[u8], name: &[u8]) -> bool {
     Budget::new().matches(pattern, name) == Some(true)
 }

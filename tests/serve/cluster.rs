@@ -104,6 +104,9 @@ fn locks_survive_moves_and_crashes(store: &str) {
         "without keys, it has all shards"
     );
 
+    let count = client.ask("PUBSUB NUMSUB lock");
+    assert!(matches!(count, Error(why) if why.contains("own subscribers only")));
+
     let second = start();
     first.end();
     check(&second, &tokens);

@@ -205,3 +205,25 @@ fn a_search_for_channels_that_takes_too_long_is_refused() {
         );
     });
 }
+
+#[test]
+fn a_search_that_can_not_match_a_name_fails_and_does_not_skip_it() {
+    with_server(&["--in-memory"], |server| {
+        let (mut client, pattern) = (server.client(), slow_pattern(0));
+        let name = format!("{}b0", "a".repeat(10_000));
+        client.ask(&format!("HSET {name} {name} 1"));
+        let scan = format!("0 MATCH {pattern} COUNT 10000");
+        for command in [
+            format!("KEYS {pattern}"),
+            format!("SCAN {scan}"),
+            format!("TENURE.LOCKS {scan}"),
+            format!("HSCAN {name} {scan}"),
+        ] {
+            let reply = client.ask(&command);
+            assert!(
+                is_error(&reply, "ERR the pattern takes too long"),
+                "{command:.12}"
+            );
+        }
+    });
+}

@@ -8,6 +8,7 @@ pub(super) const SYNTAX: &str = "ERR syntax error";
 pub(super) const NOT_AN_INTEGER: &str = "ERR value is not an integer or out of range";
 pub(super) const OVERFLOW: &str = "ERR increment or decrement would overflow";
 pub(super) const NOT_IN_TRANSACTION: &str = "ERR Command not allowed inside a transaction";
+pub(super) const SLOW_PATTERN: &str = "ERR the pattern takes too long to match: shorten it";
 pub(super) const WRONG_TYPE: &str = WrongType::REPLY;
 
 /// An error reply.

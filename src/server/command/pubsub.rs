@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use super::call::{Call, CommandResult, Next};
-use super::error::{CommandError, NOT_IN_TRANSACTION};
+use super::error::{CommandError, NOT_IN_TRANSACTION, SLOW_PATTERN};
 use super::subscriptions::Subscriptions;
 use crate::server::group;
 use crate::server::keyspace::{Counts, LockError, Query, Space, Tickets, max_batch};
 use crate::server::resp::Replies;
 use crate::server::table::Message;
 
-const SLOW_PATTERN: &str = "ERR the pattern takes too long to match: shorten it";
+const NO_COUNT: &str =
+    "ERR a node of a cluster knows its own subscribers only: use a group to count all";
 
 /// The command's prefix says in which space it works.
 fn space(call: &Call<'_>) -> Space {
@@ -166,7 +167,12 @@ pub(super) fn channels(call: &mut Call<'_>) -> CommandResult {
 }
 
 /// `PUBSUB NUMSUB channel…` and `SHARDNUMSUB`.
+///
+/// Some libraries grant a lock to the only subscriber of a channel. With the count of one node, each node would have a holder.
 pub(super) fn numsub(call: &mut Call<'_>) -> CommandResult {
+    if space(call) == Space::Channels && call.node.router.is_cluster() {
+        return Err(NO_COUNT.into());
+    }
     let names: Vec<_> = call.args[1..].iter().map(|it| it.to_vec()).collect();
     ask(
         call,

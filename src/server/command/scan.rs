@@ -6,9 +6,9 @@ use std::time::Instant;
 use super::arguments::{integer, upper};
 use super::call::{Call, CommandResult, MAX_REPLY, Next, REPLY_TOO_LARGE, SCRIPT_TIMEOUT};
 use super::collections;
-use super::error::{CommandError, SYNTAX};
+use super::error::{CommandError, SLOW_PATTERN, SYNTAX};
 use super::keys::type_of;
-use crate::server::glob;
+use crate::server::glob::Budget;
 use crate::server::keyspace::{Keyspace, Tickets};
 use crate::server::node::{CLOSED, Node};
 use crate::server::resp::{self, Replies};
@@ -24,7 +24,8 @@ struct Search {
     pattern: Option<Vec<u8>>,
     /// That of a script.
     deadline: Option<Instant>,
-    is_late: bool,
+    /// Ends the search, and is its reply.
+    error: Option<&'static str>,
     found: Replies,
     count: usize,
 }
@@ -39,12 +40,16 @@ impl Search {
     }
 
     fn matches(&mut self, name: &[u8]) -> bool {
-        self.is_late = self.is_late || self.deadline.is_some_and(|it| Instant::now() > it);
-        !self.is_late
-            && self
-                .pattern
-                .as_ref()
-                .is_none_or(|it| glob::matches(it, name))
+        if self.deadline.is_some_and(|it| Instant::now() > it) {
+            self.error = Some(SCRIPT_TIMEOUT);
+        }
+        self.error.is_none()
+            && self.pattern.as_ref().is_none_or(|pattern| {
+                Budget::new().matches(pattern, name).unwrap_or_else(|| {
+                    self.error = Some(SLOW_PATTERN);
+                    false
+                })
+            })
     }
 
     fn add(&mut self, word: &[u8]) {
@@ -59,12 +64,12 @@ impl Search {
                 self.add(entry.name());
             }
         });
-        has_more && !self.is_late
+        has_more && self.error.is_none()
     }
 
     fn reply(self, replies: &mut Replies) -> CommandResult {
-        if self.is_late {
-            return Err(SCRIPT_TIMEOUT.into());
+        if let Some(error) = self.error {
+            return Err(error.into());
         }
         replies.array(self.count);
         replies.bytes.extend(self.found.bytes);
@@ -72,8 +77,10 @@ impl Search {
     }
 
     fn reply_page(self, next: u64, replies: &mut Replies) -> CommandResult {
-        replies.array(2);
-        replies.text(&next.to_string());
+        if self.error.is_none() {
+            replies.array(2);
+            replies.text(&next.to_string());
+        }
         self.reply(replies)
     }
 }
@@ -126,8 +133,9 @@ async fn walk(
             tokio::task::yield_now().await;
         }
     }
-    // It has no deadline.
-    let _ = search.reply(&mut replies);
+    if let Err(CommandError(text)) = search.reply(&mut replies) {
+        replies.error(&text);
+    }
     (replies, tickets)
 }
 
