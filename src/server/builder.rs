@@ -127,9 +127,9 @@ impl ServerBuilder {
     /// The CPU time after which a script is stopped, and its changes are undone; 200 ms by default.
     ///
     /// A script gets this time for each 500 of its arguments, or of the elements in the longest reply of its commands. It gets
-    /// 25 times as much at most, and 5 times in a group or cluster.
+    /// 25 times as much at most, and 5 times in a cluster.
     ///
-    /// No other command runs meanwhile, so keep it well below the shortest TTL. A group elects a new leader after about 1 s.
+    /// No other command runs meanwhile, so keep it well below the shortest TTL.
     pub fn script_time_limit(mut self, limit: Duration) -> Self {
         self.config.script_time = limit.min(MAX_DURATION);
         self

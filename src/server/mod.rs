@@ -20,8 +20,8 @@
 //! The server logs through `tracing`. It installs no subscriber and no signal handler, prints nothing, reads no
 //! environment variable, and never exits the process. A process can run several servers.
 //!
-//! Commands run on the runtime's worker threads and never wait for the disk: the log has a thread of its own.
-//! [The manual](crate::manual::server) describes the commands.
+//! Commands run on the runtime's worker threads and never wait for the disk: the log has a thread of its own. In a group,
+//! so has Raft. [The manual](crate::manual::server) describes the commands.
 
 // Each module uses only those below it, and the crate's public API. `.ci/layers` checks that there is no cycle.
 //

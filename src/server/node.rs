@@ -58,13 +58,14 @@ impl Census {
 
 impl Node {
     pub(super) fn new(config: Config, placement: Placement, shards: Arc<Shards>) -> Self {
-        // The scripts of a node delay its heartbeats, and the other nodes would take over.
-        let is_alone = matches!(placement, Placement::Standalone);
+        let router = Router::new(placement, &config.token_suffix);
+        // The scripts of a cluster's node delay the renewal of its term, and the other nodes would take over.
+        let max_extension = if router.is_cluster() { 5 } else { 25 };
         Self {
-            router: Router::new(placement, &config.token_suffix),
+            router,
             interpreter: Mutex::new(Interpreter::new(lua::Limits {
                 time: config.script_time,
-                max_extension: if is_alone { 25 } else { 5 },
+                max_extension,
                 memory: config.script_memory,
                 cache: max_batch(config.max_memory).min(lua::Limits::default().cache),
             })),

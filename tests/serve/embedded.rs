@@ -2,17 +2,19 @@
 
 use std::fs;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener, TcpStream};
 use std::path::Path;
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use tenure::server::{ErrorKind, Server, ServerBuilder, ServerError, Storage, repair};
+use tenure::server::{
+    ErrorKind, GroupOptions, Server, ServerBuilder, ServerError, Storage, repair,
+};
 use tokio::runtime::{Builder, Runtime};
 
-use super::eventually;
-use super::{Client, Error, Nil, Number, Text, text};
+use super::group::SECRET as GROUP_SECRET;
+use super::{Client, Error, Nil, Number, Text, eventually, is_error, own_address, text};
 
 const SECRET: &str = "hunter2";
 
@@ -220,6 +222,29 @@ fn a_runtime_that_ends_first_costs_no_lock() {
     let server = start(&second, directory.path()).expect("it recovers");
     assert_eq!(server.recovery_wait(), Duration::ZERO);
     assert_eq!(client(&server).ask("SET lock other NX PX 1000"), Nil, "I1");
+}
+
+/// Raft has a thread of its own, which must have left the directory when the runtime has ended.
+#[test]
+fn a_group_whose_runtime_ends_first_restarts_at_once() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let addresses = [own_address(), own_address(), own_address()];
+    for expected in [text("OK"), Nil, Nil] {
+        let runtime = runtime();
+        let nodes = [0, 1, 2].map(|node| {
+            let options = GroupOptions::new("test", GROUP_SECRET).peers(&addresses);
+            let storage = Storage::group(directory.path().join(node.to_string()), options);
+            let address: SocketAddr = addresses[node].parse().expect("an address");
+            let start = Server::builder(storage).listen(address).start();
+            runtime.block_on(start).expect("the directory is free")
+        });
+        let reply = eventually(|| {
+            Some(client(&nodes[0]).ask("SET lock mine NX PX 600000"))
+                .filter(|it| !is_error(it, "CLUSTERDOWN"))
+        });
+        assert_eq!(reply, expected, "I1");
+        drop(runtime);
+    }
 }
 
 #[test]

@@ -54,20 +54,42 @@ fn one_script_renews_thousands_of_locks_with_the_default_limits() {
 fn a_follower_forwards_large_renewals_commands_and_transactions() {
     let group = Group::founded();
     let mut client = group.client(group.roles()[1]);
-    // Each request does little, since a leader that is busy for a second is replaced.
     let names: Vec<_> = (0..5000).map(|it| format!("{it:0250}")).collect();
     let (last, names) = (&names[4999], names.join(" "));
+    take_and_renew(&mut client, 5000);
     client.ask(&format!("SET {last} me EX 600"));
-    let renew = eval(
-        "return redis.call('expire', KEYS[#KEYS], 3600)",
-        &format!("5000 {names}"),
-    );
-    assert_eq!(client.ask(&renew), Number(1));
     let exists = format!("EXISTS {names}");
     assert_eq!(client.ask(&exists), Number(1));
     client.ask("MULTI");
     client.ask(&exists);
     assert_eq!(client.ask("EXEC"), Array(vec![Number(1)]));
+}
+
+/// The script keeps the leader busy for longer than a follower waits for a heartbeat, and a leader for a majority.
+#[test]
+fn a_long_script_causes_no_election_and_disconnects_no_client() {
+    for threads in ["1", "2"] {
+        let mut group = Group::new();
+        for node in 0..3 {
+            group.start(node, &["--script-time-limit", "3s", "--threads", threads]);
+        }
+        let [leader, one, other] = group.roles();
+        let (mut slow, mut holder) = (group.client(one), group.client(other));
+        assert_eq!(holder.ask("SET lock me NX EX 600"), text("OK"));
+        let term = || metric(&group.metrics[leader], "tenure_term").to_string();
+        let before = term();
+        let script = std::thread::spawn(move || slow.ask(&eval("while true do end", "0")));
+        while !script.is_finished() {
+            assert_eq!(holder.ask("EXPIRE lock 600"), Number(1));
+        }
+        let stopped = script.join().expect("the client has got a reply");
+        assert!(
+            is_error(&stopped, "ERR The script was stopped"),
+            "{stopped:?}"
+        );
+        assert_eq!(holder.ask("EXPIRE lock 600"), Number(1));
+        assert_eq!(term(), before);
+    }
 }
 
 /// The renewal writes more than the 4 MiB that the new locks of one script may take here.

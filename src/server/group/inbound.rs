@@ -1,6 +1,7 @@
 //! The connections of other nodes.
 
 use std::io;
+use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Snapshot;
@@ -8,12 +9,14 @@ use openraft::raft::AppendEntriesResponse;
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::server::TlsStream;
 
 use super::call::Call;
 use super::memory::Greeting;
 use super::node::Group;
+use super::thread::adopt;
 use super::types::{size, to_snapshot, to_vote};
 use super::wire::{CONNECT_TIMEOUT, Description, Hello, PREAMBLE, Purpose, explain, receive, send};
 use crate::server::refusals::Limit;
@@ -28,7 +31,7 @@ const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(10);
 /// Serves a connection that begins with the preamble. Returns it if it carries the commands of a client, which needs
 /// `has_room`. Any other gives up its `admission` once the other side has proved to be a node.
 pub(crate) async fn accept<A>(
-    group: &Group,
+    group: &Arc<Group>,
     stream: TcpStream,
     admission: A,
     has_room: bool,
@@ -68,8 +71,13 @@ pub(crate) async fn accept<A>(
     }
     match answer.ok().and(Some(hello.purpose))? {
         Purpose::Describe => None,
-        // An error means that the other node has disconnected, or this one has stopped.
-        Purpose::Raft(_) => answer_calls(group, &mut stream).await.ok().and(None),
+        Purpose::Raft(_) => {
+            // In a set, so that the task is cancelled with this future.
+            let mut task = JoinSet::new();
+            task.spawn_on(answer_calls(Arc::clone(group), stream), &group.raft_runtime);
+            // An error means that the other node has disconnected, or this one has stopped.
+            task.join_next().await.and(None)
+        }
         Purpose::Forward(_) => Some((stream, admission?)),
     }
 }
@@ -128,14 +136,15 @@ async fn admit(group: &Group, hello: &Hello, greeting: Option<Greeting>) -> Resu
     Ok(())
 }
 
-async fn answer_calls(group: &Group, stream: &mut TlsStream<TcpStream>) -> io::Result<()> {
+async fn answer_calls(group: Arc<Group>, mut stream: TlsStream<TcpStream>) -> io::Result<()> {
+    adopt(stream.get_mut().0)?;
     let (mut reader, mut writer) = tokio::io::split(stream);
     loop {
         let (call, gossip) = receive(&mut reader).await?;
         group.memory.hear(&gossip.unwrap_or_default());
         tokio::select! {
             biased;
-            answered = answer(group, call, &mut writer) => answered?,
+            answered = answer(&group, call, &mut writer) => answered?,
             // No call comes before the answer. So the other node has given up, while this one's disk is stuck.
             _ = reader.read_u8() => return Ok(()),
         }

@@ -34,6 +34,7 @@ mod options;
 mod start;
 mod store;
 mod subscribers;
+mod thread;
 mod tls;
 mod types;
 mod vetting;

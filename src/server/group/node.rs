@@ -9,6 +9,7 @@ use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
 use openraft::{Instant as _, Raft, RaftMetrics, ServerState};
 use parking_lot::Mutex;
+use tokio::runtime::Handle;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
@@ -40,6 +41,8 @@ pub(crate) struct Group {
     pub(super) node: u64,
     pub(super) peers: Vec<String>,
     pub(super) raft: Raft<Types, Machine>,
+    /// That of [Raft's thread](super::thread).
+    pub(super) raft_runtime: Handle,
     pub(super) machine: Machine,
     pub(super) log: Arc<Log>,
     pub(super) shards: Arc<Shards>,

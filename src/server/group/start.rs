@@ -19,6 +19,7 @@ use super::network::Network;
 use super::node::Group;
 use super::options::GroupConfig;
 use super::store::Store;
+use super::thread::RaftThread;
 use super::tls;
 use super::vetting::vet;
 use super::wire::{Dialer, Settings};
@@ -30,7 +31,7 @@ use crate::server::log::{Content, Entry, GroupState, Log, Members, Position, Wri
 use crate::server::recovery;
 use crate::server::standalone::close_log;
 
-/// After an election, all forwarded clients connect anew. Their handshakes must leave the leader time for its heartbeats.
+/// After an election, all forwarded clients connect anew. Their handshakes must leave the leader time for commands.
 const CONCURRENT_DIALS: usize = 8;
 
 const PURGE_INTERVAL: Duration = Duration::from_millis(20);
@@ -78,7 +79,7 @@ pub(crate) async fn open(
     ServerError,
 > {
     let stats = Arc::clone(&shards.stats);
-    let (options, log, (last, runs), keys) = spawn_blocking(move || {
+    let (options, log, (last, runs), keys, thread) = spawn_blocking(move || {
         let keys = tls::configure(&options.name, &options.secrets);
         let keys = keys.map_err(|error| ServerError::new(ErrorKind::Tls, error.to_string()))?;
         let (directory, database) = recovery::open(&options.directory, |_, _| Ok(()))?;
@@ -88,6 +89,7 @@ pub(crate) async fn open(
             Arc::new(Log::start(directory, database, None, stats)?),
             found,
             keys,
+            RaftThread::start()?,
         ))
     })
     .await
@@ -117,13 +119,14 @@ pub(crate) async fn open(
         network,
         store,
         machine.clone(),
-    )
-    .await;
+    );
+    let raft = thread.runtime.spawn(raft).await;
     let group = Arc::new(Group {
         name: options.name,
         node,
         peers: options.peers,
-        raft: raft.map_err(io::Error::other)?,
+        raft: raft.map_err(ServerError::task)?.map_err(io::Error::other)?,
+        raft_runtime: thread.runtime.clone(),
         machine,
         log,
         shards,
@@ -142,7 +145,7 @@ pub(crate) async fn open(
         changing: tokio::sync::Mutex::default(),
         unfounded: parking_lot::Mutex::default(),
     });
-    Ok((Arc::clone(&group), run(group, lifecycle)))
+    Ok((Arc::clone(&group), run(group, thread, lifecycle)))
 }
 
 /// Returns the node's number, which a new node draws, and the last entry. A single server's log becomes that of a group of
@@ -203,7 +206,11 @@ async fn identify(
     Ok((node, last))
 }
 
-async fn run(group: Arc<Group>, lifecycle: Lifecycle) -> Result<(), ServerError> {
+async fn run(
+    group: Arc<Group>,
+    thread: RaftThread,
+    lifecycle: Lifecycle,
+) -> Result<(), ServerError> {
     let Lifecycle { leave, left, stop } = lifecycle;
     let failure = tokio::select! {
         led = lead_until_stopped(&group, left, stop) => led.err().map(|error| error.to_string()),
@@ -215,6 +222,7 @@ async fn run(group: Arc<Group>, lifecycle: Lifecycle) -> Result<(), ServerError>
     // The log goes first: Raft may be waiting for a full disk.
     let closed = close_log(Arc::clone(&group.log), keyspace).await;
     let _ = group.raft.shutdown().await;
+    let _ = spawn_blocking(move || drop(thread)).await;
     closed.and(failure.map_or(Ok(()), |cause| {
         Err(ServerError::new(
             ErrorKind::Storage,

@@ -13,15 +13,14 @@ from pathlib import Path
 
 from servers import running
 
-# The readers of each lock, and the values of the multi-lock. In a debug build, the script for 5,000 values takes longer than
-# a group waits for its leader.
-SIZES = {"server": "38 5000", "group": "38 500", "control": "38 5000"}
+# The readers of each lock, and the values of the multi-lock.
+SIZES = "38 5000"
 
 
 async def passes(work, mode):
     async with running(mode, work) as servers:
         options = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{work}/java/lib/*"]
-        arguments = [work / "programs/Large.java", servers.sides[0], *os.environ.get("TENURE_LARGE", SIZES[mode]).split()]
+        arguments = [work / "programs/Large.java", servers.sides[0], *os.environ.get("TENURE_LARGE", SIZES).split()]
         process = await asyncio.create_subprocess_exec("java", *options, *arguments, stdout=PIPE, stderr=STDOUT)
         output, _ = await process.communicate()
     (work / f"large-{mode}.log").write_bytes(output)

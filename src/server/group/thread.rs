@@ -1,0 +1,54 @@
+//! The thread of Raft.
+//!
+//! A script holds the mutex of the shards, for seconds if it renews many locks, and so stops every thread that runs commands.
+//! Heartbeats must go on meanwhile: an election disconnects the clients, and libraries give up a lock whose renewal has failed.
+//!
+//! So the tasks of `openraft`, its links and the calls of other nodes run here. **None of them takes the mutex of the shards,
+//! or waits for a task that does.** They reach the rest of the node through channels and short locks.
+
+use std::io;
+use std::thread::{self, JoinHandle};
+
+use socket2::SockRef;
+use tokio::net::TcpStream;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::oneshot;
+
+/// Dropping it blocks until all its tasks are dropped, since they keep the directory open.
+pub(super) struct RaftThread {
+    pub(super) runtime: Handle,
+    /// The thread ends when the sender is dropped.
+    running: Option<(oneshot::Sender<()>, JoinHandle<()>)>,
+}
+
+impl RaftThread {
+    /// Call it where blocking is allowed: a failure drops a runtime.
+    pub(super) fn start() -> io::Result<Self> {
+        let runtime = Builder::new_current_thread().enable_all().build()?;
+        let (handle, (stop, stopped)) = (runtime.handle().clone(), oneshot::channel());
+        let thread = thread::Builder::new()
+            .name("tenure-raft".to_owned())
+            .spawn(move || _ = runtime.block_on(stopped))?;
+        Ok(Self {
+            runtime: handle,
+            running: Some((stop, thread)),
+        })
+    }
+}
+
+impl Drop for RaftThread {
+    fn drop(&mut self) {
+        if let Some((stop, thread)) = self.running.take() {
+            drop(stop);
+            let _ = thread.join();
+        }
+    }
+}
+
+/// Has the current runtime poll a socket. Otherwise its readiness still comes from the runtime that has accepted it.
+pub(super) fn adopt(stream: &mut TcpStream) -> io::Result<()> {
+    let socket = SockRef::from(&*stream).try_clone()?;
+    socket.set_nonblocking(true)?;
+    *stream = TcpStream::from_std(socket.into())?;
+    Ok(())
+}
