@@ -1,8 +1,10 @@
 //! Keeps slow scripts from taking all of a server's time.
 //!
 //! The time limit bounds one script, but many clients may send the same endless one. Back to back, they would hold up the
-//! renewals of other clients, and the heartbeats of a group's leader. So after a slow script all clients pause for a moment,
+//! renewals of other clients, and the commits that their replies wait for. So after a slow script all clients pause for a moment,
 //! and its own client waits for a turn. The turns leave at least half of the time to the others.
+//!
+//! A large request may be a script with many times the time limit. It pauses for longer, so that small ones go first.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -11,8 +13,10 @@ use parking_lot::Mutex;
 
 /// Scripts of lock libraries take microseconds.
 const SLOW: Duration = Duration::from_millis(50);
-/// Enough for a round of heartbeats.
+/// Enough for a commit.
 const PAUSE: Duration = Duration::from_millis(20);
+/// Fewer bytes can't have the arguments that extend a script's time limit.
+const LARGE: usize = 3000;
 /// The most that one script adds to the time between turns, and that a client waits for its turn.
 const MAX_GAP: Duration = Duration::from_millis(500);
 const MAX_WAIT: Duration = Duration::from_secs(10);
@@ -35,9 +39,10 @@ impl Throttle {
         }
     }
 
-    /// When the present pause ends, if there is one.
-    pub(super) fn pause(&self, now: Instant) -> Option<Instant> {
+    /// When the present pause ends, if there is one, for a client that has sent `size` bytes.
+    pub(super) fn pause(&self, now: Instant, size: usize) -> Option<Instant> {
         let end = self.origin + Duration::from_micros(self.pause_end.load(Ordering::Relaxed));
+        let end = if size < LARGE { end } else { end + PAUSE };
         (end > now).then_some(end)
     }
 
@@ -66,13 +71,17 @@ mod tests {
             origin + Duration::from_millis(millis)
         });
         assert_eq!(
-            (throttle.charge(at(0), at(10)), throttle.pause(at(10))),
+            (throttle.charge(at(0), at(10)), throttle.pause(at(10), 30)),
             (None, None)
         );
         assert_eq!(throttle.charge(at(0), at(200)), Some(at(400)));
         assert_eq!(
-            [210, 220].map(|it| throttle.pause(at(it))),
+            [210, 220].map(|it| throttle.pause(at(it), 30)),
             [Some(at(220)), None]
+        );
+        assert_eq!(
+            [220, 240].map(|it| throttle.pause(at(it), 100_000)),
+            [Some(at(240)), None]
         );
         assert_eq!(throttle.charge(at(220), at(420)), Some(at(800)));
     }

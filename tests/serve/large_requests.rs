@@ -1,6 +1,8 @@
 //! Requests as large as libraries make them, the memory that they may take, and the reports of refusals. Real time.
 
 use std::io::Write;
+use std::thread;
+use std::time::Duration;
 
 use super::group::Group;
 use super::options::flags;
@@ -65,23 +67,31 @@ fn a_follower_forwards_large_renewals_commands_and_transactions() {
     assert_eq!(client.ask("EXEC"), Array(vec![Number(1)]));
 }
 
-/// The script keeps the leader busy for longer than a follower waits for a heartbeat, and a leader for a majority.
+/// The script keeps the leader busy for longer than a follower waits for a heartbeat, and a new client for an election.
 #[test]
-fn a_long_script_causes_no_election_and_disconnects_no_client() {
+fn a_long_script_causes_no_election_and_fails_no_client() {
     for threads in ["1", "2"] {
         let mut group = Group::new();
         for node in 0..3 {
-            group.start(node, &["--script-time-limit", "3s", "--threads", threads]);
+            group.start(node, &["--script-time-limit", "4s", "--threads", threads]);
         }
         let [leader, one, other] = group.roles();
         let (mut slow, mut holder) = (group.client(one), group.client(other));
         assert_eq!(holder.ask("SET lock me NX EX 600"), text("OK"));
         let term = || metric(&group.metrics[leader], "tenure_term").to_string();
         let before = term();
-        let script = std::thread::spawn(move || slow.ask(&eval("while true do end", "0")));
-        while !script.is_finished() {
-            assert_eq!(holder.ask("EXPIRE lock 600"), Number(1));
-        }
+        let script = thread::spawn(move || slow.ask(&eval("while true do end", "0")));
+        let keep_renewing = |ask: &mut dyn FnMut(&str) -> Reply| {
+            while !script.is_finished() {
+                assert_eq!(ask("EXPIRE lock 600"), Number(1));
+                thread::sleep(Duration::from_millis(20));
+            }
+        };
+        let address = group.addresses[other].parse().expect("an address");
+        thread::scope(|scope| {
+            scope.spawn(|| keep_renewing(&mut |it| holder.ask(it)));
+            keep_renewing(&mut |it| Client::connect(address).ask(it));
+        });
         let stopped = script.join().expect("the client has got a reply");
         assert!(
             is_error(&stopped, "ERR The script was stopped"),

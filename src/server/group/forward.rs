@@ -32,6 +32,8 @@ pub(crate) const FRAME_HEAD: usize = 9;
 pub(crate) const WAITED: &str = "WAITED";
 /// How long a request waits for a leader: enough for two elections.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// A leader that sends heartbeats and takes no connection may be running a script. A request waits that many timeouts for it.
+const BUSY_TIMEOUTS: usize = 3;
 /// How long a former leader has to answer the requests that it has got.
 const LAST_ANSWERS: Duration = Duration::from_millis(300);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -161,12 +163,8 @@ impl Relay {
                 };
                 self.queue.push_back(request);
             }
-            let (group, mut failure) = (Arc::clone(&self.group), None);
-            let connected = tokio::select! {
-                connected = self.connect(&mut failure) => Some(connected),
-                () = give_up(&group) => None,
-            };
-            if let Some((stream, leader)) = connected {
+            let mut failure = None;
+            if let Some((stream, leader)) = self.connect_in_time(&mut failure).await {
                 self.relay(stream, &leader).await?;
                 continue;
             }
@@ -192,6 +190,26 @@ impl Relay {
                 is_resp3,
             });
         }
+    }
+
+    async fn connect_in_time(
+        &mut self,
+        failure: &mut Option<io::Error>,
+    ) -> Option<(Stream, Leader)> {
+        let group = Arc::clone(&self.group);
+        for _ in 0..BUSY_TIMEOUTS {
+            tokio::select! {
+                connected = self.connect(failure) => return Some(connected),
+                () = give_up(&group) => {}
+            }
+            let has_failed = failure
+                .as_ref()
+                .is_some_and(|it| it.kind() != io::ErrorKind::TimedOut);
+            if has_failed || group.leader.borrow().is_none() {
+                break;
+            }
+        }
+        None
     }
 
     async fn connect(&mut self, failure: &mut Option<io::Error>) -> (Stream, Leader) {

@@ -1,7 +1,7 @@
 //! A replicated group: three or five servers with one log, on `openraft`.
 //!
 //! The leader serves the table, and its batches are the entries of the log. The other nodes apply the committed ones, and
-//! forward their clients' commands.
+//! forward their clients' commands. Raft runs on a thread of its own (`thread.rs`).
 //!
 //! # Why an acknowledged lock survives
 //!

@@ -242,7 +242,7 @@ impl<'n> Session<'n> {
             return false;
         }
         let since = Instant::now();
-        if let Some(end) = self.node.throttle.pause(since) {
+        if let Some(end) = self.node.throttle.pause(since, self.input.bytes.len()) {
             self.pause = Some(Box::pin(sleep_until(end.into())));
             return true;
         }
