@@ -1,8 +1,10 @@
 //! A replicated group, as clients and operators use it. Real time. `tests/cluster` has the faults of networks and disks.
 
 use std::fs;
+use std::io::BufRead;
 use std::path::PathBuf;
 use std::process::Command;
+use std::time::Duration;
 
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -608,11 +610,30 @@ fn a_subscriber_is_disconnected_if_its_node_has_missed_messages() {
     let (mut subscriber, mut client) = (group.client(follower), group.client(leader));
     subscriber.ask("SUBSCRIBE news");
     let paused = group.nodes[follower].as_ref().expect("it runs");
-    paused.signal(Signal::STOP);
     let value = "v".repeat(60_000);
-    while metric(&group.metrics[leader], "tenure_compactions_total") < 5.0 {
-        client.pipeline((0..20).map(|it| format!("SET large {it}{value}")));
+    let compactions = || metric(&group.metrics[leader], "tenure_compactions_total");
+    let compact = |client: &mut Client, times: f64| {
+        let end = compactions() + times;
+        while compactions() < end {
+            client.pipeline((0..20).map(|it| format!("SET large {it}{value}")));
+        }
+    };
+    // The leader keeps the entries until its call to the follower has timed out. After a shorter pause, nothing is missed.
+    for pause in [6, 12, 24] {
+        paused.signal(Signal::STOP);
+        compact(&mut client, 1.0);
+        client.ask(&eval("redis.call('publish', 'news', 'meanwhile')", "0"));
+        std::thread::sleep(Duration::from_secs(pause));
+        compact(&mut client, 4.0);
+        paused.signal(Signal::CONT);
+        let input = subscriber.replies.fill_buf();
+        if input.expect("the message or the end").is_empty() {
+            return;
+        }
+        assert_eq!(
+            subscriber.read(),
+            Array(["message", "news", "meanwhile"].map(text).into())
+        );
     }
-    paused.signal(Signal::CONT);
-    assert!(subscriber.is_closed());
+    panic!("the leader has kept all entries for the follower");
 }
