@@ -39,10 +39,13 @@ fn a_killed_and_restarted_manager_repeats_no_token() {
     assert_eq!(report["token_regressions"], 0, "{report}");
     assert_eq!(report["seed"], 7, "{report}");
     assert!(report["grants"].as_u64() > Some(100), "{report}");
-    // Each life may leave two blocks unused, even one that was killed before it could print its block.
-    let silent = report["kills_before_a_grant"].as_u64().unwrap();
-    let skipped = report["tokens_skipped_max"].as_u64().unwrap();
-    assert!(skipped <= 2 * 50 * (1 + silent), "{report}");
+    // The bounds of `tests/crash`, which has their reasons, for the default block and threads.
+    let (block, threads) = (50, 4);
+    let mean = report["tokens_skipped_mean"].as_f64().unwrap();
+    assert!(mean <= 2.0 * block as f64, "{report}");
+    let barren = report["kills_before_a_grant"].as_u64().unwrap();
+    let most = report["tokens_skipped_max"].as_u64().unwrap();
+    assert!(most <= (3 + threads + barren) * block, "{report}");
     assert_eq!(report["passed"], true, "{report}");
 }
 

@@ -39,6 +39,7 @@ const VARIABLE: &str = "TENURE_TEST_CHILD";
 const PATIENCE: Duration = Duration::from_secs(30);
 const KEYS: u64 = 8;
 const THREADS: u64 = 4;
+const BLOCK: u64 = 50;
 
 /// What a child is told: where its tokens come from.
 #[derive(Clone, Debug)]
@@ -89,7 +90,7 @@ fn manager(kind: &str) -> Result<LockManager, Box<dyn Error>> {
     let name = env::var("TENURE_TEST_CHILD_SHARD")?;
     let server = env::var("TENURE_TEST_CHILD_SERVER")?;
     let builder = LockManager::builder()
-        .block_size(NonZeroU64::new(50).unwrap())
+        .block_size(NonZeroU64::new(BLOCK).unwrap())
         // Deadlines are said to another process.
         .clock(tenure::SystemClock::new());
     let builder = match kind {
@@ -159,9 +160,14 @@ fn a_manager_on_a_file_that_is_killed_at_any_moment_repeats_no_token() {
     let ledger = kill_again_and_again(&shard, test, 30);
     assert!(ledger.is_clean(), "{ledger:?}");
     assert_eq!(ledger.unbegun_lives, 0, "{ledger:?}");
-    // At most what is left of one block, and a whole one that was reserved before that was used up.
-    let most = ledger.skipped.iter().max().unwrap();
-    assert!(*most <= 2 * 50, "{ledger:?}");
+    let mut skipped = ledger.skipped.clone();
+    skipped.sort_unstable();
+    // A life usually leaves the rest of a block unused, and the next one.
+    assert!(skipped[skipped.len() / 2] <= 2 * BLOCK, "{ledger:?}");
+    // At worst, another one has been asked for already, and each thread was delayed while it asked for one more. A life
+    // that is killed before its first grant adds its block to the gap.
+    let blocks = 3 + THREADS + ledger.barren_lives;
+    assert!(skipped[skipped.len() - 1] <= blocks * BLOCK, "{ledger:?}");
 }
 
 #[test]
