@@ -40,12 +40,15 @@ fn a_killed_and_restarted_manager_repeats_no_token() {
     assert_eq!(report["seed"], 7, "{report}");
     assert!(report["grants"].as_u64() > Some(100), "{report}");
     // The bounds of `tests/crash`, which has their reasons, for the default block and threads.
-    let (block, threads) = (50, 4);
+    let (block, threads) = (50_u32, 4);
     let mean = report["tokens_skipped_mean"].as_f64().unwrap();
-    assert!(mean <= 2.0 * block as f64, "{report}");
+    assert!(mean <= f64::from(2 * block), "{report}");
     let barren = report["kills_before_a_grant"].as_u64().unwrap();
     let most = report["tokens_skipped_max"].as_u64().unwrap();
-    assert!(most <= (3 + threads + barren) * block, "{report}");
+    assert!(
+        most <= (3 + threads + barren) * u64::from(block),
+        "{report}"
+    );
     assert_eq!(report["passed"], true, "{report}");
 }
 
