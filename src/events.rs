@@ -26,6 +26,8 @@ pub enum EventKind {
     GivenUp,
     /// The key is no longer held or waited for, and the manager keeps nothing of it.
     Reclaimed,
+    /// The lease has left this [`Node`](crate::Node) with its shard. Only its next node knows whether it goes on.
+    Moved,
 }
 
 impl EventKind {
@@ -40,6 +42,7 @@ impl EventKind {
             Self::Revoked => "revoked",
             Self::GivenUp => "given_up",
             Self::Reclaimed => "reclaimed",
+            Self::Moved => "moved",
         }
     }
 }

@@ -32,7 +32,7 @@ pub use self::clock::{Clock, CoarseClock, ManualClock, SystemClock};
 #[cfg(feature = "histograms")]
 pub use self::engine::metrics::Histograms;
 pub use self::error::{
-    AcquireError, BuildError, Cycle, LiftError, ReleaseError, RenewError, RevokeError,
+    AcquireError, BuildError, Cycle, LiftError, ReleaseError, Remedy, RenewError, RevokeError,
     SessionError, TransactionError, ValidateError,
 };
 pub use self::events::{Event, EventKind, Missed};
@@ -40,17 +40,17 @@ pub use self::fence::{Fence, Fenced, StaleToken};
 #[cfg(feature = "retry")]
 pub use self::manager::Retry;
 pub use self::manager::{
-    Acquire, AcquireAll, Builder, ByteRange, Events, Lease, LockManager, Lost, MultiLease,
-    Savepoint, Session, Space, SpaceLock, Stats, Transaction, TransactionHandle, TransactionLock,
-    Upgrade,
+    Acquire, AcquireAll, Builder, ByteRange, Confirmation, Events, Lease, LockManager, Lost,
+    MultiLease, PartLock, Savepoint, Session, Space, SpaceLock, Stats, Transaction,
+    TransactionHandle, TransactionLock, TransactionPart, Upgrade,
 };
 pub use self::node::{Node, Shard, ShardState};
 pub use self::snapshot::{
     Holder, HolderSnapshot, KeySnapshot, SpaceRange, WaitEdge, WaiterSnapshot,
 };
 pub use self::types::{
-    FencingToken, HashSeed, Key, Loss, Mode, OwnerId, Prevention, RowKey, Timestamp, ToKey,
-    TokenError, Victim,
+    FencingToken, HashSeed, HolderId, Key, Loss, Mode, OwnerId, Prevention, RowKey, Timestamp,
+    ToKey, TokenError, Victim,
 };
 
 /// Private parts for the fuzz targets.

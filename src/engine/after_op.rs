@@ -93,6 +93,7 @@ fn follow_timers<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
             Due::Session(id) => engine.sessions().timer_fired(thread, id),
             Due::Transaction { owner, id } => engine.transactions().timer_fired(thread, owner, id),
             Due::Space(number) => engine.spaces().timer_fired(thread, number),
+            Due::Alarm => engine.expiry().alarm_fired(thread),
         }
         between_keys(engine, thread);
         dues.next();

@@ -15,10 +15,11 @@
 //! | `spaces/` | `Spaces` | `spaces()` | locks on positions and ranges |
 //! | `deadlock/` | `Detector` | `waits()` | cycles of waiters; wait-die and wound-wait |
 //! | `observe/` | `Observers`, `Metrics` | `events()`, `survey()` | events, snapshots and counts |
-//! | `authority/` | `Authority` | `authority()` | tokens and leases under a reservation |
-//! | `expiry/` | `Timers` | `expiry()` | the wheel, and the threads that turn it |
+//! | `authority/` | `Authority` | `authority()` | terms, and tokens under a reservation |
+//! | `expiry/` | `Timers`, `Alarms` | `expiry()` | the wheel, and the threads that turn it |
 //! | `checkpoint/` | | | saves and restores all leases |
 //! | `shards/` | `Shards` | `shards()` | opens, closes, moves, splits and merges the shards of a node |
+//! | `forward/` | `Outbox` | `forward()` | takes the calls of a holder to the node that has its lock |
 //! | `registry.rs` | `Registry` | | the counters of all threads |
 //!
 //! # How an operation runs
@@ -40,6 +41,7 @@ mod capacity;
 pub(crate) mod checkpoint;
 mod deadlock;
 mod expiry;
+mod forward;
 mod grant;
 mod identity;
 mod lease;
@@ -65,26 +67,31 @@ use self::authority::{Authority, AuthorityHandler};
 use self::capacity::Capacity;
 pub(crate) use self::deadlock::Policy;
 use self::deadlock::{Detector, WaitHandler};
-use self::expiry::{ExpiryHandler, Timers};
+use self::expiry::{Alarms, ExpiryHandler, Timers};
 pub(crate) use self::expiry::{block_on, driver};
+pub(crate) use self::forward::{
+    Answers, Call, Courier, Failure, Member, Op, Outcome, Receipt, Verdict,
+};
+use self::forward::{ForwardHandler, Outbox};
 use self::grant::GrantHandler;
 pub(crate) use self::grant::{CHUNK, Denied, Located, MAX_AT_LEAST};
 use self::lease::LeaseHandler;
-pub(crate) use self::lease::{Interventions, KeyWatch, Seen, Unraised};
+pub(crate) use self::lease::{Interventions, KeyWatch, Seen, Unraised, Unreleased};
 pub(crate) use self::observe::metrics;
 use self::observe::metrics::Metrics;
 use self::observe::{EventHandler, Observers, Survey};
 pub(crate) use self::queued::Entered;
 use self::queued::{QueueHandler, QueuedKeys};
 use self::registry::Registry;
+pub(crate) use self::session::SavedSession;
 use self::session::{SessionHandler, Sessions};
-pub(crate) use self::shards::{Exported, NodeHandler, ShardCounts};
+pub(crate) use self::shards::{Awaited, Exported, Holders, NodeHandler, ShardCounts};
 use self::shards::{ShardHandler, Shards};
 pub(crate) use self::spaces::{Gone, SpaceCore, SpaceRequest};
 use self::spaces::{SpaceHandler, Spaces};
 use self::thread_state::{StateOwner, ThreadState};
 use self::ticks::Timeline;
-pub(crate) use self::transactions::Whereabouts;
+pub(crate) use self::transactions::{Confirming, Expected, SavedTransaction, Whereabouts};
 use self::transactions::{TransactionHandler, Transactions};
 use crate::routing::Routes;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Ordering, wake};
@@ -102,6 +109,7 @@ pub(crate) struct Engine<L: Layout = Wide> {
     pub(crate) time: Timeline,
     table: Table<L>,
     pub(crate) timers: Timers,
+    alarms: Alarms<L>,
     pub(crate) observers: Observers,
     pub(crate) capacity: Capacity,
     queues: QueuedKeys,
@@ -109,6 +117,7 @@ pub(crate) struct Engine<L: Layout = Wide> {
     transactions: Transactions,
     spaces: Spaces,
     shards: Shards,
+    outbox: Outbox,
     pub(crate) detector: Detector,
     pub(crate) interventions: Interventions,
     /// Written by every waiter, and so apart from what the fast paths read.
@@ -183,6 +192,7 @@ impl<L: Layout> Engine<L> {
             me: me.clone(),
             seed: options.seed,
             timers: Timers::new(options.time.start()),
+            alarms: Alarms::default(),
             time: options.time,
             table: table.keeping_expired(options.keep_expired),
             observers: Observers::new(options.introspection, has_fast_paths.then_some(id), is_node),
@@ -192,6 +202,7 @@ impl<L: Layout> Engine<L> {
             transactions: Transactions::new(),
             spaces: Spaces::new(),
             shards,
+            outbox: Outbox::new(),
             detector: Detector::new(options.deadlocks),
             interventions: Interventions::default(),
             metrics: CachePadded::default(),
@@ -261,6 +272,11 @@ impl<L: Layout> Engine<L> {
     #[inline(always)]
     pub(crate) fn shards(&self) -> ShardHandler<'_, L> {
         ShardHandler::new(self)
+    }
+
+    #[inline(always)]
+    pub(crate) fn forward(&self) -> ForwardHandler<'_, L> {
+        ForwardHandler::new(self)
     }
 
     /// Another strong reference to this engine.
@@ -420,6 +436,8 @@ impl<L: Layout> Engine<L> {
         wakes.extend(self.spaces().close());
         wakes.extend(self.observers.close());
         wakes.extend(self.sessions.close());
+        wakes.extend(self.shards.close());
+        self.outbox.close();
         thread_state::forget(self);
         wake::wake_all(wakes);
     }

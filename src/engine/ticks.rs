@@ -5,9 +5,13 @@
 //! deadline is rounded up to a tick, and lengthened by the clock's resolution, because a reading may lag by
 //! that much. So a lease lasts for its TTL or longer, and never shorter (I3).
 
+mod term;
+
 use std::sync::Arc;
 use std::time::Duration;
 
+pub(crate) use self::term::ENDLESS;
+use self::term::Term;
 use crate::clock::{Clock, CoarseClock};
 use crate::sync::{AtomicU64, Ordering};
 use crate::table::Wanted;
@@ -26,7 +30,7 @@ const LONGEST_NAP: Duration = Duration::from_secs(1);
 
 /// A duration in nanoseconds, or `u64::MAX` if it is longer.
 #[inline]
-pub(super) fn nanos(length: Duration) -> u64 {
+pub(crate) fn nanos(length: Duration) -> u64 {
     u64::try_from(length.as_nanos()).unwrap_or(u64::MAX)
 }
 
@@ -99,9 +103,8 @@ pub(crate) struct Timeline {
     max_ttl: Duration,
     /// The highest reading from which a deadline may be computed.
     last_end: u64,
-    /// The highest such reading for now: `last_end`, or the end of the authority less its margin if that is
-    /// earlier. After it nothing is granted or renewed, and no lease lasts beyond it.
-    limit: AtomicU64,
+    last_tick: u64,
+    term: Term,
     /// The clock may go on while the machine is suspended.
     counts_suspend: bool,
     /// The limits of TTLs, in nanoseconds.
@@ -132,7 +135,8 @@ impl Timeline {
             min_ttl,
             max_ttl,
             last_end: 0,
-            limit: AtomicU64::new(0),
+            last_tick: 0,
+            term: Term::endless(0),
             counts_suspend: false,
             min_nanos: min_ttl.as_nanos() as u64,
             max_nanos: max_ttl.as_nanos() as u64,
@@ -141,7 +145,8 @@ impl Timeline {
         // To the end of that tick.
         let last = line.start.saturating_add(LAST_TICK);
         line.last_end = last.saturating_mul(tick).saturating_add(tick - 1);
-        line.limit = AtomicU64::new(line.last_end);
+        line.last_tick = line.tick_of(line.last_end);
+        line.term = Term::endless(line.last_end);
         line
     }
 
@@ -160,40 +165,6 @@ impl Timeline {
         } else {
             left
         }
-    }
-
-    /// Grants and renewals go on until the reading `nanos`, and no lease lasts beyond it; 0 stops them at
-    /// once.
-    ///
-    /// An operation that is under way in another thread may still grant by the earlier limit. Its lease ends
-    /// by that limit.
-    pub(crate) fn set_limit(&self, nanos: u64) {
-        self.limit
-            .store(nanos.min(self.last_end), Ordering::Release);
-    }
-
-    /// The same, but the limit never falls, and stays a limit.
-    pub(crate) fn raise_limit(&self, nanos: u64) {
-        // Of two threads that raise it, the later limit counts. Partners: the acquires of all readers.
-        self.limit
-            .fetch_max(nanos.min(self.last_end - 1), Ordering::AcqRel);
-    }
-
-    /// How long the authority lasts from `now`; `None` if it has no end.
-    pub(crate) fn authority(&self, now: u64) -> Option<Duration> {
-        let limit = self.limit.load(Ordering::Acquire);
-        (limit < self.last_end).then(|| Duration::from_nanos(limit.saturating_sub(now)))
-    }
-
-    /// Whether an authority limits the deadlines.
-    #[inline]
-    pub(crate) fn has_limit(&self) -> bool {
-        self.limit.load(Ordering::Acquire) < self.last_end
-    }
-
-    /// The last tick that a lease may last to for now.
-    pub(crate) fn limit_tick(&self) -> u64 {
-        self.tick_of(self.limit.load(Ordering::Acquire))
     }
 
     /// Whether a thread can sleep until one of the clock's readings.
@@ -307,20 +278,20 @@ impl Timeline {
         Ok(nanos.saturating_add(self.slack))
     }
 
-    /// The tick at which a lease of `ttl` is over that is granted at the reading `now`.
+    /// The tick at which a lease of `ttl` is over that is granted at the reading `now`. If shards have terms, a slow path asks
+    /// [`AuthorityHandler::deadline`](super::authority::AuthorityHandler::deadline) instead.
     #[inline(always)]
     pub(crate) fn deadline(&self, now: u64, ttl: Duration) -> Result<u64, BadTtl> {
-        match now.checked_add(self.length(ttl)?) {
-            Some(end) if end <= self.limit.load(Ordering::Acquire) => Ok(self.tick_of(end)),
-            end => self.limited(now, end).map(|end| self.tick_of(end)),
-        }
+        let deadline = self.deadline_of(now, ttl)?;
+        self.grants_all(now)
+            .then_some(deadline)
+            .ok_or(BadTtl::NoAuthority)
     }
 
-    /// The same if the TTL is in range and the limit does not cut it short.
+    /// The same whatever the term is.
     #[inline(always)]
-    pub(crate) fn full_deadline(&self, now: u64, ttl: Duration) -> Option<u64> {
-        let end = now.checked_add(self.length(ttl).ok()?)?;
-        (end <= self.limit.load(Ordering::Acquire)).then(|| self.tick_of(end))
+    pub(crate) fn deadline_of(&self, now: u64, ttl: Duration) -> Result<u64, BadTtl> {
+        Ok(self.tick_of(self.renewal(now, ttl)?.end))
     }
 
     /// The tick at which a lease is over that has `left` nanoseconds left at the reading `now`; `None` if
@@ -330,34 +301,25 @@ impl Timeline {
         (end <= self.last_end).then(|| self.tick_of(end))
     }
 
-    /// The deadline of a renewal, with the division left for later.
-    #[inline]
+    /// The deadline of a renewal whatever the term is, with the division left for later.
+    #[inline(always)]
     pub(crate) fn renewal(&self, now: u64, ttl: Duration) -> Result<Renewal<'_>, BadTtl> {
-        let end = match now.checked_add(self.length(ttl)?) {
-            Some(end) if end <= self.limit.load(Ordering::Acquire) => end,
-            end => self.limited(now, end)?,
-        };
-        Ok(Renewal {
-            time: self,
-            now,
-            end,
-        })
+        match now.checked_add(self.length(ttl)?) {
+            Some(end) if end <= self.last_end => Ok(Renewal {
+                time: self,
+                now,
+                end,
+            }),
+            _ => Err(self.out_of_time(now)),
+        }
     }
 
-    /// Cuts a lease short that would end at the reading `end`, after the limit. Returns the reading at which
-    /// it ends.
-    #[cold]
-    fn limited(&self, now: u64, end: Option<u64>) -> Result<u64, BadTtl> {
-        let Some(end) = end.filter(|&end| end <= self.last_end) else {
-            return Err(self.out_of_time(now));
-        };
-        let limit = self.limit.load(Ordering::Acquire);
-        // Such a lease would be over as soon as it is granted.
-        if self.tick_of(limit) <= self.tick_of(now) {
-            return Err(BadTtl::NoAuthority);
-        }
-        // The limit may have risen since the caller read it.
-        Ok(limit.min(end))
+    /// The same if the TTL is in range, and the engine has neither a term nor shards.
+    #[inline(always)]
+    pub(crate) fn plain_renewal(&self, now: u64, ttl: Duration) -> Option<Renewal<'_>> {
+        let end = now.checked_add(self.length(ttl).ok()?)?;
+        let time = self;
+        (end <= self.unconfined_end()).then_some(Renewal { time, now, end })
     }
 
     #[cold]
@@ -390,7 +352,7 @@ impl Timeline {
 
     /// The last tick that a deadline may have.
     pub(crate) fn last_tick(&self) -> u64 {
-        self.tick_of(self.last_end)
+        self.last_tick
     }
 
     /// The first tick that begins `length` or longer after the start of `tick`.

@@ -686,7 +686,7 @@ impl<'m> Acquire<'m> {
         let engine = self.engine.get();
         let now = engine.time.now();
         let seen = engine.leases().live(self.plain.key, now)?;
-        Some(Holder::of(engine, &seen, now))
+        Some(Holder::within_term(engine, &seen, now))
     }
 
     #[inline(never)]
@@ -794,9 +794,9 @@ impl<'m> Acquire<'m> {
     fn start_renewal(&self, acquired: &Acquired) -> Acquired {
         let (ttl, tick) = (self.plain.ttl, self.engine.get().time.tick());
         let lease = self.lease(acquired);
-        let _ = lease
-            .renew(ttl.max(tick.saturating_mul(2)))
-            .or_else(|_| lease.renew(ttl));
+        if let Some(Err(_)) = lease.renew_here(ttl.max(tick.saturating_mul(2))) {
+            let _ = lease.renew_here(ttl);
+        }
         lease.into_acquired()
     }
 }

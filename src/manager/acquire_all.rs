@@ -40,6 +40,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use crate::engine::Op;
 use crate::engine::block_on::block_on;
 use crate::engine::ticks::BadTtl;
 use crate::error::{AcquireError, RenewError, SessionError};
@@ -322,7 +323,8 @@ impl<'m> AcquireAll<'m> {
         let engine = self.engine.get();
         let Underway { session, held, .. } = underway;
         let now = engine.time.now();
-        let deadline = match engine.time.deadline(now, self.ttl) {
+        let term = engine.authority().term_end_of(session.core());
+        let deadline = match engine.authority().deadline_within(term, now, self.ttl) {
             Ok(deadline) => deadline,
             // The acquisition starts over, and waits for the authority with its first key, or fails
             // there.
@@ -340,9 +342,14 @@ impl<'m> AcquireAll<'m> {
         {
             return Ok(None);
         }
-        engine
-            .authority()
-            .extend_session(session.core(), now, self.ttl);
+        // An export leaves out the keys of an unfinished set. It notes them before it looks at the session.
+        let noted = session.core().moved();
+        if noted
+            .iter()
+            .any(|lease| engine.shards().is_exported(lease.0))
+        {
+            return Ok(None);
+        }
         // Until now, the timer was set near the end of the manager's time.
         engine.sessions().set_timer(session.core());
         Ok(Some(MultiLease {
@@ -483,7 +490,7 @@ impl DeferredSet<'_> {
         }
         if let Some(set) = self.record {
             let sessions = self.engine.get().sessions();
-            sessions.end(&sessions.session_of_set(set), has_failed);
+            sessions.end_everywhere(&sessions.session_of_set(set), has_failed);
             sessions.forget_set(set);
         }
     }
@@ -519,7 +526,8 @@ impl<'m> MultiLease<'m> {
         let (engine, now) = (set.engine.get(), set.engine.get().time.now());
         let deadline = engine.sessions().deadline_of_set(set.record?)?;
         let is_live = !set.engine.is_closed() && engine.time.is_before(now, deadline);
-        is_live.then(|| engine.time.start_of(deadline))
+        (is_live && engine.time.vouches_for_all(now))
+            .then(|| engine.time.start_of(deadline.min(engine.time.safe_tick())))
     }
 
     /// Returns the keys with their fencing tokens, in the order in which they were acquired.
@@ -548,8 +556,17 @@ impl<'m> MultiLease<'m> {
     /// renewed.
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
-        self.deadline_fast()
-            .unwrap_or_else(|| self.with_session(Session::deadline))
+        self.deadline_fast().unwrap_or_else(|| {
+            self.with_session(|session| {
+                let time = &session.engine_ref().get().time;
+                let elsewhere = session
+                    .ask_moved(Op::Check)
+                    .unwrap_or(time.tick_of(time.now()));
+                session
+                    .deadline()
+                    .min(time.start_of(elsewhere.min(time.last_tick())))
+            })
+        })
     }
 
     /// Returns `true` if all leases are in force; see [`Lease::is_live`](crate::Lease::is_live).
@@ -557,11 +574,9 @@ impl<'m> MultiLease<'m> {
     pub fn is_live(&self) -> bool {
         self.deadline_fast().is_some()
             || self.with_session(|session| {
-                let shards = session.engine_ref().get().shards();
-                // Only a freeze or a close makes the session report a shard. Otherwise the keys need no look.
-                let is_exported = session.check_served().is_err()
-                    && self.held.iter().any(|held| shards.is_exported(held.0));
-                !is_exported && session.is_live() && lost_token(session).is_none()
+                session.is_live()
+                    && session.ask_moved(Op::Check).is_ok()
+                    && lost_token(session).is_none()
             })
     }
 
@@ -583,17 +598,17 @@ impl<'m> MultiLease<'m> {
         if engine.is_closed() {
             return Err(RenewError::Closed);
         }
-        if let Some(token) = lost_token(session) {
-            session.check_served()?;
-            return Err(RenewError::Expired { token });
-        }
-        let time = &engine.get().time;
-        let now = time.now();
-        let deadline = time.deadline(now, ttl).map_err(|bad| bad_ttl(ttl, bad))?;
-        let deadline = session.prolong(now, ttl, deadline);
-        session.check_served()?;
-        deadline.ok_or(RenewError::Expired {
-            token: self.held.first().map_or(FencingToken::MIN, |held| held.1),
+        let expired =
+            || lost_token(session).map_or(Ok(()), |token| Err(RenewError::Expired { token }));
+        expired()?;
+        let deadline = session.prolong(ttl).map_err(|bad| bad_ttl(ttl, bad))?;
+        expired()?;
+        deadline.map_err(|error| match error {
+            SessionError::AuthorityLost => RenewError::AuthorityLost,
+            SessionError::NotServed { state, epoch } => RenewError::NotServed { state, epoch },
+            SessionError::Over | SessionError::Closed => RenewError::Expired {
+                token: self.held.first().map_or(FencingToken::MIN, |held| held.1),
+            },
         })
     }
 
@@ -616,7 +631,10 @@ impl<'m> MultiLease<'m> {
             return Ok(());
         }
         self.with_session(|session| {
+            // After the end, a lease that is over could not be told from one that has ended with the session.
+            let checked = session.ask_moved(Op::Check);
             session.end()?;
+            checked?;
             lost_token(session).map_or(Ok(()), |_| Err(SessionError::Over))
         })
     }
@@ -632,7 +650,12 @@ impl fmt::Debug for MultiLease<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MultiLease")
             .field("held", &self.held)
-            .field("deadline", &self.deadline())
+            .field(
+                "deadline",
+                &self
+                    .deadline_fast()
+                    .unwrap_or_else(|| self.with_session(Session::deadline)),
+            )
             .finish_non_exhaustive()
     }
 }

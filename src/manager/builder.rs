@@ -73,6 +73,7 @@ pub struct Builder {
     margin: Option<Duration>,
     /// The clock has to count the time for which the machine is suspended.
     counts_suspend: bool,
+    has_shard_terms: bool,
     origin: Origin,
     /// The seed of keys, if other managers share it: see [`key_seed`](Self::key_seed).
     key_seed: Option<HashSeed>,
@@ -102,6 +103,7 @@ impl Default for Builder {
             tokens: DEFAULT_TOKENS,
             margin: None,
             counts_suspend: false,
+            has_shard_terms: false,
             origin: Origin::default(),
             key_seed: None,
             routes: None,
@@ -396,16 +398,16 @@ impl Builder {
         mut self,
         seed: HashSeed,
         routes: Routes,
-        has_term: bool,
+        (has_term, has_shard_terms): (bool, bool),
     ) -> Result<LockManager, BuildError> {
         self = self.key_seed(seed);
-        self.routes = Some(routes);
-        if has_term {
+        (self.routes, self.has_shard_terms) = (Some(routes), has_shard_terms);
+        if has_term || has_shard_terms {
             self.count_suspend();
         }
         self.build_with(|engine| {
             if has_term {
-                engine.time.set_limit(0);
+                engine.time.begin_term(0);
             }
             Ok(())
         })
@@ -483,6 +485,9 @@ impl Builder {
         let mut time = Timeline::new(clock, tick, min, max);
         if self.counts_suspend {
             time = time.counting_suspend();
+        }
+        if self.routes.is_some() {
+            time = time.of_node(self.has_shard_terms);
         }
         // A shared seed of keys may be known to all. That of the table is still a secret.
         let table_seed = self.hash_seed.unwrap_or_else(HashSeed::random);

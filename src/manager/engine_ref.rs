@@ -62,7 +62,7 @@ impl EngineRef<'_> {
         ));
         // If its shard has left, the lease may be in the export. Only its holder could release it there.
         let has_moved = || {
-            engine.shards().refusal(key).is_some()
+            engine.shards().is_exported(key)
                 && engine.time.is_before(engine.time.now(), acquired.deadline)
         };
         !self.is_closed() && (lease.lasts_by_itself() || has_moved())

@@ -7,6 +7,7 @@
 //! | `mod.rs` | [`LockManager`]: `new`, `builder`, `try_acquire`, `try_acquire_at_least`, and by token `renew`, `release`, `validate`; `revoke`, `lift_delay`; `advance`, `next_wakeup`, `now`, `tick`; `len`, `is_empty`, `key` |
 //! | `acquire.rs`, `upgrade.rs` | `LockManager::acquire`; [`Acquire`], [`Upgrade`] |
 //! | `acquire_all.rs` | `LockManager::acquire_all`; [`AcquireAll`], [`MultiLease`] |
+//! | `away.rs` | how guards wait for other nodes |
 //! | `batch.rs` | `LockManager::try_acquire_many`, `try_acquire_many_into`, `try_acquire_all` |
 //! | `builder.rs` | [`Builder`] |
 //! | `checkpoint.rs` | `LockManager::checkpoint`; `Builder::restore`, `restore_with_grace` |
@@ -20,13 +21,14 @@
 //! | `session.rs` | `LockManager::session`; [`Session`] |
 //! | `spaces.rs` | the calls by key and token, for the locks of a [`Space`] |
 //! | `stats.rs` | `LockManager::stats`, `trim`; [`Stats`] |
-//! | `transaction/` | `LockManager::transaction`, `space`; [`Transaction`], [`TransactionLock`], [`TransactionHandle`], [`Savepoint`], [`Space`], [`SpaceLock`] |
+//! | `transaction/` | `LockManager::transaction`, `space`; [`Transaction`], [`TransactionLock`], [`TransactionHandle`], [`Savepoint`], [`Space`], [`SpaceLock`], [`TransactionPart`] |
 //!
 //! The algorithms are in `engine`. These files convert keys, owners and times, and pass on the
 //! answers.
 
 mod acquire;
 mod acquire_all;
+pub(crate) mod away;
 mod batch;
 pub(crate) mod builder;
 mod checkpoint;
@@ -61,11 +63,13 @@ pub use self::retry::Retry;
 pub use self::session::Session;
 pub use self::stats::Stats;
 pub use self::transaction::{
-    ByteRange, Savepoint, Space, SpaceLock, Transaction, TransactionHandle, TransactionLock,
+    ByteRange, Confirmation, PartLock, Savepoint, Space, SpaceLock, Transaction, TransactionHandle,
+    TransactionLock, TransactionPart,
 };
 pub use self::upgrade::Upgrade;
 use crate::engine::authority::{self, KeeperThread};
 use crate::engine::driver::Driver;
+use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, Seen};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
 use crate::manager::lease::{bad_ttl, release_error, renew_error};
@@ -185,6 +189,16 @@ impl Holder {
             remaining: engine.time.until(lease.deadline, now),
         }
     }
+
+    /// The same, as far as the term of the lease reaches.
+    pub(crate) fn within_term(engine: &Engine, seen: &Seen, now: u64) -> Self {
+        let mut seen = *seen;
+        let lease = &mut seen.contents;
+        lease.deadline = lease
+            .deadline
+            .min(engine.authority().term_end(lease.key, lease.token));
+        Self::of(engine, &seen, now)
+    }
 }
 
 impl LockManager {
@@ -231,8 +245,8 @@ impl LockManager {
     ///
     /// Never waits. The deadline counts from now and is rounded up to a tick.
     ///
-    /// If the authority of a [reservation](crate::reservation) has a term, a lease lasts no longer
-    /// than that authority, whatever the TTL. [`Lease::deadline`] returns the actual deadline.
+    /// Under the term of a [reservation](crate::reservation) or a node, the lease lasts for its TTL as long as the term is
+    /// renewed. [`Lease::deadline`] says how long it is safe if the term is not.
     ///
     /// # Errors
     ///
@@ -394,18 +408,13 @@ impl LockManager {
     ) -> Result<Timestamp, RenewError> {
         let engine = &*self.engine;
         let now = engine.time.now();
-        let wanted = match engine.time.renewal(now, ttl) {
-            Ok(wanted) => wanted,
-            Err(bad) => return Err(bad_ttl(ttl, bad)),
+        let Some(wanted) = engine.time.plain_renewal(now, ttl) else {
+            return self.renew_confined(&key, token, ttl);
         };
         let name = engine.name(key.to_key(&engine.seed), token.get());
         if let Some(deadline) = engine.renew_by_key_fast(&name, &wanted) {
             return Ok(engine.time.start_of(deadline));
         }
-        if let Some(lock) = self.in_space(name.key, token) {
-            return lock.renew(wanted.ticks().1);
-        }
-        let _pin = engine.shards().pin_or_refuse(name.key, &key)?;
         self.renew_slow(&{ name }, wanted.ticks().1, now)
     }
 
@@ -413,8 +422,56 @@ impl LockManager {
     #[cold]
     #[inline(never)]
     fn renew_slow(&self, name: &Name, deadline: u64, now: u64) -> Result<Timestamp, RenewError> {
-        let (deadline, _) = lease::renew_by_key(&self.engine, name, deadline, now)?;
+        let token = FencingToken::granted(name.token);
+        let deadline = match self.in_space(name.key, token) {
+            Some(lock) => lock.renew(deadline)?,
+            None => lease::renew_by_key(&self.engine, name, deadline, now)?.0,
+        };
         Ok(self.engine.time.start_of(deadline))
+    }
+
+    /// Renews a lease on a node or under a term. Also for a TTL that is out of range.
+    #[inline(never)]
+    fn renew_confined(
+        &self,
+        named: &impl ToKey,
+        token: FencingToken,
+        ttl: Duration,
+    ) -> Result<Timestamp, RenewError> {
+        let (engine, shards) = (&*self.engine, self.engine.shards());
+        let (name, now) = (engine.name(self.key(named), token.get()), engine.time.now());
+        let wanted = engine
+            .time
+            .renewal(now, ttl)
+            .map_err(|bad| bad_ttl(ttl, bad))?;
+        let (lock, space) = ((name.key, name.token), self.in_space(name.key, token));
+        let term = engine.authority().term_end(name.key, name.token);
+        let deadline = engine.authority().deadline_within(term, now, ttl);
+        let deadline = deadline.map_err(|bad| self.unrenewed(named, ttl, bad))?;
+        let deadline = match space {
+            Some(space) => space.renew(deadline)?,
+            // A frozen lease is prolonged, too, although the call fails. So heartbeats keep it alive until a thaw.
+            None => shards.while_open(name.key, named, || {
+                match engine.renew_by_key_fast(&name, &wanted) {
+                    Some(deadline) => Ok(deadline),
+                    None => lease::renew_by_key(engine, &name, deadline, now).map(|it| it.0),
+                }
+            })?,
+        };
+        let until = engine.authority().confirm(lock, deadline);
+        Ok(engine
+            .time
+            .start_of(until.ok_or(RenewError::AuthorityLost)?))
+    }
+
+    /// A caller that should ask another node is told that, whatever the term of this one is.
+    fn unrenewed(&self, named: &impl ToKey, ttl: Duration, bad: BadTtl) -> RenewError {
+        let (shards, key) = (self.engine.shards(), self.key(named));
+        let _pin = shards.pin(key, named);
+        let refusal = shards
+            .refusal(key)
+            .filter(|_| bad == BadTtl::NoAuthority && key.space_of_lock().is_none());
+        refusal.map_or(bad_ttl(ttl, bad), Into::into)
     }
 
     /// Releases a lease by its token.
@@ -434,18 +491,36 @@ impl LockManager {
     pub fn release(&self, key: impl ToKey, token: FencingToken) -> Result<(), ReleaseError> {
         let engine = &*self.engine;
         let name = engine.name(key.to_key(&engine.seed), token.get());
-        let _intervention = engine.leases().intervene(&name);
+        if engine.time.is_confined() {
+            return self.release_confined(&name, &key);
+        }
+        self.release_by_name(&name)
+    }
+
+    #[inline(always)]
+    fn release_by_name(&self, name: &Name) -> Result<(), ReleaseError> {
+        let (engine, token) = (&*self.engine, FencingToken::granted(name.token));
+        let _intervention = engine.leases().intervene(name);
         let now = engine.time.now();
-        if engine.release_by_key_fast(&name, now) {
+        if engine.release_by_key_fast(name, now) {
             return Ok(());
         }
         if let Some(lock) = self.in_space(name.key, token) {
             return lock.release();
         }
-        self.in_shard(name.key, &key, || {
-            let released = engine.leases().release_by_key(&name, now);
-            released.map_err(|ended| release_error(ended, token))
-        })
+        let released = engine.leases().release_by_key(name, now);
+        released.map_err(|ended| release_error(ended, token))
+    }
+
+    #[inline(never)]
+    fn release_confined(&self, name: &Name, named: &impl ToKey) -> Result<(), ReleaseError> {
+        let confirmed = self.engine.authority().confirm((name.key, name.token), 0);
+        if self.engine.spaces().of(name.key).is_some() {
+            self.release_by_name(name)?;
+        } else {
+            self.in_shard(name.key, named, || self.release_by_name(name))?;
+        }
+        confirmed.map(drop).ok_or(ReleaseError::AuthorityLost)
     }
 
     /// Returns the live lease of `key` that has this `token`.
@@ -456,13 +531,14 @@ impl LockManager {
     /// # Errors
     ///
     /// [`ValidateError::Expired`] if the lease is over, and [`ValidateError::NeverGranted`] if
-    /// `token` was never granted for `key`.
+    /// `token` was never granted for `key`. [`ValidateError::AuthorityLost`] while the manager's term has lapsed.
     pub fn validate(&self, key: impl ToKey, token: FencingToken) -> Result<Holder, ValidateError> {
         let engine = &*self.engine;
         let name = engine.name(key.to_key(&engine.seed), token.get());
         let now = engine.time.now();
         if let Some(found) = engine.live_fast(name.key, name.hash, now)
             && found.token == name.token
+            && !engine.time.is_confined()
             && let Some(holder) = self.still_live(&Seen::plain(found))
         {
             return Ok(holder);
@@ -479,17 +555,22 @@ impl LockManager {
         named: impl ToKey,
     ) -> Result<Holder, ValidateError> {
         let (engine, name) = (&*self.engine, &self.engine.name(key, token.get()));
-        if let Some(lock) = self.in_space(key, token) {
-            return lock.validate();
-        }
-        self.in_shard(key, &named, || {
-            let now = engine.time.now();
-            match engine.leases().validate(name, now) {
-                Ok(seen) => Ok(self.holder_of(&seen, now)),
-                Err(Ended::Expired | Ended::Queued) => Err(ValidateError::Expired { token }),
-                Err(Ended::NeverGranted) => Err(ValidateError::NeverGranted { token }),
-            }
-        })
+        let now = engine.time.now();
+        let seen = match self.in_space(key, token) {
+            Some(lock) => lock.validate(),
+            None => engine.shards().while_open(key, &named, || {
+                engine
+                    .leases()
+                    .validate(name, now)
+                    .map_err(|ended| match ended {
+                        Ended::Expired | Ended::Queued => ValidateError::Expired { token },
+                        Ended::NeverGranted => ValidateError::NeverGranted { token },
+                    })
+            }),
+        }?;
+        let confirmed = engine.authority().confirm((key, token.get()), 0);
+        confirmed.ok_or(ValidateError::AuthorityLost)?;
+        Ok(self.holder_of(&seen, now))
     }
 
     /// Runs an operation on the leases of a key. On a node, it fails if the key's shard is not open.
@@ -497,7 +578,7 @@ impl LockManager {
         &self,
         key: Key,
         named: &impl ToKey,
-        operation: impl Fn() -> Result<T, E>,
+        operation: impl FnOnce() -> Result<T, E>,
     ) -> Result<T, E> {
         let _pin = self.engine.shards().pin_or_refuse(key, named)?;
         self.engine.shards().in_shard(key, operation)
@@ -648,7 +729,7 @@ impl LockManager {
     }
 
     fn holder_of(&self, seen: &Seen, now: u64) -> Holder {
-        Holder::of(&self.engine, seen, now)
+        Holder::within_term(&self.engine, seen, now)
     }
 
     /// Describes a lease that has just been found, if it is live at a new reading of the clock.
@@ -659,12 +740,34 @@ impl LockManager {
     fn still_live(&self, seen: &Seen) -> Option<Holder> {
         let now = self.engine.time.now();
         let live = self.engine.time.is_before(now, seen.contents.deadline);
-        live.then(|| self.holder_of(seen, now))
+        live.then(|| Holder::of(&self.engine, seen, now))
+    }
+
+    /// What others may be told of a live lease: as much as its term covers, and nothing if it is exported.
+    #[inline]
+    fn confirmed(&self, holder: Holder) -> Option<Holder> {
+        let (engine, time) = (&*self.engine, &self.engine.time);
+        if !time.is_confined() {
+            return Some(holder);
+        }
+        let lock = (holder.key, holder.token.get());
+        let until = engine
+            .authority()
+            .confirm(lock, time.tick_of(holder.deadline.as_nanos()))?;
+        (!engine.transactions().in_part().is_exported(lock)).then(|| Holder {
+            deadline: time.start_of(until),
+            remaining: holder.remaining.saturating_sub(
+                holder
+                    .deadline
+                    .saturating_duration_since(time.start_of(until)),
+            ),
+            ..holder
+        })
     }
 
     fn live(&self, seen: &Seen, now: u64) -> Option<Holder> {
         let live = seen.contents.deadline > self.engine.time.tick_of(now);
-        live.then(|| self.holder_of(seen, now))
+        self.confirmed(live.then(|| Holder::of(&self.engine, seen, now))?)
     }
 }
 

@@ -28,7 +28,7 @@ impl LockManager {
                     .max_by_key(|it| it.contents.deadline)?,
             };
             if let Some(holder) = self.still_live(&seen) {
-                return Some(holder);
+                return self.confirmed(holder);
             }
         }
     }
@@ -41,8 +41,11 @@ impl LockManager {
             let seen = self.all_live(key);
             // If one is over, others may have come since.
             let live = seen.iter().map(|seen| self.still_live(seen));
-            if let Some(live) = live.collect() {
-                return live;
+            if let Some(live) = live.collect::<Option<Vec<_>>>() {
+                return live
+                    .into_iter()
+                    .filter_map(|it| self.confirmed(it))
+                    .collect();
             }
         }
     }
@@ -68,7 +71,7 @@ impl LockManager {
     /// Each lease is returned once, in the order in which the manager has noticed their ends: by the
     /// driver thread or [`advance`](Self::advance), or by another caller that has asked for the key. A
     /// lease that was released, revoked or [replaced](Self::replace) is not among them, except perhaps
-    /// one that was released in the very moment of its deadline. They take
+    /// one that was released in the very moment of its deadline. Nor is one that a node has exported. They take
     /// memory until they are taken, so call this from time to time.
     ///
     /// # Examples
@@ -92,7 +95,7 @@ impl LockManager {
     pub fn take_expired(&self) -> Vec<Holder> {
         let now = self.engine.time.now();
         let expired = self.engine.leases().take_expired();
-        let holder = |lease| self.holder_of(&Seen::plain(lease), now);
+        let holder = |lease| Holder::of(&self.engine, &Seen::plain(lease), now);
         expired.into_iter().map(holder).collect()
     }
 

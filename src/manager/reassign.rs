@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::{LockManager, bad_ttl, renew_error};
+use super::{LockManager, renew_error};
 use crate::engine::Unraised;
 use crate::error::{AcquireError, RenewError};
 use crate::manager::Lease;
@@ -44,19 +44,19 @@ impl LockManager {
         token: FencingToken,
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {
-        let time = &self.engine.time;
-        let deadline = time.deadline(time.now(), ttl);
-        let deadline = deadline.map_err(|bad| bad_ttl(ttl, bad))?;
-        let name = self.engine.name(self.key(&key), token.get());
-        if let Some(lock) = self.in_space(name.key, token) {
-            return lock.set_deadline(deadline, ttl);
-        }
-        self.in_shard(name.key, &key, || {
-            let deadline = self.engine.leases().set_deadline(&name, deadline, ttl);
-            deadline
-                .map(|deadline| time.start_of(deadline))
-                .map_err(|unchanged| renew_error(unchanged, token))
-        })
+        let (engine, time) = (&*self.engine, &self.engine.time);
+        let name = engine.name(self.key(&key), token.get());
+        let term = engine.authority().term_end(name.key, name.token);
+        let deadline = engine.authority().deadline_within(term, time.now(), ttl);
+        let deadline = deadline.map_err(|bad| self.unrenewed(&key, ttl, bad))?;
+        let deadline = match self.in_space(name.key, token) {
+            Some(lock) => lock.set_deadline(deadline),
+            None => self.in_shard(name.key, &key, || {
+                let deadline = engine.leases().set_deadline(&name, deadline);
+                deadline.map_err(|unchanged| renew_error(unchanged, token))
+            }),
+        }?;
+        Ok(time.start_of(deadline.min(term)))
     }
 
     /// Renews a lease like [`renew`](Self::renew), and raises the tokens of its key: every later

@@ -3,16 +3,18 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::engine::ticks::BadTtl;
+use crate::engine::ticks::{BadTtl, ENDLESS};
+use crate::engine::{Answers, Failure, Op};
 use crate::error::{AcquireError, SessionError};
 use crate::manager::Lease;
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::lost::Lost;
-use crate::manager::{Acquire, LockManager};
+use crate::manager::{Acquire, LockManager, away};
 use crate::queue::{PlainRequest, SessionCore, Signal, add_watch};
-use crate::routing::{NotServed, ShardState};
+use crate::routing::ShardState;
 use crate::sync::Arc;
-use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Timestamp, ToKey};
+use crate::table::Wanted;
+use crate::types::{FencingToken, HolderId, Key, Loss, Mode, OwnerId, Timestamp, ToKey};
 
 impl LockManager {
     /// Opens a session for `owner`: one TTL for any number of leases.
@@ -30,6 +32,16 @@ impl LockManager {
         let core = self.engine.sessions().open(owner.into(), ttl, false)?;
         Ok(Session::new(EngineRef::Borrowed(&self.engine), core))
     }
+
+    /// See [`Node::session_by_id`](crate::Node::session_by_id).
+    pub(crate) fn session_of(
+        &self,
+        id: HolderId,
+        ttl: Duration,
+    ) -> Result<Session<'_>, AcquireError> {
+        let core = self.engine.sessions().by_id(id, ttl)?;
+        Ok(Session::new(EngineRef::Borrowed(&self.engine), core).kept_open())
+    }
 }
 
 /// One TTL for any number of leases, made by [`LockManager::session`](crate::LockManager::session).
@@ -46,6 +58,9 @@ impl LockManager {
 ///
 /// If a panic drops the session, that counts as an unclean end, as if the session had expired: the
 /// [lock-delays](Self::lock_delay) of its leases begin.
+///
+/// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the session follows its leases when their shards
+/// move. A keep-alive then blocks for the answers of their next nodes, and takes time in the number of those leases.
 ///
 /// ZooKeeper and Consul call this a session too; etcd calls it a lease.
 ///
@@ -80,20 +95,18 @@ pub struct Session<'m> {
     engine: EngineRef<'m>,
     core: Arc<SessionCore>,
     lock_delay: Duration,
-    /// `false` once another guard has taken over the session.
+    /// `false` if the session was found by its id, or once another guard has taken it over.
     closes: bool,
     /// The session was opened during a panic, so its drop during one does not count as an unclean
     /// end.
     unwinding: bool,
     /// The slot of its names, on a node whose callers route them.
     slot: Option<u32>,
-    is_on_node: bool,
 }
 
 impl<'m> Session<'m> {
     pub(crate) fn new(engine: EngineRef<'m>, core: Arc<SessionCore>) -> Self {
         Self {
-            is_on_node: engine.get().shards().is_node(),
             engine,
             core,
             lock_delay: Duration::ZERO,
@@ -123,6 +136,13 @@ impl<'m> Session<'m> {
         OwnerId(self.core.owner)
     }
 
+    /// Returns the id by which calls find the session on each node that has some of its leases: see
+    /// [`Node::session_by_id`](crate::Node::session_by_id). Ask for it before they move.
+    #[must_use]
+    pub fn id(&self) -> HolderId {
+        self.engine.get().sessions().id_of(&self.core)
+    }
+
     /// Returns the TTL of the session.
     #[must_use]
     pub fn ttl(&self) -> Duration {
@@ -130,23 +150,41 @@ impl<'m> Session<'m> {
     }
 
     /// Returns the deadline of the session on the manager's clock: when it ends unless it is kept
-    /// alive, or when it was to end.
+    /// alive, or when it was to end. Under a term it is no later than the end of that.
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
-        self.engine.get().time.start_of(self.core.deadline())
+        let engine = self.engine.get();
+        let deadline = self
+            .core
+            .deadline()
+            .min(engine.authority().term_end_of(&self.core));
+        engine.time.start_of(deadline)
     }
 
-    /// Returns `true` if the session is in force.
+    /// Returns `true` if the session is in force. It is `false` while the term of one of its leases has lapsed.
     #[must_use]
     pub fn is_live(&self) -> bool {
         let time = &self.engine.get().time;
-        !self.engine.is_closed() && !self.core.is_over(time.tick_of(time.now()))
+        !self.engine.is_closed()
+            && !self.core.is_over(time.tick_of(time.now()))
+            && self.confirm(0).is_ok()
     }
 
-    /// Returns the number of leases that the session holds.
+    fn confirm(&self, deadline: u64) -> Result<u64, SessionError> {
+        let authority = self.engine.get().authority();
+        let until = authority.confirm_within(authority.term_end_of(&self.core), deadline);
+        until.ok_or(SessionError::AuthorityLost)
+    }
+
+    /// Returns the number of leases that the session holds on this manager.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.core.book.lock().leases()
+        let (engine, book) = (self.engine.get(), self.core.book.lock());
+        let (leases, moved) = (book.leases(), book.moved.clone());
+        drop(book);
+        // Those that have come here with a deadline of their own.
+        let is_here = |&(key, token): &(Key, u64)| engine.sessions().is_imported(key, token);
+        leases + moved.iter().filter(|it| is_here(it)).count()
     }
 
     /// Returns `true` if the session holds no lease.
@@ -161,89 +199,113 @@ impl<'m> Session<'m> {
     /// Never shortens the session. Costs one compare-and-swap at most, whatever the number of
     /// leases; lock-free. Call it about three times in a TTL.
     ///
-    /// The deadline is never beyond the term of a [reservation](crate::reservation). The manager
-    /// then extends the session with each renewal of the term, until the TTL is reached.
+    /// Under a term, the session lasts for its TTL all the same, but the returned deadline is no later than the end of the term.
     ///
     /// # Errors
     ///
     /// - [`SessionError::Over`] if the session is over. Open another one.
     /// - [`SessionError::AuthorityLost`] if the manager may not prolong leases at the moment.
     /// - [`SessionError::Closed`] if every handle of the manager was dropped.
-    /// - [`SessionError::NotServed`] if the shard of one of its leases is frozen, or has left the node. The session and
-    ///   its other leases were kept alive all the same.
+    /// - [`SessionError::NotServed`] if one of its leases has left the node, and the next one has not answered. The session
+    ///   and its other leases were kept alive all the same.
     pub fn keep_alive(&self) -> Result<Timestamp, SessionError> {
         if self.engine.is_closed() {
             return Err(SessionError::Closed);
         }
         let time = &self.engine.get().time;
-        let now = time.now();
-        let Some(deadline) = time
-            .full_deadline(now, self.core.ttl)
-            .filter(|_| !self.is_on_node)
-        else {
-            return self.keep_alive_slow(now);
+        let Some(renewal) = time.plain_renewal(time.now(), self.core.ttl) else {
+            return self.keep_alive_slow();
         };
-        match self.core.keep_alive(time.tick_of(now), deadline) {
+        let (tick, deadline) = renewal.ticks();
+        match self.core.keep_alive(tick, deadline) {
             Some(deadline) => Ok(time.start_of(deadline)),
             None => Err(SessionError::Over),
         }
     }
 
-    /// Keeps a session alive whose TTL reaches beyond the authority, or whose leases may have left with a shard.
+    /// Keeps a session alive on a node or under a term.
     #[cold]
     #[inline(never)]
-    fn keep_alive_slow(&self, now: u64) -> Result<Timestamp, SessionError> {
-        let time = &self.engine.get().time;
-        // The TTL was in range at the start. So it is too long only near the end of the manager's
-        // time.
-        let deadline = time.deadline(now, self.core.ttl).map_err(|bad| match bad {
-            BadTtl::NoAuthority if !self.core.is_over(time.tick_of(now)) => {
-                SessionError::AuthorityLost
+    fn keep_alive_slow(&self) -> Result<Timestamp, SessionError> {
+        // The TTL was in range at the start. So it is too long only near the end of the manager's time.
+        self.prolong(self.core.ttl)
+            .unwrap_or(Err(SessionError::Over))
+    }
+
+    /// Makes the session and its leases last for `ttl` from now, wherever they are. Fails outright for a bad TTL.
+    pub(super) fn prolong(&self, ttl: Duration) -> Result<Result<Timestamp, SessionError>, BadTtl> {
+        let (engine, time) = (self.engine.get(), &self.engine.get().time);
+        let now = time.now();
+        let deadline = match engine.authority().deadline_within(ENDLESS, now, ttl) {
+            Err(BadTtl::NoAuthority) if self.core.is_over(time.tick_of(now)) => {
+                return Ok(Err(SessionError::Over));
             }
-            _ => SessionError::Over,
-        })?;
-        let deadline = self.prolong(now, self.core.ttl, deadline);
-        let deadline = deadline.ok_or(SessionError::Over)?;
-        self.check_served()?;
-        Ok(deadline)
+            // Leases that have left do not depend on the term of this node.
+            Err(BadTtl::NoAuthority) if engine.shards().is_node() => time.deadline_of(now, ttl)?,
+            Err(BadTtl::NoAuthority) => return Ok(Err(SessionError::AuthorityLost)),
+            deadline => deadline?,
+        };
+        let prolong = || {
+            let deadline = self
+                .core
+                .keep_alive(time.tick_of(now), deadline)
+                .ok_or(SessionError::Over)?;
+            let elsewhere = self.ask_moved(Op::Renew(ttl))?;
+            let has_all_left = elsewhere != ENDLESS && self.is_empty();
+            let here = if has_all_left {
+                deadline
+            } else {
+                self.confirm(deadline)?
+            };
+            Ok(time.start_of(here.min(elsewhere)))
+        };
+        Ok(prolong())
     }
 
-    /// Fails if a lease is leaving with its shard. The caller has changed the session before
-    /// (`engine/queued/frozen.rs`).
-    pub(super) fn check_served(&self) -> Result<(), NotServed> {
-        if !self.is_on_node {
-            return Ok(());
+    /// Renews or checks the leases that have moved, and drops those that are over. Returns the first tick at which one
+    /// may end on another node. The caller has changed the session before (`engine/queued/frozen.rs`).
+    pub(super) fn ask_moved(&self, op: Op) -> Result<u64, SessionError> {
+        let engine = self.engine.get();
+        if !engine.shards().has_exported() {
+            return Ok(ENDLESS);
         }
-        let book = self.core.book.lock();
-        book.leaving.values().next().copied().map_or(Ok(()), Err)
+        self.wait_for(&engine.sessions().apply_to_moved(&self.core, op), true)
     }
 
-    /// Returns the keys and tokens of its leases whose shards have left the [`Node`](crate::Node), and forgets them. A
-    /// lease that has ended while its shard was frozen is among them too.
+    fn wait_for(&self, answers: &Answers, notes_losses: bool) -> Result<u64, SessionError> {
+        let engine = self.engine.get();
+        let first = self.core.book.lock().moved.first().copied();
+        let (outcome, mut unanswered) = (away::wait(engine, answers, first), None);
+        for (lease, failure) in outcome.failed {
+            if failure == Failure::Unanswered {
+                unanswered = Some(engine.shards().departure(lease.0));
+            } else if notes_losses {
+                engine.sessions().lose_moved(&self.core, lease);
+            }
+        }
+        unanswered.map_or(Ok(outcome.until), |refusal| Err(refusal.into()))
+    }
+
+    /// Returns the keys and tokens of its leases whose shards have left the [`Node`](crate::Node), and forgets them.
     ///
-    /// If the shard was imported, each is a lease of its own there, and lasts as long as the session did at the freeze.
-    /// Renew and release it there by its token. Until this call, [`keep_alive`](Self::keep_alive) reports them.
+    /// For a node that does not [forward](crate::Node::forward_with). Each is a lease of its own on its next node, and lasts as
+    /// long as the session did at the export. Renew and release it there by its token. Until this call,
+    /// [`keep_alive`](Self::keep_alive) reports them.
     #[must_use]
     pub fn take_moved(&self) -> Vec<(Key, FencingToken)> {
-        let mut moved = vec![];
-        self.core
-            .book
-            .lock()
-            .leaving
-            .retain(|&(key, token), refusal| {
-                let is_frozen = refusal.state == ShardState::Frozen;
-                moved.extend((!is_frozen).then(|| (key, FencingToken::granted(token))));
-                is_frozen
-            });
+        let shards = self.engine.get().shards();
+        let mut moved = self.core.moved();
+        moved.retain(|&(key, _)| {
+            shards
+                .refusal(key)
+                .is_some_and(|it| it.state == ShardState::Closed)
+        });
+        let mut book = self.core.book.lock();
+        moved.retain(|lease| book.moved.remove(lease));
         moved
-    }
-
-    /// Makes the session last until `deadline`, which is as much of `ttl` as the authority allows now.
-    pub(super) fn prolong(&self, now: u64, ttl: Duration, deadline: u64) -> Option<Timestamp> {
-        let engine = self.engine.get();
-        let deadline = self.core.keep_alive(engine.time.tick_of(now), deadline)?;
-        engine.authority().extend_session(&self.core, now, ttl);
-        Some(engine.time.start_of(deadline))
+            .into_iter()
+            .map(|(key, token)| (key, FencingToken::granted(token)))
+            .collect()
     }
 
     /// Acquires a lease on `key` that lasts as long as the session, if the key is free. Never
@@ -308,6 +370,19 @@ impl<'m> Session<'m> {
         } else {
             add_watch(&mut book.watches, Arc::downgrade(&signal), |watch| watch);
         }
+        let needed = book.is_sealed().then(|| book.moved.clone());
+        drop(book);
+        // After the signal is there: an export or the end of the term sets it, or is seen here.
+        let shards = self.engine.get().shards();
+        if needed
+            .iter()
+            .flatten()
+            .any(|lease| shards.is_exported(lease.0))
+        {
+            signal.set(Loss::Moved);
+        } else if self.confirm(0).is_err() {
+            signal.set(Loss::SessionOver);
+        }
         Lost::new(signal).of(self.engine.get())
     }
 
@@ -319,8 +394,8 @@ impl<'m> Session<'m> {
     /// # Errors
     ///
     /// [`SessionError::Over`] if the session was over before, and [`SessionError::Closed`] if every
-    /// handle of the manager was dropped. [`SessionError::NotServed`] if it is closed now, but one of its leases may go
-    /// on where its shard has moved.
+    /// handle of the manager was dropped. [`SessionError::NotServed`] if it is closed now, but the next node of one of
+    /// its leases has not answered. [`SessionError::AuthorityLost`] if it is closed now, but its term had lapsed.
     pub fn close(self) -> Result<(), SessionError> {
         let closed = self.end();
         drop(self.kept_open());
@@ -328,7 +403,7 @@ impl<'m> Session<'m> {
     }
 
     /// Returns the same handle, whose drop leaves the session as it is.
-    pub(super) fn kept_open(mut self) -> Self {
+    pub(crate) fn kept_open(mut self) -> Self {
         self.closes = false;
         self
     }
@@ -338,11 +413,16 @@ impl<'m> Session<'m> {
         if self.engine.is_closed() {
             return Err(SessionError::Closed);
         }
-        if self.engine.get().sessions().close(&self.core) {
-            Ok(self.check_served()?)
-        } else {
-            Err(SessionError::Over)
+        let engine = self.engine.get();
+        if !engine.time.is_confined() {
+            let was_live = engine.sessions().close(&self.core);
+            return was_live.then_some(()).ok_or(SessionError::Over);
         }
+        let has_all_left = !self.core.book.lock().moved.is_empty() && self.is_empty();
+        let confirmed = if has_all_left { Ok(0) } else { self.confirm(0) };
+        let answers = engine.sessions().end_everywhere(&self.core, false);
+        self.wait_for(&*answers.ok_or(SessionError::Over)?, false)?;
+        confirmed.map(drop)
     }
 
     /// Returns the same session without the borrow of the manager, so that it can be stored,
@@ -352,15 +432,14 @@ impl<'m> Session<'m> {
     /// [`LockManager`](crate::LockManager) handle is dropped, the session is over.
     pub fn into_owned(self) -> Session<'static> {
         let mut this = self;
-        this.closes = false;
+        let closes = std::mem::take(&mut this.closes);
         Session {
             engine: this.engine.to_owned_ref(),
             core: Arc::clone(&this.core),
             lock_delay: this.lock_delay,
-            closes: true,
+            closes,
             unwinding: this.unwinding,
             slot: this.slot,
-            is_on_node: this.is_on_node,
         }
     }
 }
@@ -369,7 +448,10 @@ impl Drop for Session<'_> {
     fn drop(&mut self) {
         if self.closes && !self.engine.is_closed() {
             let failed = std::thread::panicking() && !self.unwinding;
-            self.engine.get().sessions().end(&self.core, failed);
+            self.engine
+                .get()
+                .sessions()
+                .end_everywhere(&self.core, failed);
         }
     }
 }

@@ -1,15 +1,12 @@
 //! The calls by key and token, for a key that names a position or a range of a space.
 
-use std::time::Duration;
-
 use super::lease::{release_error, renew_error};
 use super::{LockManager, Lost};
-use crate::engine::{Engine, Gone, SpaceCore};
+use crate::engine::{Engine, Gone, Seen, SpaceCore};
 use crate::error::{ReleaseError, RenewError, ValidateError};
-use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::table::{Ended, Unrenewed};
-use crate::types::{FencingToken, Key, OwnerId, Timestamp};
+use crate::types::{FencingToken, Key, OwnerId};
 
 /// The name of a lock in a space.
 pub(super) struct InSpace<'m> {
@@ -45,30 +42,20 @@ impl InSpace<'_> {
     }
 
     #[cold]
-    pub(super) fn renew(self, deadline: u64) -> Result<Timestamp, RenewError> {
+    pub(super) fn renew(self, deadline: u64) -> Result<u64, RenewError> {
         let renewed = self
             .engine
             .spaces()
             .renew(&self.space, self.name(), deadline);
-        Ok(self
-            .engine
-            .time
-            .start_of(renewed.map_err(|it| self.unrenewed(it))?))
+        renewed.map_err(|it| self.unrenewed(it))
     }
 
-    pub(super) fn set_deadline(
-        self,
-        deadline: u64,
-        ttl: Duration,
-    ) -> Result<Timestamp, RenewError> {
+    pub(super) fn set_deadline(self, deadline: u64) -> Result<u64, RenewError> {
         let set = self
             .engine
             .spaces()
-            .set_deadline(&self.space, self.name(), (deadline, ttl));
-        Ok(self
-            .engine
-            .time
-            .start_of(set.map_err(|it| self.unrenewed(it))?))
+            .set_deadline(&self.space, self.name(), deadline);
+        set.map_err(|it| self.unrenewed(it))
     }
 
     pub(super) fn transfer(self, owner: OwnerId) -> Result<(), RenewError> {
@@ -91,10 +78,10 @@ impl InSpace<'_> {
         })
     }
 
-    pub(super) fn validate(self) -> Result<Holder, ValidateError> {
-        let (token, now) = (self.token, self.engine.time.now());
+    pub(super) fn validate(self) -> Result<Seen, ValidateError> {
+        let token = self.token;
         match self.engine.spaces().validate(&self.space, self.name()) {
-            Ok(seen) => Ok(Holder::of(self.engine, &seen, now)),
+            Ok(seen) => Ok(seen),
             Err(Gone::Ended(Ended::NeverGranted)) => Err(ValidateError::NeverGranted { token }),
             Err(Gone::Ended(_)) => Err(ValidateError::Expired { token }),
             Err(Gone::NotServed(refusal)) => Err(refusal.into()),

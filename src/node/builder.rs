@@ -28,6 +28,7 @@ pub struct NodeBuilder {
     epoch_bits: u32,
     limit: Option<usize>,
     has_term: bool,
+    has_shard_terms: bool,
 }
 
 impl NodeBuilder {
@@ -39,6 +40,7 @@ impl NodeBuilder {
             epoch_bits: 20,
             limit: None,
             has_term: false,
+            has_shard_terms: false,
         }
     }
 
@@ -86,6 +88,13 @@ impl NodeBuilder {
         self
     }
 
+    /// Lets each shard grant only during a term of its own, which [`Node::extend_shard_term`] prolongs: for a node on which
+    /// each shard has its own leader lease. Otherwise like [`with_term`](Self::with_term). With both, a shard needs both.
+    pub fn with_shard_terms(mut self) -> Self {
+        self.has_shard_terms = true;
+        self
+    }
+
     /// Builds the node, and starts its driver thread.
     ///
     /// # Errors
@@ -123,7 +132,11 @@ impl NodeBuilder {
         let routes = routes.ok_or(BuildError::OutOfMemory)?;
         Ok(Node {
             fingerprint: seed.derive(&identity.concat()).get(),
-            locks: self.locks.build_for_node(seed, routes, self.has_term)?,
+            locks: self.locks.build_for_node(
+                seed,
+                routes,
+                (self.has_term, self.has_shard_terms),
+            )?,
             routing: self.routing,
             name: self.cluster.into(),
         })

@@ -1,12 +1,10 @@
 //! The export of a shard, and its bytes.
 //!
-//! Format 2 if a space has a lock in the shard, and otherwise format 1. Numbers are little-endian; times are nanoseconds from the export. A *string* is its length as a `u64`, and
-//! its bytes. A *list* is its length as a `u64`, and its items. An *option* is a byte, 0 or 1, and then its value.
+//! An export has the lowest format that can hold it: 3 if it has any of the lists of that format, or else 2 if a space has a
+//! lock in the shard. Times count from the export. `bytes.rs` has the frame, whose magic is `tenureSX`, and the forms.
 //!
 //! | field | form |
 //! |---|---|
-//! | magic | `tenureSX` |
-//! | format | `u32` |
 //! | fingerprint of the cluster | `u128` |
 //! | span | 0 and two `u32`, or 1 and two strings |
 //! | the shard's epoch, and the next | two `u64` |
@@ -14,38 +12,32 @@
 //! | (terms) | lock-delay `u64`, minimum hold `u64`, option of maximum hold `u64`, option of a renewal's TTL and next time, two `u64` |
 //! | keys that are kept free | list of: key `u128`, remaining `u64` |
 //! | names, by key | list of: key `u128`, string |
-//! | format 2 only: locks of spaces, by key and token | list of: space `u128`, key `u128`, owner `u64`, token `u64`, mode `u8` (plus 128 if it was transferred, 64 if its bounds are numbers), remaining `u64`, bounds, list of the bounds of its parts in the shard (none for all of it) |
+//! | from format 2: locks of spaces, by key and token | list of: space `u128`, key `u128`, owner `u64`, token `u64`, mode `u8` (plus 128 if it was transferred, 64 if its bounds are numbers), remaining `u64`, bounds, list of the bounds of its parts in the shard (none for all of it) |
 //! | (bounds) | the first string, option of the first string behind |
-//! | checksum | SipHash-2-4 of all before, under a key of zeros, `u64` |
-//!
-//! The checksum detects torn writes and corruption. It is no signature, so the content is checked as well.
+//! | format 3: names that only people read, by key | as the other names |
+//! | format 3: transactions, by id | list of: id, TTL, option of age `u64`, phase, time of automatic renewal, list of its locks, list of the steps that were rolled back (two `u64` each), list of the fingerprints of its released locks (`u64`) |
+//! | (phase) | 0 active, 1 prepared, 2 aborted and an option of the owner that did it, 3 ended |
+//! | (its locks) | lock, list of: step `u64`, mode |
+//! | format 3: sessions, by id | list of: id, TTL, remaining (0 if it was closed), list of locks |
+//! | format 3: receipts of forwarded releases, sorted | list of: key `u128`, sender `u64`, number `u64` |
 
 use std::fmt;
+use std::sync::Arc;
 
-use siphasher::sip::SipHasher24;
-
+use super::bytes::{MODES, Reader, Writer, index_of};
 use super::{ShardError, Span};
 use crate::checkpoint::{Bounds, Content, Kept, Renewal, Saved, SavedRange, Terms};
-use crate::engine::Exported;
-use crate::types::{Key, Mode};
+use crate::engine::{Exported, Holders, SavedSession, SavedTransaction};
+use crate::queue::Phase;
+use crate::types::Key;
 
-const MAGIC: &[u8; 8] = b"tenureSX";
-const FORMAT: u32 = 2;
+const MAGIC: [u8; 8] = *b"tenureSX";
+const FORMAT: u32 = 3;
 /// The length of an entry without terms.
 const PLAIN_BYTES: usize = 50;
 const TRANSFERRED: u8 = 128;
 const NUMERIC: u8 = 64;
-/// A mode is stored as its index here.
-const MODES: [Mode; 6] = [
-    Mode::Exclusive,
-    Mode::Shared,
-    Mode::Permit { of: 0 },
-    Mode::IntentionShared,
-    Mode::IntentionExclusive,
-    Mode::SharedIntentionExclusive,
-];
-
-/// The leases of a frozen shard, made by [`Node::export`](crate::Node::export) for [`Node::import`](crate::Node::import).
+/// The locks of a frozen shard with their transactions and sessions, made by [`Node::export`](crate::Node::export) for [`Node::import`](crate::Node::import).
 ///
 /// Send its [bytes](Self::to_bytes) over your network, or put them in your log. They have a version and a checksum, and
 /// all later versions read them. A plain lease takes 50 bytes. They do not contain the hash seed.
@@ -90,6 +82,15 @@ impl Export {
         self.shard.content.leases.is_empty() && self.shard.content.ranges.is_empty()
     }
 
+    /// Returns the same leases without their transactions, sessions and the names that only people read. For a node that
+    /// answers [`Format`](ShardError::Format) with `known` 2, during an upgrade. Their holders then go on by token.
+    #[must_use]
+    pub fn without_holders(&self) -> Self {
+        let mut export = self.clone();
+        export.shard.holders = Holders::default();
+        export
+    }
+
     /// Returns the export as bytes.
     #[must_use]
     pub fn to_bytes(&self) -> Vec<u8> {
@@ -99,11 +100,10 @@ impl Export {
             content,
             names,
             transferred,
+            holders,
         } = &self.shard;
-        let mut out = Writer(Vec::with_capacity(256 + PLAIN_BYTES * content.leases.len()));
-        out.put(*MAGIC);
-        let format = if content.ranges.is_empty() { 1 } else { FORMAT };
-        out.put(format.to_le_bytes());
+        let format = self.format();
+        let mut out = Writer::new(MAGIC, format, 256 + PLAIN_BYTES * content.leases.len());
         out.put(self.fingerprint.to_le_bytes());
         if let Some(slots) = span.as_slots() {
             out.put([0]);
@@ -123,15 +123,25 @@ impl Export {
             out.key(kept.key);
             out.number(kept.remaining);
         });
-        out.list(names, |out, (key, name)| {
-            out.key(*key);
-            out.string(name);
-        });
-        if format == FORMAT {
+        out.list(names, Writer::name);
+        if format >= 2 {
             out.list(&content.ranges, Writer::range);
         }
-        out.put(checksum(&out.0));
-        out.0
+        if format >= 3 {
+            out.holders(holders);
+        }
+        out.finish()
+    }
+
+    fn format(&self) -> u32 {
+        if self.shard.holders != Holders::default() {
+            return 3;
+        }
+        if self.shard.content.ranges.is_empty() {
+            1
+        } else {
+            2
+        }
     }
 
     /// Reads what [`to_bytes`](Self::to_bytes) has written. Time and memory are linear in the number of bytes.
@@ -141,25 +151,23 @@ impl Export {
     /// [`NotAnExport`](ShardError::NotAnExport), [`Format`](ShardError::Format), [`Damaged`](ShardError::Damaged) or
     /// [`Malformed`](ShardError::Malformed) if `to_bytes` did not write these bytes, or they have changed since.
     pub fn from_bytes(bytes: &[u8]) -> Result<Self, ShardError> {
-        let rest = bytes.strip_prefix(MAGIC).ok_or(ShardError::NotAnExport)?;
-        let (format, rest) = rest.split_first_chunk().ok_or(ShardError::Damaged)?;
-        // This comes first, since a later format may have another checksum.
-        let (found, known) = (u32::from_le_bytes(*format), FORMAT);
-        if !(1..=known).contains(&found) {
-            return Err(ShardError::Format { found, known });
-        }
-        let (rest, sum) = rest.split_last_chunk().ok_or(ShardError::Damaged)?;
-        if checksum(&bytes[..bytes.len() - size_of_val(sum)]) != *sum {
-            return Err(ShardError::Damaged);
-        }
-        let mut reader = Reader(rest);
-        let export = reader.export(found).filter(|_| reader.0.is_empty());
+        let (format, mut reader) = Reader::new(bytes, MAGIC, FORMAT)?;
+        let export = reader.export(format);
+        let export = export.filter(|it| reader.len() == 0 && it.format() == format);
         let export =
             export.ok_or_else(|| ShardError::malformed("its fields do not fill its bytes"))?;
-        let Exported { content, names, .. } = &export.shard;
+        let Exported {
+            content,
+            names,
+            holders,
+            ..
+        } = &export.shard;
         content.check().map_err(ShardError::malformed)?;
         if !names.is_sorted_by(|one, next| one.0 < next.0) {
             return Err(ShardError::malformed("its names are not in order"));
+        }
+        if !holders.is_sorted() {
+            return Err(ShardError::malformed("its holders are not in order"));
         }
         Ok(export)
     }
@@ -177,49 +185,54 @@ impl fmt::Debug for Export {
     }
 }
 
-fn checksum(bytes: &[u8]) -> [u8; 8] {
-    SipHasher24::new().hash(bytes).to_le_bytes()
-}
-
-fn index_of(mode: Mode) -> u8 {
-    MODES
-        .iter()
-        .take_while(|it| it.kind() != mode.kind())
-        .count() as u8
-}
-
-struct Writer(Vec<u8>);
-
 impl Writer {
-    fn put<const N: usize>(&mut self, bytes: [u8; N]) {
-        self.0.extend_from_slice(&bytes);
+    fn name(&mut self, (key, name): &(Key, Arc<[u8]>)) {
+        self.key(*key);
+        self.string(name);
     }
 
-    fn number(&mut self, number: u64) {
-        self.put(number.to_le_bytes());
+    fn holders(&mut self, holders: &Holders) {
+        self.list(&holders.labels, Self::name);
+        self.list(&holders.transactions, Self::transaction);
+        self.list(&holders.sessions, |out, session| {
+            out.id(session.id);
+            out.time(session.ttl);
+            out.time(session.remaining);
+            out.list(&session.leases, |out, lease| out.lock(*lease));
+        });
+        self.list(&holders.receipts, |out, &(key, sender, number)| {
+            out.key(key);
+            out.number(sender);
+            out.number(number);
+        });
     }
 
-    fn key(&mut self, key: Key) {
-        self.put(key.as_raw().to_le_bytes());
-    }
-
-    fn string(&mut self, bytes: &[u8]) {
-        self.number(bytes.len() as u64);
-        self.0.extend_from_slice(bytes);
-    }
-
-    fn list<T>(&mut self, items: &[T], write: impl Fn(&mut Self, &T)) {
-        self.number(items.len() as u64);
-        for item in items {
-            write(self, item);
+    fn transaction(&mut self, saved: &SavedTransaction) {
+        self.id(saved.id);
+        self.time(saved.ttl);
+        self.option(saved.age, Self::number);
+        match saved.phase {
+            Phase::Active => self.put([0]),
+            Phase::Prepared => self.put([1]),
+            Phase::Aborted(by) => {
+                self.put([2]);
+                self.owner(by);
+            }
+            Phase::Ended => self.put([3]),
         }
-    }
-
-    fn option<T>(&mut self, value: Option<T>, write: impl FnOnce(&mut Self, T)) {
-        self.put([u8::from(value.is_some())]);
-        if let Some(value) = value {
-            write(self, value);
-        }
+        self.time(saved.renewed_for);
+        self.list(&saved.locks, |out, (lock, steps)| {
+            out.lock(*lock);
+            out.list(steps, |out, &(step, mode)| {
+                out.number(step);
+                out.mode(mode, 0);
+            });
+        });
+        self.list(&saved.undone, |out, steps| {
+            out.number(steps.start);
+            out.number(steps.end);
+        });
+        self.list(&saved.released, |out, lock| out.number(*lock));
     }
 
     fn bounds(&mut self, bounds: &Bounds) {
@@ -244,11 +257,7 @@ impl Writer {
         self.key(entry.key);
         self.number(entry.owner);
         self.number(entry.token);
-        self.put([index_of(entry.mode) + u8::from(was_transferred) * TRANSFERRED]);
-        self.put(match entry.mode {
-            Mode::Permit { of } => of.to_le_bytes(),
-            _ => [0; 4],
-        });
+        self.mode(entry.mode, u8::from(was_transferred) * TRANSFERRED);
         self.put(entry.entries.to_le_bytes());
         self.number(entry.remaining);
         self.option(entry.terms, |out, terms| {
@@ -263,47 +272,7 @@ impl Writer {
     }
 }
 
-/// Each method returns `None` if the bytes end, or are not of that form.
-struct Reader<'b>(&'b [u8]);
-
-impl<'b> Reader<'b> {
-    fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
-        let (bytes, rest) = self.0.split_first_chunk()?;
-        self.0 = rest;
-        Some(*bytes)
-    }
-
-    fn number(&mut self) -> Option<u64> {
-        self.take().map(u64::from_le_bytes)
-    }
-
-    fn small(&mut self) -> Option<u32> {
-        self.take().map(u32::from_le_bytes)
-    }
-
-    fn key(&mut self) -> Option<Key> {
-        self.take().map(u128::from_le_bytes).map(Key::from_raw)
-    }
-
-    fn string(&mut self) -> Option<&'b [u8]> {
-        let length = usize::try_from(self.number()?).ok()?;
-        self.0.split_off(..length)
-    }
-
-    /// Reserves no room by the length: each item has to be there.
-    fn list<T>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<Vec<T>> {
-        (0..self.number()?).map(|_| read(self)).collect()
-    }
-
-    #[expect(clippy::option_option, reason = "the outer one is the error")]
-    fn option<T>(&mut self, read: impl FnOnce(&mut Self) -> Option<T>) -> Option<Option<T>> {
-        match self.take()? {
-            [0] => Some(None),
-            [1] => read(self).map(Some),
-            _ => None,
-        }
-    }
-
+impl Reader<'_> {
     fn export(&mut self, format: u32) -> Option<Export> {
         let fingerprint = u128::from_le_bytes(self.take()?);
         let span = match self.take()? {
@@ -313,7 +282,7 @@ impl<'b> Reader<'b> {
         };
         let epochs = (self.number()?, self.number()?);
         let (mut leases, mut transferred) = (
-            Vec::<Saved>::with_capacity(self.0.len() / PLAIN_BYTES),
+            Vec::<Saved>::with_capacity(self.len() / PLAIN_BYTES),
             vec![],
         );
         for _ in 0..self.number()? {
@@ -330,10 +299,16 @@ impl<'b> Reader<'b> {
             let (key, remaining) = (it.key()?, it.number()?);
             Some(Kept { key, remaining })
         })?;
-        let names = self.list(|it| Some((it.key()?, it.string()?.into())))?;
-        let ranges = match format {
-            FORMAT => self.list(Self::range).filter(|it| !it.is_empty())?,
-            _ => vec![],
+        let names = self.list(Self::name)?;
+        let ranges = if format >= 2 {
+            self.list(Self::range)?
+        } else {
+            vec![]
+        };
+        let holders = if format >= 3 {
+            self.holders()?
+        } else {
+            Holders::default()
         };
         let content = Content::of_leases(leases, kept, ranges);
         let shard = Exported {
@@ -342,19 +317,56 @@ impl<'b> Reader<'b> {
             content,
             names,
             transferred,
+            holders,
         };
         Some(Export { fingerprint, shard })
+    }
+
+    fn name(&mut self) -> Option<(Key, Arc<[u8]>)> {
+        Some((self.key()?, self.string()?.into()))
+    }
+
+    fn holders(&mut self) -> Option<Holders> {
+        Some(Holders {
+            labels: self.list(Self::name)?,
+            transactions: self.list(Self::transaction)?,
+            sessions: self.list(|it| {
+                Some(SavedSession {
+                    id: it.id()?,
+                    ttl: it.time()?,
+                    remaining: it.time()?,
+                    leases: it.list(Self::lock)?,
+                })
+            })?,
+            receipts: self.list(|it| Some((it.key()?, it.number()?, it.number()?)))?,
+        })
+    }
+
+    fn transaction(&mut self) -> Option<SavedTransaction> {
+        let step = |it: &mut Self| Some((it.number()?, it.mode()?));
+        Some(SavedTransaction {
+            id: self.id()?,
+            ttl: self.time()?,
+            age: self.option(Self::number)?,
+            phase: match self.take()? {
+                [0] => Phase::Active,
+                [1] => Phase::Prepared,
+                [2] => Phase::Aborted(self.owner()?),
+                [3] => Phase::Ended,
+                _ => return None,
+            },
+            renewed_for: self.time()?,
+            locks: self.list(|it| Some((it.lock()?, it.list(step)?)))?,
+            undone: self.list(|it| Some(it.number()?..it.number()?))?,
+            released: self.list(Self::number)?,
+        })
     }
 
     /// With whether its lease was transferred.
     fn entry(&mut self) -> Option<(Saved, bool)> {
         let (key, owner, token) = (self.key()?, self.number()?, self.number()?);
         let [index] = self.take()?;
-        let mode = match (MODES.get(usize::from(index % TRANSFERRED))?, self.small()?) {
-            (Mode::Permit { .. }, of) => Mode::Permit { of },
-            (&mode, 0) => mode,
-            _ => return None,
-        };
+        let mode = self.mode_at(index % TRANSFERRED)?;
         let entry = Saved {
             key,
             owner,

@@ -3,10 +3,16 @@
 //! The manual has [a page on shards](crate::manual::shards).
 
 mod builder;
+mod by_id;
+mod bytes;
 pub mod cluster;
 mod export;
+mod forward;
+mod message;
 mod moves;
+mod served;
 mod shard;
+mod terms;
 
 use std::fmt;
 use std::ops::Deref;
@@ -15,6 +21,8 @@ use std::time::Duration;
 
 pub use self::builder::NodeBuilder;
 pub use self::export::Export;
+pub use self::forward::Forwarded;
+pub use self::served::Served;
 pub use self::shard::Shard;
 use crate::engine::{NodeHandler, ShardCounts};
 use crate::error::{AcquireError, BuildError};
@@ -23,7 +31,7 @@ pub use crate::routing::{NotServed, Routing, ShardError, ShardState, Span};
 use crate::routing::{Record, SlotGate};
 use crate::snapshot::Holder;
 use crate::table::Wide;
-use crate::types::{Key, OwnerId, Timestamp, ToKey};
+use crate::types::{Key, OwnerId, ToKey};
 
 /// A lock manager whose keys belong to shards. It grants only the keys of the shards that are open on it.
 ///
@@ -180,7 +188,7 @@ impl Node {
         if self.routing != Routing::Ranges {
             return self.slot_of(key).map(Span::from);
         }
-        let alone = |bytes: &[u8]| Span::keys(bytes, [bytes, &[0]].concat());
+        let alone = |bytes: &[u8]| forward::span_at(self.routing, bytes);
         let routes = self.handler().routes;
         routes.at(self.key(&key), key.key_bytes(), alone)
     }
@@ -288,45 +296,6 @@ impl Node {
                 return Ok(found);
             }
         }
-    }
-
-    /// Returns `true` if the node was built [with a term](NodeBuilder::with_term).
-    #[must_use]
-    pub fn has_term(&self) -> bool {
-        self.locks.engine().time.has_limit()
-    }
-
-    /// Lets the node grant until that time on its clock. No lease lasts beyond it.
-    ///
-    /// Call it each time that your own lease on the shards is renewed. Count from a [reading](Self::precise_now) from
-    /// before you asked for the renewal, and take off a margin for clocks of different speed. A successor that waits
-    /// for the end of your lease then meets no live lock, even if this process is paused.
-    ///
-    /// Sessions, transactions and imported leases that the term has cut are extended. Renew other leases by their
-    /// [deadlines](Lease::deadline), or use [`auto_renew`](crate::Acquire::auto_renew). Once the term is over, calls fail
-    /// with `AuthorityLost`, and so does each waiter whose turn comes.
-    ///
-    /// An earlier time than the present one changes nothing, and neither does any call on a node without a term.
-    pub fn extend_term(&self, until: Timestamp) {
-        if self.has_term() {
-            self.locks
-                .engine()
-                .authority()
-                .extend_term(until.as_nanos());
-        }
-    }
-
-    /// Returns the rest of the term, or `None` if the node was built without one.
-    #[must_use]
-    pub fn term_left(&self) -> Option<Duration> {
-        let time = &self.locks.engine().time;
-        time.authority(time.now())
-    }
-
-    /// Returns the time on the node's clock, without the lag of [`now`](LockManager::now).
-    #[must_use]
-    pub fn precise_now(&self) -> Timestamp {
-        Timestamp::from_nanos(self.locks.engine().time.precise_now())
     }
 }
 

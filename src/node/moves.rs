@@ -28,7 +28,7 @@ impl Node {
         self.handler().open(&span.into(), epoch)
     }
 
-    /// Closes a shard that is open or frozen. Its waiters fail with `NotServed`, and its leases end here.
+    /// Closes a shard that is open or frozen. Its waiters fail with `NotServed`. Its leases end, unless it was exported.
     ///
     /// Reads the whole table, unless the shard is frozen.
     ///
@@ -51,6 +51,9 @@ impl Node {
     /// Gives an open shard a higher epoch, and so fresh tokens. Its leases, guards and waiters go on.
     ///
     /// Call it before [`tokens_left`](super::ShardInfo::tokens_left) reaches zero.
+    ///
+    /// While the shard's [term](Self::extend_term) has lapsed, an epoch that skips one ends its leases: another node may have
+    /// had that epoch. The same holds for a split and a merge.
     ///
     /// # Errors
     ///
@@ -112,11 +115,11 @@ impl Node {
 
     /// Freezes an open shard: the first step of a move.
     ///
-    /// Its waiters fail with `NotServed`. So does every later grant, renewal, and call by token, and changes nothing.
-    /// Each call that has succeeded is in the [export](Self::export). The leases still expire.
+    /// Later grants and calls by token fail with `NotServed`. Its waiters keep their places. Guards, transactions and sessions
+    /// go on with their locks, and so does automatic renewal, however long the freeze lasts.
     ///
-    /// Reads the whole table, and takes some 900 bytes for each lease of the shard. In async code, use a thread that
-    /// may block if the node has very many leases.
+    /// Reads the whole table, and takes 16 bytes for each key of the shard. In async code, use a thread that may block if the
+    /// node has very many leases.
     ///
     /// # Errors
     ///
@@ -138,6 +141,9 @@ impl Node {
     ///
     /// The shard stays frozen. [Close](Self::close) it once the move is decided, or [thaw](Self::thaw) it.
     ///
+    /// Each call that has succeeded is in the export. From now on this node confirms nothing about these locks: their guards
+    /// [forward](Self::forward_with) their calls, or fail with `NotServed` or `Moved`.
+    ///
     /// # Errors
     ///
     /// [`NotInState`](ShardError::NotInState) if it is not frozen. [`StaleEpoch`](ShardError::StaleEpoch) if
@@ -147,7 +153,7 @@ impl Node {
         Ok(Export::new(self.fingerprint, shard))
     }
 
-    /// Calls a move off: opens a frozen shard again, at `epoch`, with its leases and their guards.
+    /// Calls a move off: opens a frozen shard again, at `epoch`, with its leases, their guards and its waiters.
     ///
     /// If the shard was not exported, it may keep its epoch. Otherwise the epoch has to be above that of each export,
     /// which makes these stale. Thaw only once it is decided that no node imports them.
@@ -164,8 +170,8 @@ impl Node {
     /// Pass the epoch that was decided for this move, so that the export of a move that was called off is refused.
     ///
     /// Each lease keeps its token, owner, mode, entries, lock-delay, minimum hold and automatic renewal. Its remaining
-    /// time counts from now. It has no guard: its holder goes on by token. A lease of a session becomes a lease of its
-    /// own. Under a term, a lease is cut to the term and extended with it. So renew the term after the export was made.
+    /// time counts from now. Each [transaction](Self::transaction_by_id), and each [session](Self::session_by_id) with an id,
+    /// joins its part on this node. Other holders go on by token, or by the guards that they have on the former node.
     ///
     /// # Errors
     ///

@@ -3,14 +3,16 @@
 use std::ops::Range;
 use std::time::Duration;
 
-use super::{Node, NotServed, Routing, ShardInfo, ShardStats, Span};
+use super::{Node, NotServed, Routing, Served, ShardInfo, ShardStats, Span};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
-use crate::manager::{Acquire, AcquireAll, Lease, Lost, Session, Space, Transaction};
+use crate::manager::{
+    Acquire, AcquireAll, Lease, Lost, Session, Space, Transaction, TransactionPart,
+};
 use crate::routing::SlotGate;
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
-use crate::types::{FencingToken, HashSeed, Key, MAX_SLOTS, OwnerId, Timestamp, ToKey};
+use crate::types::{FencingToken, HashSeed, HolderId, Key, MAX_SLOTS, OwnerId, Timestamp, ToKey};
 
 /// The calls of a lock manager for the keys of one span, made by [`Node::shard`].
 ///
@@ -189,6 +191,25 @@ impl<'n> Shard<'n> {
         ttl: Duration,
     ) -> Result<Session<'n>, AcquireError> {
         Ok(self.node.session(owner, ttl)?.in_slot(self.slot()))
+    }
+
+    /// Like [`Node::transaction_by_id`]. Under [`Routing::Caller`], its names are those of this slot.
+    pub fn transaction_by_id(&self, id: HolderId, ttl: Duration) -> TransactionPart<'n> {
+        TransactionPart::new(self.node.engine(), id, ttl, self.slot())
+    }
+
+    /// Like [`Node::session_by_id`]. Under [`Routing::Caller`], its names are those of this slot.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    pub fn session_by_id(&self, id: HolderId, ttl: Duration) -> Result<Session<'n>, AcquireError> {
+        Ok(self.node.session_by_id(id, ttl)?.in_slot(self.slot()))
+    }
+
+    /// Waits until the node serves `key`, like [`Node::served`].
+    pub fn served(&self, key: impl ToKey) -> Served {
+        self.node.served(self.inside(key))
     }
 
     /// Acquires a lease if the key is free, like [`Node::try_acquire`].

@@ -113,6 +113,12 @@ impl Holder {
         self.deadline.min(session)
     }
 
+    /// The last tick to which the lease may last without a call of its holder.
+    pub(crate) fn may_last_until(&self) -> u64 {
+        let renewed = self.entries().filter(|entry| entry.auto_renewal.is_some());
+        renewed.map(|entry| entry.cap).fold(self.until(), u64::max)
+    }
+
     /// The deadline, even if the lease was ended before it.
     pub(crate) fn deadline(&self) -> u64 {
         let session = self.session.as_ref().map_or(u64::MAX, |it| it.deadline());
@@ -260,7 +266,8 @@ impl Holder {
     /// Called when a panic drops the guard of an entry. Work of the holder may still be under way, so the
     /// entry's lock-delay begins. `after` computes the tick that comes a given time after another.
     pub(crate) fn fail(&mut self, number: u64, now: u64, after: impl Fn(u64, Duration) -> u64) {
-        if let Some(entry) = self.good(number, now)
+        if let Some(number) = self.entries.named(number, now)
+            && let Some(entry) = self.good(number, now)
             && !entry.unwinding
         {
             // The entry ended in the middle of this tick.

@@ -40,6 +40,7 @@ mod entries;
 mod holders;
 mod light;
 mod line;
+mod part;
 mod ranges;
 mod request;
 mod session_places;
@@ -60,6 +61,7 @@ pub(crate) use self::entries::{AutoRenewal, Entry};
 pub(crate) use self::holders::{Holder, Holders, LeaveOutcome, delayed};
 pub(crate) use self::light::Light;
 use self::line::{Class, Line};
+pub(crate) use self::part::{Part, Steps, fingerprint};
 pub(crate) use self::ranges::{LockName, RangeAsk, RangeLock, RangeTable};
 pub(crate) use self::request::{Acquired, PlainRequest, Request, Terms, WaitPolicy};
 pub(crate) use self::session_state::SessionCore;
@@ -377,6 +379,16 @@ impl KeyQueue {
         for signal in self.take_watches(token) {
             wakes.extend(signal.upgrade().and_then(|signal| signal.set(loss)));
         }
+    }
+
+    /// The signals of all leases of the key.
+    pub(crate) fn signals(&self) -> impl Iterator<Item = &Weak<Signal>> {
+        let in_queue = (!self.holders.are_light()).then(|| self.holders.iter());
+        let in_queue = in_queue.into_iter().flatten().flat_map(Holder::watches);
+        self.watches
+            .iter()
+            .map(|(_, signal)| signal)
+            .chain(in_queue)
     }
 
     /// Whether a guard watches for the end of a lease in the table.

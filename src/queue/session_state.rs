@@ -1,6 +1,6 @@
 //! The state of a session: whether it lives, and what ends with it.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -8,7 +8,6 @@ use foldhash::fast::RandomState;
 
 use super::session_places::Places;
 use super::{Signal, Waiter, add_weak};
-use crate::routing::NotServed;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 use crate::types::{Key, Loss};
 
@@ -33,8 +32,6 @@ pub(crate) struct SessionCore {
     /// is.
     last: u64,
     word: AtomicU64,
-    /// The deadline that it would have without the limit of an authority; 0 if there is no limit.
-    wanted: AtomicU64,
     pub(crate) book: Mutex<Book>,
 }
 
@@ -59,8 +56,10 @@ pub(crate) struct Book {
     sealed: bool,
     /// The token of the first of these that was lost, and how.
     pub(crate) lost: Option<(u64, Loss)>,
-    /// Its leases in shards that are frozen or have left, by key and token (`engine/queued/frozen.rs`).
-    pub(crate) leaving: BTreeMap<(Key, u64), NotServed>,
+    /// Its leases that have been exported or imported, by key and token. They have deadlines of their own, wherever they are.
+    pub(crate) moved: BTreeSet<(Key, u64)>,
+    /// With its owner, its id in the cluster, if it has one.
+    pub(crate) number: Option<u64>,
 }
 
 impl Book {
@@ -80,11 +79,34 @@ impl Book {
     /// The same for a lease that has ended or has another owner. Returns the signals that the caller has to set.
     pub(crate) fn lose_lease(&mut self, key: Key, token: u64, loss: Loss) -> Vec<Weak<Signal>> {
         self.remove_lease(key, token);
-        if !self.sealed || loss == Loss::SessionOver {
+        if !self.sealed || matches!(loss, Loss::SessionOver | Loss::Moved) {
             return vec![];
         }
         self.lost.get_or_insert((token, loss));
         std::mem::take(&mut self.watches)
+    }
+
+    /// Notes that a lease is being exported. Returns the signals that the caller has to set.
+    pub(crate) fn note_moved(&mut self, key: Key, token: u64) -> Vec<Weak<Signal>> {
+        self.moved.insert((key, token));
+        if self.sealed {
+            std::mem::take(&mut self.watches)
+        } else {
+            vec![]
+        }
+    }
+
+    /// Whether its holder needs all its leases.
+    pub(crate) fn is_sealed(&self) -> bool {
+        self.sealed
+    }
+
+    pub(crate) fn keys(&self) -> Vec<Key> {
+        let in_table = self.in_table.iter().map(|(lease, _)| lease);
+        let all = self.held.keys().copied().chain(in_table);
+        all.chain(self.moved.iter().copied())
+            .map(|(key, _)| key)
+            .collect()
     }
 
     /// From now on, the loss of one lease counts for all. False if fewer than `leases` are left already.
@@ -158,7 +180,6 @@ impl SessionCore {
             ttl,
             last: deadline,
             word: AtomicU64::new(deadline << FLAGS),
-            wanted: AtomicU64::new(0),
             book: Mutex::new(Book::default()),
         }
     }
@@ -227,13 +248,6 @@ impl SessionCore {
     pub(crate) fn keep_alive(&self, now: u64, deadline: u64) -> Option<u64> {
         let later = |word: u64| (word >> FLAGS).max(deadline) << FLAGS | word & GATHERS;
         self.move_deadline(now, later)
-    }
-
-    /// Raises the wanted deadline, and returns it; see `engine/authority/extensions.rs`.
-    pub(crate) fn want(&self, deadline: u64) -> u64 {
-        self.wanted
-            .fetch_max(deadline, Ordering::AcqRel)
-            .max(deadline)
     }
 
     /// Sets the deadline, earlier or later, when all keys of an `acquire_all` are granted. False if the

@@ -24,7 +24,7 @@ use std::time::Duration;
 
 use foldhash::fast::RandomState;
 
-use super::Waiter;
+use super::{Part, Waiter};
 use crate::sync::{Arc, Mutex};
 use crate::types::{Key, OwnerId};
 
@@ -36,6 +36,8 @@ pub(crate) struct TransactionCore {
     pub(crate) owner: u64,
     pub(crate) ttl: Duration,
     pub(crate) state: Mutex<Published>,
+    /// Held throughout a call by id. It comes before the locks of queues.
+    pub(crate) calls: Mutex<()>,
 }
 
 /// See the head of this file.
@@ -53,6 +55,10 @@ pub(crate) enum Phase {
 #[derive(Debug, Default)]
 pub(crate) struct Published {
     pub(crate) phase: Phase,
+    /// With its owner, its id in the cluster. A restart changes it.
+    pub(crate) number: u64,
+    /// There if it has no guard on this node.
+    pub(crate) part: Option<Box<Part>>,
     /// The tokens of its locks. All are here while it waits, and always if other threads may keep it alive or abort it.
     pub(crate) locks: HashMap<Key, u64, RandomState>,
     /// The key of a lock that may have another token by now.
@@ -67,6 +73,8 @@ pub(crate) struct Published {
     pub(crate) renew_at: u64,
     /// The tick up to which the manager renews its locks even if it does not wait; 0 if it does not.
     pub(crate) renew_until: u64,
+    /// Some of its locks may have left before that renewal began, so their next node does not renew them.
+    pub(crate) forwards_renewals: bool,
     /// The last renewal ended at `renew_until`, so the locks may end before `renew_at`.
     pub(crate) was_cut_short: bool,
     /// The cell of its timer, which is set to `renew_at` or earlier.
@@ -91,7 +99,11 @@ impl TransactionCore {
     /// The keys and tokens of its locks.
     pub(crate) fn locks(&self) -> Vec<(Key, u64)> {
         let state = self.state.lock();
-        state.locks.iter().map(|(&key, &it)| (key, it)).collect()
+        let mut locks: Vec<_> = state.locks.iter().map(|(&key, &it)| (key, it)).collect();
+        drop(state);
+        // In an order that is the same in each run.
+        locks.sort_unstable();
+        locks
     }
 }
 

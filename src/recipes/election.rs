@@ -290,20 +290,11 @@ impl Leadership {
         election: &Election,
         ttl: Duration,
     ) -> Result<Self, AcquireError> {
-        let leadership = Self {
+        Ok(Self {
             lease: lease?,
             ttl,
             announcer: Announcer(election.clone()),
-        };
-        leadership.extend(ttl);
-        Ok(leadership)
-    }
-
-    /// Has the manager make up for the part of `ttl` that its authority cuts off.
-    fn extend(&self, ttl: Duration) {
-        if self.announcer.0.locks.engine().time.has_limit() && self.lease.owned_until().is_some() {
-            self.lease.extend(ttl);
-        }
+        })
     }
 
     /// Returns the owner that leads.
@@ -365,7 +356,7 @@ impl Leadership {
             let token = self.token();
             return Err(RenewError::Expired { token });
         }
-        self.lease.renew(ttl).inspect(|_| self.extend(ttl))
+        self.lease.renew(ttl)
     }
 
     /// Returns a future that resolves when the term is over, to the way in which it ended; see

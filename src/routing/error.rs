@@ -114,6 +114,13 @@ pub enum ShardError {
     NoAuthority,
     /// There is no memory for the leases. After a failed freeze the shard is frozen, but can only be thawed or closed.
     OutOfMemory,
+    /// The node was built without [shard terms](crate::node::NodeBuilder::with_shard_terms).
+    NoShardTerms,
+    /// The bytes are no [forwarded](crate::Node::forward_with) call or answer of this cluster.
+    BadMessage {
+        /// What is wrong, and what to do.
+        reason: &'static str,
+    },
 }
 
 impl ShardError {
@@ -224,6 +231,8 @@ impl fmt::Display for ShardError {
                 "no shard can have the content of this export ({reason}): export the shard again"
             ),
             Self::NoAuthority => f.write_str("the node's term is over: call `extend_term` first"),
+            Self::NoShardTerms => f.write_str("the shards of this node have no terms: build it `with_shard_terms`"),
+            Self::BadMessage { reason } => write!(f, "the node can't take this message: {reason}"),
             Self::OutOfMemory => f.write_str(
                 "out of memory for the shard's leases: free some memory, and thaw the shard if it is frozen",
             ),

@@ -3,13 +3,15 @@
 //! | bits | field |
 //! |---|---|
 //! | 63 | the shard is not open |
-//! | 62 to 32 | the first counter beyond the epoch, less 2^32 |
+//! | 62 to 32 | the first counter beyond the epoch, less 2^32. Its lowest bit is 1, unless the gate is *stopped* |
 //! | 31 to 27 | the number of a token's bits below the epoch, less 32 |
 //! | 26 | the shard is frozen |
 //! | 25 to 0 | the upper bits of the offset; its others are zero |
 //!
 //! A word of zero stands for a shard that was never open. So one signed comparison with a counter says that the shard
 //! is open, and that its epoch has a token for that counter. The lower half may only move that bound by less than 2^32.
+//!
+//! A stopped gate is that of an open shard whose own term has lapsed. Only grants see it (`engine/shards/terms.rs`).
 //!
 //! # Tokens
 //!
@@ -31,6 +33,7 @@ pub(crate) const EPOCH_BITS: RangeInclusive<u32> = 8..=24;
 
 const NOT_OPEN: u64 = 1 << 63;
 const END: u64 = !NOT_OPEN & u64::MAX << 32;
+const NOT_STOPPED: u64 = 1 << 32;
 const BITS_SHIFT: u32 = 27;
 const FROZEN: u64 = 1 << 26;
 /// An offset is a multiple of half an epoch, and so has at least so many low bits of zero.
@@ -46,6 +49,9 @@ pub(crate) enum NoToken {
     NotServed(NotServed),
     /// That epoch has none left, or none as high as was asked for.
     Exhausted(u64),
+    /// The term of the shard has lapsed.
+    Lapsed,
+    Nameless,
 }
 
 /// The gate of a slot, before it is read.
@@ -65,6 +71,8 @@ impl Gate {
     pub(super) const UNKNOWN: Self = Self(0);
     /// Of a key that belongs to no shard.
     pub(super) const UNROUTED: Self = Self(NOT_OPEN);
+    /// Of a key that needs a name to be routed, and has none here.
+    pub(super) const NAMELESS: Self = Self(NOT_OPEN | 1 << BITS_SHIFT);
 
     /// An open gate. No counter of the table is below `lowest`.
     pub(crate) fn open(epoch: u64, lowest: u64, counter_bits: u32) -> Self {
@@ -84,9 +92,28 @@ impl Gate {
         }
     }
 
+    /// The same gate for grants, while the term of its shard has lapsed.
+    pub(super) fn stopped(self) -> Self {
+        if self.is_open() {
+            Self((self.0 | NOT_OPEN) & !NOT_STOPPED)
+        } else {
+            self
+        }
+    }
+
+    /// The gate of the shard's record.
+    #[inline]
+    pub(super) fn unstopped(self) -> Self {
+        if self.0 & (NOT_OPEN | NOT_STOPPED) == NOT_OPEN && self.0 & END != 0 {
+            Self(self.0 & !NOT_OPEN | NOT_STOPPED)
+        } else {
+            self
+        }
+    }
+
     pub(crate) fn state(self) -> ShardState {
         match self {
-            Self::UNROUTED => ShardState::Unrouted,
+            Self::UNROUTED | Self::NAMELESS => ShardState::Unrouted,
             _ if self.is_open() => ShardState::Open,
             _ if self.0 & FROZEN != 0 => ShardState::Frozen,
             _ => ShardState::Closed,
@@ -127,6 +154,8 @@ impl Gate {
     /// Why [`token`](Self::token) gave none.
     pub(crate) fn no_token(self) -> NoToken {
         match self.check() {
+            _ if self == Self::NAMELESS => NoToken::Nameless,
+            _ if self.unstopped() != self => NoToken::Lapsed,
             Ok(()) => NoToken::Exhausted(self.epoch()),
             Err(refusal) => NoToken::NotServed(refusal),
         }

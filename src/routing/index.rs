@@ -72,7 +72,7 @@ impl Index {
             } else {
                 bounds.push(start.into());
             }
-            gates.push(record.gate);
+            gates.push(record.grant_gate());
             if !end.is_empty() {
                 bounds.push(end.into());
                 gates.push(Gate::UNKNOWN);
@@ -159,7 +159,7 @@ impl Routes {
         index.gate_fast(number)
     }
 
-    /// Like [`gate`](Self::gate), but by the thread's index if the node routes by ranges.
+    /// Like [`grant_gate`](Self::grant_gate), but by the thread's index if the node routes by ranges.
     #[inline(never)]
     pub(crate) fn thread_gate(&self, last: &LastIndex, key: Key) -> Gate {
         if self.routing == Routing::Ranges {
@@ -177,7 +177,7 @@ impl Routes {
             return gate.unwrap_or(Gate::UNROUTED);
         }
         self.renew_index(last);
-        self.gate(key)
+        self.grant_gate(key)
     }
 
     /// Gives the thread the present index, if there is one or it is time to make one.

@@ -9,6 +9,7 @@ use std::ops::Bound;
 
 use super::quota::Quota;
 use super::{Gate, ShardError, ShardState, Span};
+use crate::sync::{AtomicU64, Ordering};
 
 /// One shard.
 #[derive(Debug)]
@@ -20,6 +21,10 @@ pub(crate) struct Record {
     /// It got its epoch by an import.
     pub(crate) is_imported: bool,
     pub(crate) quota: Quota,
+    /// The tick at which its own term ends, if shards have terms.
+    term: AtomicU64,
+    /// That term has lapsed, and grants are told so.
+    pub(crate) is_stopped: bool,
 }
 
 impl Record {
@@ -30,6 +35,26 @@ impl Record {
             exported_for: 0,
             is_imported: false,
             quota: Quota::default(),
+            term: AtomicU64::new(0),
+            is_stopped: false,
+        }
+    }
+
+    pub(crate) fn term(&self) -> u64 {
+        self.term.load(Ordering::SeqCst)
+    }
+
+    /// Makes its term end at that tick or later, and returns the old end.
+    pub(crate) fn extend_term(&self, end: u64) -> u64 {
+        self.term.fetch_max(end, Ordering::SeqCst)
+    }
+
+    /// Its gate as grants see it.
+    pub(super) fn grant_gate(&self) -> Gate {
+        if self.is_stopped {
+            self.gate.stopped()
+        } else {
+            self.gate
         }
     }
 
@@ -38,6 +63,7 @@ impl Record {
         Self {
             span: self.span.like(start, end),
             quota: Quota::default(),
+            term: AtomicU64::new(0),
             ..*self
         }
     }
@@ -84,6 +110,10 @@ impl ShardMap {
     /// In the order of their spans.
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Record> {
         self.0.values()
+    }
+
+    pub(super) fn iter_mut(&mut self) -> impl Iterator<Item = &mut Record> {
+        self.0.values_mut()
     }
 
     /// In the order of their spans.

@@ -126,6 +126,8 @@ pub(crate) struct Routes {
     /// The gate of the keys without a slot. Never opens.
     no_gate: AtomicU64,
     map: ShardedLock<ShardMap>,
+    /// Comes before the locks of queues.
+    calls: ShardedLock<()>,
     index: SharedIndex,
     pub(crate) names: Names,
     /// The number of leases that a shard may have.
@@ -150,6 +152,7 @@ impl Routes {
             slot_counts: zeroed_words(limit.map_or(0, |_| slots))?,
             no_gate: AtomicU64::new(Gate::UNROUTED.0),
             map: ShardedLock::default(),
+            calls: ShardedLock::default(),
             index: SharedIndex::default(),
             names: Names::new(routing == Routing::Ranges),
             limit,
@@ -177,8 +180,14 @@ impl Routes {
     }
 
     /// The gate of the key's shard.
-    #[inline(never)]
+    #[inline]
     pub(crate) fn gate(&self, key: Key) -> Gate {
+        self.grant_gate(key).unstopped()
+    }
+
+    /// The same for a grant: it is stopped while the shard's own term has lapsed.
+    #[inline(never)]
+    pub(crate) fn grant_gate(&self, key: Key) -> Gate {
         if self.routing == Routing::Ranges {
             return self.range_gate(key);
         }
@@ -188,8 +197,13 @@ impl Routes {
     #[inline(never)]
     fn range_gate(&self, key: Key) -> Gate {
         let map = self.map();
-        let gate = |position: &[u8]| map.find(position).map_or(Gate::UNKNOWN, |it| it.gate);
-        self.with_bytes(key, gate).unwrap_or(Gate::UNROUTED)
+        let gate = |position: &[u8]| map.find(position).map_or(Gate::UNKNOWN, Record::grant_gate);
+        let unknown = if key == Key::UNROUTED {
+            Gate::UNROUTED
+        } else {
+            Gate::NAMELESS
+        };
+        self.with_bytes(key, gate).unwrap_or(unknown)
     }
 
     /// Like [`at`](Self::at) on a node that routes by ranges, but `f` must take no lock.
@@ -204,8 +218,33 @@ impl Routes {
     /// Whether the key's shard was exported, and has not opened since.
     #[inline(never)]
     pub(crate) fn is_exported(&self, key: Key) -> bool {
-        let is_marked = |at: &[u8]| self.map().find(at).is_some_and(|it| it.exported_for > 0);
-        !self.gate(key).is_open() && self.at(key, None, is_marked) == Some(true)
+        !self.gate(key).is_open() && self.record_of(key, |it| it.exported_for > 0) == Some(true)
+    }
+
+    /// Whether every key is in an open shard of this node. Takes time in the number of shards.
+    pub(crate) fn serves_all_keys(&self) -> bool {
+        let (map, mut next) = (self.map(), Some(&[][..]));
+        for record in map.iter().filter(|it| it.gate.is_open()) {
+            next = next
+                .filter(|next| *next == record.span.start())
+                .map(|_| record.span.end());
+        }
+        next.is_some_and(<[u8]>::is_empty) && map.iter().any(|it| it.gate.is_open())
+    }
+
+    /// The end of the own term of the key's shard, if that is open or frozen.
+    pub(crate) fn term_of(&self, key: Key) -> Option<u64> {
+        let is_here = |record: &Record| record.gate.state() != ShardState::Closed;
+        self.record_of(key, |record| is_here(record).then(|| record.term()))?
+    }
+
+    fn record_of<R>(&self, key: Key, read: impl Fn(&Record) -> R) -> Option<R> {
+        let map = self.map();
+        let read = |position: &[u8]| map.find(position).map(&read);
+        match self.routing {
+            Routing::Ranges => self.with_bytes(key, read)?,
+            _ => self.at(key, None, read)?,
+        }
     }
 
     /// Runs `f` on the key's position among the spans, if it has one. `bytes` are those of its name, if known.
@@ -254,20 +293,58 @@ impl Routes {
     /// Changes the records of a span, and then the gates of its slots.
     pub(crate) fn change<R>(&self, span: &Span, change: impl FnOnce(&mut ShardMap) -> R) -> R {
         let mut map = self.map.write().unwrap_or_else(PoisonError::into_inner);
+        self.outdate();
+        let result = change(&mut map);
+        map.overlapping(span).for_each(|it| self.publish(it));
+        result
+    }
+
+    /// Called under the write lock of the map, before a gate changes.
+    fn outdate(&self) {
         self.openings.fetch_add(1, Ordering::SeqCst);
         self.index.outdate();
-        let result = change(&mut map);
+    }
+
+    fn publish(&self, record: &Record) {
         let gates = match self.routing {
             Routing::Hashed { .. } => &self.hashed_gates,
             _ => &self.caller_gates,
         };
-        for record in map.overlapping(span) {
-            for slot in record.span.as_slots().into_iter().flatten() {
-                // Publishes the state and the epoch. `table/sweep.rs` says how a closed gate stops grants under way.
-                gates[slot as usize].store(record.gate.0, Ordering::SeqCst);
-            }
+        for slot in record.span.as_slots().into_iter().flatten() {
+            // Publishes the state and the epoch. `table/sweep.rs` says how a closed gate stops grants under way.
+            gates[slot as usize].store(record.grant_gate().0, Ordering::SeqCst);
         }
-        result
+    }
+
+    /// Stops the gates of the shards whose own terms are over at that tick, and then shows the first end among the others
+    /// to `then`, under the same lock. Returns whether it has stopped any, and that end.
+    pub(crate) fn stop_lapsed(&self, tick: u64, then: impl FnOnce(Option<u64>)) -> (bool, u64) {
+        let mut map = self.map.write().unwrap_or_else(PoisonError::into_inner);
+        let (mut has_stopped, mut next) = (false, None);
+        for record in map.iter_mut().filter(|it| !it.is_stopped) {
+            if record.term() > tick {
+                next = Some(record.term().min(next.unwrap_or(u64::MAX)));
+                continue;
+            }
+            if !std::mem::replace(&mut has_stopped, true) {
+                self.outdate();
+            }
+            record.is_stopped = true;
+            self.publish(record);
+        }
+        then(next);
+        (has_stopped, next.unwrap_or(u64::MAX))
+    }
+
+    /// Held by each call that changes a lease without a grant, from its look at the gate to its end. The caller has
+    /// postponed wakers.
+    pub(crate) fn enter(&self) -> ShardedLockReadGuard<'_, ()> {
+        self.calls.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns when the calls have ended that have [entered](Self::enter) before.
+    pub(crate) fn await_calls(&self) {
+        drop(self.calls.write().unwrap_or_else(PoisonError::into_inner));
     }
 
     /// The highest epoch: its last token can still be the floor of a checkpoint.

@@ -355,7 +355,13 @@ impl<L: Layout> Table<L> {
     /// Keeps a lease that has expired, if anyone asks for those.
     #[inline]
     pub(crate) fn keep_expired(&self, lease: &Contents) {
-        if let Some(expired) = &self.expired {
+        // Of an exported lease, only the copy has expired.
+        let is_exported = || {
+            self.routes
+                .as_ref()
+                .is_some_and(|it| it.is_exported(lease.key))
+        };
+        if let Some(expired) = self.expired.as_ref().filter(|_| !is_exported()) {
             expired.lock().push(*lease);
         }
     }

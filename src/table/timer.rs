@@ -22,6 +22,8 @@ pub(crate) enum Due {
     Transaction { owner: u64, id: u64 },
     /// The space of that number.
     Space(u64),
+    /// The alarms of the engine.
+    Alarm,
 }
 
 /// The kind of a timer's owner, in the cell's word for the owner.
@@ -29,6 +31,7 @@ const OF_QUEUE: u64 = 0;
 const OF_SESSION: u64 = 1;
 const OF_TRANSACTION: u64 = 2;
 const OF_SPACE: u64 = 3;
+const OF_ALARMS: u64 = 4;
 
 impl<L: Layout> Table<L> {
     /// A new timer, and the wheel's word of it; `None` if there is no cell.
@@ -42,6 +45,7 @@ impl<L: Layout> Table<L> {
                 (Key::from_raw(both), OF_TRANSACTION)
             }
             Due::Space(number) => (Key::from_raw(u128::from(number)), OF_SPACE),
+            Due::Alarm => (Key::from_raw(0), OF_ALARMS),
         };
         let cell = self.cell(at);
         cell.prepare_timer::<L>(key, kind, deadline);
@@ -89,6 +93,7 @@ impl<L: Layout> Table<L> {
                     owner: (key.as_raw() >> 64) as u64,
                     id: key.as_raw() as u64,
                 },
+                OF_ALARMS => Due::Alarm,
                 _ => Due::Space(key.as_raw() as u64),
             };
             local.add_due(due);

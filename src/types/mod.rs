@@ -1,5 +1,6 @@
 //! The values that every layer speaks of.
 
+mod holder_id;
 mod interval;
 mod key;
 mod loss;
@@ -9,6 +10,7 @@ mod timestamp;
 mod token;
 mod victim;
 
+pub use self::holder_id::HolderId;
 pub(crate) use self::interval::{Interval, Point};
 pub(crate) use self::key::{BucketHasher, MAX_SLOTS};
 pub use self::key::{HashSeed, Key, RowKey, ToKey};

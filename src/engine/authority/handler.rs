@@ -6,9 +6,11 @@ use std::time::{Duration, Instant};
 use scopeguard::{ScopeGuard, guard};
 
 use crate::engine::thread_state::ThreadState;
+use crate::engine::ticks::Timeline;
 use crate::engine::{Engine, checkpoint};
 use crate::error::AcquireError;
 use crate::reservation::{Block, Standing};
+use crate::routing::Span;
 use crate::sync::Ordering;
 use crate::sync::wake::{postpone, wake_before_blocking};
 use crate::table::{Layout, Steps};
@@ -28,7 +30,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
     /// Closes an engine that no other thread has seen yet: it grants nothing until it opens. False if there
     /// is no memory for that.
     pub(crate) fn close_at_birth(self) -> bool {
-        self.engine.time.set_limit(0);
+        self.engine.time.begin_term(0);
         self.engine.table.shut_at_birth()
     }
 
@@ -38,7 +40,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         {
             let mut state = self.engine.authority.state.lock();
             state.is_open = false;
-            self.engine.time.set_limit(0);
+            self.engine.time.stop_grants();
         }
         let shut = self.in_steps(|thread, steps| self.engine.table.shut(thread, steps));
         // An `acquire_all` that has some of its keys must start again, because those leases are from before.
@@ -47,6 +49,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         // locked once first.
         self.engine.queues.synchronize();
         self.engine.sessions().close_gathering();
+        self.end_if_lost();
         shut
     }
 
@@ -55,14 +58,18 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         self.engine.table.base()
     }
 
-    /// Opens a closed engine: it grants tokens of `block`, and leases that last until the clock reading
-    /// `limit` at the latest. False if the engine stays closed, because there is no memory or because it
+    /// Opens a closed engine: it grants tokens of `block` until the clock reading `limit`. No lease of
+    /// an earlier term is left. False if the engine stays closed, because there is no memory or because it
     /// resigns.
     pub(in crate::engine) fn open_to_grants(self, block: Block, limit: u64) -> bool {
         if !self.open_table(block) {
             return false;
         }
-        let opened = self.extend_limit(limit);
+        let opened = {
+            let _postponed = postpone();
+            let _ending = self.engine.authority.ending.lock();
+            self.set_limit(limit, Timeline::begin_term)
+        };
         if !opened {
             // The manager resigns. It may have shut the table before this thread opened it.
             self.close_to_grants();
@@ -150,28 +157,59 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         }
     }
 
-    /// Lets leases last until `limit`. False if the manager resigns.
+    /// Moves the end of the term to `limit`. False if the manager resigns.
     pub(in crate::engine) fn extend_limit(self, limit: u64) -> bool {
+        self.set_limit(limit, Timeline::renew_term)
+    }
+
+    fn set_limit(self, limit: u64, set: fn(&Timeline, u64)) -> bool {
         let mut state = self.engine.authority.state.lock();
         if state.resigns {
             return false;
         }
-        self.engine.time.set_limit(limit);
-        state.is_open = true;
+        let time = &self.engine.time;
+        let (was_open, old) = (
+            std::mem::replace(&mut state.is_open, true),
+            time.horizon_tick(),
+        );
+        set(time, limit);
         drop(state);
-        self.engine.authority.is_back.store(true, Ordering::Release);
+        if !was_open || old <= time.tick_of(time.precise_now()) {
+            self.engine.authority.is_back.store(true, Ordering::Release);
+        }
         self.engine.authority.changed.notify_all();
-        self.extend_all();
+        self.watch_term(time.safe_tick());
         true
     }
 
     /// The same for a node, whose embedder keeps the term. An earlier limit than the present one changes nothing.
     pub(crate) fn extend_term(self, limit: u64) {
-        self.engine.time.raise_limit(limit);
+        let time = &self.engine.time;
+        let old = time.safe_tick();
+        time.extend_term(limit);
+        self.watch_term(time.safe_tick());
+        if old <= time.tick_of(time.precise_now()) {
+            self.serve_after_lapse(None);
+        }
+    }
+
+    /// Serves all that waits for the term of a node, or of one of its shards.
+    pub(in crate::engine) fn serve_after_lapse(self, span: Option<&Span>) {
+        let engine = self.engine;
         // A thread in `wait_until_open` reads the limit under this lock: it sees the new one, or waits already.
-        drop(self.engine.authority.state.lock());
-        self.engine.authority.changed.notify_all();
-        self.extend_all();
+        drop(engine.authority.state.lock());
+        engine.authority.changed.notify_all();
+        let _postponed = postpone();
+        engine.queues().serve_for_keeper();
+        engine.spaces().serve_in(span);
+        if let Some(node) = engine.shards().node() {
+            node.wake_awaiting(span);
+        }
+    }
+
+    /// Whether the authority may come back, so that waiters keep their places without it.
+    pub(in crate::engine) fn may_return(self) -> bool {
+        self.engine.authority.campaigns() || self.engine.shards().is_node()
     }
 
     /// Allows the tokens of one more block.
@@ -226,7 +264,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         let _postponed = postpone();
         let unserved = guard(is_back, |it| it.store(true, Ordering::Release));
         self.engine.queues().serve_for_keeper();
-        self.engine.spaces().serve_for_keeper();
+        self.engine.spaces().serve_in(None);
         ScopeGuard::into_inner(unserved);
     }
 

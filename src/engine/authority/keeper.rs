@@ -14,8 +14,8 @@
 //! next one.
 //!
 //! The term counts from before the backend was asked. The manager's limit lies before the end of the term, by
-//! a margin for clocks of different speed and by the clock's resolution. Leases end at the limit at the
-//! latest. So a successor that gets the authority after the term meets no live lease, even if this process
+//! a margin for clocks of different speed and by the clock's resolution. No lease is live beyond the
+//! limit. So a successor that gets the authority after the term meets no live lease, even if this process
 //! stands still meanwhile.
 
 use std::fmt;

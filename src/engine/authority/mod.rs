@@ -8,29 +8,27 @@
 //!
 //! 1. An engine with a reservation starts closed ([`AuthorityHandler::close_at_birth`]): it grants nothing.
 //! 2. The keeper (`keeper.rs`) wins the *authority*, the right to grant the keys, and reserves a block.
-//! 3. [`AuthorityHandler::open_to_grants`] raises the table's tokens to that block, and lets leases last until the
-//!    authority ends.
+//! 3. [`AuthorityHandler::open_to_grants`] raises the table's tokens to that block, and begins the term.
 //! 4. When half of the block is granted, an operation calls `want_block` (`after_op.rs`). The keeper reserves
 //!    the next block, and [`AuthorityHandler::add_block`] allows its tokens. If another client has been handed tokens
 //!    in between, [`AuthorityHandler::change_block`] goes on with the new block.
-//! 5. While the keeper renews the authority, [`AuthorityHandler::extend_limit`] lets leases last longer, and extends
-//!    sessions and transactions (`extensions.rs`).
-//! 6. If the authority is lost or given up, [`AuthorityHandler::close_to_grants`] ends all grants. After the authority
-//!    has been won again, step 3 follows.
+//! 5. While the keeper renews the authority, [`AuthorityHandler::extend_limit`] moves the end of the term.
+//! 6. If the authority is lost or given up, [`AuthorityHandler::close_to_grants`] ends all grants, and all
+//!    leases expire with the term (`lapse.rs`). After the authority has been won again, step 3 follows.
 //!
 //! # What keeps an engine from granting too much
 //!
-//! There are two bounds. The *limit* is a point in time (`ticks.rs`): no lease lasts beyond it, and nothing
-//! is granted after it. The *allowance* is the last token of the block (`table/token_limit.rs`). A fast path
+//! There are two bounds. The *limit* is a point in time (`ticks/term.rs`): nothing is granted or confirmed
+//! after it. The *allowance* is the last token of the block (`table/token_limit.rs`). A fast path
 //! that reaches either bound leaves the decision to a slow one, so a grant pays for neither.
 //!
 //! A thread may pass the check of the limit, be delayed, and publish its grant after the limit. Its lease is
-//! over by then, because it ends at the limit too. The table is shut soon after, and then this can't happen
+//! not live then, because its term has lapsed. The table is shut soon after, and then this can't happen
 //! any more.
 
-mod extensions;
 mod handler;
 mod keeper;
+mod lapse;
 
 use std::num::NonZeroU64;
 use std::sync::OnceLock;
@@ -39,9 +37,9 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
-use self::extensions::Extensions;
 pub(super) use self::handler::AuthorityHandler;
 pub(crate) use self::keeper::{Keeper, KeeperThread, end, step, tend};
+use crate::engine::ticks::ENDLESS;
 use crate::queue::{Request, WaitPolicy};
 use crate::reservation::{self, Block, ReservationError, Standing};
 #[cfg(feature = "tracing")]
@@ -50,7 +48,7 @@ use crate::sync::wake::{Postponed, postpone};
 use crate::sync::{AtomicBool, AtomicU64, Ordering};
 
 /// The state of an engine's reservation, if it has one.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Authority {
     /// There is a reservation. Never reset, so that a thread that only asks needs no lock.
     exists: AtomicBool,
@@ -75,7 +73,31 @@ pub(crate) struct Authority {
     is_elsewhere: AtomicBool,
     /// The last token of the last block. A copy of the one in `state`, for the same threads.
     last_token: AtomicU64,
-    extensions: Extensions,
+    /// The tick of the next alarm for the end of a term.
+    alarm: AtomicU64,
+    /// Held while all leases are ended, and while a term begins. It comes before the locks of queues.
+    ending: crate::sync::Mutex<()>,
+}
+
+impl Default for Authority {
+    fn default() -> Self {
+        Self {
+            exists: AtomicBool::default(),
+            keeper: Mutex::default(),
+            tended_by: Mutex::default(),
+            thread: OnceLock::new(),
+            woken: AtomicBool::default(),
+            wants_block: AtomicBool::default(),
+            state: Mutex::default(),
+            changed: Condvar::new(),
+            is_back: AtomicBool::default(),
+            has_resigned: AtomicBool::default(),
+            is_elsewhere: AtomicBool::default(),
+            last_token: AtomicU64::default(),
+            alarm: AtomicU64::new(ENDLESS),
+            ending: crate::sync::Mutex::new(()),
+        }
+    }
 }
 
 #[derive(Debug, Default)]

@@ -83,11 +83,7 @@ fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<()
     }
     for range in &content.ranges {
         let deadline = restorer.resumed(range.key, range.remaining)?;
-        // As for a key, only an import has the time that a term has cut off made up for.
-        restorer
-            .engine
-            .spaces()
-            .restore(range, deadline, restorer.is_import);
+        restorer.engine.spaces().restore(range, deadline);
     }
     Ok(())
 }
@@ -107,9 +103,7 @@ impl<L: Layout> Restorer<'_, L> {
     fn resumed(self, key: Key, left: u64) -> Result<u64, RestoreError> {
         let (time, grace) = (&self.engine.time, self.grace);
         let resumed = time.resumed(self.now, left.saturating_add(nanos(grace)));
-        let resumed = resumed.ok_or(RestoreError::TooLong { key, grace })?;
-        // No lease outlasts the authority, if there is one.
-        Ok(resumed.min(time.limit_tick()))
+        resumed.ok_or(RestoreError::TooLong { key, grace })
     }
 
     /// The tick that is `left` nanoseconds away, or the last one. After a restart a key is kept free for longer rather

@@ -35,7 +35,7 @@ pub(crate) fn save<L: Layout>(engine: &Engine<L>) -> Content {
 pub(in crate::engine) struct Saver<'e, L: Layout> {
     engine: &'e Engine<L>,
     pub(in crate::engine) now: u64,
-    /// The holders are still there after a move. So what the manager would renew or extend for them is saved too.
+    /// The holders are still there after a move. So what the manager would renew for them is saved too.
     is_export: bool,
     leases: Vec<Saved>,
     kept: Vec<Kept>,
@@ -110,17 +110,7 @@ impl<'e, L: Layout> Saver<'e, L> {
         let after = |tick, length| time.after(tick, length);
         let kept = |entry: &Entry| delayed(entry, entry.deadline, after).max(entry.min_until);
         let mut kept = lapsed.map(kept).fold(holder.kept_until, u64::max);
-        // The first entry is the one that is extended.
-        let mut extension = is_export.then(|| engine.authority().extension_of(key, holder.token));
         let save = |entry: &Entry| {
-            let deadline = if is_export {
-                // The freeze has given a session's lease a deadline of its own.
-                entry
-                    .deadline
-                    .max(extension.take().unwrap_or(0).min(entry.cap))
-            } else {
-                entry.deadline.min(ends)
-            };
             let terms = Terms {
                 lock_delay: nanos(entry.lock_delay),
                 min_hold: left(entry.min_until.max(std::mem::take(&mut kept))),
@@ -136,7 +126,7 @@ impl<'e, L: Layout> Saver<'e, L> {
                 token: holder.token,
                 mode: entry.mode,
                 entries: entry.times,
-                remaining: remaining(time, deadline, now),
+                remaining: remaining(time, entry.deadline.min(ends), now),
                 terms: (terms != Terms::default()).then_some(terms),
             }
         };

@@ -22,7 +22,7 @@ const LOOKS_A_READING: u64 = 256;
 /// Turns the wheel.
 #[derive(Clone, Copy)]
 pub(crate) struct ExpiryHandler<'e, L: Layout> {
-    engine: &'e Engine<L>,
+    pub(super) engine: &'e Engine<L>,
 }
 
 impl<'e, L: Layout> ExpiryHandler<'e, L> {

@@ -4,6 +4,7 @@
 //! a blocked thread (`block_on.rs`). `advance.rs` has one turn.
 
 mod advance;
+mod alarms;
 pub(crate) mod block_on;
 pub(crate) mod driver;
 
@@ -13,6 +14,7 @@ use crossbeam_utils::CachePadded;
 use scopeguard::{ScopeGuard, guard};
 
 pub(super) use self::advance::ExpiryHandler;
+pub(super) use self::alarms::Alarms;
 use self::block_on::Blocked;
 use crate::sync::facade::thread::{self, Thread};
 use crate::sync::{AtomicU64, MODELLED};

@@ -60,6 +60,8 @@ impl Denied {
             },
             Refused::Gate(NoToken::NotServed(refusal)) => refusal.into(),
             Refused::Gate(NoToken::Exhausted(epoch)) => AcquireError::EpochExhausted { epoch },
+            Refused::Gate(NoToken::Lapsed) => AcquireError::AuthorityLost,
+            Refused::Gate(NoToken::Nameless) => AcquireError::Unroutable,
             Refused::ShardFull(limit) => AcquireError::ShardFull { limit },
             // `Marked` does not occur here: an acquisition by way of the queue passes the mark, and all others
             // have gone to the queue by now.

@@ -48,7 +48,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
             self.engine.with_state(state, now, |_| ());
             thread_state::take(self.engine)
         };
-        let deadline = match self.engine.time.deadline(now, plain.ttl) {
+        let deadline = match self.engine.authority().deadline(plain.key, now, plain.ttl) {
             Ok(deadline) if plain.at_least <= MAX_AT_LEAST => deadline,
             refused => {
                 thread_state::put(state);
@@ -164,8 +164,8 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
             }
             self.engine
                 .shards()
-                .check(ask.key)
-                .map_err(|it| Denied::Other(it.into()))?;
+                .check_grant(ask.key)
+                .map_err(Denied::Other)?;
             // Ends the key's own leases if they have expired, which makes room.
             let held = self.engine.with(now, |thread| {
                 let held = self.engine.table.in_the_way(thread, ask);

@@ -3,8 +3,6 @@
 //! In the table a downgrade is one compare-and-swap on the lease's state. An upgrade and an earlier deadline take a
 //! copy of the bucket.
 
-use std::time::Duration;
-
 use super::LeaseHandler;
 use crate::engine::MAX_AT_LEAST;
 use crate::error::{AcquireError, RenewError};
@@ -52,7 +50,11 @@ impl<L: Layout> LeaseHandler<'_, L> {
         let plain = &request.plain;
         let token = request.upgrade?;
         let now = self.engine.time.now();
-        let deadline = self.engine.time.deadline(now, plain.ttl).ok()?;
+        let deadline = self
+            .engine
+            .authority()
+            .deadline(plain.key, now, plain.ttl)
+            .ok()?;
         let name = self.engine.name(plain.key, token);
         if self.engine.observers.is_on() {
             return None;
@@ -69,16 +71,10 @@ impl<L: Layout> LeaseHandler<'_, L> {
         })
     }
 
-    /// Gives a live lease another deadline, which `ttl` has led to, and returns it. Its token stays.
-    pub(crate) fn set_deadline(
-        self,
-        name: &Name,
-        deadline: u64,
-        ttl: Duration,
-    ) -> Result<u64, Unrenewed> {
+    /// Gives a live lease another deadline, and returns it. Its token stays.
+    pub(crate) fn set_deadline(self, name: &Name, deadline: u64) -> Result<u64, Unrenewed> {
         let engine = self.engine;
         let _intervention = self.intervene(name);
-        engine.authority().replace_extension(name, ttl);
         engine.with(engine.time.now(), |thread| {
             let tick = || engine.time.tick_of(engine.time.now());
             let changed = engine

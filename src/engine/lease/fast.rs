@@ -1,9 +1,10 @@
 //! The fast paths of a lease that exists: the table answers at once, or nothing has happened.
 
+use super::Unreleased;
 use crate::engine::Engine;
 use crate::engine::thread_state::{self, ThreadState};
 use crate::sync::hint::unlikely;
-use crate::table::{Cell, Contents, Ended, FEW, Handle, Layout, Name, Table, Wanted};
+use crate::table::{Cell, Contents, FEW, Handle, Layout, Name, Table, Wanted};
 use crate::types::Key;
 
 impl<L: Layout> Engine<L> {
@@ -80,9 +81,11 @@ impl<L: Layout> Engine<L> {
         deadline: u64,
         key: Key,
         token: u64,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), Unreleased> {
         let now = self.time.now_for(deadline);
-        if self.release_by_word(now, (handle, cell), deadline, token) {
+        if self.time.vouches_for_all(now)
+            && self.release_by_word(now, (handle, cell), deadline, token)
+        {
             return Ok(());
         }
         self.release_changed(handle, key, token, now, false)
@@ -105,17 +108,18 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Releases if that is simple, at a time that is not after `now`. If this returns false, the lease is as it
-    /// was. Like any release, it may serve the queue of the key, and so run wakers.
+    /// was. Like any release, it may serve the queue of the key, and so run wakers. The term of the
+    /// lease lasts until `deadline`, too.
     #[inline(always)]
     pub(crate) fn release_fast(
         &self,
         now: u64,
         (handle, cell): (Handle, Option<Cell<'_>>),
         deadline: u64,
-        token: u64,
+        (key, token): (Key, u64),
     ) -> bool {
         self.release_by_word(now, (handle, cell), deadline, token)
-            || self.release_in_place_only(handle, token, now)
+            || self.release_in_place_only(handle, key, token, now)
     }
 
     /// Releases the first of these live leases, as long as each bucket is as its grant left it and no token is 0.
@@ -198,10 +202,10 @@ impl<L: Layout> Engine<L> {
         token: u64,
         now: u64,
         dropped: bool,
-    ) -> Result<(), Ended> {
+    ) -> Result<(), Unreleased> {
         unlikely();
         if handle.is_in_session() || handle.queued_code().is_some() || self.observers.is_on() {
-            return self.leases().release_slow(handle, key, token, now, dropped);
+            return self.release_slow(handle, key, token, now, dropped);
         }
         self.release_in_place_or_slow(handle, key, token, now, dropped)
     }
@@ -215,17 +219,43 @@ impl<L: Layout> Engine<L> {
         token: u64,
         now: u64,
         dropped: bool,
-    ) -> Result<(), Ended> {
-        if self.release_in_place(handle, token, now) {
+    ) -> Result<(), Unreleased> {
+        if (dropped || self.leases().is_sure(key, now)) && self.release_in_place(handle, token, now)
+        {
+            self.leases().released_in_table(key, token);
             return Ok(());
         }
-        self.leases().release_slow(handle, key, token, now, dropped)
+        self.release_slow(handle, key, token, now, dropped)
     }
 
     #[cold]
     #[inline(never)]
-    fn release_in_place_only(&self, handle: Handle, token: u64, now: u64) -> bool {
-        self.release_in_place(handle, token, now)
+    fn release_slow(
+        &self,
+        handle: Handle,
+        key: Key,
+        token: u64,
+        now: u64,
+        dropped: bool,
+    ) -> Result<(), Unreleased> {
+        let leases = self.leases();
+        if dropped || leases.is_sure(key, now) {
+            match leases.release_slow(handle, key, token, now, dropped) {
+                Err(_) if self.shards().has_exported() => {}
+                released => return released.map_err(Unreleased::Ended),
+            }
+        }
+        leases.release_in_doubt(handle, (key, token), dropped)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn release_in_place_only(&self, handle: Handle, key: Key, token: u64, now: u64) -> bool {
+        let released = self.leases().is_sure(key, now) && self.release_in_place(handle, token, now);
+        if released {
+            self.leases().released_in_table(key, token);
+        }
+        released
     }
 
     /// Releases a live lease whose cell is as the handle saw it, anywhere in its bucket.
@@ -264,11 +294,13 @@ impl<L: Layout> Engine<L> {
         deadline: u64,
         key: Key,
         token: u64,
-    ) -> Result<(), Ended> {
-        if self.release_fast(*now, (handle, cell), deadline, token) {
+    ) -> Result<(), Unreleased> {
+        if self.time.vouches_for_all(*now)
+            && self.release_fast(*now, (handle, cell), deadline, (key, token))
+        {
             return Ok(());
         }
-        let released = self.leases().release_slow(handle, key, token, *now, false);
+        let released = self.release_slow(handle, key, token, *now, false);
         *now = self.time.now();
         released
     }

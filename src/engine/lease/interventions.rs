@@ -1,5 +1,5 @@
 //! Interventions: changes of a lease that bypass its guard. These are `revoke`, `replace`, `transfer`, `set_ttl`, a
-//! release by token, and the freeze or close of a shard.
+//! release by token, and the export or close of a shard.
 //!
 //! A transaction has to know at each grant that it still has all its locks. Before its deadline a lock is lost only by
 //! an intervention. So interventions are counted by owner, and the transaction validates its locks only if its owner's
@@ -119,6 +119,13 @@ impl Interventions {
             counter: &slot.counter,
             watches,
         })
+    }
+
+    /// Has every transaction validate at its next grant.
+    pub(crate) fn count_for_all(&self) {
+        for slot in self.slots.get().into_iter().flat_map(|slots| &**slots) {
+            slot.counter.0.fetch_add(FINISHED, Ordering::SeqCst);
+        }
     }
 
     /// Called before a transaction of that owner looks at the locks that it resumes. Returns the count before.

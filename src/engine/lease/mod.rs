@@ -5,10 +5,12 @@
 
 mod change;
 mod fast;
+mod holder;
 mod interventions;
 mod seen;
 
 pub(crate) use self::change::Unraised;
+pub(crate) use self::holder::Unreleased;
 pub(crate) use self::interventions::{Interventions, KeyWatch};
 pub(crate) use self::seen::Seen;
 pub(super) use self::seen::all_in_table;
@@ -57,8 +59,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     }
 
     /// Releases a lease that has expired, is held by a session or a queue, or whose bucket has changed.
-    #[cold]
-    #[inline(never)]
+    #[inline(always)]
     fn release_slow(
         self,
         handle: Handle,
@@ -77,6 +78,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             now
         };
         if handle.is_in_session() && self.engine.sessions().release(handle, (key, token), now) {
+            self.released_in_table(key, token);
             return Ok(());
         }
         let mut state = thread_state::take(self.engine);
@@ -87,21 +89,28 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
                 .release_observed(&mut state, handle, (key, token))
         {
             after_op::put(state);
+            self.released_in_table(key, token);
             return Ok(());
         }
         let name = Name {
             entry: handle.entry(),
             ..self.engine.name(key, token)
         };
-        self.engine.with_state(state, now, |thread| {
+        let mut was_in_table = false;
+        let released = self.engine.with_state(state, now, |thread| {
             let released =
                 self.engine
                     .queues()
                     .in_event_order(thread, (key, name.hash), |thread| {
                         self.engine.table.release(thread, handle, &name)
                     });
+            was_in_table = released.is_ok();
             self.or_queued(thread, &name, released, dropped)
-        })
+        });
+        if was_in_table {
+            self.released_in_table(key, token);
+        }
+        released
     }
 
     pub(crate) fn release_by_key(self, name: &Name, now: u64) -> Result<(), Ended> {
@@ -246,7 +255,8 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
     /// dropped, maybe by a panic.
     #[inline(never)]
     pub(crate) fn release_if_owned(self, name: &Name, dropped: bool) -> bool {
-        self.engine.with(self.engine.time.now(), |thread| {
+        let mut was_in_table = false;
+        let released = self.engine.with(self.engine.time.now(), |thread| {
             let released =
                 self.engine
                     .queues()
@@ -254,10 +264,15 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
                         self.engine.table.release_by_key(thread, name)
                     });
             if released != Err(Ended::Queued) {
-                return released.is_ok();
+                was_in_table = released.is_ok();
+                return was_in_table;
             }
             self.engine.queues().release_if_owned(thread, name, dropped)
-        })
+        });
+        if was_in_table {
+            self.released_in_table(name.key, name.token);
+        }
+        released
     }
 
     /// Whether the request would enter a live lease of its owner if it were reentrant.

@@ -59,7 +59,8 @@ impl Change {
 /// The kind of event for the end of a lease.
 pub(in crate::engine) fn kind_of(loss: Loss) -> EventKind {
     match loss {
-        Loss::Revoked | Loss::Moved => EventKind::Revoked,
+        Loss::Revoked => EventKind::Revoked,
+        Loss::Moved => EventKind::Moved,
         Loss::Expired | Loss::MaxHold | Loss::SessionOver => EventKind::Expired,
         Loss::Released | Loss::Closed | Loss::Unwatched => EventKind::Released,
     }
@@ -93,11 +94,17 @@ impl<'e, L: Layout> EventHandler<'e, L> {
     }
 
     fn emit_slow(self, thread: &mut ThreadState, change: &Change) {
-        let Change { kind, contents, .. } = *change;
+        let Change {
+            mut kind, contents, ..
+        } = *change;
+        // Only the copy has expired. Its next node may have renewed the lease.
+        if kind == EventKind::Expired && self.engine.shards().is_exported(contents.key) {
+            kind = EventKind::Moved;
+        }
         let now = self.engine.time.now();
         let ends = matches!(
             kind,
-            EventKind::Released | EventKind::Expired | EventKind::Revoked
+            EventKind::Released | EventKind::Expired | EventKind::Revoked | EventKind::Moved
         );
         let mut name = None;
         if let Some(tracked) = &self.engine.observers.tracked {

@@ -85,7 +85,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             return Err(self.busy(request, now));
         }
         let obstacle = |denied| Obstacle::of(denied, request);
-        let deadline = engine.time.deadline(now, plain.ttl);
+        let deadline = engine.authority().deadline(self.key, now, plain.ttl);
         let deadline = deadline.map_err(|bad| obstacle(Denied::Other(plain.refused(Some(bad)))))?;
         let is_plain = request.fits_table();
         // Events tell the two kinds of leases apart, and a light lease does not know the number of permits.

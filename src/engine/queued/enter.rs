@@ -61,7 +61,10 @@ impl<L: Layout> QueueHandler<'_, L> {
     #[inline(never)]
     pub(super) fn enter_slow(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
         let (engine, plain) = (self.engine, &request.plain);
-        let bad = engine.time.deadline(engine.time.now(), plain.ttl).err();
+        let bad = engine
+            .authority()
+            .deadline(plain.key, engine.time.now(), plain.ttl)
+            .err();
         let waits =
             may_wait && bad == Some(BadTtl::NoAuthority) && engine.authority.is_awaited_by(request);
         if bad.is_some() && !waits || plain.at_least > MAX_AT_LEAST {

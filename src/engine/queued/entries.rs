@@ -10,15 +10,30 @@ use crate::types::{Key, Loss, Mode};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Takes back an entry that was granted to an acquisition which has been given up. It leaves no trace,
-    /// such as a lock-delay.
-    pub(super) fn cancel_entry(self, name: &Name) {
-        self.change_lease(name, |queued| {
+    /// such as a lock-delay. False if the lease is not here, or is exported.
+    pub(super) fn cancel_entry(self, name: &Name) -> bool {
+        let cancelled = self.change_lease(name, |queued| {
+            if self.engine.shards().is_exported(name.key) {
+                return false;
+            }
             let tick = queued.thread.now;
             let cancel = |holder: &mut Holder| holder.cancel(name.entry, tick);
             let token = queued.queue.holders.current(name.token);
             if queued.change_holder(token, false, cancel) == Some(LeaveOutcome::Last) {
                 queued.end_holder(token, Loss::Released);
             }
+            true
+        });
+        cancelled == Some(true)
+    }
+
+    /// Begins the lock-delay of the entry that a release by token would leave. Its holder has panicked on another node.
+    pub(in crate::engine) fn fail_entry(self, name: &Name) {
+        let after = |tick, length| self.engine.time.after(tick, length);
+        self.change_lease(name, |queued| {
+            let tick = queued.thread.now;
+            let fail = |holder: &mut Holder| holder.fail(BY_TOKEN, tick, after);
+            queued.queue.holders.change(name.token, fail);
         });
     }
 
@@ -51,7 +66,6 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// other entries are left. Returns the token under which the lease has that mode; `None` if it does not cover it.
     pub(crate) fn keep_mode(self, name: &Name, mode: Mode) -> Option<u64> {
         self.change_lease(name, |queued| {
-            queued.may_change().ok()?;
             let tick = queued.thread.now;
             queued.queue.holders.change(name.token, |holder| {
                 let kept = holder.mode.covers(mode)
@@ -87,7 +101,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         now: u64,
     ) -> Result<Acquired, Denied> {
         let (time, tick, plain) = (&self.engine.time, self.thread.now, &request.plain);
-        let deadline = time.deadline(now, plain.ttl);
+        let deadline = self.engine.authority().deadline(self.key, now, plain.ttl);
         let deadline = deadline.map_err(|bad| Denied::Other(plain.refused(Some(bad))))?;
         if self
             .queue

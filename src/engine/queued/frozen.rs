@@ -1,35 +1,39 @@
-//! The keys of a shard that is frozen or closed (`engine/shards`).
+//! The keys of a shard that is exported or closed (`engine/shards/moves.rs`), or whose term is lost.
 //!
-//! A freeze moves each lease into its key's queue. From then on the table's fast paths find nothing there, and every
-//! change of the lease reads the gate under the key's lock. An export reads the lease under the same lock. So a change
-//! that has succeeded is in the export. One that is refused answers as if the lease were over, and
-//! [`ShardHandler::in_shard`](crate::engine::shards::ShardHandler::in_shard) finds the reason.
+//! A frozen lease stays where it is, in the table or in its queue, and its waiters keep their places.
 //!
-//! A keep-alive of a session takes no such lock. So the freeze first notes the lease in the session's book, *then* gives
-//! it the session's present deadline as its own. A keep-alive changes the deadline, *then* reads the book. If the note
-//! comes first, the keep-alive reports the lease. If the keep-alive does, the lease gets the new deadline.
+//! An export marks its shard, *then* reads each key under the lock of its queue. A guard releases a lease of the queue under
+//! that lock, and reads the mark there. So the release is in the export, or the guard knows that it is not.
 //!
-//! Once a lease is exported, another node may end or transfer it. So a freeze is an intervention in each lease
-//! (`lease/interventions.rs`): it closes the gate, *then* changes the owner's counter, and both before any export. A
-//! transaction reads the counter, *then* the gate. So it finds the gate closed, or it validates again at its next grant.
+//! A keep-alive of a session takes no such lock. So the export first notes the lease in the session's book, *then* reads
+//! the session's deadline. A keep-alive changes the deadline, *then* reads the book. If the note comes first, the keep-alive
+//! goes on to the lease's next node. If the keep-alive does, the export has the new deadline. So it is with a close.
+//!
+//! Another node may end or transfer an exported lease. So an export is an intervention in each lease
+//! (`lease/interventions.rs`): it marks the shard, *then* changes the owner's counter. A transaction reads the counter, *then*
+//! the mark. So it finds the mark, or it validates again at its next grant.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
+use crate::engine::observe::Surveyed;
 use crate::error::AcquireError;
-use crate::queue::{KeyQueue, SessionCore};
-use crate::routing::{NotServed, ShardState};
+use crate::queue::SessionCore;
+use crate::routing::NotServed;
 use crate::sync::Arc;
-use crate::table::{Ended, Layout, Unrenewed};
+use crate::sync::wake::wake_all;
+use crate::table::Layout;
 use crate::types::{Key, Loss};
 
-/// A session, and the token of one of its leases.
-pub(in crate::engine) type InSession = (Arc<SessionCore>, u64);
-
 impl<L: Layout> QueueHandler<'_, L> {
-    /// Shows the queue of a key whose shard is frozen, if it has one. The table has no lease of such a key.
-    pub(in crate::engine) fn read_frozen(self, key: Key, read: impl FnOnce(&KeyQueue)) {
-        let mut stripe = self.engine.queues.0.lock(self.engine.table.hash(key));
-        if let Some(queue) = stripe.get(key) {
-            read(queue);
+    /// Sets the signals of all leases of the keys that are `meant`. The leases stay.
+    pub(in crate::engine) fn signal_all(self, is_meant: impl Fn(Key) -> bool, loss: Loss) {
+        for stripe in self.engine.queues.0.stripes() {
+            let mut wakes = vec![];
+            for (&key, queue) in &stripe.lock().queues {
+                if queue.signals().next().is_some() && is_meant(key) {
+                    wakes.extend(queue.signals().filter_map(|it| it.upgrade()?.set(loss)));
+                }
+            }
+            wake_all(wakes);
         }
     }
 }
@@ -37,50 +41,91 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedKey<'_, L> {
     #[inline]
     pub(super) fn check_served(&self) -> Result<(), AcquireError> {
-        Ok(self.engine.shards().check(self.key)?)
+        self.engine.shards().check_grant(self.key)
     }
 
-    /// Refuses the key's waiters, and moves its leases into its queue. Its gate is closed, and the table was swept.
-    /// Returns its leases in sessions. False if there is no memory for it.
-    pub(in crate::engine) fn freeze(&mut self, refusal: NotServed) -> (Vec<InSession>, bool) {
-        // Most keys have one plain lease, and nothing to serve.
-        if self.has_queue() || self.engine.sessions.is_used() {
+    /// Shows the leases of a key whose shard has just been marked as exported, and tells their holders.
+    pub(in crate::engine) fn export(&mut self, mut look: impl FnMut(&Surveyed<'_>, u64)) {
+        let (engine, key) = (self.engine, self.key);
+        let mut signals = vec![];
+        self.survey(&mut |part, now| {
+            match part {
+                Surveyed::Lease(lease) => drop(engine.interventions.begin(lease.owner, key)),
+                Surveyed::Queue(_, queue) => {
+                    signals.extend(queue.signals().cloned());
+                    for holder in queue.holders.iter() {
+                        drop(engine.interventions.begin(holder.owner, key));
+                        if let Some(session) = &holder.session {
+                            signals.extend(session.book.lock().note_moved(key, holder.token));
+                        }
+                    }
+                }
+            }
+            look(&part, now);
+        });
+        self.thread.signal_loss(&signals, Loss::Moved);
+    }
+
+    /// Serves the waiters of a key whose shard has thawed.
+    pub(in crate::engine) fn thaw(&mut self) {
+        if self.has_queue() {
             self.serve();
         }
-        let is_taken = self.take_over(|_| true);
-        let Some(mut queued) = self.queue() else {
-            return (vec![], is_taken);
-        };
-        for holder in queued.queue.holders.iter() {
-            drop(queued.engine.interventions.begin(holder.owner, queued.key));
-        }
-        let in_sessions = queued.leave_sessions(refusal);
-        if in_sessions.is_empty() {
-            return (in_sessions, is_taken);
-        }
-        let is_timed = queued.need_timer().is_ok();
-        for (session, token) in &in_sessions {
-            // With what a term has cut off its TTL.
-            let (deadline, tick) = (session.deadline().max(session.want(0)), queued.thread.now);
-            let holders = &mut queued.queue.holders;
-            holders.change(*token, |holder| holder.set_deadline(deadline, tick));
-        }
-        self.serve();
-        (in_sessions, is_taken && is_timed)
     }
 
-    /// Lets a lease last as long as its session again. If it has ended meanwhile, the session goes on reporting it.
-    pub(in crate::engine) fn thaw(&mut self, (session, token): &InSession) {
+    /// Lets the key's leases expire at that tick, which has passed. Their lock-delays and minimum holds follow.
+    pub(in crate::engine) fn expire(&mut self, end: u64) {
         self.serve();
-        let lasts = self.queue().and_then(|queued| {
-            let (holders, tick) = (&mut queued.queue.holders, queued.thread.now);
-            holders.change(*token, |holder| holder.set_deadline(u64::MAX, tick))
-        });
-        let leaving = &mut session.book.lock().leaving;
-        if lasts.is_some() {
-            leaving.remove(&(self.key, *token));
-        } else if let Some(refusal) = leaving.get_mut(&(self.key, *token)) {
-            refusal.state = ShardState::Closed;
+        self.take_over(|_| true);
+        if let Some(queued) = self.queue() {
+            let holders = &mut queued.queue.holders;
+            let leases: Vec<_> = holders.iter().map(|it| (it.token, it.owner)).collect();
+            for (token, owner) in leases {
+                drop(queued.engine.interventions.begin(owner, queued.key));
+                holders.change(token, |holder| holder.set_deadline(end, end));
+            }
+            // The coarse clock may be behind.
+            queued.thread.now = queued.thread.now.max(end);
+        }
+        self.revoke_in_table();
+        self.serve();
+    }
+
+    /// Ends the key's leases and refuses its waiters, and leaves no lock-delay. Its gate is closed, and the table was
+    /// swept. Returns their sessions.
+    pub(in crate::engine) fn evict(&mut self, loss: Loss) -> Vec<Arc<SessionCore>> {
+        let (engine, key) = (self.engine, self.key);
+        self.serve();
+        // So that subscribers and watchers are told why they end.
+        if self.thread.observed || self.has_queue() {
+            self.take_over(|_| true);
+        }
+        let mut sessions = vec![];
+        if let Some(mut queued) = self.queue() {
+            let mut leases = vec![];
+            for holder in queued.queue.holders.iter() {
+                leases.push((holder.token, holder.owner));
+                sessions.extend(holder.session.clone());
+            }
+            for (token, owner) in leases {
+                let _intervention = engine.interventions.begin(owner, key);
+                queued.end_holder(token, loss);
+            }
+            queued.end_quarantine();
+        }
+        self.revoke_in_table();
+        self.serve();
+        sessions
+    }
+
+    /// Ends the leases that the table holds. Needs no memory.
+    fn revoke_in_table(&mut self) {
+        let (engine, key, hash) = (self.engine, self.key, self.hash);
+        while let Ok(found) = engine.table.live(self.thread, key, hash) {
+            let lease = found.contents;
+            let _intervention = engine.interventions.begin(lease.owner, key);
+            // Its guard may be faster.
+            let _ = engine.table.revoke(self.thread, (key, hash), lease.token);
         }
     }
 
@@ -88,60 +133,14 @@ impl<L: Layout> LockedKey<'_, L> {
     pub(in crate::engine) fn mark_transferred(&mut self, token: u64) -> bool {
         let is_taken = self.take_over(|lease| lease.token == token);
         if let Some(queued) = self.queue() {
-            queued
-                .queue
-                .holders
-                .change(token, |holder| holder.was_transferred = true);
+            let holders = &mut queued.queue.holders;
+            holders.change(token, |holder| holder.was_transferred = true);
         }
         is_taken
-    }
-
-    /// Ends the key's leases and refuses its waiters, and leaves no lock-delay. Its gate is closed, and the table was
-    /// swept. Returns the last deadline, and the leases in sessions. Needs no memory of the table.
-    pub(in crate::engine) fn evict(&mut self, refusal: NotServed) -> (u64, Vec<InSession>) {
-        let (engine, key, hash) = (self.engine, self.key, self.hash);
-        self.serve();
-        let (mut last, mut in_sessions) = (0, vec![]);
-        if let Some(mut queued) = self.queue() {
-            // So that their watchers are told why they end.
-            queued.take_over(|_| true);
-            in_sessions = queued.leave_sessions(refusal);
-            let holders = queued.queue.holders.iter();
-            let holders: Vec<_> = holders.map(|it| (it.token, it.owner, it.until())).collect();
-            for (token, owner, until) in holders {
-                let _intervention = engine.interventions.begin(owner, key);
-                engine
-                    .authority()
-                    .cancel_extension(&engine.name(key, token));
-                queued.end_holder(token, Loss::Moved);
-                last = last.max(until);
-            }
-            queued.end_quarantine();
-        }
-        while let Ok(found) = engine.table.live(self.thread, key, hash) {
-            let lease = found.contents;
-            let _intervention = engine.interventions.begin(lease.owner, key);
-            // Its guard may be faster.
-            let _ = engine.table.revoke(self.thread, (key, hash), lease.token);
-            last = last.max(lease.deadline);
-        }
-        self.serve();
-        (last, in_sessions)
     }
 }
 
 impl<L: Layout> LockedQueue<'_, L> {
-    #[inline]
-    pub(super) fn is_served(&self) -> bool {
-        self.engine.shards().check(self.key).is_ok()
-    }
-
-    #[inline]
-    pub(super) fn may_change(&self) -> Result<(), Unrenewed> {
-        let served = self.is_served().then_some(());
-        served.ok_or(Unrenewed::Ended(Ended::Expired))
-    }
-
     /// Answers all waiters, upgrades included.
     #[cold]
     pub(super) fn refuse_waiters(&mut self, refusal: NotServed, now: u64) {
@@ -151,23 +150,5 @@ impl<L: Layout> LockedQueue<'_, L> {
             // The last reference to a waiter drops a waker, which must not happen under the lock.
             self.thread.waiters.push(waiter);
         }
-    }
-
-    /// Notes in each session that its lease of this key is leaving, and returns these. An unfinished `acquire_all`
-    /// starts again instead: no caller knows its tokens yet.
-    fn leave_sessions(&mut self, refusal: NotServed) -> Vec<InSession> {
-        let mut in_sessions = vec![];
-        for holder in self.queue.holders.iter() {
-            let Some(session) = &holder.session else {
-                continue;
-            };
-            // Races with the last key of the `acquire_all`. If that comes first, it is a session like any other.
-            if !session.close_gathering() {
-                let lease = (self.key, holder.token);
-                session.book.lock().leaving.insert(lease, refusal);
-            }
-            in_sessions.push((Arc::clone(session), holder.token));
-        }
-        in_sessions
     }
 }

@@ -19,6 +19,7 @@ use crate::engine::grant::Denied;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, Holder, Shortage, Terms, Timer, Waiter};
+use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::table::{Contents, Due, Layout, LeaseEnd, Refused};
@@ -113,7 +114,10 @@ impl<L: Layout> LockedQueue<'_, L> {
             self.sweep(now);
             self.drop_abandoned();
             if let Err(refusal) = engine.shards().check(self.key) {
-                self.refuse_waiters(refusal, now);
+                // A frozen shard may thaw.
+                if refusal.state != ShardState::Frozen {
+                    self.refuse_waiters(refusal, now);
+                }
                 return None;
             }
             if self.queue.has_upgraders() {
@@ -154,7 +158,9 @@ impl<L: Layout> LockedQueue<'_, L> {
                             if head.is_answered() {
                                 continue;
                             }
-                            if engine.time.deadline(now, request.plain.ttl)
+                            if engine
+                                .authority()
+                                .deadline(self.key, now, request.plain.ttl)
                                 != Err(BadTtl::NoAuthority)
                             {
                                 return None;
@@ -197,11 +203,6 @@ impl<L: Layout> LockedQueue<'_, L> {
             let entry = acquired.handle.entry();
             let offer = |holder: &mut Holder| holder.offer(entry, waiter);
             self.queue.holders.change(acquired.token, offer);
-        }
-        if let Ok(acquired) = &answer {
-            self.engine
-                .authority()
-                .extend_unseen(&waiter.request, acquired.token);
         }
         // The answer comes first: a waiter that is neither in the queue nor answered would wait for ever.
         self.thread.wakes.extend(waiter.answer(answer));

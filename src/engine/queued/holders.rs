@@ -6,7 +6,6 @@ use super::terms::{self, KEPT_TICKS};
 use super::{LockedKey, LockedQueue};
 use crate::engine::Seen;
 use crate::engine::observe::{Change, kind_of};
-use crate::engine::ticks::BadTtl;
 use crate::events::EventKind;
 use crate::queue::{AutoRenewal, Entry, Holder};
 use crate::sync::failpoint::failpoint;
@@ -63,21 +62,13 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// have lapsed.
     fn tend_holder(&mut self, token: u64, now: u64) {
         let (time, key, tick) = (&self.engine.time, self.key, self.thread.now);
-        let is_served = self.is_served();
         let renew = |entry: &mut Entry| {
             let Some(AutoRenewal { ttl, .. }) = entry.auto_renewal else {
                 return;
             };
-            let deadline = match time.deadline(now, ttl) {
-                // An export would not have the renewal. The shard may be thawed in time.
-                _ if !is_served => entry.deadline,
-                Ok(deadline) => deadline.max(tick + KEPT_TICKS),
-                // The authority may come back in time, so the entry is not given up. (`limit_tick` below must
-                // not decide this: it may have risen since.)
-                Err(BadTtl::NoAuthority) => entry.deadline,
-                Err(_) => u64::MAX,
-            };
-            entry.extend(deadline.min(time.limit_tick()));
+            // Also while the shard is frozen or the term has lapsed: no holder is told of it before they are back.
+            let deadline = time.deadline_of(now, ttl).unwrap_or(u64::MAX);
+            entry.extend(deadline.max(tick + KEPT_TICKS).min(time.last_tick()));
             entry.renew_next(tick, time.part(tick, ttl, 3));
             if entry.deadline >= entry.cap {
                 entry.auto_renewal = None;

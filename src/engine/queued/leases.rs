@@ -62,11 +62,11 @@ impl<L: Layout> QueueHandler<'_, L> {
             return Ok(());
         }
         let leave = |queued: &mut LockedQueue<'_, L>| {
-            if queued.is_served() {
+            if !self.engine.shards().is_exported(name.key) || name.entry == BY_TOKEN {
                 return queued.leave_entry(name, dropped);
             }
-            // A guard can't try again after a thaw, so its entry ends. But an export may have that entry.
-            if name.entry != BY_TOKEN {
+            // Without a courier a guard can't try again after a thaw, so its entry ends. But the export has that entry.
+            if !self.engine.forward().is_on() {
                 queued.leave_entry(name, dropped);
             }
             LeaveOutcome::Lapsed
@@ -93,9 +93,11 @@ impl<L: Layout> QueueHandler<'_, L> {
         }
         let left = self.with_holder(thread, name, |queued| {
             let holder = queued.queue.holders.get(name.token);
+            let is_exported = self.engine.shards().is_exported(name.key);
             holder.is_some_and(|it| !it.was_transferred)
+                && !(is_exported && self.engine.forward().is_on())
                 && queued.leave_entry(name, dropped) != LeaveOutcome::Lapsed
-                && queued.is_served()
+                && !is_exported
         });
         left == Some(true)
     }
@@ -107,7 +109,6 @@ impl<L: Layout> QueueHandler<'_, L> {
         deadline: u64,
     ) -> Result<(u64, Handle), Unrenewed> {
         let renewed = self.with_holder(thread, name, |queued| {
-            queued.may_change()?;
             let tick = queued.thread.now;
             let holder = queued.queue.holders.get(name.token);
             if holder.is_some_and(|holder| holder.session.is_some()) {
@@ -187,9 +188,6 @@ impl<L: Layout> LockedKey<'_, L> {
     /// All end at one moment: meanwhile the key has a mark, so that none of them is upgraded, and no other one
     /// comes. (Without memory for a mark, a lease may come or be upgraded in between, and stay.)
     pub(in crate::engine) fn revoke(&mut self) -> Vec<Seen> {
-        if self.check_served().is_err() {
-            return vec![];
-        }
         self.serve();
         let seen = self.end_all();
         self.serve();

@@ -16,19 +16,14 @@ impl<L: Layout> QueueHandler<'_, L> {
         // Taken at the end: no caller has had it.
         if let Some(acquired) = waiter.untaken() {
             failpoint!("cancel/returning");
-            if acquired.handle.queued_code().is_some() {
-                self.cancel_entry(&Name {
-                    entry: acquired.handle.entry(),
-                    ..self.engine.name(key, acquired.token)
-                });
-            } else {
-                // An error says that the lease has expired meanwhile, which is as good.
-                let _ = self.engine.release(
-                    (acquired.handle, None),
-                    acquired.deadline,
-                    key,
-                    acquired.token,
-                );
+            let name = Name {
+                entry: acquired.handle.entry(),
+                ..self.engine.name(key, acquired.token)
+            };
+            if acquired.handle.queued_code().is_none() || !self.cancel_entry(&name) {
+                let handle = (acquired.handle, None);
+                self.engine
+                    .release_dropped(handle, acquired.deadline, key, acquired.token);
             }
             waiter.take();
         }

@@ -24,7 +24,7 @@
 //! | `leases.rs`, `reassign.rs`, `upgrade.rs`, `watch.rs` | operations on a lease by its token |
 //! | `take_over.rs` | a lease moves into a queue |
 //! | `waits.rs`, `shortages.rs` | waiters in a deadlock; waiters for a place, for tokens or for the authority |
-//! | `frozen.rs` | the keys of a shard that is frozen or closed |
+//! | `frozen.rs` | the keys of a shard that is exported or closed, or whose term is lost |
 //! | `observed.rs` | the order of a key's events, and its leases for a survey |
 
 mod admit;
@@ -48,7 +48,6 @@ mod watch;
 use std::task::Waker;
 
 pub(crate) use self::enter::Entered;
-pub(super) use self::frozen::InSession;
 use super::Engine;
 use super::observe::Change;
 use super::thread_state::ThreadState;

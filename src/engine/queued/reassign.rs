@@ -24,7 +24,6 @@ impl<L: Layout> QueueHandler<'_, L> {
         deadline: u64,
     ) -> Result<u64, Unrenewed> {
         self.change_in_queue(thread, name, |queued| {
-            queued.may_change()?;
             let (holder, tick) = (queued.queue.holders.get(name.token), queued.thread.now);
             if holder.is_some_and(|holder| holder.session.is_some()) {
                 return Err(Unrenewed::InSession);
@@ -42,7 +41,6 @@ impl<L: Layout> QueueHandler<'_, L> {
         let _intervention = self.engine.leases().intervene(name);
         self.engine.with(self.engine.time.now(), |thread| {
             self.change_in_queue(thread, name, |queued| {
-                queued.may_change()?;
                 queued.change_owner(name, owner)?;
                 // Subscribers get the event of a renewal.
                 queued.change_holder(name.token, true, |_| ());
@@ -84,7 +82,10 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// the key in between.
     pub(crate) fn replace(self, request: &Request) -> Result<Acquired, AcquireError> {
         let (engine, plain) = (self.engine, &request.plain);
-        let bad = engine.time.deadline(engine.time.now(), plain.ttl).err();
+        let bad = engine
+            .authority()
+            .deadline(plain.key, engine.time.now(), plain.ttl)
+            .err();
         if bad.is_some() || plain.at_least > MAX_AT_LEAST {
             return Err(plain.refused(bad));
         }
@@ -105,7 +106,6 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(crate) fn lift_delay(self, key: Key) -> Option<Duration> {
         let time = &self.engine.time;
         self.with_key(key, self.engine.table.hash(key), |locked| {
-            locked.check_served().ok()?;
             // The delay of a lease that is over but not swept yet starts here, so that it can be lifted too.
             locked.serve();
             // Before the waiters are served: the first of them may need that place.
@@ -178,17 +178,10 @@ impl<L: Layout> LockedQueue<'_, L> {
         if let Some(deadline) = holder.map(|holder| terms::told_deadline(time, holder))
             && let Some(mut holder) = self.queue.holders.remove(name.token)
         {
-            self.engine.authority().cancel_extension(name);
             self.thread
                 .signal_loss(&holder.transfer(owner), Loss::Revoked);
             if let Some(session) = holder.session.take() {
-                // An unfinished `acquire_all` has no deadline that the authority has allowed.
-                let limit = if session.deadline() < time.last_tick() {
-                    deadline
-                } else {
-                    time.limit_tick()
-                };
-                holder.set_deadline(deadline.min(limit), self.thread.now);
+                holder.set_deadline(deadline, self.thread.now);
                 let watches = session
                     .book
                     .lock()

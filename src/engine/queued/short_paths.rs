@@ -218,9 +218,6 @@ impl<L: Layout> LockedQueue<'_, L> {
         let head = self.queue.head()?;
         let waited = now.saturating_sub(head.since);
         // In the same order as in `answer`.
-        self.engine
-            .authority()
-            .extend_unseen(&head.request, acquired.token);
         if let Some(waker) = head.answer(Ok(acquired)) {
             self.thread.wakes.push(waker);
         }

@@ -116,7 +116,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// Whether the first waiter keeps its turn until the shortage is over.
     pub(super) fn keeps_turn(&self, want: Shortage) -> bool {
-        want != Shortage::Authority || self.engine.authority.campaigns()
+        want != Shortage::Authority || self.engine.authority().may_return()
     }
 
     /// Notes what the first waiter waits for, after the queue was served.

@@ -44,7 +44,7 @@ pub(in crate::engine) fn entry_of(
         entry.cap = after(max_hold);
         // Long enough for at least one tick between a renewal and the end.
         if deadline < tick + KEPT_TICKS {
-            entry.deadline = deadline.max((tick + KEPT_TICKS).min(time.limit_tick()));
+            entry.deadline = deadline.max((tick + KEPT_TICKS).min(time.last_tick()));
         }
         entry.deadline = entry.deadline.min(entry.cap);
         let next = time.part(tick, ttl, 3);
@@ -82,14 +82,9 @@ pub(in crate::engine) fn first_due(
 pub(in crate::engine) fn told_deadline(time: &Timeline, holder: &Holder) -> u64 {
     let deadline = holder.deadline();
     match &holder.session {
-        Some(session) if deadline >= time.last_tick() => {
-            let (now, ttl) = (time.now(), session.ttl);
-            let from_now = time.deadline(now, ttl).ok();
-            // Without an authority there is no deadline to compute. The session is granted no more keys
-            // for now, so the TTL counts as it would with one.
-            let from_now = from_now.or_else(|| time.resumed(now, nanos(ttl)));
-            from_now.unwrap_or(deadline)
-        }
+        Some(session) if deadline >= time.last_tick() => time
+            .deadline_of(time.now(), session.ttl)
+            .unwrap_or(deadline),
         _ => deadline,
     }
 }

@@ -41,7 +41,6 @@ impl<L: Layout> QueueHandler<'_, L> {
     ) -> Result<Handle, Unrenewed> {
         let weaker = |old: Mode| if old.covers(mode) { mode } else { old };
         let weakened = self.with_holder(thread, name, |queued| {
-            queued.may_change().ok()?;
             let tick = queued.thread.now;
             queued.change_holder(name.token, false, |holder| {
                 let good = holder.set_mode(name.entry, tick, weaker);
@@ -61,7 +60,10 @@ impl<L: Layout> QueueHandler<'_, L> {
         if let Some(acquired) = engine.leases().upgrade_in_table(request) {
             return Ok(Entered::Granted(acquired));
         }
-        match engine.time.deadline(engine.time.now(), plain.ttl) {
+        match engine
+            .authority()
+            .deadline(plain.key, engine.time.now(), plain.ttl)
+        {
             Err(BadTtl::NoAuthority) if engine.authority.is_awaited_by(request) => {}
             Err(bad) => return Err(plain.refused(Some(bad))),
             Ok(_) => {}
@@ -201,7 +203,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         if self.queue.quarantine.is_some() || self.queue.holders.is_in_the_way(token, mode) {
             return None;
         }
-        let deadline = match engine.time.deadline(now, plain.ttl) {
+        let deadline = match engine.authority().deadline(self.key, now, plain.ttl) {
             Ok(deadline) => deadline,
             Err(bad) => return Some(Err(plain.refused(Some(bad)))),
         };
@@ -243,12 +245,6 @@ impl<L: Layout> LockedQueue<'_, L> {
         let (entry, others) =
             holder.upgrade(request.entry, (issued, mode, deadline), tick, after)?;
         self.thread.signal_loss(&others, Loss::Released);
-        if request.work.is_some() {
-            // The transaction may learn its new token only after a term.
-            engine
-                .authority()
-                .record_extension(&engine.name(self.key, issued), plain.ttl);
-        }
         // The upgraded lease is a new grant, and its time begins now.
         holder.granted = Some(now);
         // For the counts, the old lease has ended, and the new one was granted.

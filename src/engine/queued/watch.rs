@@ -12,6 +12,12 @@ impl<L: Layout> QueueHandler<'_, L> {
         let signal = Signal::new();
         self.with_key(name.key, name.hash, |locked| {
             locked.watch(name, deadline, &signal);
+            // After the signal is there: an export or the end of the term sets it, or is seen here.
+            if self.engine.shards().is_exported(name.key) {
+                signal.set(Loss::Moved);
+            } else if self.engine.authority().has_lapsed(name.key) {
+                signal.set(Loss::Expired);
+            }
         });
         signal
     }
@@ -72,10 +78,10 @@ impl<L: Layout> LockedKey<'_, L> {
         // signal.
         if marked == Marked::Free || self.engine.table.validate(self.thread, name).is_err() {
             let expired = deadline <= self.thread.now;
-            signal.set(if expired {
-                Loss::Expired
-            } else if self.check_served().is_err() {
+            signal.set(if self.engine.shards().is_exported(self.key) {
                 Loss::Moved
+            } else if expired {
+                Loss::Expired
             } else {
                 Loss::Revoked
             });

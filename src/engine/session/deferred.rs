@@ -265,13 +265,9 @@ impl<L: Layout> SessionHandler<'_, L> {
         if !(1..=MOST_KEYS).contains(&keys.len()) {
             return None;
         }
-        let (time, ttl) = (&self.engine.time, plain.ttl);
-        self.with_stamp(plain, |thread, now| {
+        let ttl = plain.ttl;
+        self.with_stamp(plain, |thread, _| {
             let deadline = thread.last.stamp.deadline;
-            // Only a session is extended with the authority.
-            if time.has_limit() && time.full_deadline(now, ttl) != Some(deadline) {
-                return None;
-            }
             let asked = (plain, Mode::Exclusive);
             self.defer(thread, asked, keys, deadline, |record, set| {
                 record.kind = Kind::Set {
@@ -446,7 +442,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         let mut list = engine.sessions.deferred.lock(set.session);
         let record = &mut list.records[set.place as usize];
         let is_live = |deadline| engine.time.is_before(now, deadline);
-        let releases = record.deadline().is_some_and(is_live);
+        let releases = record.deadline().is_some_and(is_live) && engine.time.vouches_for_all(now);
         if releases {
             for lease in &record.leases {
                 self.end_unread(&mut state, lease);

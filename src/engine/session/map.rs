@@ -7,6 +7,7 @@ use std::task::Waker;
 use foldhash::fast::RandomState;
 
 use super::deferred::{Deferred, LISTS};
+use crate::engine::shards::ById;
 use crate::queue::SessionCore;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
@@ -22,6 +23,7 @@ const SHARDS: usize = 16;
 pub(in crate::engine) struct Sessions {
     shards: [Mutex<Shard>; SHARDS],
     pub(super) deferred: Deferred,
+    pub(super) by_id: ById<SessionCore>,
     next_id: AtomicU64,
     is_used: AtomicBool,
 }
@@ -31,6 +33,7 @@ impl Sessions {
         Self {
             shards: std::array::from_fn(|_| Mutex::new(Shard::default())),
             deferred: Deferred::new(),
+            by_id: ById::default(),
             next_id: AtomicU64::new(LISTS as u64),
             is_used: AtomicBool::new(false),
         }

@@ -4,6 +4,7 @@
 mod deferred;
 mod leases;
 mod map;
+mod moves;
 
 use std::sync::Weak;
 use std::time::Duration;
@@ -12,13 +13,15 @@ use scopeguard::{ScopeGuard, guard};
 
 pub(super) use self::leases::Keeper;
 pub(super) use self::map::Sessions;
+pub(crate) use self::moves::SavedSession;
 use super::thread_state::ThreadState;
-use super::ticks::{BadTtl, nanos};
+use super::ticks::{BadTtl, ENDLESS, nanos};
 use super::{Engine, after_op};
 use crate::error::AcquireError;
 use crate::queue::{PlainRequest, SessionCore};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
+use crate::sync::wake::wake_all;
 use crate::table::{Due, Layout};
 use crate::types::{Loss, OwnerId};
 
@@ -53,13 +56,23 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             ttl,
             at_least: 0,
         };
-        let deadline = match self.engine.time.deadline(now, ttl) {
+        let deadline = match self.engine.authority().deadline_within(ENDLESS, now, ttl) {
             // Without an authority, its acquisitions wait for one, or are refused each by itself.
             Err(BadTtl::NoAuthority) if gathers => self.poll_deadline(now, ttl),
             Ok(deadline) => deadline,
             Err(bad) => return Err(plain.refused(Some(bad))),
         };
-        let id = self.engine.sessions.next_id();
+        self.open_until(owner, ttl, deadline, gathers)
+    }
+
+    fn open_until(
+        self,
+        owner: OwnerId,
+        ttl: Duration,
+        deadline: u64,
+        gathers: bool,
+    ) -> Result<Arc<SessionCore>, AcquireError> {
+        let (id, now) = (self.engine.sessions.next_id(), self.engine.time.now());
         let core = if gathers {
             let (until, last) = (self.poll_deadline(now, ttl), self.engine.time.last_tick());
             SessionCore::gathering(id, owner.0, ttl, until, last)
@@ -87,9 +100,6 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         });
         ScopeGuard::into_inner(untimed);
         if timed {
-            if !gathers {
-                self.engine.authority().extend_session(&core, now, ttl);
-            }
             return Ok(core);
         }
         self.close(&core);
@@ -127,6 +137,24 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
                     .with(self.engine.time.now(), |thread| self.wind_up(thread, &core));
             }
         }
+    }
+
+    /// Ends all sessions as if they had expired. An `acquire_all` that has no key yet keeps its place.
+    pub(super) fn expire_all(self) {
+        for core in self.engine.sessions.all().iter().filter(|it| !it.gathers()) {
+            self.end(core, true);
+        }
+    }
+
+    /// Sets the signals of a session that goes on.
+    pub(super) fn signal(self, core: &SessionCore, loss: Loss) {
+        let watches = std::mem::take(&mut core.book.lock().watches);
+        wake_all(
+            watches
+                .iter()
+                .filter_map(|it| it.upgrade()?.set(loss))
+                .collect(),
+        );
     }
 
     /// Called when the future of an `acquire_all` is polled: it keeps its keys for another TTL. False if it

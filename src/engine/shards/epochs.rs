@@ -12,7 +12,9 @@ impl<L: Layout> NodeHandler<'_, L> {
             self.check_epoch(epoch, map.epoch_of(span))?;
             map.check_closed(span)?;
             drop(map);
-            self.put(span, [span], self.open_gate(epoch));
+            self.put(span, [span], self.open_gate(epoch), 0);
+            self.engine.forward().hurry(span);
+            self.wake_awaiting(Some(span));
             Ok(())
         })
     }
@@ -33,17 +35,36 @@ impl<L: Layout> NodeHandler<'_, L> {
             }
             self.check_epoch(epoch, map.epoch_of(whole))?;
             drop(map);
-            self.put(whole, new, self.open_gate(epoch));
+            for span in old {
+                self.end_if_superseded(span, epoch)?;
+            }
+            self.put(whole, new, self.open_gate(epoch), 0);
             Ok(())
         })
     }
 
-    /// Gives the keys of `whole` to shards with these spans.
-    pub(super) fn put<const N: usize>(self, whole: &Span, spans: [&Span; N], gate: Gate) {
+    /// Gives the keys of `whole` to shards with these spans. They get the first term of the shards that were here, or none.
+    pub(super) fn put<const N: usize>(
+        self,
+        whole: &Span,
+        spans: [&Span; N],
+        gate: Gate,
+        exported_for: u64,
+    ) {
         self.routes.change(whole, |map: &mut ShardMap| {
             let old = map.take(whole);
+            let here = || {
+                old.iter()
+                    .filter(|it| it.gate.state() != ShardState::Closed)
+            };
+            let term = here().map(Record::term).min();
+            let is_stopped = term.is_none() || here().any(|it| it.is_stopped);
             for span in spans {
-                map.insert(Record::new(span.clone(), gate));
+                let mut record = Record::new(span.clone(), gate);
+                record.extend_term(term.unwrap_or(0));
+                record.is_stopped = is_stopped && self.engine.time.has_shard_terms();
+                record.exported_for = exported_for;
+                map.insert(record);
             }
             self.routes.recount(map, whole, &old);
         });

@@ -4,7 +4,7 @@
 //! |---|---|---|
 //! | closed | refused; it has no leases | open, by `open` or `import` at a higher epoch |
 //! | open | served | open at a higher epoch, by `raise_epoch`, `split` or `merge`; frozen; closed |
-//! | frozen | refused; its leases are in their queues, and still expire | open, by `thaw`; closed |
+//! | frozen | no grants; the leases stay where they are, and so do the waiters | open, by `thaw`; closed |
 //!
 //! | file | job |
 //! |---|---|
@@ -12,31 +12,50 @@
 //! | `epochs.rs` | changes that only rewrite gates: open, split, merge |
 //! | `moves.rs` | changes that touch leases: freeze, thaw, export, import, close |
 //! | `scan.rs` | finds the keys of some shards in the table |
+//! | `terms.rs`, `served.rs` | the term of each shard; tasks that wait for a shard |
+//! | `by_id.rs` | the transactions and sessions with an id |
 //!
-//! A freeze has three steps. It closes the gate. It sweeps the table, after which no grant succeeds, and scans it for
-//! the keys of the shard (`table/sweep.rs`). Then it moves their leases into their queues, after which no renewal or release
-//! succeeds (`queued/frozen.rs`).
+//! A freeze closes the gate, and sweeps the table. After that no grant succeeds, and it knows the keys of the shard
+//! (`table/sweep.rs`). An export marks the shard, and reads those keys. After the mark no other change of a lease counts
+//! here (`lease/holder.rs`).
 //!
 //! One thread at a time changes shards, under a lock that comes before all others. No operation on a lease takes it.
 //! Wakers run after it is free again (I10).
 
+mod by_id;
 mod epochs;
 mod moves;
 mod scan;
+mod served;
+mod terms;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
+use std::task::Waker;
+use std::time::Duration;
 
-pub(crate) use self::moves::Exported;
+pub(super) use self::by_id::ById;
 use self::moves::Frozen;
+pub(crate) use self::moves::{Exported, Holders};
 pub(crate) use self::scan::ShardCounts;
+pub(crate) use self::served::Awaited;
+use self::served::Awaiting;
 use super::Engine;
 use super::thread_state::{self, ThreadState};
 use crate::error::AcquireError;
-use crate::routing::{NoToken, NotServed, Routes, Routing, ShardState, Span};
+use crate::routing::{NotServed, Routes, Routing, ShardState, Span};
 use crate::sync::wake::postpone;
-use crate::sync::{Arc, Mutex};
+use crate::sync::{Arc, AtomicBool, Mutex, Ordering, facade};
 use crate::table::{Ask, Layout, Refused};
 use crate::types::{Key, ToKey};
+
+/// A name stays for so long after its lease would have ended here. The way to the next node is added to the lease.
+const NAME_GRACE: Duration = Duration::from_secs(60);
+
+facade::thread_local! {
+    /// The thread is in [`ShardHandler::calling`].
+    static IS_CALLING: Cell<bool> = const { Cell::new(false) };
+}
 
 /// What an engine keeps of its shards, beside their [`Routes`].
 #[derive(Debug)]
@@ -44,6 +63,9 @@ pub(super) struct Shards {
     frozen: Mutex<BTreeMap<Span, Frozen>>,
     /// Requests carry the names of their keys: for people, or to route them.
     wants_names: bool,
+    /// Set before the first shard is marked as exported. Until then no holder has to look for a mark.
+    has_exported: AtomicBool,
+    awaiting: Awaiting,
 }
 
 impl Shards {
@@ -51,7 +73,14 @@ impl Shards {
         Self {
             frozen: Mutex::new(BTreeMap::new()),
             wants_names: introspection || routes.is_some_and(|it| it.routing == Routing::Ranges),
+            has_exported: AtomicBool::new(false),
+            awaiting: Awaiting::default(),
         }
+    }
+
+    /// The caller wakes the returned wakers.
+    pub(super) fn close(&self) -> Vec<Waker> {
+        self.awaiting.close()
     }
 }
 
@@ -101,6 +130,20 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         self.node().map_or(Ok(()), |node| check(node.routes, key))
     }
 
+    /// The same for a grant.
+    #[inline]
+    pub(super) fn check_grant(self, key: Key) -> Result<(), AcquireError> {
+        match self.check(key) {
+            Err(refusal) if self.is_nameless(key, refusal) => Err(AcquireError::Unroutable),
+            checked => Ok(checked?),
+        }
+    }
+
+    fn is_nameless(self, key: Key, refusal: NotServed) -> bool {
+        refusal.state == ShardState::Unrouted
+            && self.node().is_some_and(|it| it.routes.needs_name(key))
+    }
+
     /// Fails if the shard is above its limit, so that the end of one lease would make no room for another.
     pub(super) fn check_replace(self, key: Key) -> Result<(), AcquireError> {
         let Some((routes, limit)) = self.limit() else {
@@ -110,7 +153,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
             routes.uncount(key);
             return Ok(());
         }
-        self.check(key)?;
+        self.check_grant(key)?;
         Err(AcquireError::ShardFull { limit })
     }
 
@@ -122,44 +165,113 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     /// Why a lease of the key was not found, if its shard is the reason.
     pub(crate) fn refusal(self, key: Key) -> Option<NotServed> {
         // A key whose name was dropped has had no lease for some time.
-        let is_forgotten = |it: &NotServed| {
-            it.state == ShardState::Unrouted
-                && self.node().is_some_and(|it| it.routes.needs_name(key))
-        };
-        self.check(key).err().filter(|it| !is_forgotten(it))
+        self.check(key)
+            .err()
+            .filter(|it| !self.is_nameless(key, *it))
     }
 
-    /// Whether the key's leases here are only copies of exported ones, which another node may have ended.
-    ///
-    /// An export marks its shard under the lock of the map, *then* reads the leases. A guard reads the mark, *then* its
-    /// lease. So a guard that finds no mark and a live lease has had it before any other node could.
-    #[inline]
+    /// Whether the key's leases here are only copies of exported ones, or have left (`lease/holder.rs`).
+    #[inline(always)]
     pub(crate) fn is_exported(self, key: Key) -> bool {
-        self.node().is_some_and(|it| it.routes.is_exported(key))
+        self.has_exported() && self.node().is_some_and(|it| it.routes.is_exported(key))
     }
 
-    /// Runs an operation on the leases of a key, which changes nothing if it fails. It fails for want of a lease, too,
-    /// while the shard is frozen or closed. So its error counts only if the shard has been open throughout.
+    #[inline(always)]
+    pub(crate) fn has_exported(self) -> bool {
+        self.engine.shards.has_exported.load(Ordering::SeqCst)
+    }
+
+    /// What the holder of an exported lease is told if its call is not answered.
+    pub(crate) fn departure(self, key: Key) -> NotServed {
+        let state = ShardState::Frozen;
+        // The shard may have thawed just now.
+        self.check(key)
+            .err()
+            .unwrap_or(NotServed { state, epoch: 0 })
+    }
+
+    /// A number that is the same only as long as no shard has changed.
+    #[inline]
+    pub(crate) fn openings(self) -> u64 {
+        self.node().map_or(0, |node| node.routes.openings())
+    }
+
+    /// Runs a holder's operation, which may be repeated. `None` if the key's shard is exported: then only its copy has changed.
+    #[inline]
+    pub(crate) fn for_holder<T>(self, key: Key, operation: impl Fn() -> T) -> Option<T> {
+        loop {
+            let (before, result) = (self.openings(), operation());
+            if self.is_exported(key) {
+                return None;
+            }
+            if self.openings() == before {
+                return Some(result);
+            }
+        }
+    }
+
+    /// Runs operations on leases that no export comes in between: it waits for them after it has marked its shard.
+    pub(crate) fn calling<T>(self, operations: impl FnOnce() -> T) -> T {
+        let outermost = self.node().filter(|_| !IS_CALLING.with(Cell::get));
+        let Some(node) = outermost else {
+            return operations();
+        };
+        let _postponed = postpone();
+        let _entered = node.routes.enter();
+        IS_CALLING.with(|is_calling| is_calling.set(true));
+        scopeguard::defer! { IS_CALLING.with(|is_calling| is_calling.set(false)); }
+        operations()
+    }
+
+    /// Runs a call by token, if the key's shard is open. It changes nothing if it fails.
     #[inline]
     pub(crate) fn in_shard<T, E: From<NotServed>>(
         self,
         key: Key,
+        operation: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, E> {
+        if !self.is_node() {
+            return operation();
+        }
+        self.calling(|| {
+            self.refusal(key).map_or(Ok(()), Err)?;
+            operation()
+        })
+    }
+
+    /// Runs a call by token that may be repeated. Its result counts only if the key's shard has been open throughout.
+    #[inline]
+    pub(crate) fn while_open<T, E: From<NotServed>>(
+        self,
+        key: Key,
+        named: &impl ToKey,
         operation: impl Fn() -> Result<T, E>,
     ) -> Result<T, E> {
-        let openings = || self.node().map(|node| node.routes.openings());
         loop {
-            let before = openings();
-            if before.is_some() {
-                self.refusal(key).map_or(Ok(()), Err)?;
-            }
-            let result = operation();
-            if before.is_none() || result.is_ok() {
-                return result;
-            }
+            let (before, result) = (self.openings(), operation());
+            // A lease that was found keeps its name.
+            let _pin = result
+                .is_err()
+                .then(|| self.pin_or_refuse(key, named))
+                .transpose()?;
             self.refusal(key).map_or(Ok(()), Err)?;
-            if openings() == before {
+            if self.openings() == before {
                 return result;
             }
+        }
+    }
+
+    /// The span of the shard that is or was at that position.
+    pub(crate) fn span_at(self, position: &[u8]) -> Option<Span> {
+        Some(self.node()?.routes.map().find(position)?.span.clone())
+    }
+
+    /// Keeps the name of a key whose lease may last for so long on another node, so that its holder's calls find the way.
+    pub(super) fn keep_name(self, key: Key, lasting: Duration) {
+        let time = &self.engine.time;
+        if let Some(node) = self.node().filter(|it| it.routes.needs_name(key)) {
+            let until = time.after(time.tick_of(time.now()), lasting.saturating_add(NAME_GRACE));
+            node.routes.names.keep_until(key, until);
         }
     }
 
@@ -200,8 +312,9 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         }
         // A caller that would not get the key anyway is told that, or waits. This also ends the key's expired leases.
         table.check_room(thread, ask)?;
-        if let Err(refusal) = routes.gate(ask.key).check() {
-            return Err(Refused::Gate(NoToken::NotServed(refusal)));
+        let gate = routes.gate(ask.key);
+        if !gate.is_open() {
+            return Err(Refused::Gate(gate.no_token()));
         }
         let counted = routes.count(ask.key).then_some(());
         counted.ok_or(Refused::ShardFull(limit))
@@ -245,7 +358,10 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         named: &impl ToKey,
     ) -> Result<Option<Arc<str>>, NotServed> {
         let pin = self.pin(key, named);
-        if pin.is_none() && self.wants_names() {
+        let could_be_elsewhere = || {
+            named.is_key_identity() && self.node().is_some_and(|it| !it.routes.serves_all_keys())
+        };
+        if pin.is_none() && self.wants_names() && could_be_elsewhere() {
             self.check(key)?;
         }
         Ok(pin)

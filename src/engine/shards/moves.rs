@@ -14,20 +14,20 @@ use super::NodeHandler;
 use crate::checkpoint::Content;
 use crate::engine::checkpoint::{Saver, import};
 use crate::engine::observe::Surveyed;
-use crate::engine::queued::InSession;
+use crate::engine::{Receipt, SavedSession, SavedTransaction};
 use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
-use crate::table::{FIRST_ENTRY, Layout, Name};
-use crate::types::Key;
+use crate::sync::Ordering;
+use crate::table::Layout;
+use crate::types::{Key, Loss};
 
 /// What the freeze of a shard has found. No other key of it can get a lease or a queue.
 #[derive(Debug, Default)]
 pub(super) struct Frozen {
     keys: Vec<Key>,
-    in_sessions: Vec<(Key, InSession)>,
+    /// For how long the lease of each exported key with a name may last.
+    lasting: Vec<(Key, Duration)>,
     /// The sweep has ended.
     has_all_keys: bool,
-    /// All leases are in their queues.
-    is_complete: bool,
 }
 
 /// The leases of a shard, on their way to another node.
@@ -42,6 +42,31 @@ pub(crate) struct Exported {
     /// The leases that were transferred, sorted by key and token. If one comes back to the node of its transaction, that
     /// must still count it as lost.
     pub(crate) transferred: Vec<(Key, u64)>,
+    pub(crate) holders: Holders,
+}
+
+/// What an export knows of the holders of its leases. Each list is sorted.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Holders {
+    /// The names that introspection shows, of the keys that need none to be routed.
+    pub(crate) labels: Vec<(Key, Arc<[u8]>)>,
+    pub(crate) transactions: Vec<SavedTransaction>,
+    pub(crate) sessions: Vec<SavedSession>,
+    pub(crate) receipts: Vec<Receipt>,
+}
+
+impl Holders {
+    pub(crate) fn is_sorted(&self) -> bool {
+        self.labels.is_sorted_by(|one, next| one.0 < next.0)
+            && self.transactions.is_sorted_by(|one, next| one.id < next.id)
+            && self.sessions.is_sorted_by(|one, next| one.id < next.id)
+            && self.receipts.is_sorted()
+            && self
+                .transactions
+                .iter()
+                .all(|it| it.locks.is_sorted_by(|one, next| one.0.0 < next.0.0))
+            && self.sessions.iter().all(|it| it.leases.is_sorted())
+    }
 }
 
 impl<L: Layout> NodeHandler<'_, L> {
@@ -73,31 +98,22 @@ impl<L: Layout> NodeHandler<'_, L> {
     pub(crate) fn freeze(self, spans: &[Span]) -> Result<(), ShardError> {
         self.change(|all| {
             let spans = self.sorted(spans, &[ShardState::Open])?;
-            let shut = |span: &Span| {
+            for span in &spans {
                 all.insert(span.clone(), Frozen::default());
-                self.shut(span, ShardState::Frozen)
-            };
-            let refusals: Vec<_> = spans.iter().map(shut).collect();
-            let mut is_complete = true;
-            for ((span, keys), refusal) in spans.iter().zip(self.sweep(&spans)?).zip(refusals) {
-                self.engine.spaces().freeze(span, refusal);
-                let frozen = all.entry(span.clone()).or_default();
-                (frozen.keys, frozen.has_all_keys) = (keys, true);
-                let mut has_all = true;
-                for key in self.fetching(&frozen.keys) {
-                    let (in_sessions, is_frozen) =
-                        self.with_key(key, |locked| locked.freeze(refusal));
-                    self.wind_up_closed(&in_sessions);
-                    frozen
-                        .in_sessions
-                        .extend(in_sessions.into_iter().map(|it| (key, it)));
-                    has_all &= is_frozen;
-                }
-                frozen.is_complete = has_all;
-                is_complete &= has_all;
+                self.shut(span, ShardState::Frozen);
             }
-            is_complete.then_some(()).ok_or(ShardError::OutOfMemory)
+            self.find_keys(all, &spans)
         })
+    }
+
+    /// Stops the grants of these frozen shards, and notes their keys.
+    fn find_keys(self, all: &mut BTreeMap<Span, Frozen>, spans: &[Span]) -> Result<(), ShardError> {
+        for (span, mut keys) in spans.iter().zip(self.sweep(spans)?) {
+            keys.shrink_to_fit();
+            let frozen = all.entry(span.clone()).or_default();
+            (frozen.keys, frozen.has_all_keys) = (keys, true);
+        }
+        Ok(())
     }
 
     fn sweep(self, spans: &[Span]) -> Result<Vec<Vec<Key>>, ShardError> {
@@ -105,13 +121,6 @@ impl<L: Layout> NodeHandler<'_, L> {
             return Ok(vec![]);
         }
         self.scan(spans, true)
-    }
-
-    /// Frees the other keys of each `acquire_all` that has to start again.
-    fn wind_up_closed(self, in_sessions: &[InSession]) {
-        for (session, _) in in_sessions.iter().filter(|it| it.0.was_closed()) {
-            self.engine.sessions().close(session);
-        }
     }
 
     pub(crate) fn thaw(self, span: &Span, epoch: u64) -> Result<(), ShardError> {
@@ -125,21 +134,20 @@ impl<L: Layout> NodeHandler<'_, L> {
                 self.check_epoch(epoch, gate.epoch().max(exported_for))?;
             }
             let frozen = all.remove(span).unwrap_or_default();
-            for (key, in_session) in &frozen.in_sessions {
-                self.with_key(*key, |locked| locked.thaw(in_session));
-            }
             if epoch == gate.epoch() {
                 let open = gate.with_state(ShardState::Open);
                 self.routes
                     .change(span, |map| map.update(span, |it| it.gate = open));
             } else {
-                self.put(span, [span], self.open_gate(epoch));
+                self.put(span, [span], self.open_gate(epoch), 0);
             }
-            // The term may have been extended meanwhile.
-            for key in frozen.keys {
-                self.engine.authority().extend_key(key);
+            // First, since a release may be among these calls.
+            self.engine.forward().hurry(span);
+            for key in self.fetching(&frozen.keys) {
+                self.with_key(key, |locked| locked.thaw());
             }
-            self.extend_spaces();
+            self.engine.spaces().serve_in(Some(span));
+            self.wake_awaiting(Some(span));
             Ok(())
         })
     }
@@ -154,33 +162,71 @@ impl<L: Layout> NodeHandler<'_, L> {
                 .gate
                 .epoch();
             self.check_epoch(epoch, source)?;
-            let frozen = all.get(span).filter(|it| it.is_complete);
-            let keys = &frozen.ok_or(ShardError::OutOfMemory)?.keys;
+            let frozen = all.get_mut(span).filter(|it| it.has_all_keys);
+            let frozen = frozen.ok_or(ShardError::OutOfMemory)?;
+            self.engine
+                .shards
+                .has_exported
+                .store(true, Ordering::SeqCst);
             self.routes.change(span, |map| {
                 map.update(span, |it| it.exported_for = it.exported_for.max(epoch));
             });
-            let (mut saver, mut names) = (Saver::new(self.engine, true), vec![]);
-            for &key in keys {
-                // Before the leases: a name is dropped only after them.
-                let name = self.routes.name_of(key);
-                let before = saver.len();
-                self.engine.queues().read_frozen(key, |queue| {
-                    saver.add(&Surveyed::Queue(key, queue), self.engine.time.now());
-                });
-                names.extend(
-                    name.filter(|_| saver.len() > before)
-                        .map(|name| (key, name)),
-                );
-            }
-            saver.ranges = self.engine.spaces().export(span, saver.now);
-            Ok(Exported {
-                span: span.clone(),
-                epochs: (source, epoch),
-                transferred: std::mem::take(&mut saver.transferred),
-                content: saver.finish(),
-                names,
-            })
+            self.routes.await_calls();
+            Ok(self.read(span, (source, epoch), frozen))
         })
+    }
+
+    /// Reads a shard that is marked as exported.
+    fn read(self, span: &Span, epochs: (u64, u64), frozen: &mut Frozen) -> Exported {
+        let (engine, time) = (self.engine, &self.engine.time);
+        let (mut saver, mut names, mut sessions) =
+            (Saver::new(engine, true), vec![], BTreeMap::new());
+        let mut labels = vec![];
+        frozen.lasting.clear();
+        for key in self.fetching(&frozen.keys) {
+            // Before the leases: a name is dropped only after them.
+            let (name, before, mut last) = (self.routes.name_of(key), saver.len(), 0);
+            let pin = engine.shards().pin(key, &key);
+            let add = |part: &Surveyed<'_>, seen| {
+                match part {
+                    Surveyed::Lease(lease) => last = last.max(lease.deadline),
+                    Surveyed::Queue(_, queue) => {
+                        for holder in queue.holders.iter() {
+                            last = last.max(holder.may_last_until());
+                            sessions.extend(holder.session.clone().map(|it| (it.id, it)));
+                        }
+                    }
+                }
+                saver.add(part, seen);
+            };
+            self.with_key(key, |locked| locked.export(add));
+            if let Some(name) = name.filter(|_| saver.len() > before) {
+                let lasting = time.until(last.min(time.last_tick()), saver.now);
+                engine.shards().keep_name(key, lasting);
+                frozen.lasting.push((key, lasting));
+                names.push((key, name));
+            }
+            drop(pin);
+        }
+        saver.ranges = engine.spaces().export(span, saver.now);
+        let transferred = std::mem::take(&mut saver.transferred);
+        let content = saver.finish();
+        let keys = content.by_key().map(|leases| leases[0].key);
+        Exported {
+            span: span.clone(),
+            epochs,
+            names,
+            transferred,
+            holders: Holders {
+                labels,
+                transactions: engine.transactions().export(span, &content),
+                sessions: engine
+                    .sessions()
+                    .export(span, &content, sessions.into_values()),
+                receipts: engine.forward().receipts_of(keys),
+            },
+            content,
+        }
     }
 
     pub(crate) fn close(self, spans: &[Span]) -> Result<(), ShardError> {
@@ -194,9 +240,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                     unswept.push(span.clone());
                 }
             }
-            for (span, keys) in unswept.iter().zip(self.sweep(&unswept)?) {
-                all.entry(span.clone()).or_default().keys = keys;
-            }
+            self.find_keys(all, &unswept)?;
             for span in &spans {
                 self.drop_leases(all, span);
             }
@@ -206,26 +250,36 @@ impl<L: Layout> NodeHandler<'_, L> {
 
     fn drop_leases(self, all: &mut BTreeMap<Span, Frozen>, span: &Span) {
         let refusal = self.shut(span, ShardState::Closed);
-        self.engine.spaces().evict(span, refusal);
+        // A call that has found the shard open must still find its lease.
+        self.routes.await_calls();
+        let is_exported = self
+            .routes
+            .map()
+            .find(span.start())
+            .is_some_and(|it| it.exported_for > 0);
+        let loss = if is_exported {
+            Loss::Moved
+        } else {
+            Loss::Revoked
+        };
         let frozen = all.remove(span).unwrap_or_default();
-        for (key, (session, token)) in frozen.in_sessions {
-            // Also those that have ended since the freeze: the export may have them.
-            if let Some(left) = session.book.lock().leaving.get_mut(&(key, token)) {
-                *left = refusal;
-            }
+        for &(key, lasting) in &frozen.lasting {
+            self.engine.shards().keep_name(key, lasting);
         }
+        self.engine.spaces().evict(span, refusal, loss);
         for key in self.fetching(&frozen.keys) {
-            self.evict(key, refusal);
+            self.evict(key, loss);
         }
+        self.engine.forward().hurry(span);
     }
 
-    fn evict(self, key: Key, refusal: NotServed) {
-        let pin = self.engine.shards().pin(key, &key);
-        let (deadline, in_sessions) = self.with_key(key, |locked| locked.evict(refusal));
-        self.wind_up_closed(&in_sessions);
-        if pin.is_some() {
-            // So that its guard is told that the lease has moved, and not that it has expired.
-            self.routes.names.keep_until(key, deadline);
+    fn evict(self, key: Key, loss: Loss) {
+        let _pin = self.engine.shards().pin(key, &key);
+        for session in self.with_key(key, |locked| locked.evict(loss)) {
+            // An unfinished `acquire_all` starts again, and frees its other keys.
+            if session.close_gathering() {
+                self.engine.sessions().close(&session);
+            }
         }
     }
 
@@ -240,10 +294,12 @@ impl<L: Layout> NodeHandler<'_, L> {
             }
             let pin = |(key, name): &(Key, Arc<[u8]>)| engine.shards().pin_slow(*key, Some(name));
             let _pins: Vec<_> = export.names.iter().map(pin).collect();
-            // The leases are counted in a record of their own, which stays closed until all are there.
+            // The leases are counted in a record of their own, which stays closed until all are there. Until
+            // then it counts as exported, so that a guard of a lease that is coming back does not take it for lost.
+            engine.shards.has_exported.store(true, Ordering::SeqCst);
             let (source, epoch) = export.epochs;
             let closed = self.open_gate(source).with_state(ShardState::Closed);
-            self.put(span, [span], closed);
+            self.put(span, [span], closed, epoch);
             if self.routes.limit.is_some() {
                 for lease in content.by_lease() {
                     self.routes.count_over(lease[0].key, usize::MAX);
@@ -252,48 +308,43 @@ impl<L: Layout> NodeHandler<'_, L> {
             let mark =
                 |&(key, token): &(Key, u64)| self.with_key(key, |it| it.mark_transferred(token));
             if import(engine, content).is_err() || !export.transferred.iter().all(mark) {
-                engine.spaces().evict(span, closed.refusal());
+                engine.spaces().evict(span, closed.refusal(), Loss::Moved);
                 for key in export.keys() {
-                    self.evict(key, closed.refusal());
+                    self.evict(key, Loss::Moved);
                 }
                 self.routes.change(span, |map| {
                     map.update(span, |it| self.routes.clear_count(it));
                 });
                 return Err(ShardError::OutOfMemory);
             }
-            let open = self.open_gate(epoch);
-            self.routes.change(span, |map| {
-                map.update(span, |it| (it.gate, it.is_imported) = (open, true));
-            });
-            self.extend_imported(content);
-            self.extend_spaces();
+            self.open_imported(export);
             Ok(())
         })
     }
 
-    /// Extends the locks of spaces in a shard that has just opened.
-    fn extend_spaces(self) {
-        if self.engine.time.has_limit() {
-            self.engine.spaces().extend_all();
+    /// Gives the leases of an export their transactions and sessions, and opens the gate.
+    fn open_imported(self, export: &Exported) {
+        let (engine, span) = (self.engine, &export.span);
+        let (transactions, sessions) = (engine.transactions(), engine.sessions());
+        let join = |saved| (saved, transactions.import(saved, span, &export.content));
+        let parts: Vec<_> = export.holders.transactions.iter().map(join).collect();
+        let join = |saved| Some((saved, sessions.import(saved, span)?));
+        let joined: Vec<_> = export.holders.sessions.iter().filter_map(join).collect();
+        engine.forward().import_receipts(&export.holders.receipts);
+        let open = self.open_gate(export.epochs.1);
+        self.routes.change(span, |map| {
+            map.update(span, |it| {
+                (it.gate, it.is_imported, it.exported_for) = (open, true, 0)
+            });
+        });
+        for (saved, core) in parts {
+            transactions.settle_import(saved, &core);
         }
-    }
-
-    /// Gives the leases the time that the term has cut off, now or as it is extended. Their gate has to be open.
-    fn extend_imported(self, content: &Content) {
-        let engine = self.engine;
-        for first in content
-            .by_lease()
-            .take_while(|_| engine.time.has_limit())
-            .map(|it| &it[0])
-        {
-            let name = Name {
-                entry: FIRST_ENTRY,
-                ..engine.name(first.key, first.token)
-            };
-            engine
-                .authority()
-                .extend_lock(&name, 0, Duration::from_nanos(first.remaining));
+        for (saved, core) in joined {
+            sessions.settle_import(saved, &core);
         }
+        engine.forward().hurry(span);
+        self.wake_awaiting(Some(span));
     }
 
     /// Fails if this node has the export already, or knows of something later.
@@ -357,6 +408,32 @@ impl<L: Layout> NodeHandler<'_, L> {
         let fits = |range| self.engine.spaces().fits(&export.span, range);
         if !export.keys().all(is_inside) || !ranges.iter().all(fits) {
             return Err(ShardError::malformed("a key is outside of the span"));
+        }
+        let has = |owner: u64, lock: &(Key, u64)| {
+            let lease = leases
+                .binary_search_by_key(lock, |it| it.place())
+                .map(|at| leases[at].owner);
+            let range = || {
+                ranges
+                    .binary_search_by_key(lock, |it| it.name())
+                    .map(|at| ranges[at].owner)
+            };
+            lease.or_else(|_| range()) == Ok(owner)
+        };
+        let is_held =
+            |it: &SavedTransaction| it.locks.iter().all(|(lock, _)| has(it.id.owner().0, lock));
+        let is_leased = |lease| leases.binary_search_by_key(lease, |it| it.place()).is_ok();
+        if !export.holders.transactions.iter().all(is_held)
+            || !export
+                .holders
+                .sessions
+                .iter()
+                .flat_map(|it| &it.leases)
+                .all(is_leased)
+        {
+            return Err(ShardError::malformed(
+                "a transaction or a session has a lock that is not there",
+            ));
         }
         let time = &self.engine.time;
         let longest = leases

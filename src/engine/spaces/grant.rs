@@ -1,10 +1,13 @@
 //! A request for a position or a range is granted, refused or waits, and the next waiters are served.
 
+use std::time::Duration;
+
 use super::{LockedSpace, SpaceCore, SpaceHandler};
-use crate::engine::ticks::{BadTtl, nanos};
+use crate::engine::ticks::BadTtl;
 use crate::engine::{Denied, Entered};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, LockName, RangeAsk, RangeLock, Request, Waiter};
+use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::table::{FIRST_ENTRY, Handle, Layout};
 use crate::types::{FencingToken, Key, Loss, Mode};
@@ -88,7 +91,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             return Err(AcquireError::Closed);
         }
         let waits_for_authority = *may_wait && engine.authority.is_awaited_by(request);
-        match engine.time.deadline(self.now, plain.ttl) {
+        match self.deadline(ask, plain.ttl) {
             Err(BadTtl::NoAuthority) if waits_for_authority => {}
             Err(bad) => return Err(plain.refused(Some(bad))),
             Ok(_) => {}
@@ -135,7 +138,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     /// Grants a request that no lock and no waiter is in the way of.
     fn grant(&mut self, request: &Request, ask: &RangeAsk) -> Result<Acquired, AcquireError> {
         let (engine, plain) = (self.engine, &request.plain);
-        let deadline = engine.time.deadline(self.now, plain.ttl);
+        let deadline = self.deadline(ask, plain.ttl);
         let mut deadline = deadline.map_err(|bad| plain.refused(Some(bad)))?;
         let gate = self.gate(&ask.interval, true)?;
         if let Some(token) = request.upgrade {
@@ -162,7 +165,6 @@ impl<L: Layout> LockedSpace<'_, L> {
         };
         let mut lock = RangeLock {
             transaction: ask.transaction,
-            wanted: self.wanted(nanos(plain.ttl)),
             granted: Some(self.now),
             is_numeric: ask.is_numeric,
             ..RangeLock::new(plain.owner, ask.mode, ask.interval.clone(), deadline)
@@ -185,21 +187,24 @@ impl<L: Layout> LockedSpace<'_, L> {
         })
     }
 
-    /// The deadline that a lock with so many nanoseconds left is extended to, if the authority has a term.
-    pub(super) fn wanted(&self, left: u64) -> u64 {
-        let time = &self.engine.time;
-        let wanted = time.has_limit().then(|| time.resumed(self.now, left));
-        wanted.flatten().unwrap_or(0)
+    fn deadline(&self, ask: &RangeAsk, ttl: Duration) -> Result<u64, BadTtl> {
+        let term = self.term_over(std::slice::from_ref(&ask.interval));
+        self.engine.authority().deadline_within(term, self.now, ttl)
     }
 
     /// Grants the locks of the waiters whose turn has come.
     pub(super) fn serve(&mut self) {
         while let Some((waiter, ask)) = self.state.table.next_turn() {
             match self.grant(&waiter.request, &ask) {
-                Err(AcquireError::AuthorityLost) if self.engine.authority.campaigns() => {
+                Err(AcquireError::AuthorityLost) if self.engine.authority().may_return() => {
                     self.stall();
                 }
                 Err(AcquireError::TokensNotReserved { .. }) => self.stall(),
+                // A thaw serves it again.
+                Err(AcquireError::NotServed {
+                    state: ShardState::Frozen,
+                    ..
+                }) => {}
                 answer => self.answer(&waiter, answer),
             }
         }

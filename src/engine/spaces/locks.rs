@@ -1,10 +1,7 @@
 //! Operations on a lock of a space, by its key and token: for its transaction, and for any caller that has the token.
 
-use std::time::Duration;
-
 use super::{LockedSpace, SpaceCore, SpaceHandler, contents};
 use crate::engine::Seen;
-use crate::engine::ticks::nanos;
 use crate::events::EventKind;
 use crate::queue::{LockName, RangeLock, Signal, add_watch};
 use crate::routing::NotServed;
@@ -46,8 +43,10 @@ impl<L: Layout> SpaceHandler<'_, L> {
         name: LockName,
         deadline: u64,
     ) -> Result<u64, Gone> {
-        self.with_lock(space, name, |locked, seen| {
-            locked.set_deadline(name, deadline.max(seen.contents.deadline))
+        self.with(space, |locked| {
+            // Also in a frozen shard, which may thaw.
+            let deadline = locked.prolong(name, deadline);
+            locked.served(name).map(|_| deadline)
         })
     }
 
@@ -55,14 +54,10 @@ impl<L: Layout> SpaceHandler<'_, L> {
         self,
         space: &SpaceCore,
         name: LockName,
-        (deadline, ttl): (u64, Duration),
+        deadline: u64,
     ) -> Result<u64, Gone> {
         self.with_lock(space, name, |locked, seen| {
             let _intervention = self.engine.interventions.begin(seen.contents.owner, name.0);
-            let wanted = locked.wanted(nanos(ttl));
-            if let Some(lock) = locked.state.table.get_mut(name) {
-                lock.wanted = wanted;
-            }
             locked.set_deadline(name, deadline)
         })
     }
@@ -90,7 +85,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
             if is_position && seen.contents.owner != owner {
                 let _intervention = self.engine.interventions.begin(seen.contents.owner, name.0);
                 locked.state.table.change(name, |lock| {
-                    (lock.owner, lock.transaction, lock.wanted) = (owner, 0, 0);
+                    (lock.owner, lock.transaction) = (owner, 0);
                     lock.was_transferred = true;
                 });
                 locked.set_deadline(name, seen.contents.deadline);
@@ -120,25 +115,56 @@ impl<L: Layout> SpaceHandler<'_, L> {
     /// Returns a signal that is set when the lock ends. It is set at once if the lock is over.
     pub(crate) fn signal(self, space: &SpaceCore, name: LockName) -> Arc<Signal> {
         let signal = Signal::new();
-        self.with(space, |locked| match locked.state.table.get_mut(name) {
-            _ if self.engine.is_closed() => _ = signal.set(Loss::Closed),
-            Some(lock) if lock.has_left() => _ = signal.set(Loss::Moved),
-            Some(lock) => add_watch(&mut lock.watches, Arc::downgrade(&signal), |it| it),
-            None => _ = signal.set(Loss::Revoked),
+        self.with(space, |locked| {
+            let authority = self.engine.authority();
+            let has_lapsed = |end: u64| {
+                authority
+                    .confirm_within(end.min(self.engine.time.safe_tick()), 0)
+                    .is_none()
+            };
+            let loss = match locked.state.table.get(name) {
+                _ if self.engine.is_closed() => Some(Loss::Closed),
+                Some(lock) if locked.is_exported(lock) => Some(Loss::Moved),
+                Some(lock) if has_lapsed(locked.term_over(lock.intervals())) => Some(Loss::Expired),
+                Some(lock) if !lock.has_left() => None,
+                _ => Some(Loss::Revoked),
+            };
+            match (loss, locked.state.table.get_mut(name)) {
+                (None, Some(lock)) => {
+                    add_watch(&mut lock.watches, Arc::downgrade(&signal), |it| it)
+                }
+                (loss, _) => _ = signal.set(loss.unwrap_or(Loss::Revoked)),
+            }
         });
         signal
     }
 
-    /// The lock, if its transaction can rely on it. From now on it belongs to the transaction with that id.
-    pub(crate) fn owned(self, space: &SpaceCore, name: LockName, id: u64) -> Result<Seen, Gone> {
+    /// The lock, if its transaction can rely on it: on the whole, or `in_part` on what this node has.
+    pub(crate) fn owned(
+        self,
+        space: &SpaceCore,
+        name: LockName,
+        in_part: bool,
+    ) -> Result<Seen, Gone> {
         self.with(space, |locked| {
-            let lock = locked.owned(name, false)?;
-            let seen = Seen::plain(contents(name, lock));
-            if lock.transaction != id {
-                locked.state.table.change(name, |it| it.transaction = id);
-            }
-            Ok(seen)
+            Ok(Seen::plain(contents(name, locked.owned(name, in_part)?)))
         })
+    }
+
+    /// Gives the lock to the transaction with that id. If that is `in_part`, it answers only for what this node has.
+    pub(in crate::engine) fn set_transaction(
+        self,
+        space: &SpaceCore,
+        name: LockName,
+        id: u64,
+        in_part: bool,
+    ) {
+        self.with(space, |locked| {
+            locked.state.table.change(name, |lock| {
+                lock.transaction = id;
+                lock.is_known_in_part |= in_part;
+            });
+        });
     }
 
     /// The id of the lock's transaction, or 0.
@@ -180,25 +206,19 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// Renews the lock of a transaction to that deadline, and to `ttl` as the term is extended.
+    /// Renews the lock of a transaction. What is left here of an exported one is prolonged, too.
     pub(in crate::engine) fn renew_owned(
         self,
         space: &SpaceCore,
-        name: LockName,
-        (deadline, ttl): (u64, Duration),
+        (name, in_part): (LockName, bool),
+        deadline: u64,
     ) -> Result<u64, Gone> {
         self.with(space, |locked| {
-            let (wanted, before) = (
-                locked.wanted(nanos(ttl)),
-                locked.owned(name, true)?.deadline,
-            );
-            if let Some(lock) = locked.state.table.get_mut(name) {
-                lock.wanted = lock.wanted.max(wanted);
+            if let Err(over @ Gone::Ended(_)) = locked.owned(name, true) {
+                return Err(over);
             }
-            // The limit may have risen since the caller has read it.
-            let allowed = wanted.min(self.engine.time.limit_tick());
-            let deadline = locked.set_deadline(name, deadline.max(before).max(allowed));
-            locked.owned(name, false).map(|_| deadline)
+            let deadline = locked.prolong(name, deadline);
+            locked.owned(name, in_part).map(|_| deadline)
         })
     }
 
@@ -206,10 +226,15 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(in crate::engine) fn release_owned(
         self,
         space: &SpaceCore,
-        name: LockName,
+        (name, in_part): (LockName, bool),
     ) -> Result<(), Gone> {
+        let forwards = self.engine.forward().is_on();
         self.with(space, |locked| {
-            let owned = locked.owned(name, false).map(drop);
+            let owned = locked.owned(name, in_part).map(drop);
+            // The forwarded call goes through all its shards, also those here.
+            if forwards && matches!(owned, Err(Gone::NotServed(_))) {
+                return owned;
+            }
             if locked
                 .state
                 .table
@@ -237,31 +262,27 @@ impl<L: Layout> SpaceHandler<'_, L> {
         });
     }
 
-    /// Gives the lock of a transaction a weaker mode. False if it is lost, or its shard is not open.
-    pub(in crate::engine) fn weaken(self, space: &SpaceCore, name: LockName, mode: Mode) -> bool {
+    /// Gives the lock of a transaction a weaker mode, as far as it is here.
+    pub(in crate::engine) fn weaken(
+        self,
+        space: &SpaceCore,
+        (name, in_part): (LockName, bool),
+        mode: Mode,
+    ) -> Result<(), Gone> {
         self.with(space, |locked| {
-            let deadline = locked.owned(name, true).ok()?.deadline;
+            let lock = locked.owned(name, true)?;
+            let (deadline, mode) = (
+                lock.deadline,
+                if lock.mode.covers(mode) {
+                    mode
+                } else {
+                    lock.mode
+                },
+            );
             locked.state.table.change(name, |lock| lock.mode = mode);
-            Some(locked.set_deadline(name, deadline))
+            locked.set_deadline(name, deadline);
+            locked.owned(name, in_part).map(drop)
         })
-        .is_some()
-    }
-
-    /// Called when the limit of the authority has risen (`authority/extensions.rs`).
-    pub(in crate::engine) fn extend_all(self) {
-        self.with_each(|locked| {
-            let limit = self.engine.time.limit_tick();
-            let all = locked.state.table.locks();
-            let cut = all.filter(|(_, lock)| lock.wanted.min(limit) > lock.deadline);
-            let cut: Vec<_> = cut
-                .map(|(name, lock)| (name, lock.wanted.min(limit)))
-                .collect();
-            for (name, deadline) in cut {
-                if locked.served(name).is_ok() {
-                    locked.set_deadline(name, deadline);
-                }
-            }
-        });
     }
 }
 
@@ -280,9 +301,13 @@ impl<L: Layout> LockedSpace<'_, L> {
     /// The same if its transaction can rely on it: on the whole, or `in_part` on what this node should have.
     fn owned(&self, name: LockName, in_part: bool) -> Result<&RangeLock, Gone> {
         let Some(lock) = self.state.table.get(name) else {
-            return Err(self.check_slot().map_or_else(Gone::NotServed, |()| OVER));
+            let refusal = self
+                .check_slot()
+                .err()
+                .filter(|_| self.is_exported_in(&Interval::all()));
+            return Err(refusal.map_or(OVER, Gone::NotServed));
         };
-        self.check_served(lock)?;
+        self.check_for_holder(lock)?;
         if lock.was_transferred {
             return Err(OVER);
         }
@@ -313,6 +338,19 @@ impl<L: Layout> LockedSpace<'_, L> {
             }
         }
         Ok(holders)
+    }
+
+    /// Makes a lock last until that tick at least, and returns its deadline.
+    fn prolong(&mut self, name: LockName, deadline: u64) -> u64 {
+        let Some(lock) = self.state.table.get(name) else {
+            return deadline;
+        };
+        let deadline = deadline.max(lock.deadline);
+        if lock.has_left() {
+            self.state.table.set_deadline(name, deadline);
+            return deadline;
+        }
+        self.set_deadline(name, deadline)
     }
 
     /// Sets the deadline, emits the event of a renewal, and returns the deadline.

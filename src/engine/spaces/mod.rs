@@ -33,6 +33,7 @@ use super::thread_state::ThreadState;
 use crate::error::AcquireError;
 use crate::events::EventKind;
 use crate::queue::{LockName, RangeLock, RangeTable, Timer};
+use crate::routing::Span;
 use crate::sync::shrink::shrink;
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, Mutex, MutexGuard};
@@ -215,10 +216,58 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         }
     }
 
-    /// Serves the waiters that wait for the authority or for tokens.
-    pub(super) fn serve_for_keeper(self) {
+    /// Runs `f` on each space with a part in the span, with the names of its locks there; without a span, on all.
+    fn in_span_or_all(
+        self,
+        span: Option<&Span>,
+        mut f: impl FnMut(&mut LockedSpace<'_, L>, Vec<LockName>),
+    ) {
+        match span {
+            Some(span) => self.in_span(span, f),
+            None => self.with_each(|locked| {
+                let names = locked.state.table.locks().map(|it| it.0).collect();
+                f(locked, names);
+            }),
+        }
+    }
+
+    /// Serves the waiters that wait for the authority, for tokens or for a thaw: in that span, or all.
+    pub(super) fn serve_in(self, span: Option<&Span>) {
+        let retry = |locked: &mut LockedSpace<'_, L>| {
+            locked.state.retry = None;
+            locked.state.table.retry_all();
+        };
+        match span {
+            Some(span) => self.in_span(span, |locked, _| retry(locked)),
+            None => self.with_each(retry),
+        }
+    }
+
+    /// Lets the locks in the span, or all, expire at that tick, which has passed.
+    pub(super) fn expire(self, span: Option<&Span>, end: u64) {
+        self.in_span_or_all(span, |locked, names| {
+            locked.thread.now = locked.thread.now.max(end);
+            for name in names {
+                if let Some(lock) = locked.state.table.get(name) {
+                    drop(self.engine.interventions.begin(lock.owner, name.0));
+                    locked.state.table.set_deadline(name, end);
+                }
+            }
+            locked.sweep();
+        });
+    }
+
+    /// Sets the signals of the locks whose terms are over. The locks stay.
+    pub(super) fn signal_lapsed(self, is_over: impl Fn(u64) -> bool) {
         self.with_each(|locked| {
-            locked.retry();
+            let watched = locked
+                .state
+                .table
+                .locks()
+                .filter(|it| !it.1.watches.is_empty());
+            let lapsed = watched.filter(|(_, lock)| is_over(locked.term_over(lock.intervals())));
+            let signals: Vec<_> = lapsed.flat_map(|(_, lock)| lock.watches.clone()).collect();
+            locked.thread.signal_loss(&signals, Loss::Expired);
         });
     }
 
@@ -297,6 +346,9 @@ impl<L: Layout> LockedSpace<'_, L> {
     /// Counts the end of a lock that is out of the index, sets its signals, and emits its events.
     fn report_end(&mut self, name: LockName, lock: &mut RangeLock, loss: Loss) {
         self.uncount(lock);
+        // Only the copy has expired. Its next node may have renewed the lock.
+        let is_copy = loss == Loss::Expired && self.is_exported(lock);
+        let loss = if is_copy { Loss::Moved } else { loss };
         let (ended, counters) = (contents(name, lock), &self.thread.counters);
         counters.add_end();
         match loss {

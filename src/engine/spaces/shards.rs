@@ -5,16 +5,17 @@
 //! lock: a range then simply lies in two shards. An export takes the part of it that is in its shard, under the same key
 //! and token, and the close of the shard cuts that part off here.
 //!
-//! Each change of a lock reads the gates under the lock of the space. A freeze closes the gate, *then* takes that lock. So
-//! a change that has succeeded is in the export.
+//! Each change of a lock reads the gates and marks of its shards under the lock of the space. An export marks its shard, *then*
+//! takes that lock. So a change that has succeeded is in the export.
 
 use std::ops::Bound;
 
 use super::locks::{Gone, OVER};
 use super::{LockedSpace, SpaceCore, SpaceHandler};
+use crate::engine::ticks::ENDLESS;
 use crate::error::AcquireError;
 use crate::queue::{LockName, RangeLock, Waiter};
-use crate::routing::{Gate, NotServed, Routes, Routing, ShardState, Span};
+use crate::routing::{Gate, NotServed, Record, Routes, Routing, ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::{Interval, Loss, Point};
@@ -34,10 +35,14 @@ pub(super) fn positions_of(span: &Span) -> Interval {
     }
 }
 
+fn span_of(interval: &Interval) -> Span {
+    let bytes = |point: &Point| point.to_vec().unwrap_or_default();
+    Span::keys(bytes(&interval.start), bytes(&interval.end))
+}
+
 /// The gates of the shards that have a part of the interval, and whether they have all of it.
 fn gates(routes: &Routes, interval: &Interval) -> (Vec<Gate>, bool) {
-    let bytes = |point: &Point| point.to_vec().unwrap_or_default();
-    let span = Span::keys(bytes(&interval.start), bytes(&interval.end));
+    let span = span_of(interval);
     let (map, mut gates, mut next) = (routes.map(), vec![], interval.start.clone());
     for record in map.overlapping(&span) {
         let positions = positions_of(&record.span);
@@ -98,16 +103,14 @@ impl<L: Layout> SpaceHandler<'_, L> {
             .is_some_and(|(slots, slot)| slots.contains(&slot))
     }
 
-    /// Refuses the waiters of a shard whose gate is closed, and has the transactions look at their locks there.
-    pub(in crate::engine) fn freeze(self, span: &Span, refusal: NotServed) {
-        self.in_span(span, |locked, names| locked.freeze(span, &names, refusal));
-    }
-
-    /// The same, and takes the shard's part out of each lock.
-    pub(in crate::engine) fn evict(self, span: &Span, refusal: NotServed) {
+    /// Refuses the waiters of a shard that is closed, and takes its part out of each lock.
+    pub(in crate::engine) fn evict(self, span: &Span, refusal: NotServed, loss: Loss) {
         let positions = positions_of(span);
         self.in_span(span, |locked, names| {
-            locked.freeze(span, &names, refusal);
+            for waiter in locked.waiters_in(span) {
+                locked.answer(&waiter, Err(refusal.into()));
+            }
+            locked.tell_holders(&names, loss);
             for name in names {
                 let Some(mut lock) = locked.state.table.remove(name) else {
                     continue;
@@ -118,17 +121,46 @@ impl<L: Layout> SpaceHandler<'_, L> {
                     .flat_map(|it| it.without(&positions));
                 (lock.parts, lock.is_known_in_part) = (Some(rest.collect()), false);
                 if lock.has_left() {
-                    locked.report_end(name, &mut lock, Loss::Moved);
+                    locked.report_end(name, &mut lock, loss);
                 } else {
-                    locked
-                        .thread
-                        .signal_loss(&std::mem::take(&mut lock.watches), Loss::Moved);
                     locked.uncount(&mut lock);
                     locked.count(&mut lock, usize::MAX);
                 }
                 locked.state.table.insert(name, lock);
             }
         });
+    }
+
+    /// Where a lock on that interval begins among the spans.
+    pub(crate) fn position_of(self, space: &SpaceCore, interval: &Interval) -> Vec<u8> {
+        match self.engine.shards().node().map(|it| it.routes.routing) {
+            Some(Routing::Ranges) | None => interval.start.to_vec().unwrap_or_default(),
+            Some(slots) => slots.slot(space.name).to_be_bytes().to_vec(),
+        }
+    }
+
+    /// Where a forwarded call for the lock begins, with the span that it has to go through if the node routes by ranges.
+    pub(in crate::engine) fn route_of(
+        self,
+        space: &SpaceCore,
+        name: LockName,
+    ) -> Option<(Vec<u8>, Option<Span>)> {
+        let is_by_range = self.engine.shards().node()?.routes.routing == Routing::Ranges;
+        if !is_by_range {
+            return Some((self.position_of(space, &Interval::all()), None));
+        }
+        let whole = self.with(space, |locked| {
+            Some(locked.state.table.get(name)?.whole.clone())
+        })?;
+        Some((self.position_of(space, &whole), Some(span_of(&whole))))
+    }
+
+    /// The tick at which the first own term of the lock's shards ends.
+    pub(in crate::engine) fn term_of(self, space: &SpaceCore, name: LockName) -> u64 {
+        self.with(space, |locked| {
+            let lock = locked.state.table.get(name);
+            locked.term_over(lock.map_or(&[], RangeLock::intervals))
+        })
     }
 
     /// The number of locks and of waiters in the span.
@@ -218,6 +250,51 @@ impl<L: Layout> LockedSpace<'_, L> {
         parts.try_for_each(check).map_err(Gone::NotServed)
     }
 
+    /// The same for its holder, who is served until the export.
+    pub(super) fn check_for_holder(&self, lock: &RangeLock) -> Result<(), Gone> {
+        match self.check_served(lock) {
+            Err(Gone::NotServed(refusal)) if !self.is_exported(lock) => {
+                let is_here = refusal.state == ShardState::Frozen && !lock.has_left();
+                is_here.then_some(()).ok_or(OVER)
+            }
+            checked => checked,
+        }
+    }
+
+    /// Whether a shard is marked as exported that has what this node has of the lock, or had it last.
+    pub(super) fn is_exported(&self, lock: &RangeLock) -> bool {
+        if lock.has_left() {
+            return self.is_exported_in(&lock.whole);
+        }
+        lock.intervals().iter().any(|it| self.is_exported_in(it))
+    }
+
+    pub(super) fn is_exported_in(&self, interval: &Interval) -> bool {
+        let shards = self.engine.shards();
+        let Some(routes) = self.ranges().filter(|_| shards.has_exported()) else {
+            return shards.is_exported(self.space.name) && self.ranges().is_none();
+        };
+        let (map, span) = (routes.map(), span_of(interval));
+        map.overlapping(&span).any(|it| it.exported_for > 0)
+    }
+
+    /// The tick at which the first own term of the shards with these intervals ends.
+    pub(super) fn term_over(&self, intervals: &[Interval]) -> u64 {
+        let Some(routes) = self.routes().filter(|_| self.engine.time.has_shard_terms()) else {
+            return ENDLESS;
+        };
+        if routes.routing != Routing::Ranges {
+            return routes.term_of(self.space.name).unwrap_or(ENDLESS);
+        }
+        let (map, spans) = (
+            routes.map(),
+            intervals.iter().map(span_of).collect::<Vec<_>>(),
+        );
+        let records = spans.iter().flat_map(|span| map.overlapping(span));
+        let here = records.filter(|it| it.gate.state() != ShardState::Closed);
+        here.map(Record::term).min().unwrap_or(ENDLESS)
+    }
+
     /// Why a part of the lock is not on this node, if there is one. Fails if its shard is open here: then that part has
     /// ended elsewhere, and another owner may have had it.
     pub(super) fn elsewhere(&self, lock: &RangeLock) -> Result<Option<NotServed>, Gone> {
@@ -242,15 +319,14 @@ impl<L: Layout> LockedSpace<'_, L> {
         waiters.map(|it| it.0.clone()).collect()
     }
 
-    fn freeze(&mut self, span: &Span, names: &[LockName], refusal: NotServed) {
-        for waiter in self.waiters_in(span) {
-            self.answer(&waiter, Err(refusal.into()));
-        }
-        for (name, lock) in names
-            .iter()
-            .filter_map(|&it| Some((it, self.state.table.get(it)?)))
-        {
-            drop(self.engine.interventions.begin(lock.owner, name.0));
+    /// Has the transactions of these locks look at them, and sets their signals.
+    pub(super) fn tell_holders(&mut self, names: &[LockName], loss: Loss) {
+        for &name in names {
+            if let Some(lock) = self.state.table.get_mut(name) {
+                drop(self.engine.interventions.begin(lock.owner, name.0));
+                self.thread
+                    .signal_loss(&std::mem::take(&mut lock.watches), loss);
+            }
         }
     }
 }

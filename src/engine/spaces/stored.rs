@@ -19,7 +19,7 @@ use crate::queue::{LockName, RangeLock};
 use crate::routing::Span;
 use crate::snapshot::{HolderSnapshot, KeySnapshot, SpaceRange, WaiterSnapshot};
 use crate::table::Layout;
-use crate::types::{FencingToken, Interval, Key, OwnerId};
+use crate::types::{FencingToken, Interval, Key, Loss, OwnerId};
 
 impl<L: Layout> SpaceHandler<'_, L> {
     /// All live locks. Each space is read at one moment.
@@ -42,7 +42,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         let mut saved = vec![];
         self.with_each(|locked| {
             let here = locked.state.table.locks().filter(|it| !it.1.has_left());
-            saved.extend(here.map(|(name, lock)| locked.save(name, lock, lock.deadline, now)));
+            saved.extend(here.map(|(name, lock)| locked.save(name, lock, now)));
         });
         saved.sort_unstable_by_key(SavedRange::name);
         saved
@@ -52,9 +52,10 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(in crate::engine) fn export(self, span: &Span, now: u64) -> Vec<SavedRange> {
         let (mut saved, positions) = (vec![], positions_of(span));
         self.in_span(span, |locked, names| {
+            locked.tell_holders(&names, Loss::Moved);
             let locks = names.into_iter();
             for (name, lock) in locks.filter_map(|it| Some((it, locked.state.table.get(it)?))) {
-                let mut range = locked.save(name, lock, lock.deadline.max(lock.wanted), now);
+                let mut range = locked.save(name, lock, now);
                 let parts = lock
                     .intervals()
                     .iter()
@@ -82,14 +83,9 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Adds a saved lock with that deadline. If this node has another part of it, the two become one lock.
-    pub(in crate::engine) fn restore(self, saved: &SavedRange, deadline: u64, is_extended: bool) {
+    pub(in crate::engine) fn restore(self, saved: &SavedRange, deadline: u64) {
         self.with(&self.open(saved.space), |locked| {
             let mut lock = RangeLock {
-                wanted: if is_extended {
-                    locked.wanted(saved.remaining)
-                } else {
-                    0
-                },
                 is_numeric: saved.is_numeric,
                 parts: (!saved.parts.is_empty()).then(|| saved.intervals()),
                 was_transferred: saved.was_transferred,
@@ -127,19 +123,12 @@ fn join(lock: &mut RangeLock, other: &RangeLock) {
     }
     lock.mode = lock.mode.join(other.mode);
     lock.deadline = lock.deadline.max(other.deadline);
-    lock.wanted = lock.wanted.max(other.wanted);
     lock.was_transferred |= other.was_transferred;
 }
 
 impl<L: Layout> LockedSpace<'_, L> {
-    fn save(
-        &self,
-        (key, token): LockName,
-        lock: &RangeLock,
-        deadline: u64,
-        now: u64,
-    ) -> SavedRange {
-        let remaining = self.engine.time.nanos_until(deadline, now);
+    fn save(&self, (key, token): LockName, lock: &RangeLock, now: u64) -> SavedRange {
+        let remaining = self.engine.time.nanos_until(lock.deadline, now);
         SavedRange {
             space: self.space.name,
             key,

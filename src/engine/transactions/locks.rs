@@ -5,12 +5,14 @@
 use std::time::Duration;
 
 use super::TransactionHandler;
-use crate::engine::Seen;
+use crate::engine::forward::Op;
 use crate::engine::spaces::Gone;
-use crate::engine::ticks::BadTtl;
+use crate::engine::ticks::ENDLESS;
+use crate::engine::{Seen, Unreleased};
 use crate::error::TransactionError;
+use crate::queue::{LockName, TransactionCore};
 use crate::routing::{NotServed, ShardState};
-use crate::table::{FIRST_ENTRY, Handle, Layout, Name, Unrenewed, Wanted};
+use crate::table::{Ended, FIRST_ENTRY, Handle, Layout, Name, Unrenewed, Wanted};
 use crate::types::{FencingToken, Key, Mode};
 
 /// Where a lock is, on a node.
@@ -22,12 +24,12 @@ pub(crate) enum Whereabouts {
     Left,
 }
 
-fn lost(key: Key, token: u64) -> TransactionError {
+pub(super) fn lost(key: Key, token: u64) -> TransactionError {
     let token = FencingToken::granted(token);
     TransactionError::Lost { key, token }
 }
 
-fn moved(key: Key, token: u64) -> TransactionError {
+pub(super) fn moved(key: Key, token: u64) -> TransactionError {
     let token = FencingToken::granted(token);
     TransactionError::Moved { key, token }
 }
@@ -48,35 +50,38 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
     }
 
-    /// Why the lease of a key is not there any more.
-    #[cold]
-    fn missing(self, key: Key, token: u64) -> TransactionError {
-        match self.engine.shards().refusal(key) {
-            Some(_) => moved(key, token),
-            None => lost(key, token),
+    /// Whether a part of the lock has been exported, and is not back.
+    pub(crate) fn is_exported(self, (key, token): LockName) -> bool {
+        let engine = self.engine;
+        match engine.spaces().of(key) {
+            Some(space) => matches!(
+                engine.spaces().owned(&space, (key, token), self.in_part),
+                Err(Gone::NotServed(_))
+            ),
+            None => engine.shards().is_exported(key),
         }
     }
 
-    /// A tick before which the lock does not expire. `id` is that of the transaction's shared part, or 0.
-    pub(crate) fn owned_until(
-        self,
-        key: Key,
-        token: u64,
-        id: u64,
-    ) -> Result<u64, TransactionError> {
+    fn confirm(self, lock: LockName, deadline: u64) -> Result<u64, TransactionError> {
+        let until = self.engine.authority().confirm(lock, deadline);
+        until.ok_or(TransactionError::AuthorityLost)
+    }
+
+    /// A tick before which the lock is safe.
+    pub(crate) fn owned_until(self, key: Key, token: u64) -> Result<u64, TransactionError> {
+        self.confirm((key, token), self.lasts_until(key, token)?)
+    }
+
+    /// The same whatever its term is.
+    fn lasts_until(self, key: Key, token: u64) -> Result<u64, TransactionError> {
         let engine = self.engine;
         if let Some(space) = engine.spaces().of(key) {
-            let owned = engine.spaces().owned(&space, (key, token), id);
-            return owned
-                .map(|it| it.contents.deadline)
-                .map_err(gone(key, token));
+            let owned = engine.spaces().owned(&space, (key, token), self.in_part);
+            return Ok(owned.map_err(gone(key, token))?.contents.deadline);
         }
-        // A frozen lease is only a copy: the lock may have ended on another node. So the gate comes first.
-        if engine.shards().refusal(key).is_some() {
-            return Err(moved(key, token));
-        }
-        let until = engine.leases().owned_until(&self.name(key, token));
-        until.ok_or_else(|| self.missing(key, token))
+        let until = || engine.leases().owned_until(&self.name(key, token));
+        let until = engine.shards().for_holder(key, until);
+        until.ok_or(moved(key, token))?.ok_or(lost(key, token))
     }
 
     /// The lock, if it is on this node as far as its shards are, and a transaction of that owner may take it over.
@@ -86,18 +91,25 @@ impl<L: Layout> TransactionHandler<'_, L> {
         token: u64,
         owner: u64,
     ) -> Result<Seen, TransactionError> {
-        let engine = self.engine;
+        let (engine, shards) = (self.engine, self.engine.shards());
         if let Some(space) = engine.spaces().of(key) {
             let seen = engine.spaces().accept_part(&space, (key, token), owner);
             return seen.map_err(gone(key, token));
         }
-        engine.shards().check(key).map_err(|_| moved(key, token))?;
-        self.owned_until(key, token, 0)?;
+        // A long name is known only once its lease has arrived.
+        let is_elsewhere = |refusal: NotServed| match refusal.state {
+            ShardState::Unrouted => shards.node().is_some_and(|it| !it.routes.serves_all_keys()),
+            state => state == ShardState::Closed,
+        };
+        if shards.check(key).is_err_and(is_elsewhere) {
+            return Err(moved(key, token));
+        }
+        self.lasts_until(key, token)?;
         let seen = engine
             .leases()
             .validate(&self.name(key, token), engine.time.now());
         let own = seen.ok().filter(|it| it.contents.owner == owner);
-        own.ok_or_else(|| self.missing(key, token))
+        own.ok_or(lost(key, token))
     }
 
     /// Finds out where a lock is. If a range has left in part, the transaction of that owner goes on with the rest.
@@ -106,7 +118,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let has_left = |refusal: NotServed| refusal.state != ShardState::Frozen;
         let Some(space) = spaces.of(key) else {
             let refusal = self.engine.shards().refusal(key);
-            return if refusal.is_some_and(has_left) {
+            return if refusal.is_some_and(has_left) && self.engine.shards().is_exported(key) {
                 Whereabouts::Left
             } else {
                 Whereabouts::Here
@@ -125,94 +137,109 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
     }
 
-    /// The lock's deadline, if it is still there, over or not.
-    pub(crate) fn deadline(self, key: Key, token: u64) -> Option<u64> {
+    /// The lock, if it is still there, over or not.
+    fn find(self, key: Key, token: u64) -> Option<Seen> {
         let engine = self.engine;
-        let seen = match engine.spaces().of(key) {
-            Some(space) => engine.spaces().validate(&space, (key, token)).ok(),
+        match engine.spaces().of(key) {
+            Some(space) => engine.spaces().owned(&space, (key, token), true).ok(),
             None => engine
                 .leases()
                 .find(&self.name(key, token), engine.time.now()),
-        };
-        Some(seen?.contents.deadline)
+        }
     }
 
-    /// Makes each lock last for `ttl` from now at least, and returns the first deadline. A lock that is lost comes
-    /// before other errors. An error counts only if its lock `is_meant` afterwards.
+    pub(crate) fn deadline(self, key: Key, token: u64) -> Option<u64> {
+        Some(self.find(key, token)?.contents.deadline)
+    }
+
+    pub(crate) fn mode_of(self, key: Key, token: u64) -> Option<Mode> {
+        Some(self.find(key, token)?.mode)
+    }
+
+    /// Makes each lock last for `ttl` from now at least. Returns the first deadline, and the locks that have left. A lock that
+    /// is lost comes before other errors. An error counts only if its lock `is_meant` afterwards.
     pub(crate) fn renew_all(
         self,
-        locks: impl IntoIterator<Item = (Key, u64)>,
+        locks: impl IntoIterator<Item = LockName>,
         ttl: Duration,
-        is_meant: impl Fn((Key, u64)) -> bool,
-    ) -> Result<Option<u64>, TransactionError> {
-        let (mut first, mut kept) = (None, Ok(()));
+        is_meant: impl Fn(LockName) -> bool,
+    ) -> (Result<Option<u64>, TransactionError>, Vec<LockName>) {
+        let (mut first, mut kept, mut away) = (None, Ok(()), vec![]);
         for (key, token) in locks {
             match self.renew(key, token, ttl) {
                 Ok(deadline) => first = first.into_iter().chain([deadline]).min(),
-                Err(_)
-                    if matches!(kept, Err(TransactionError::Lost { .. }))
-                        || !is_meant((key, token)) => {}
+                Err(_) if !is_meant((key, token)) => {}
+                Err(TransactionError::Moved { .. }) => away.push((key, token)),
+                Err(_) if matches!(kept, Err(TransactionError::Lost { .. })) => {}
                 Err(error) => kept = Err(error),
             }
         }
-        kept.map(|()| first)
+        (kept.map(|()| first), away)
     }
 
+    /// Also prolongs a lock whose term has lapsed, or the copy of an exported one. They may be back in time.
     fn renew(self, key: Key, token: u64, ttl: Duration) -> Result<u64, TransactionError> {
         let (engine, name) = (self.engine, self.name(key, token));
         let now = engine.time.now();
-        let wanted = match engine.time.renewal(now, ttl) {
-            Ok(wanted) => wanted,
-            Err(bad) => {
-                let live = self
-                    .deadline(key, token)
-                    .filter(|&it| engine.time.is_before(now, it));
-                let deadline = live.ok_or_else(|| self.missing(key, token))?;
-                let is_kept = (bad != BadTtl::NoAuthority).then_some(deadline);
-                return is_kept.ok_or(TransactionError::AuthorityLost);
-            }
+        let Ok(wanted) = engine.time.renewal(now, ttl) else {
+            return self.owned_until(key, token);
         };
         let deadline = wanted.ticks().1;
-        if let Some(space) = engine.spaces().of(key) {
-            let renewed = engine
-                .spaces()
-                .renew_owned(&space, (key, token), (deadline, ttl));
-            return renewed.map_err(gone(key, token));
-        }
-        // A lease that was transferred or frozen is in its key's queue, so the fast path does not find it.
-        let deadline = match engine.renew_by_key_fast(&name, &wanted) {
-            Some(deadline) => deadline,
-            None => self.renew_slow(&name, deadline, now)?,
+        let renewed = if let Some(space) = engine.spaces().of(key) {
+            let renewed =
+                engine
+                    .spaces()
+                    .renew_owned(&space, ((key, token), self.in_part), deadline);
+            renewed.map_err(gone(key, token))
+        } else {
+            // A lease that was transferred is in its key's queue, so the fast path does not find it.
+            let renew = || match engine.renew_by_key_fast(&name, &wanted) {
+                Some(deadline) => Ok(deadline),
+                None => self.renew_slow(&name, deadline, now),
+            };
+            let renewed = engine.shards().for_holder(key, renew);
+            renewed.unwrap_or(Err(moved(key, token)))
         };
-        if engine.time.has_limit() {
-            engine.authority().extend_lock(&name, deadline, ttl);
-        }
-        Ok(deadline)
+        let until = self.confirm((key, token), renewed?)?;
+        // A manager that has lost its reservation promises nothing new.
+        let has_authority = engine.time.has_authority(now);
+        has_authority
+            .then_some(until)
+            .ok_or(TransactionError::AuthorityLost)
     }
 
     fn renew_slow(self, name: &Name, deadline: u64, now: u64) -> Result<u64, TransactionError> {
-        let (key, token) = (name.key, name.token);
-        self.owned_until(key, token, 0)?;
-        let renewed = self.engine.shards().in_shard(key, || {
-            let renewed = self.engine.leases().renew_by_key(name, deadline, now);
-            renewed.map_err(Unchanged::Refused)
-        });
-        renewed.map(|it| it.0).map_err(|unchanged| match unchanged {
-            Unchanged::NotServed => moved(key, token),
-            Unchanged::Refused(Unrenewed::NoMemory) => TransactionError::OutOfMemory,
-            Unchanged::Refused(_) => lost(key, token),
-        })
+        let (leases, lost) = (self.engine.leases(), lost(name.key, name.token));
+        leases.owned_until(name).ok_or(lost)?;
+        match leases.renew_by_key(name, deadline, now) {
+            Ok((deadline, _)) => Ok(deadline),
+            Err(Unrenewed::NoMemory) => Err(TransactionError::OutOfMemory),
+            Err(_) => Err(lost),
+        }
     }
 
-    /// Gives the lock a weaker mode, and returns its handle. `None` if it is lost, or its shard is not open.
-    pub(crate) fn weaken(self, key: Key, token: u64, mode: Mode) -> Option<Handle> {
+    /// Gives the lock a weaker mode, and returns its handle.
+    pub(crate) fn weaken(
+        self,
+        key: Key,
+        token: u64,
+        mode: Mode,
+    ) -> Result<Handle, TransactionError> {
         let engine = self.engine;
         if let Some(space) = engine.spaces().of(key) {
-            let is_weaker = engine.spaces().weaken(&space, (key, token), mode);
-            return is_weaker.then(|| Handle::queued(mode.code(), FIRST_ENTRY));
+            let weaker = engine
+                .spaces()
+                .weaken(&space, ((key, token), self.in_part), mode);
+            weaker.map_err(gone(key, token))?;
+            return Ok(Handle::queued(mode.code(), FIRST_ENTRY));
         }
-        self.owned_until(key, token, 0).ok()?;
-        engine.leases().weaken(&self.name(key, token), mode).ok()
+        let name = self.name(key, token);
+        let weaken = || {
+            engine.leases().owned_until(&name)?;
+            engine.leases().weaken(&name, mode).ok()
+        };
+        let weaker = engine.shards().for_holder(key, weaken);
+        weaker.ok_or(moved(key, token))?.ok_or(lost(key, token))
     }
 
     /// Releases a lock that no fast path has released. Fails unless it was in force until now.
@@ -220,25 +247,50 @@ impl<L: Layout> TransactionHandler<'_, L> {
     pub(crate) fn release(self, key: Key, token: u64) -> Result<(), TransactionError> {
         let engine = self.engine;
         if let Some(space) = engine.spaces().of(key) {
-            let released = engine.spaces().release_owned(&space, (key, token));
-            return released.map_err(gone(key, token));
+            let confirmed = self.confirm((key, token), ENDLESS);
+            let released = engine
+                .spaces()
+                .release_owned(&space, ((key, token), self.in_part));
+            return released.map_err(gone(key, token)).and(confirmed.map(drop));
         }
-        let released = engine
-            .leases()
-            .release_if_owned(&self.name(key, token), false);
-        released
-            .then_some(())
-            .ok_or_else(|| self.missing(key, token))
+        let release = || {
+            let is_released = engine
+                .leases()
+                .release_if_owned(&self.name(key, token), false);
+            is_released.then_some(()).ok_or(Ended::Expired)
+        };
+        let released = engine.leases().release_here(key, release);
+        released.map_err(|unreleased| match unreleased {
+            Unreleased::Ended(_) => lost(key, token),
+            Unreleased::Lapsed => TransactionError::AuthorityLost,
+            Unreleased::Exported => moved(key, token),
+        })
     }
-}
 
-enum Unchanged {
-    Refused(Unrenewed),
-    NotServed,
-}
-
-impl From<NotServed> for Unchanged {
-    fn from(_: NotServed) -> Self {
-        Self::NotServed
+    /// Carries out a call for one lock of that transaction, or of one that this node does not know. Returns the tick until
+    /// which the lock is safe.
+    pub(in crate::engine) fn apply_to_lock(
+        self,
+        (key, token): LockName,
+        op: Op,
+        core: Option<&TransactionCore>,
+    ) -> Result<u64, TransactionError> {
+        match op {
+            Op::Renew(ttl) => return self.renew(key, token, ttl),
+            Op::Weaken(mode) => _ = self.weaken(key, token, mode)?,
+            Op::Release { .. } | Op::Commit | Op::Abort(_) => {
+                // Another transaction may have resumed it.
+                let seen = core.is_none().then(|| self.find(key, token));
+                let publisher = seen
+                    .flatten()
+                    .and_then(|it| self.publisher(it.contents.owner, (key, token)));
+                if publisher.is_some() {
+                    return Err(lost(key, token));
+                }
+                return self.release(key, token).map(|()| ENDLESS);
+            }
+            _ => {}
+        }
+        self.owned_until(key, token)
     }
 }

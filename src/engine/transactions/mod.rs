@@ -6,8 +6,11 @@
 //! | `mod.rs` | the registry; begin, abort and end |
 //! | `renewal.rs` | the timer that renews the locks during a wait, or automatically |
 //! | `locks.rs` | operations on one lock, be it a key's or a space's |
+//! | `parts.rs`, `moves.rs` | on a node: calls by id; exports and imports |
 
 mod locks;
+mod moves;
+mod parts;
 mod renewal;
 
 use std::collections::BTreeMap;
@@ -16,18 +19,30 @@ use std::time::Duration;
 use crossbeam_utils::CachePadded;
 
 pub(crate) use self::locks::Whereabouts;
+pub(crate) use self::moves::SavedTransaction;
+pub(crate) use self::parts::{Confirming, Expected};
 use super::Engine;
-use crate::error::AcquireError;
-use crate::queue::{Phase, Published, TransactionCore};
+use super::forward::{Answers, Member, Op};
+use super::shards::ById;
+use crate::error::{AcquireError, TransactionError};
+use crate::queue::{LockName, Phase, Published, TransactionCore};
 use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
 use crate::table::Layout;
-use crate::types::{Key, OwnerId};
+use crate::types::{HolderId, Key, OwnerId};
 
 const STRIPE_BITS: u32 = if MODELLED { 1 } else { 6 };
 
+/// The number of a guard's transaction is `[restarts | id]`, mixed with the origin of its engine. The id has so many bits.
+const ID_BITS: u32 = 48;
+
 /// The transactions that have a shared part, by owner and id. The lock of a stripe comes before that of a transaction.
 #[derive(Debug)]
-pub(super) struct Transactions(Box<[CachePadded<Mutex<Stripe>>]>);
+pub(super) struct Transactions {
+    stripes: Box<[CachePadded<Mutex<Stripe>>]>,
+    parts: ById<TransactionCore>,
+    /// Held from the check that a lock is of no other transaction until it is published. It comes before all other locks.
+    resuming: Mutex<()>,
+}
 
 #[derive(Debug, Default)]
 struct Stripe {
@@ -39,7 +54,11 @@ struct Stripe {
 impl Transactions {
     pub(super) fn new() -> Self {
         let stripe = |_| CachePadded::new(Mutex::new(Stripe::default()));
-        Self((0..1 << STRIPE_BITS).map(stripe).collect())
+        Self {
+            stripes: (0..1 << STRIPE_BITS).map(stripe).collect(),
+            parts: ById::default(),
+            resuming: Mutex::new(()),
+        }
     }
 
     fn index(owner: u64) -> u64 {
@@ -47,7 +66,7 @@ impl Transactions {
     }
 
     fn stripe(&self, owner: u64) -> MutexGuard<'_, Stripe> {
-        self.0[Self::index(owner) as usize].lock()
+        self.stripes[Self::index(owner) as usize].lock()
     }
 
     fn get(&self, owner: u64, id: u64) -> Option<Arc<TransactionCore>> {
@@ -89,25 +108,40 @@ impl HolderCache {
 #[derive(Clone, Copy)]
 pub(crate) struct TransactionHandler<'e, L: Layout> {
     engine: &'e Engine<L>,
+    /// A range counts as far as this node has it: the call is a forwarded one, and goes on to its other shards.
+    in_part: bool,
 }
 
 impl<'e, L: Layout> TransactionHandler<'e, L> {
     #[inline(always)]
     pub(super) fn new(engine: &'e Engine<L>) -> Self {
-        Self { engine }
+        Self {
+            engine,
+            in_part: false,
+        }
+    }
+
+    pub(crate) fn in_part(self) -> Self {
+        Self {
+            in_part: true,
+            ..self
+        }
     }
 
     /// Makes the shared part of a transaction. None of its locks was granted before the clock reading `begun`.
     pub(crate) fn register(self, owner: u64, ttl: Duration, begun: u64) -> Arc<TransactionCore> {
         let time = &self.engine.time;
-        let published = Published {
+        let mut published = Published {
             renew_at: time.part(time.tick_of(begun), ttl, 3),
             ..Published::default()
         };
         let mut stripe = self.engine.transactions.stripe(owner);
         stripe.begun += 1;
+        let id = stripe.begun << STRIPE_BITS | Transactions::index(owner);
+        published.number = id ^ self.engine.outbox.origin();
         let core = Arc::new(TransactionCore {
-            id: stripe.begun << STRIPE_BITS | Transactions::index(owner),
+            id,
+            calls: Mutex::new(()),
             owner,
             ttl,
             state: Mutex::new(published),
@@ -116,14 +150,39 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         core
     }
 
-    /// Whether another transaction of the same owner is known to have that lock.
-    pub(crate) fn is_of_another(self, core: &TransactionCore, lock: (Key, u64)) -> bool {
+    /// The transaction with that id, if its guard is on this node.
+    pub(crate) fn with_guard(self, id: HolderId) -> Option<Arc<TransactionCore>> {
+        let own = (id.number() ^ self.engine.outbox.origin()) & ((1 << ID_BITS) - 1);
+        let core = self.engine.transactions.get(id.owner().0, own)?;
+        let state = core.state.lock();
+        let has_guard = state.number == id.number() && state.part.is_none();
+        drop(state);
+        has_guard.then_some(core)
+    }
+
+    /// The transaction of that owner that is known to have the lock.
+    pub(crate) fn publisher(self, owner: u64, lock: LockName) -> Option<Arc<TransactionCore>> {
         let (all, spaces) = (&self.engine.transactions, self.engine.spaces());
-        let holder = match spaces.of(lock.0) {
-            Some(space) => all.get(core.owner, spaces.transaction_of(&space, lock)),
-            None => HolderCache::default().get(all, core.owner, lock),
-        };
-        holder.is_some_and(|it| it.id != core.id)
+        match spaces.of(lock.0) {
+            Some(space) => all.get(owner, spaces.transaction_of(&space, lock)),
+            None => HolderCache::default().get(all, owner, lock),
+        }
+    }
+
+    /// Tells a lock in a space which transaction it belongs to. A part answers only for what this node has of it.
+    pub(crate) fn link(self, core: &TransactionCore, lock: LockName) {
+        let spaces = self.engine.spaces();
+        if let Some(space) = spaces.of(lock.0) {
+            let is_part = core.state.lock().part.is_some();
+            spaces.set_transaction(&space, lock, core.id, is_part);
+        }
+    }
+
+    /// Runs a resumption, one at a time.
+    pub(crate) fn resuming<R>(self, resume: impl FnOnce() -> R) -> R {
+        let _postponed = crate::sync::wake::postpone();
+        let _resuming = self.engine.transactions.resuming.lock();
+        resume()
     }
 
     /// Ends a transaction for other threads, and returns the phase that it was in. Its locks stay.
@@ -144,14 +203,31 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
     /// Fails the transaction's wait, and releases its locks. It is wounded `by` an older one, or else its handle asks for
     /// it. False if it is in a phase that rules that out.
     pub(crate) fn abort(self, core: &TransactionCore, by: Option<OwnerId>) -> bool {
+        self.abort_and_ask(core, by).is_some()
+    }
+
+    /// Repeats an abort that another node has decided. The transaction may have been prepared here since.
+    fn abort_as(self, core: &TransactionCore, by: Option<OwnerId>) {
+        let mut state = core.state.lock();
+        if state.phase == Phase::Prepared {
+            state.phase = Phase::Active;
+        }
+        drop(state);
+        self.abort(core, by);
+    }
+
+    /// [`abort`](Self::abort), with the answers for the locks that have left.
+    fn abort_and_ask(self, core: &TransactionCore, by: Option<OwnerId>) -> Option<Arc<Answers>> {
         let (locks, waiter) = {
             let mut state = core.state.lock();
             match (state.phase, by) {
                 (Phase::Active, _) | (Phase::Prepared, None) => state.phase = Phase::Aborted(by),
-                _ => return false,
+                _ => return None,
             }
             (std::mem::take(&mut state.locks), state.waiter.upgrade())
         };
+        let mut locks: Vec<_> = locks.into_iter().collect();
+        locks.sort_unstable();
         if let Some(waiter) = waiter
             && !self
                 .engine
@@ -160,12 +236,32 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
             && let Some(granted) = waiter.untaken()
         {
             // Its task may not run for a long time.
-            let _ = self.release(waiter.key(), granted.token);
+            locks.push((waiter.key(), granted.token));
         }
-        for (key, token) in locks {
-            // An error says that the lock is over, or is no longer here.
-            let _ = self.release(key, token);
+        // Any other error says that the lock is over.
+        let whole = self.engine.transactions();
+        locks.retain(|&(key, token)| {
+            matches!(
+                whole.release(key, token),
+                Err(TransactionError::Moved { .. })
+            )
+        });
+        Some(
+            self.engine
+                .forward()
+                .ask(locks, Op::Abort(by), core.member()),
+        )
+    }
+}
+
+impl TransactionCore {
+    /// What another node has to know of the transaction that forwards a call.
+    pub(crate) fn member(&self) -> Member {
+        let state = self.state.lock();
+        Member::Transaction {
+            id: HolderId::new(self.owner, state.number),
+            ttl: self.ttl,
+            age: state.age,
         }
-        true
     }
 }

@@ -9,11 +9,13 @@ use std::sync::Weak;
 use std::task::{Wake, Waker};
 use std::time::Duration;
 
-use super::TransactionHandler;
+use super::{ID_BITS, TransactionHandler};
 use crate::engine::Engine;
+use crate::engine::forward::{Answers, Op};
 use crate::engine::thread_state::ThreadState;
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{Phase, TransactionCore, Waiter};
+use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::table::{Due, Layout};
 
@@ -55,12 +57,14 @@ impl<L: Layout> TransactionHandler<'_, L> {
         Ok(())
     }
 
-    /// Renews the published locks while the transaction goes on, and returns the first deadline.
+    /// Renews the published locks while the transaction goes on. Returns the first deadline here, and the answers for the
+    /// locks that have left if it `forwards` the call.
     pub(crate) fn keep_alive(
         self,
         core: &TransactionCore,
         ttl: Duration,
-    ) -> Result<Option<u64>, TransactionError> {
+        forwards: bool,
+    ) -> Result<(Option<u64>, Arc<Answers>), TransactionError> {
         if self.engine.is_closed() {
             return Err(TransactionError::Closed);
         }
@@ -73,18 +77,37 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let newest = core.state.lock().waiter.upgrade();
         let unseen = newest.and_then(|it| Some((it.key(), it.untaken()?.token)));
         let renewed = self.renew_all(core.locks().into_iter().chain(unseen), ttl, is_meant);
-        match core.state.lock().phase {
-            Phase::Aborted(by) => Err(TransactionError::Aborted { by }),
-            Phase::Ended => Err(TransactionError::Ended),
+        let phase = core.state.lock().phase;
+        let (first, away) = match phase {
+            Phase::Aborted(by) => return Err(TransactionError::Aborted { by }),
+            Phase::Ended => return Err(TransactionError::Ended),
             Phase::Active | Phase::Prepared => renewed,
+        };
+        for &(key, _) in &away {
+            self.engine.shards().keep_name(key, ttl);
         }
+        let away = away.into_iter().filter(|_| forwards);
+        let answers = self
+            .engine
+            .forward()
+            .ask(away, Op::Renew(ttl), core.member());
+        Ok((first?, answers))
     }
 
     /// Has the manager renew the transaction's locks for `max_hold` from now.
     pub(crate) fn renew_for(self, core: &TransactionCore, max_hold: Duration) {
         let time = &self.engine.time;
         let until = time.after(time.tick_of(time.now()) + 1, max_hold);
-        core.state.lock().renew_until = until;
+        let mut state = core.state.lock();
+        state.renew_until = until;
+        state.forwards_renewals = !state.locks.is_empty();
+        drop(state);
+        self.tend(core);
+    }
+
+    /// Renews the locks now. Some have just arrived, whose renewal may have been due.
+    pub(crate) fn renew_now(self, core: &TransactionCore) {
+        core.state.lock().renew_at = 0;
         self.tend(core);
     }
 
@@ -92,6 +115,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
     pub(crate) fn restart(self, core: &TransactionCore) {
         let mut state = core.state.lock();
         state.phase = Phase::Active;
+        // Its parts on other nodes stay as they have ended.
+        let origin = self.engine.outbox.origin();
+        state.number = (state.number ^ origin).wrapping_add(1 << ID_BITS) ^ origin;
         let needs_timer = state.timer.is_none() && state.renew_until > 0;
         drop(state);
         if needs_timer {
@@ -123,7 +149,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
             return self.stop_timer(timer);
         }
         let is_due = tick >= state.renew_at || waiter.is_some() && state.was_cut_short;
-        let has_permit = state.has_permit;
+        // The next node of a lock renews it by itself, but does not know of a wait here.
+        let (has_permit, forwards) = (
+            state.has_permit,
+            state.forwards_renewals || waiter.is_some(),
+        );
         let ttl = match waiter {
             Some(_) => core.ttl,
             None => time.until(state.renew_until, now).min(core.ttl),
@@ -137,9 +167,24 @@ impl<L: Layout> TransactionHandler<'_, L> {
         if !is_due {
             return;
         }
-        let lost = match self.keep_alive(core, ttl) {
+        let renewed = self.keep_alive(core, ttl, forwards);
+        let known = renewed
+            .and_then(|(_, answers)| answers.outcome().map_or(Ok(0), |it| it.of_transaction()));
+        let has_left = |key| {
+            self.engine
+                .shards()
+                .refusal(key)
+                .is_some_and(|it| it.state == ShardState::Closed)
+        };
+        let lost = match known {
             Err(TransactionError::Lost { token, .. }) => Some(AcquireError::Lapsed { token }),
-            Err(TransactionError::Moved { token, .. }) => Some(AcquireError::Moved { token }),
+            Err(TransactionError::Aborted { by }) => Some(AcquireError::Aborted { by }),
+            // A part's locks that have left are up to its coordinator.
+            Err(TransactionError::Moved { key, token })
+                if has_left(key) && core.state.lock().part.is_none() =>
+            {
+                Some(AcquireError::Moved { token })
+            }
             // The authority may be back in time.
             _ => None,
         };

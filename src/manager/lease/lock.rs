@@ -1,8 +1,7 @@
 //! A lease as the lock of a leader or of an idempotent operation. Unlike a guard of the user's, a lock is lost by a transfer.
 
-use std::time::Duration;
-
 use super::{Lease, unreleased};
+use crate::engine::{Member, Op, Unreleased};
 use crate::error::ReleaseError;
 use crate::manager::Lost;
 use crate::sync::Ordering;
@@ -17,20 +16,14 @@ impl Lease<'_> {
 
     /// A tick before which the lock does not expire. `None` if it is lost.
     pub(crate) fn owned_until(&self) -> Option<u64> {
-        self.engine.get().leases().owned_until(&self.name())
+        self.safe_until(Member::Owner, || {
+            self.engine.get().leases().owned_until(&self.name())
+        })
     }
 
     /// Like [`lost`](Self::lost), but a transfer counts as a revocation.
     pub(crate) fn lost_or_transferred(&self) -> Lost {
         self.lost().or_transferred(self.engine.get(), &self.name())
-    }
-
-    /// Has the manager make up for the part of `ttl` that its authority has cut off. False if there is none.
-    pub(crate) fn extend(&self, ttl: Duration) -> bool {
-        self.engine
-            .get()
-            .authority()
-            .extend_lock(&self.name(), self.known_deadline(), ttl)
     }
 
     /// Releases the lock unless it was transferred. It may be released already. `dropped` means that its guard is dropped.
@@ -40,10 +33,21 @@ impl Lease<'_> {
             return Err(ReleaseError::Closed);
         }
         let engine = self.engine.get();
-        let released = engine
-            .leases()
-            .release_if_owned(&name, dropped)
-            .then_some(());
-        released.ok_or_else(|| unreleased(engine, name.key, Ended::Expired, name.token))
+        let (leases, lock) = (engine.leases(), (name.key, name.token));
+        let release = || {
+            leases
+                .release_if_owned(&name, dropped)
+                .then_some(())
+                .ok_or(Ended::Expired)
+        };
+        match leases.release_here(name.key, release) {
+            Err(Unreleased::Exported) if dropped => {
+                engine
+                    .forward()
+                    .ask([lock], Op::Release { unclean: false }, Member::Owner);
+                Ok(())
+            }
+            released => released.or_else(|why| unreleased(engine, lock, why, Member::Owner)),
+        }
     }
 }

@@ -1,14 +1,16 @@
 //! The guard of a lease.
 
 mod batch;
+mod confined;
 mod lock;
 
 use std::fmt;
 use std::mem::ManuallyDrop;
 use std::time::Duration;
 
+use self::confined::unreleased;
 use crate::engine::ticks::{BadTtl, Renewal};
-use crate::engine::{Engine, Located};
+use crate::engine::{Engine, Located, Member, Op, Unreleased};
 use crate::error::{ReleaseError, RenewError};
 use crate::manager::Lost;
 use crate::manager::Upgrade;
@@ -34,6 +36,9 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp};
 ///
 /// A guard that a panic drops counts as an unclean end, after which the lease's
 /// [lock-delay](crate::Acquire::lock_delay) begins.
+///
+/// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the guard follows its lease when its shard moves.
+/// Its calls then block for the answer of the next node; a drop does not.
 ///
 /// # Entries
 ///
@@ -147,15 +152,27 @@ impl<'m> Lease<'m> {
     /// Returns the deadline of the lease on the manager's clock: when it ends unless it is renewed,
     /// or when it ended.
     ///
+    /// Under a term it is no later than the end of that: so long the lease is safe, even if this process stands still. It
+    /// then moves on with each renewal of the term.
+    ///
     /// Costs a few loads for a plain lease, unless a resize has moved it. Takes a lock for other
     /// leases.
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
+        let time = &self.engine.get().time;
+        let is_confined = time.is_confined() && !self.engine.is_closed();
+        time.start_of(if is_confined {
+            self.safe_deadline()
+        } else {
+            self.last_deadline()
+        })
+    }
+
+    /// The deadline of the lease on this manager, whatever its term is.
+    fn last_deadline(&self) -> u64 {
         // The lease may have been renewed by token.
-        let current = self
-            .current_deadline()
-            .unwrap_or_else(|| self.deadline.load(Ordering::Relaxed));
-        self.engine.get().time.start_of(current)
+        self.current_deadline()
+            .unwrap_or_else(|| self.deadline.load(Ordering::Relaxed))
     }
 
     /// Returns how long the lease still lasts, or zero if it is not [live](Self::is_live).
@@ -175,19 +192,19 @@ impl<'m> Lease<'m> {
 
     /// Returns `true` if the lease is in force: not expired, not released and not revoked.
     ///
-    /// On a [`Node`](crate::Node) it is `false` from the export of its shard until that thaws or returns: another node may
-    /// have ended the lease.
+    /// It is `false` while the manager's term has lapsed, and after the export of its shard unless the next node confirms
+    /// it. Then it may become `true` again.
     #[must_use]
     pub fn is_live(&self) -> bool {
         let live = || self.live_until(self.engine.get().time.now());
         !self.engine.is_closed() && live().is_some()
     }
 
-    /// Returns `true` if the lease is in force, and would be without its other entries.
+    /// Returns `true` if this manager has the lease, and would have it without its other entries.
     pub(crate) fn lasts_by_itself(&self) -> bool {
         let engine = self.engine.get();
         let lasts = |deadline| deadline > engine.time.tick_of(engine.time.now());
-        self.is_live()
+        self.live_here(engine.time.now()).is_some()
             && (self.handle().queued_code().is_none()
                 || engine
                     .queues()
@@ -197,10 +214,15 @@ impl<'m> Lease<'m> {
 
     /// Returns the deadline of the lease if it is after `now` and the lease is in force.
     fn live_until(&self, now: u64) -> Option<u64> {
-        let engine = self.engine.get();
-        if engine.shards().is_exported(self.key) {
-            return None;
+        if self.engine.get().time.is_confined() {
+            return self.safe_until(Member::Guard, || self.live_here(now));
         }
+        self.live_here(now)
+    }
+
+    /// The same whatever its term and its shard are.
+    fn live_here(&self, now: u64) -> Option<u64> {
+        let engine = self.engine.get();
         let deadline = self.current_deadline()?;
         if engine.time.is_before(now, deadline) {
             return Some(deadline);
@@ -256,8 +278,7 @@ impl<'m> Lease<'m> {
     /// Never shortens the lease. If the deadline is later already, it stays. If the lease has
     /// several entries, this renews the guard's own.
     ///
-    /// The term of a [reservation](crate::reservation) may allow less than `ttl`. So schedule the next
-    /// renewal by the returned deadline, or use [`auto_renew`](crate::Acquire::auto_renew).
+    /// Under a term, the lease lasts for `ttl` all the same, but the returned deadline is no later than the end of the term.
     ///
     /// Once this has returned `Ok`, no other owner is granted the key before that deadline (I5),
     /// unless the lease is released or revoked. Costs one compare-and-swap at most, and none if the
@@ -278,9 +299,8 @@ impl<'m> Lease<'m> {
             return Err(RenewError::Closed);
         }
         let now = engine.time.now();
-        let wanted = match engine.time.renewal(now, ttl) {
-            Ok(wanted) => wanted,
-            Err(bad) => return Err(bad_ttl(ttl, bad)),
+        let Some(wanted) = engine.time.plain_renewal(now, ttl) else {
+            return self.renew_confined(ttl);
         };
         // True of all renewals with one TTL within one tick, except the first.
         let known = self.deadline.load(Ordering::Relaxed);
@@ -342,7 +362,7 @@ impl<'m> Lease<'m> {
     /// # Errors
     ///
     /// [`ReleaseError::Expired`] if the lease was over before. The key was not protected after the
-    /// deadline, so check what was done since then. [`ReleaseError::Closed`] if every handle of the
+    /// deadline, so check what was done since then. The same goes for [`ReleaseError::AuthorityLost`]. [`ReleaseError::Closed`] if every handle of the
     /// manager was dropped.
     #[inline(always)]
     pub fn release(self) -> Result<(), ReleaseError> {
@@ -352,7 +372,7 @@ impl<'m> Lease<'m> {
             Err(ReleaseError::Closed)
         } else {
             this.end()
-                .map_err(|ended| unreleased(this.engine.get(), this.key, ended, token))
+                .or_else(|why| unreleased(this.engine.get(), (this.key, token), why, Member::Guard))
         };
         Self::discard(this);
         released
@@ -360,7 +380,7 @@ impl<'m> Lease<'m> {
 
     /// Ends the lease. The manager must still exist.
     #[inline(always)]
-    fn end(&mut self) -> Result<(), Ended> {
+    fn end(&mut self) -> Result<(), Unreleased> {
         let handle = Handle {
             place: *self.place.get_mut(),
             state: *self.state.get_mut(),
@@ -408,6 +428,9 @@ impl<'m> Lease<'m> {
     /// the deadline that this guard last saw has passed, and [`Revoked`](crate::Loss::Revoked)
     /// otherwise. If the table is so full that there is no room to watch the lease, the result is
     /// [`Unwatched`](crate::Loss::Unwatched) at once.
+    ///
+    /// It also resolves when this manager can no longer vouch for the lease, which may then go on: to `Expired` when its term
+    /// lapses, and to [`Moved`](crate::Loss::Moved) when its shard is exported.
     ///
     /// The manager does not wait for the task that awaits the future, even if that task is slow or
     /// panics. The first call for a lease takes a lock. After it, so do the end of the lease and
@@ -542,10 +565,16 @@ impl<'m> Lease<'m> {
             return Err(RenewError::Closed);
         }
         let engine = self.engine.get();
-        let handle = engine.shards().in_shard(self.key, || {
-            let weaker = engine.leases().weaken(&self.name(), mode);
-            weaker.map_err(|unchanged| renew_error(unchanged, self.token()))
-        })?;
+        let weaken = || engine.leases().weaken(&self.name(), mode);
+        let handle = match engine.shards().for_holder(self.key, weaken) {
+            Some(weaker) => weaker.map_err(|unchanged| renew_error(unchanged, self.token()))?,
+            None => {
+                self.ask(Op::Weaken(mode), Member::Guard)?;
+                let old = self.handle().mode::<Wide>();
+                let mode = if old.covers(mode) { mode } else { old };
+                Handle::queued(mode.code(), self.handle().entry())
+            }
+        };
         let deadline = *self.deadline.get_mut();
         self.note((deadline, handle));
         Ok(())
@@ -621,7 +650,10 @@ impl fmt::Debug for Lease<'_> {
             .field("key", &self.key())
             .field("owner", &self.owner)
             .field("token", &self.token())
-            .field("deadline", &self.deadline())
+            .field(
+                "deadline",
+                &self.engine.get().time.start_of(self.last_deadline()),
+            )
             .finish_non_exhaustive()
     }
 }
@@ -633,20 +665,8 @@ pub(super) fn renew_by_key(
     deadline: u64,
     now: u64,
 ) -> Result<(u64, Handle), RenewError> {
-    engine.shards().in_shard(name.key, || {
-        let renewed = engine.leases().renew_by_key(name, deadline, now);
-        renewed.map_err(|unrenewed| renew_error(unrenewed, FencingToken::granted(name.token)))
-    })
-}
-
-/// Why the release by a guard has failed.
-#[cold]
-#[inline(never)]
-fn unreleased(engine: &Engine, key: Key, ended: Ended, token: u64) -> ReleaseError {
-    match engine.shards().refusal(key) {
-        Some(refusal) => refusal.into(),
-        None => release_error(ended, FencingToken::granted(token)),
-    }
+    let renewed = engine.leases().renew_by_key(name, deadline, now);
+    renewed.map_err(|unrenewed| renew_error(unrenewed, FencingToken::granted(name.token)))
 }
 
 #[cold]

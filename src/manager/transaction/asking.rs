@@ -6,18 +6,23 @@
 //! | `New` | it has to wait | `Waiting` |
 //! | `Waiting` | no answer | `Waiting` |
 //! | `Waiting` | a grant or an error | `Done` |
+//! | `New`, `Waiting` | a grant, while other locks are on other nodes | `Confirming` |
+//! | `Confirming` | the verdicts of those nodes | `Done` |
 //! | `Waiting` | the transaction's only lock, which is over by now | `New`, within the same poll |
 
 use std::fmt;
 use std::mem::ManuallyDrop;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use super::list::Lock;
 use super::state::State;
-use crate::engine::{Engine, Entered, SpaceCore, SpaceRequest};
-use crate::error::AcquireError;
+use crate::engine::ticks::BadTtl;
+use crate::engine::{Answers, Engine, Entered, Op, SpaceCore, SpaceRequest};
+use crate::error::{AcquireError, TransactionError};
 use crate::queue::{Acquired, PlainRequest, RangeAsk, Request, WaitPolicy, Waiter, Work};
 use crate::sync::Arc;
+use crate::sync::hint::unlikely;
 use crate::table::{FIRST_ENTRY, has_room_for};
 use crate::types::{FencingToken, Interval, Key, Mode};
 
@@ -43,7 +48,58 @@ pub(super) struct InSpace {
 enum Step {
     New,
     Waiting(Arc<Waiter>),
+    Confirming(Box<Confirming>),
     Done,
+}
+
+/// A grant that counts only if the transaction's locks on other nodes are still in force.
+#[derive(Debug)]
+struct Confirming {
+    answers: Arc<Answers>,
+    token: FencingToken,
+    /// The number of places in the list before the grant.
+    places: usize,
+}
+
+/// A request between two polls, apart from its transaction. It has to be resumed, if only to be dropped.
+pub(super) struct Paused {
+    key: Key,
+    mode: Mode,
+    target: Option<Target>,
+    step: Step,
+}
+
+impl Paused {
+    pub(super) fn new(key: Key, mode: Mode, target: Option<Target>) -> Self {
+        let step = Step::New;
+        Self {
+            key,
+            mode,
+            target,
+            step,
+        }
+    }
+
+    pub(super) fn key(&self) -> Key {
+        self.key
+    }
+
+    pub(super) fn resume<'t>(self, engine: &'t Engine, state: &'t mut State) -> Asking<'t> {
+        let mut asking = Asking::new((engine, state), self.key, self.mode, self.target);
+        asking.step = self.step;
+        asking
+    }
+}
+
+/// The error for a TTL that is out of range.
+pub(super) fn refused(ttl: Duration, bad: BadTtl) -> AcquireError {
+    let plain = PlainRequest {
+        key: Key::from_raw(0),
+        owner: 0,
+        ttl,
+        at_least: 0,
+    };
+    plain.refused(Some(bad))
 }
 
 /// See the head of this file. Dropping it gives up the wait.
@@ -75,27 +131,52 @@ impl State {
         }
         let (acquired, _) = engine.grant_if_idle(self.plain(key), mode)?;
         let lock = Lock::new(key, mode, &acquired);
-        let added = self.add_plain(engine, lock, acquired.deadline);
-        Some(
-            added
-                .map(|()| FencingToken::granted(lock.token))
-                .map_err(Into::into),
-        )
+        if self.push_and_check(engine, lock, acquired.deadline) {
+            return Some(Ok(FencingToken::granted(lock.token)));
+        }
+        unlikely();
+        self.settle_short(engine)
+    }
+
+    /// What follows a grant on a short path. If a lock is away, it takes the grant back, for the path that can wait for
+    /// other nodes.
+    #[inline(never)]
+    fn settle_short(&mut self, engine: &Engine) -> Option<Answer> {
+        let place = self.locks.places().len() - 1;
+        let token = FencingToken::granted(self.locks.at(place).token);
+        let added = self.add_slow(engine);
+        if added.is_ok() && !self.away().is_empty() {
+            // The request is made again.
+            let _ = self.release_from(engine, place);
+            return None;
+        }
+        Some(added.map(|()| token).map_err(Into::into))
     }
 
     /// The same for any key that can be granted at once as a plain lease.
     #[inline]
     fn lock_plain(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<Answer> {
-        if self.is_prepared() || self.locks.place_of(key).is_some() || !has_room_for(mode) {
+        let is_special = self
+            .rare
+            .as_ref()
+            .is_some_and(|rare| rare.is_prepared || !rare.away.is_empty());
+        if is_special || self.locks.place_of(key).is_some() || !has_room_for(mode) {
             return None;
         }
         let acquired = engine.queues().grant_plain(&self.plain(key), mode).ok()?;
-        Some(self.take_new(engine, Lock::new(key, mode, &acquired), acquired.deadline))
+        if self.push_and_check(engine, Lock::new(key, mode, &acquired), acquired.deadline)
+            && self.is_plain()
+        {
+            return Some(Ok(FencingToken::granted(acquired.token)));
+        }
+        self.settle_short(engine)
     }
 
     #[inline(always)]
     fn take_new(&mut self, engine: &Engine, lock: Lock, deadline: u64) -> Answer {
-        self.add(engine, lock, deadline)?;
+        if !(self.push_and_check(engine, lock, deadline) && self.is_plain()) {
+            self.add_slow(engine)?;
+        }
         Ok(FencingToken::granted(lock.token))
     }
 }
@@ -169,13 +250,37 @@ impl<'t> Asking<'t> {
         if let Some(answer) = self.answer_plain() {
             return answer;
         }
-        let refusal = match self.begin(false) {
-            Ok(Some(token)) => return Ok(token),
-            Ok(None) => AcquireError::TimedOut,
-            Err(refusal) => refusal,
-        };
-        self.state.check(self.engine)?;
-        Err(refusal)
+        let places = self.state.locks.places().len();
+        let answer = self
+            .begin(false)
+            .and_then(|it| it.ok_or(AcquireError::TimedOut));
+        if answer.is_err() {
+            self.state.check(self.engine)?;
+        }
+        let confirmed = self.state.confirm_away(self.engine, Op::Check);
+        self.confirm(confirmed, places).and(answer)
+    }
+
+    /// Takes a new lock back, unless the locks on other nodes are `confirmed`.
+    fn confirm(
+        &mut self,
+        confirmed: Result<(), TransactionError>,
+        places: usize,
+    ) -> Result<(), AcquireError> {
+        if confirmed.is_err() {
+            // The caller is told why.
+            let _ = self.state.release_from(self.engine, places);
+        }
+        Ok(confirmed?)
+    }
+
+    pub(super) fn pause(mut self) -> Paused {
+        Paused {
+            key: self.key,
+            mode: self.mode,
+            target: self.target.take(),
+            step: std::mem::replace(&mut self.step, Step::Done),
+        }
     }
 
     /// The answer, if the lock needs no wait and no request.
@@ -191,6 +296,31 @@ impl<'t> Asking<'t> {
 
     /// Does not panic: after the answer, it stays pending.
     pub(super) fn poll(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        if !matches!(self.step, Step::Confirming(_)) {
+            let places = self.state.locks.places().len();
+            let token = std::task::ready!(self.poll_here(context))?;
+            let Some(answers) = self.state.ask_away(self.engine, Op::Check) else {
+                return Poll::Ready(Ok(token));
+            };
+            self.step = Step::Confirming(Box::new(Confirming {
+                answers,
+                token,
+                places,
+            }));
+        }
+        let Step::Confirming(confirming) = &self.step else {
+            return Poll::Pending;
+        };
+        let outcome = std::task::ready!(confirming.answers.poll(context));
+        let (token, places) = (confirming.token, confirming.places);
+        self.step = Step::Done;
+        Poll::Ready(
+            self.confirm(outcome.of_transaction().map(drop), places)
+                .map(|()| token),
+        )
+    }
+
+    fn poll_here(&mut self, context: &Context<'_>) -> Poll<Answer> {
         loop {
             if let Step::New = self.step {
                 self.step = Step::Done;
@@ -208,8 +338,7 @@ impl<'t> Asking<'t> {
             match answer {
                 // Nothing was done under it, and the transaction has nothing else to lose.
                 Ok(late)
-                    if self.state.locks.len() == 0
-                        && !time.is_before(time.now(), late.deadline) =>
+                    if self.state.count() == 0 && !time.is_before(time.now(), late.deadline) =>
                 {
                     self.step = Step::New;
                 }
@@ -303,7 +432,7 @@ impl<'t> Asking<'t> {
     fn is_met_by(&self, lock: &Lock) -> bool {
         // The token has to be above those of the transaction's other locks there, or a resource would reject it.
         let is_newest = match &self.target {
-            Some(Target::InSpace(asked)) => !asked.is_range && lock.ranges == self.ranges(),
+            Some(Target::InSpace(asked)) => !asked.is_range && lock.follows_ranges(self.ranges()),
             _ => true,
         };
         is_newest && lock.mode().covers(self.mode)
@@ -317,7 +446,7 @@ impl<'t> Asking<'t> {
         let (engine, state, key) = (self.engine, &mut *self.state, self.key);
         let mut request = Request::in_mode(state.plain(key), self.mode);
         let (locks, is_in_space) = (
-            state.locks.len(),
+            state.count(),
             matches!(self.target, Some(Target::InSpace(_))),
         );
         if locks > 0 {
@@ -393,11 +522,11 @@ impl<'t> Asking<'t> {
         let (engine, ranges) = (self.engine, self.ranges());
         let Some(place) = self.state.locks.place_of(self.key) else {
             let mut lock = Lock::new(self.key, self.mode, acquired);
-            lock.ranges = ranges;
+            lock.set_ranges(ranges);
             return self.state.take_new(engine, lock, acquired.deadline);
         };
         let upgraded = self.state.upgrade(engine, (place, self.mode), acquired);
-        self.state.locks.at(place).ranges = ranges;
+        self.state.locks.at(place).set_ranges(ranges);
         upgraded?;
         Ok(FencingToken::granted(acquired.token))
     }

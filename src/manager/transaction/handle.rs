@@ -4,7 +4,9 @@ use std::fmt;
 
 use super::Transaction;
 use crate::engine::Engine;
+use crate::engine::ticks::ENDLESS;
 use crate::error::TransactionError;
+use crate::manager::away;
 use crate::queue::TransactionCore;
 use crate::sync::Arc;
 use crate::types::{OwnerId, Timestamp};
@@ -63,10 +65,15 @@ impl TransactionHandle {
     ///
     /// Those of that method, and [`TransactionError::Ended`] once the transaction was committed or dropped.
     pub fn keep_alive(&self) -> Result<Option<Timestamp>, TransactionError> {
-        let first = self
-            .engine
-            .transactions()
-            .keep_alive(&self.core, self.core.ttl)?;
+        let (engine, core) = (&*self.engine, &*self.core);
+        let (first, answers) = engine.transactions().keep_alive(core, core.ttl, true)?;
+        let is_exported = |lock: &(_, _)| engine.transactions().is_exported(*lock);
+        let away = || core.locks().into_iter().find(is_exported);
+        let outcome = answers
+            .outcome()
+            .unwrap_or_else(|| away::wait(engine, &answers, away()));
+        let elsewhere = Some(outcome.of_transaction()?).filter(|&until| until != ENDLESS);
+        let first = first.into_iter().chain(elsewhere).min();
         Ok(first.map(|tick| self.engine.time.start_of(tick)))
     }
 

@@ -131,6 +131,14 @@ impl TransactionLock<'_, '_> {
     }
 }
 
+/// The error of a wait that had no time.
+pub(super) fn as_timeout(refusal: AcquireError) -> AcquireError {
+    match refusal {
+        AcquireError::Held { .. } | AcquireError::Delayed { .. } => AcquireError::TimedOut,
+        other => other,
+    }
+}
+
 impl Asking<'_> {
     #[inline(always)]
     pub(super) fn wait(self, timeout: Option<Duration>) -> Answer {
@@ -143,10 +151,7 @@ impl Asking<'_> {
             return answer;
         }
         if timeout == Some(Duration::ZERO) && self.is_new() {
-            return self.answer_now_slow().map_err(|refusal| match refusal {
-                AcquireError::Held { .. } | AcquireError::Delayed { .. } => AcquireError::TimedOut,
-                other => other,
-            });
+            return self.answer_now_slow().map_err(as_timeout);
         }
         // `None` if the sum overflows: then there is no limit.
         let deadline = timeout.and_then(|timeout| Instant::now().checked_add(timeout));

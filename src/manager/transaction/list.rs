@@ -12,6 +12,8 @@ use crate::types::{Key, Mode};
 pub(super) const FEW: usize = 128;
 /// Room for so many locks is made at first.
 const FIRST: usize = 16;
+/// Another transaction has taken the lock.
+const RESUMED: u32 = 1 << 31;
 // As documented.
 const _: () = assert!(size_of::<Lock>() == 48);
 
@@ -23,9 +25,10 @@ pub(super) struct Lock {
     pub(super) token: u64,
     /// Where the lease was granted. If it has changed since, its release takes longer.
     pub(super) handle: Handle,
+    /// The code of its mode.
     mode: u32,
-    /// Of a position: the number of ranges that the transaction had locked at its grant.
-    pub(super) ranges: u32,
+    /// [`RESUMED`]. The other bits are those of a position: the number of ranges that the transaction had locked at its grant.
+    ranges: u32,
 }
 
 impl Lock {
@@ -50,6 +53,23 @@ impl Lock {
 
     pub(super) fn set_mode(&mut self, mode: Mode) {
         self.mode = mode.code() as u32;
+    }
+
+    pub(super) fn is_resumed(&self) -> bool {
+        self.ranges & RESUMED != 0
+    }
+
+    pub(super) fn set_resumed(&mut self, is_resumed: bool) {
+        self.ranges = self.ranges & !RESUMED | if is_resumed { RESUMED } else { 0 };
+    }
+
+    /// Whether the transaction had locked so many ranges at the grant.
+    pub(super) fn follows_ranges(&self, count: u32) -> bool {
+        (self.ranges ^ count) & !RESUMED == 0
+    }
+
+    pub(super) fn set_ranges(&mut self, count: u32) {
+        self.ranges = self.ranges & RESUMED | count & !RESUMED;
     }
 
     pub(super) fn name(&self) -> (Key, u64) {

@@ -4,7 +4,8 @@
 //! |---|---|
 //! | `mod.rs` | [`Transaction`]: begin, options, keep-alive, restart, prepare and commit |
 //! | `keys.rs`, `space.rs` | its locks on keys, and on positions and ranges |
-//! | `savepoint.rs`, `handle.rs`, `resume.rs` | savepoints; other threads; restores and moves |
+//! | `savepoint.rs`, `handle.rs`, `resume.rs` | savepoints; other threads; restores |
+//! | `part.rs`, `part_lock.rs`, `moved.rs` | on a node: calls by id; locks that have left |
 //! | `asking.rs` | the state machine of one request |
 //! | `state.rs`, `list.rs`, `spare.rs` | how a lock is added, checked and released; the list of locks; their memory |
 
@@ -12,6 +13,9 @@ mod asking;
 mod handle;
 mod keys;
 mod list;
+mod moved;
+mod part;
+mod part_lock;
 mod resume;
 mod savepoint;
 mod space;
@@ -24,12 +28,15 @@ use std::time::Duration;
 pub use self::handle::TransactionHandle;
 pub use self::keys::TransactionLock;
 use self::list::Lock;
+pub use self::part::{Confirmation, TransactionPart};
+pub use self::part_lock::PartLock;
 pub use self::savepoint::Savepoint;
 pub use self::space::{ByteRange, Space, SpaceLock};
 use self::spare::Recycled;
+use crate::engine::{Engine, Op};
 use crate::error::TransactionError;
-use crate::manager::LockManager;
 use crate::manager::engine_ref::EngineRef;
+use crate::manager::{LockManager, away};
 use crate::queue::Phase;
 use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
 
@@ -93,8 +100,10 @@ impl LockManager {
 /// with [`Lost`](TransactionError::Lost). [`restart`](Self::restart), or [roll back](Self::rollback_to) to a
 /// savepoint from before that lock was taken.
 ///
-/// On a [`Node`](crate::Node), these calls fail with `Moved` while the shard of a lock is frozen or has left. They work
-/// again if it thaws. Otherwise pass the locks on with [`take_moved`](Self::take_moved) and [`resume`](Self::resume).
+/// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the transaction follows its locks when their shards
+/// move. Each of its calls then asks their next nodes, and only an awaited lock or a drop does not block for the answer. On
+/// another node these calls fail with `Moved`: pass the locks on with [`take_moved`](Self::take_moved) and
+/// [`resume`](Self::resume).
 ///
 /// # Cost
 ///
@@ -124,6 +133,14 @@ pub struct Transaction<'m> {
     state: Recycled,
 }
 
+/// The key of a lock of any kind that a transaction may have, whose names are in that slot.
+fn key_in(engine: &Engine, slot: Option<u32>, named: &impl ToKey) -> Key {
+    match named.to_key(&engine.seed) {
+        key if named.is_key_identity() && key.space_of_lock().is_some() => key,
+        _ => Key::of_name(named, slot, &engine.seed),
+    }
+}
+
 impl Transaction<'_> {
     #[inline(always)]
     pub(crate) fn in_slot(mut self, slot: Option<u32>) -> Self {
@@ -131,13 +148,8 @@ impl Transaction<'_> {
         self
     }
 
-    /// The key of a lock that the transaction may have, of any kind.
     fn key_of(&self, named: &impl ToKey) -> Key {
-        let seed = &self.engine.get().seed;
-        match named.to_key(seed) {
-            key if named.is_key_identity() && key.space_of_lock().is_some() => key,
-            _ => Key::of_name(named, self.state.slot, seed),
-        }
+        key_in(self.engine.get(), self.state.slot, named)
     }
 
     /// Returns the same transaction without the borrow of the manager, so that it can be stored or sent to
@@ -215,16 +227,15 @@ impl Transaction<'_> {
 
     /// Returns the key and the fencing token of each lock, in the order in which they were taken.
     ///
-    /// On a node they are followed by the locks that a rollback could not release, because their shards had left.
+    /// On a node that does not forward they are followed by the locks that a rollback could not release, because their shards had left.
     pub fn tokens(&self) -> impl Iterator<Item = (Key, FencingToken)> {
-        let held = self.state.locks.from(0);
-        let held = held.map(|it| (it.key, FencingToken::granted(it.token)));
-        held.chain(
-            self.state
-                .rare
-                .iter()
-                .flat_map(|it| it.moved.iter().copied()),
-        )
+        let moved = self
+            .state
+            .rare
+            .iter()
+            .flat_map(|it| it.moved.iter().copied());
+        let all = self.state.locks.from(0).map(Lock::name).chain(moved);
+        all.map(|(key, token)| (key, FencingToken::granted(token)))
     }
 
     /// Makes every lock last for the TTL from now at least, and returns the time at which the first
@@ -232,24 +243,26 @@ impl Transaction<'_> {
     ///
     /// Call it about three times in a TTL. Costs one compare-and-swap for each lock on a key.
     ///
-    /// No deadline is beyond the term of a [reservation](crate::reservation). The manager then extends
-    /// the locks with each renewal of the term, until the TTL is reached. Each such lock takes a mutex.
+    /// Under a term, the locks last for the TTL all the same, but the returned time is no later than the end of the term.
     ///
     /// # Errors
     ///
     /// [`TransactionError::Lost`] if a lock is over. The others stay until the transaction is
     /// dropped, but their writes may rest on what another owner has changed since: begin again.
     /// [`TransactionError::AuthorityLost`] and [`TransactionError::OutOfMemory`] if a lock can't be
-    /// prolonged at the moment. It then lasts until its deadline. The other errors are those of
+    /// prolonged or confirmed at the moment. The other errors are those of
     /// [`commit`](Self::commit).
     pub fn keep_alive(&self) -> Result<Option<Timestamp>, TransactionError> {
         let (engine, state) = (self.engine.get(), &self.state);
         state.check_running(engine)?;
-        state.note_renewal(engine);
-        let first =
-            engine
-                .transactions()
-                .renew_all(state.locks.from(0).map(Lock::name), state.ttl, |_| true);
+        let locks = state.locks.from(0).map(Lock::name);
+        let (first, away) = engine.transactions().renew_all(locks, state.ttl, |_| true);
+        let elsewhere = (!away.is_empty())
+            .then(|| away::ask(engine, &away, Op::Renew(state.ttl), state.member()));
+        let first = first.and_then(|first| {
+            let elsewhere = elsewhere.map(|it| it.of_transaction()).transpose()?;
+            Ok(first.into_iter().chain(elsewhere).min())
+        });
         let first = first.map_err(|lost| state.explain(engine, lost))?;
         Ok(first.map(|tick| engine.time.start_of(tick)))
     }
@@ -257,18 +270,25 @@ impl Transaction<'_> {
     /// Returns the time at which the first lock ends, unless the transaction is
     /// [kept alive](Self::keep_alive). `None` if it has none.
     ///
-    /// If a lock is no longer there, that time is not in the future.
+    /// Under a term it is no later than the end of that. If a lock is no longer there, that time is not in the future.
     #[must_use]
     pub fn deadline(&self) -> Option<Timestamp> {
         let engine = self.engine.get();
-        let of = |lock: &Lock| engine.transactions().deadline(lock.key, lock.token);
-        let now = || engine.time.tick_of(engine.time.now());
-        let ticks = self
-            .state
-            .locks
-            .from(0)
-            .map(|it| of(it).unwrap_or_else(now));
-        ticks.min().map(|tick| engine.time.start_of(tick))
+        let (transactions, now) = (
+            engine.transactions(),
+            engine.time.tick_of(engine.time.now()),
+        );
+        let locks = self.state.locks.from(0).map(Lock::name);
+        let (away, here): (Vec<_>, Vec<_>) =
+            locks.partition(|&lock| transactions.is_exported(lock));
+        let of = |&(key, token): &(Key, u64)| {
+            let deadline = transactions.deadline(key, token).unwrap_or(now);
+            deadline.min(engine.authority().term_end(key, token))
+        };
+        let ask = || away::ask(engine, &away, Op::Check, self.state.member()).result();
+        let elsewhere = (!away.is_empty()).then(|| ask().unwrap_or(now));
+        let first = here.iter().map(of).chain(elsewhere).min();
+        first.map(|tick| engine.time.start_of(tick))
     }
 
     /// Releases all locks, and begins the transaction again with the age that it had.
@@ -316,12 +336,28 @@ impl Transaction<'_> {
     pub fn prepare(&mut self) -> Result<(), TransactionError> {
         let (engine, state) = (self.engine.get(), &mut self.state);
         state.check(engine)?;
+        let mut before = Phase::Active;
         if let Some(core) = &state.core {
             let mut published = core.state.lock();
             if let Phase::Aborted(by) = published.phase {
                 return Err(TransactionError::Aborted { by });
             }
-            published.phase = Phase::Prepared;
+            before = std::mem::replace(&mut published.phase, Phase::Prepared);
+        }
+        // An export reads the phase after it has marked its shard. So it has the new one, or this check finds the mark.
+        let has_exported = engine.shards().has_exported();
+        let confirmed = has_exported.then(|| {
+            state
+                .check(engine)
+                .and_then(|()| state.confirm_away(engine, Op::Prepare))
+        });
+        if let Some(Err(error)) = confirmed {
+            if let Some(mut published) = state.core.as_ref().map(|core| core.state.lock())
+                && published.phase == Phase::Prepared
+            {
+                published.phase = before;
+            }
+            return Err(error);
         }
         state.set_prepared();
         Ok(())
@@ -335,12 +371,13 @@ impl Transaction<'_> {
     ///
     /// [`TransactionError::Lost`] if a lock was over before, and [`TransactionError::Aborted`]. What was read
     /// or written under it may be out of date: undo it, and begin again. A fenced resource has rejected such
-    /// writes if another owner was faster. On a node, [`TransactionError::Moved`] if no lock is known to be lost, but
-    /// the shard of one is not open. The error names only one such lock: copy [`tokens`](Self::tokens) before the
-    /// call. [`TransactionError::Closed`] if every handle of the manager was dropped.
+    /// writes if another owner was faster. [`TransactionError::AuthorityLost`] if a term had lapsed, so that another
+    /// manager may have granted a key. On a node, [`TransactionError::Moved`] if no lock is known to be lost, but the next
+    /// node of one has not answered. The error names only one such lock: without forwarding, copy [`tokens`](Self::tokens)
+    /// before the call. [`TransactionError::Closed`] if every handle of the manager was dropped.
     #[inline(always)]
     pub fn commit(mut self) -> Result<(), TransactionError> {
-        self.state.end(self.engine.get())
+        self.state.end(self.engine.get(), true)
     }
 }
 
@@ -349,7 +386,7 @@ impl Drop for Transaction<'_> {
     fn drop(&mut self) {
         if !self.state.has_ended() {
             // The caller does not ask whether the locks were in force.
-            let _ = self.state.end(self.engine.get());
+            let _ = self.state.end(self.engine.get(), false);
         }
     }
 }

@@ -2,10 +2,11 @@
 
 use super::Transaction;
 use super::list::Lock;
-use crate::engine::Whereabouts;
+use super::state::State;
+use crate::engine::{Engine, Whereabouts};
 use crate::error::TransactionError;
-use crate::queue::Acquired;
-use crate::table::{FIRST_ENTRY, Handle};
+use crate::queue::{Phase, TransactionCore};
+use crate::sync::Arc;
 use crate::types::{FencingToken, Key, ToKey};
 
 impl Transaction<'_> {
@@ -16,6 +17,9 @@ impl Transaction<'_> {
     /// Pass what [`tokens`](Self::tokens) or [`take_moved`](Self::take_moved) of the former transaction has
     /// returned. The locks keep their modes and tokens. Of a range that a split has divided, the transaction
     /// gets the parts that this node serves: resume it on each node that has one.
+    ///
+    /// With an imported lock, the transaction takes over what the former one had: its age unless this one has its own, its
+    /// automatic renewal, and its prepared state.
     ///
     /// Do not pass a lock that another transaction of this manager still lists: only that one may go on with it, and its end
     /// releases it. `take_moved` takes a lock off the list.
@@ -58,62 +62,9 @@ impl Transaction<'_> {
         names.sort_unstable();
         names.dedup();
         let (engine, state) = (self.engine.get(), &mut self.state);
-        state.note_resumption(engine);
-        let mut new: Vec<Lock> = vec![];
-        for &(key, token) in &names {
-            let seen = engine
-                .transactions()
-                .find_own(key, token.get(), state.owner);
-            let seen = seen.map_err(|lost| state.explain(engine, lost))?;
-            let own = state
-                .locks
-                .place_of(key)
-                .map(|at| &state.locks.places()[at]);
-            match own.or(new.last().filter(|last| last.key == key)) {
-                Some(own) if own.token == token.get() => continue,
-                // One transaction can't have had both.
-                Some(_) => return Err(TransactionError::Lost { key, token }),
-                None => {}
-            }
-            if engine
-                .transactions()
-                .is_of_another(state.core(engine), (key, token.get()))
-            {
-                return Err(TransactionError::Lost { key, token });
-            }
-            let acquired = Acquired {
-                // The former transaction may still exist, so this one releases by token.
-                handle: Handle::queued(seen.mode.code(), FIRST_ENTRY),
-                token: token.get(),
-                deadline: 0,
-            };
-            let mut lock = Lock::new(key, seen.mode, &acquired);
-            // It may be older than a range among these.
-            lock.ranges = state.rare().ranges.wrapping_sub(1);
-            new.push(lock);
-        }
-        state.check(engine)?;
-        let first =
-            engine
-                .transactions()
-                .renew_all(new.iter().map(Lock::name), state.ttl, |_| true)?;
-        let id = state.core(engine).id;
-        for lock in &new {
-            engine
-                .transactions()
-                .owned_until(lock.key, lock.token, id)?;
-        }
-        for lock in &new {
-            state.push(*lock, first.unwrap_or(0));
-        }
-        state.note_renewal(engine);
-        state
-            .rare()
-            .moved
-            .retain(|it| names.binary_search(it).is_err());
-        state.check(engine)?;
-        new.iter()
-            .try_for_each(|lock| state.prevent_waits_for(engine, lock.name()))
+        engine
+            .transactions()
+            .resuming(|| state.resume(engine, &names))
     }
 
     /// Returns the keys and tokens of its locks whose shards have left the [`Node`](crate::Node), and goes on
@@ -122,6 +73,8 @@ impl Transaction<'_> {
     /// Pass them to [`resume`](Self::resume) of a transaction on the node that serves them now. Only if that
     /// succeeds were they held throughout. A range that has left in part is among them, and also stays here
     /// with its other part. Locks of a frozen shard stay: it may thaw.
+    ///
+    /// A node that [forwards](crate::Node::forward_with) needs neither call.
     #[must_use]
     pub fn take_moved(&mut self) -> Vec<(Key, FencingToken)> {
         let (engine, state) = (self.engine.get(), &mut self.state);
@@ -130,7 +83,7 @@ impl Transaction<'_> {
         for (key, token) in names {
             let whereabouts = engine.transactions().take_moved(key, token, state.owner);
             if whereabouts != Whereabouts::Here {
-                moved.push((key, FencingToken::granted(token)));
+                moved.push((key, token));
             }
             if let Some(place) = state
                 .locks
@@ -141,5 +94,101 @@ impl Transaction<'_> {
             }
         }
         moved
+            .into_iter()
+            .map(|(key, token)| (key, FencingToken::granted(token)))
+            .collect()
+    }
+}
+
+impl State {
+    /// The `names` are sorted. No other resumption is under way.
+    fn resume(
+        &mut self,
+        engine: &Engine,
+        names: &[(Key, FencingToken)],
+    ) -> Result<(), TransactionError> {
+        let transactions = engine.transactions();
+        self.note_resumption(engine);
+        let core = Arc::clone(self.core(engine));
+        let (mut new, mut parts) = (Vec::<Lock>::new(), vec![]);
+        for &(key, token) in names {
+            let seen = transactions.find_own(key, token.get(), self.owner);
+            let seen = seen.map_err(|lost| self.explain(engine, lost))?;
+            match self
+                .token_of(key)
+                .or(new.last().filter(|it| it.key == key).map(|it| it.token))
+            {
+                Some(own) if own == token.get() => continue,
+                // One transaction can't have had both.
+                Some(_) => return Err(TransactionError::Lost { key, token }),
+                None => {}
+            }
+            let mut lock = Self::adopted(key, token.get(), seen.mode);
+            match transactions
+                .publisher(self.owner, lock.name())
+                .filter(|it| it.id != core.id)
+            {
+                Some(part) if part.state.lock().part.is_some() => parts.push((part, key)),
+                Some(_) => return Err(TransactionError::Lost { key, token }),
+                None => {}
+            }
+            // It may be older than a range among these.
+            lock.set_ranges(self.rare().ranges.wrapping_sub(1));
+            lock.set_resumed(true);
+            new.push(lock);
+        }
+        self.check(engine)?;
+        let (first, away) = transactions.renew_all(new.iter().map(Lock::name), self.ttl, |_| true);
+        let first = first?.unwrap_or(0);
+        if let Some(&(key, token)) = away.first() {
+            let token = FencingToken::granted(token);
+            return Err(TransactionError::Moved { key, token });
+        }
+        for lock in &new {
+            transactions.link(&core, lock.name());
+            self.push(*lock, first);
+        }
+        for (part, _) in &parts {
+            self.inherit(engine, part);
+        }
+        // So that no other transaction resumes them. Before the parts let go, so that a waiter always finds their age.
+        self.publish(engine)?;
+        for (part, key) in parts {
+            part.state.lock().locks.remove(&key);
+        }
+        let is_resumed = |&(key, token): &(Key, u64)| {
+            names
+                .binary_search(&(key, FencingToken::granted(token)))
+                .is_ok()
+        };
+        self.rare().moved.retain(|lock| !is_resumed(lock));
+        self.check(engine)?;
+        new.iter()
+            .try_for_each(|lock| self.prevent_waits_for(engine, lock.name()))
+    }
+
+    /// Takes over the age, the renewal and the prepared state that an import has brought.
+    fn inherit(&mut self, engine: &Engine, part: &TransactionCore) {
+        let former = part.state.lock();
+        let (age, phase, renew_until) = (former.age, former.phase, former.renew_until);
+        drop(former);
+        let core = Arc::clone(self.core(engine));
+        let age = self.rare().age.given.or(age);
+        self.rare().age.given = age;
+        let mut own = core.state.lock();
+        own.age = own.age.or(age.filter(|_| engine.detector.prevents()));
+        if phase == Phase::Prepared && own.phase == Phase::Active {
+            own.phase = Phase::Prepared;
+            self.set_prepared();
+        }
+        let (is_renewed_longer, is_aged) = (renew_until > own.renew_until, own.age.is_some());
+        own.renew_until = own.renew_until.max(renew_until);
+        drop(own);
+        if (is_renewed_longer || is_aged) && !self.is_shared() {
+            self.share(engine);
+        }
+        if is_renewed_longer {
+            engine.transactions().renew_now(&core);
+        }
     }
 }

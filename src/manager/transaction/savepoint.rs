@@ -1,15 +1,33 @@
 //! Savepoints: a transaction gives back what it has locked since.
 
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use foldhash::fast::RandomState;
+
 use super::Transaction;
-use crate::types::Mode;
+use super::list::Lock;
+use super::state::State;
+use crate::engine::Op;
+use crate::error::TransactionError;
+use crate::queue::Steps;
+use crate::types::{Key, Mode};
 
 /// A point in a transaction, made by [`Transaction::savepoint`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Savepoint {
     /// Tells it from all others in the process.
     number: u64,
+    step: u64,
+}
+
+impl Savepoint {
+    /// Returns the [step](crate::TransactionPart::at_step) of the locks that are taken after it, once the transaction is
+    /// [detached](Transaction::detach). It is above those of all earlier locks.
+    #[must_use]
+    pub fn step(self) -> u64 {
+        self.step
+    }
 }
 
 /// A savepoint, and the lengths of the transaction's lists at it.
@@ -18,6 +36,43 @@ pub(super) struct Mark {
     savepoint: Savepoint,
     pub(super) locks: usize,
     strengthened: usize,
+}
+
+impl State {
+    /// The steps of each lock, as the savepoints divide them.
+    pub(super) fn steps(&self) -> HashMap<Key, Steps, RandomState> {
+        let rare = self.rare.as_deref();
+        let marks = rare.map_or(&[][..], |rare| &rare.savepoints);
+        let step_of = |has_passed: &dyn Fn(&Mark) -> bool| marks.partition_point(has_passed) as u64;
+        let locks = self
+            .locks
+            .places()
+            .iter()
+            .enumerate()
+            .filter(|it| it.1.token != 0);
+        let first = |(at, lock): (usize, &Lock)| {
+            let step = if lock.is_resumed() {
+                0
+            } else {
+                step_of(&|mark| mark.locks <= at)
+            };
+            (lock.key, vec![(step, lock.mode())])
+        };
+        let mut all: HashMap<_, _, _> = locks.map(first).collect();
+        for (at, (key, before)) in rare
+            .iter()
+            .flat_map(|it| it.strengthened.iter().enumerate().rev())
+        {
+            if let Some(steps) = all.get_mut(key) {
+                let after = std::mem::replace(&mut steps[0].1, *before);
+                steps.push((
+                    step_of(&|mark| mark.strengthened <= at).max(steps[0].0),
+                    after,
+                ));
+            }
+        }
+        all
+    }
 }
 
 impl Transaction<'_> {
@@ -35,6 +90,7 @@ impl Transaction<'_> {
         }
         let savepoint = Savepoint {
             number: NEXT.fetch_add(1, Ordering::Relaxed),
+            step: rare.savepoints.len() as u64 + 1,
         };
         rare.savepoints.push(Mark {
             savepoint,
@@ -49,7 +105,8 @@ impl Transaction<'_> {
     ///
     /// The savepoint stays valid. One that was made after it has no effect any more, and one of
     /// another transaction never has. A permit that was made exclusive stays exclusive.
-    /// A lock that was [released early](Self::unlock) does not come back.
+    /// A lock that was [released early](Self::unlock) does not come back. One that was
+    /// [resumed](Self::resume) stays, since it may be older than the savepoint.
     ///
     /// # Examples
     ///
@@ -81,17 +138,31 @@ impl Transaction<'_> {
         let mark = rare.savepoints[at];
         rare.savepoints.truncate(at + 1);
         let strengthened = rare.strengthened.split_off(mark.strengthened);
+        let resumed: Vec<Lock> = state
+            .locks
+            .from(mark.locks)
+            .filter(|it| it.is_resumed())
+            .copied()
+            .collect();
         // The caller gives up the work under these locks, in force or not.
-        let _ = state.release_from(engine, mark.locks);
+        let _ = state.release_from_but(engine, mark.locks, &resumed);
         for (key, mode) in strengthened.into_iter().rev() {
-            // Without a handle the lock is lost, which the next call finds.
-            if let Some(lock) = state.locks.place_of(key).map(|at| state.locks.at(at))
-                && !matches!(mode, Mode::Permit { .. })
-                && let Some(handle) = engine.transactions().weaken(key, lock.token, mode)
-            {
-                lock.handle = handle;
-                lock.set_mode(mode);
+            let place = state.locks.place_of(key);
+            let Some(place) = place.filter(|_| !matches!(mode, Mode::Permit { .. })) else {
+                continue;
+            };
+            let name = state.locks.at(place).name();
+            match engine.transactions().weaken(key, name.1, mode) {
+                Ok(handle) => state.locks.at(place).handle = handle,
+                Err(TransactionError::Moved { .. }) if engine.forward().is_on() => {
+                    engine
+                        .forward()
+                        .ask([name], Op::Weaken(mode), state.member());
+                }
+                // The next call finds that the lock is lost, or has left.
+                Err(_) => continue,
             }
+            state.locks.at(place).set_mode(mode);
         }
     }
 }

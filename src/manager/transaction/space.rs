@@ -162,7 +162,7 @@ fn bytes(range: &impl ByteRange) -> Interval {
 }
 
 /// What is asked for.
-enum Shape {
+pub(super) enum Shape {
     Number(u64),
     Numbers(Interval),
     String(Interval),
@@ -170,31 +170,51 @@ enum Shape {
 }
 
 impl Shape {
+    pub(super) fn numbers(range: &impl RangeBounds<u64>) -> Self {
+        Self::Numbers(numbers(range))
+    }
+
+    pub(super) fn strings(range: &impl ByteRange) -> Self {
+        Self::Strings(bytes(range))
+    }
+
     fn string(position: &[u8]) -> Self {
         Self::String(bytes(&(position..=position)))
     }
 }
 
-impl Transaction<'_> {
-    fn ask_in(&mut self, space: &Space, shape: Shape, mode: Mode) -> Asking<'_> {
+impl Space {
+    /// The key of a lock in this space, and what its request has besides.
+    pub(super) fn target(&self, shape: Shape) -> (Key, Box<InSpace>) {
         let (interval, is_numeric, is_range) = match shape {
             Shape::Number(position) => (Interval::of_position(position), true, false),
             Shape::Numbers(interval) => (interval, true, true),
             Shape::String(interval) => (interval, false, false),
             Shape::Strings(interval) => (interval, false, true),
         };
-        let key = space.key_of(&interval);
-        let target = Target::InSpace(Box::new(InSpace {
-            space: Arc::clone(&space.core),
+        let key = self.key_of(&interval);
+        let asked = InSpace {
+            space: Arc::clone(&self.core),
             interval,
             is_numeric,
             is_range,
-        }));
+        };
+        (key, Box::new(asked))
+    }
+}
+
+impl Transaction<'_> {
+    fn ask_in(&mut self, space: &Space, shape: Shape, mode: Mode) -> Asking<'_> {
+        let (engine, (key, asked)) = (self.engine.get(), space.target(shape));
+        // A range moves with the record of its transaction, which needs it published.
+        if engine.shards().is_node() && !self.state.is_shared() {
+            self.state.share(engine);
+        }
         Asking::new(
-            (self.engine.get(), &mut self.state),
+            (engine, &mut self.state),
             key,
             mode,
-            Some(target),
+            Some(Target::InSpace(asked)),
         )
     }
 
@@ -237,7 +257,7 @@ impl Transaction<'_> {
         range: impl RangeBounds<u64>,
         mode: Mode,
     ) -> Result<FencingToken, AcquireError> {
-        self.ask_in(space, Shape::Numbers(numbers(&range)), mode)
+        self.ask_in(space, Shape::numbers(&range), mode)
             .answer_now()
     }
 
@@ -258,7 +278,7 @@ impl Transaction<'_> {
         range: impl RangeBounds<u64>,
         mode: Mode,
     ) -> SpaceLock<'t> {
-        SpaceLock(self.ask_in(space, Shape::Numbers(numbers(&range)), mode))
+        SpaceLock(self.ask_in(space, Shape::numbers(&range), mode))
     }
 
     /// Like [`try_lock_at`](Self::try_lock_at), for a byte string.
@@ -297,7 +317,7 @@ impl Transaction<'_> {
         range: impl ByteRange,
         mode: Mode,
     ) -> Result<FencingToken, AcquireError> {
-        self.ask_in(space, Shape::Strings(bytes(&range)), mode)
+        self.ask_in(space, Shape::strings(&range), mode)
             .answer_now()
     }
 
@@ -324,7 +344,7 @@ impl Transaction<'_> {
         range: impl ByteRange,
         mode: Mode,
     ) -> SpaceLock<'t> {
-        SpaceLock(self.ask_in(space, Shape::Strings(bytes(&range)), mode))
+        SpaceLock(self.ask_in(space, Shape::strings(&range), mode))
     }
 }
 

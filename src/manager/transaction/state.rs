@@ -10,20 +10,22 @@
 //! Other threads see only the locks that it has *published* (`queue/transaction.rs`). It publishes them before a wait, and
 //! each at its grant once it is *shared*: once other threads may renew or abort it at any time.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::list::{FEW, Lock, LockList};
 use super::savepoint::Mark;
-use crate::engine::{Engine, KeyWatch};
+use crate::engine::{Engine, KeyWatch, Member, Op};
 use crate::error::TransactionError;
-use crate::queue::{Acquired, Age, Phase, TransactionCore};
-use crate::sync::hint::unlikely;
+use crate::manager::away;
+use crate::queue::{Acquired, Age, LockName, Phase, TransactionCore};
 use crate::sync::{Arc, MODELLED};
-use crate::types::{FencingToken, Key, Mode};
+use crate::types::{Key, Mode};
 
 /// Up to so many locks are validated without a [`KeyWatch`].
 const UNWATCHED: usize = if MODELLED { 1 } else { FEW };
+
+const RELEASE: Op = Op::Release { unclean: false };
 
 /// See the head of this file.
 #[derive(Debug, Default)]
@@ -33,16 +35,13 @@ pub(super) struct State {
     pub(super) locks: LockList,
     /// The slot of its names, on a node whose callers route them.
     pub(super) slot: Option<u32>,
-    /// A new lock needs nothing but the check: it is not shared or prepared, has given up no wait, and the authority has
-    /// no term.
+    /// A new lock needs nothing but the check: it is not shared or prepared, has given up no wait, and has no lock away.
     is_plain: bool,
-    /// The manager may have records of its locks (`engine/authority/extensions.rs`).
-    is_extended: AtomicBool,
     /// The version of its owner's interventions before all locks were last found in force.
     validated: u64,
     /// Its owner's count of resumptions, as long as there were none but its own since it began.
     resumptions: u64,
-    /// No lock expires before this tick.
+    /// No lock expires before this tick, and neither does the term of one.
     valid_until: u64,
     /// No lock was granted before this reading of the clock.
     begun: u64,
@@ -63,12 +62,27 @@ pub(super) struct Rare {
     pub(super) savepoints: Vec<Mark>,
     /// The keys of locks that were given a stronger mode since the first of these, and the modes before.
     pub(super) strengthened: Vec<(Key, Mode)>,
-    /// The locks that it could not release, because their shards were not open.
-    pub(super) moved: Vec<(Key, FencingToken)>,
+    /// The locks that it could not release, because they had left and the node does not forward.
+    pub(super) moved: Vec<LockName>,
+    /// The locks that a check has found on other nodes (`moved.rs`). Some may have been released since.
+    pub(super) away: BTreeSet<LockName>,
+    /// There if the state is that of one request of a part.
+    pub(super) request: Option<OfPart>,
     /// The key and the number of the wait that it has given up, until it waits again or gets that key.
     pub(super) given_up: Option<(Key, u64)>,
     /// The number of ranges that it has locked. It may wrap.
     pub(super) ranges: u32,
+}
+
+/// What the request of a part knows of the part.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct OfPart {
+    /// The number of its locks that the request does not list.
+    pub(super) others: usize,
+    /// The token that it had for the request's key.
+    pub(super) token: Option<u64>,
+    /// The number of locks that the request listed at its start.
+    listed: usize,
 }
 
 impl State {
@@ -82,7 +96,6 @@ impl State {
             locks,
             slot,
             is_plain,
-            is_extended,
             validated,
             resumptions,
             valid_until,
@@ -92,10 +105,10 @@ impl State {
             rare: _,
         } = self;
         (*own_owner, *own_ttl, *slot, *published) = (owner, ttl, None, 0);
-        (*is_plain, *is_extended.get_mut()) = (!engine.time.has_limit(), false);
+        *is_plain = true;
         *validated = engine.interventions.counter(owner).version();
         *resumptions = engine.interventions.resumptions(owner);
-        (*valid_until, *begun) = (u64::MAX, engine.time.now());
+        (*valid_until, *begun) = (engine.time.horizon_tick(), engine.time.now());
         locks.reset();
         if engine.detector.goes_by_age() {
             self.rare().age.number = Some(engine.queues().take_number());
@@ -111,7 +124,7 @@ impl State {
         self.is_plain
     }
 
-    fn is_shared(&self) -> bool {
+    pub(super) fn is_shared(&self) -> bool {
         self.rare.as_ref().is_some_and(|rare| rare.is_shared)
     }
 
@@ -143,6 +156,32 @@ impl State {
         // The next call finds an abort again.
         let _ = self.publish(engine);
         Arc::clone(self.core(engine))
+    }
+
+    /// Makes this the state of one request of a part, whose locks it lists already. The first is that of the request's key, if
+    /// the part has one.
+    pub(super) fn become_request(
+        &mut self,
+        core: Arc<TransactionCore>,
+        (others, has_own): (usize, bool),
+    ) {
+        let token = has_own.then(|| self.locks.places()[0].token);
+        (self.core, self.published, self.is_plain) = (Some(core), self.locks.len(), false);
+        let (listed, rare) = (self.published, self.rare());
+        (rare.is_shared, rare.request) = (
+            true,
+            Some(OfPart {
+                others,
+                token,
+                listed,
+            }),
+        );
+    }
+
+    /// The number of the transaction's locks on this manager.
+    pub(super) fn count(&self) -> usize {
+        let request = self.rare.as_ref().and_then(|rare| rare.request);
+        self.locks.len() + request.map_or(0, |it| it.others)
     }
 
     /// Publishes the locks that are new, unless the transaction was aborted.
@@ -222,7 +261,18 @@ impl State {
         if engine.is_closed() {
             return Err(TransactionError::Closed);
         }
-        let (owner, id) = (self.owner, self.core.as_ref().map_or(0, |core| core.id));
+        let (owner, forwards) = (self.owner, engine.forward().is_on());
+        if let Some(request) = self.rare.as_ref().and_then(|rare| rare.request) {
+            // Only the lock of its own key: the one that it has had, or has just got.
+            let own = request.token.map_or(request.listed, |_| 0);
+            let lock = self.locks.places().get(own);
+            return lock.map_or(Ok(()), |it| {
+                engine
+                    .transactions()
+                    .owned_until(it.key, it.token)
+                    .map(drop)
+            });
+        }
         if self.locks.len() > UNWATCHED {
             let watch = &mut self.rare().watch;
             watch.get_or_insert_with(|| engine.interventions.watch(owner));
@@ -242,12 +292,14 @@ impl State {
             }
             _ => (0, u64::MAX),
         };
+        // After the counter: a horizon that falls later changes it.
+        until = until.min(engine.time.horizon_tick());
+        let mut away = vec![];
         for lock in self.locks.from(trusted) {
-            until = until.min(
-                engine
-                    .transactions()
-                    .owned_until(lock.key, lock.token, id)?,
-            );
+            match engine.transactions().owned_until(lock.key, lock.token) {
+                Err(TransactionError::Moved { .. }) if forwards => away.push(lock.name()),
+                owned => until = until.min(owned?),
+            }
         }
         (self.validated, self.valid_until) = (version, until);
         if let Some(watch) = watch {
@@ -256,38 +308,22 @@ impl State {
                 watch.covered = self.locks.places().len();
             }
         }
+        if let Some(rare) = self.rare.as_mut().filter(|_| trusted == 0) {
+            rare.away.clear();
+        }
+        if !away.is_empty() {
+            self.rare().away.extend(away);
+            self.is_plain = false;
+        }
         Ok(())
     }
 
-    /// Adds a lock that was just granted, or releases it if the transaction may not go on.
+    /// Adds a lock that was just granted. If this returns false, or the transaction is not plain,
+    /// [`add_slow`](Self::add_slow) has to follow.
     #[inline(always)]
-    pub(super) fn add(
-        &mut self,
-        engine: &Engine,
-        lock: Lock,
-        deadline: u64,
-    ) -> Result<(), TransactionError> {
-        if self.is_plain {
-            return self.add_plain(engine, lock, deadline);
-        }
+    pub(super) fn push_and_check(&mut self, engine: &Engine, lock: Lock, deadline: u64) -> bool {
         self.push(lock, deadline);
-        self.add_slow(engine, deadline)
-    }
-
-    /// The same for a transaction that is plain.
-    #[inline(always)]
-    pub(super) fn add_plain(
-        &mut self,
-        engine: &Engine,
-        lock: Lock,
-        deadline: u64,
-    ) -> Result<(), TransactionError> {
-        self.push(lock, deadline);
-        if self.is_valid(engine) {
-            return Ok(());
-        }
-        unlikely();
-        self.add_slow(engine, deadline)
+        self.is_valid(engine)
     }
 
     #[inline(always)]
@@ -296,10 +332,11 @@ impl State {
         self.valid_until = self.valid_until.min(deadline);
     }
 
+    /// Releases the last lock again if the transaction may not go on.
     #[inline(never)]
-    fn add_slow(&mut self, engine: &Engine, deadline: u64) -> Result<(), TransactionError> {
+    pub(super) fn add_slow(&mut self, engine: &Engine) -> Result<(), TransactionError> {
         let place = self.locks.places().len() - 1;
-        let added = self.settle(engine, place, deadline);
+        let added = self.settle(engine, place);
         if added.is_err() {
             // The caller is told why.
             let _ = self.release_from(engine, place);
@@ -315,8 +352,8 @@ impl State {
         acquired: &Acquired,
     ) -> Result<(), TransactionError> {
         let old = *self.locks.at(place);
-        self.cancel_extension(engine, old.name());
         *self.locks.at(place) = Lock::new(old.key, old.mode().join(mode), acquired);
+        self.locks.at(place).set_resumed(old.is_resumed());
         if let Some(rare) = self.rare.as_mut().filter(|it| !it.savepoints.is_empty()) {
             rare.strengthened.push((old.key, old.mode()));
         }
@@ -328,29 +365,14 @@ impl State {
                 .and_modify(|it| *it = acquired.token);
         }
         self.announce_upgrade(None);
-        self.settle(engine, place, acquired.deadline)
+        self.settle(engine, place)
     }
 
     /// What follows a grant, if the transaction is not plain.
-    fn settle(
-        &mut self,
-        engine: &Engine,
-        place: usize,
-        deadline: u64,
-    ) -> Result<(), TransactionError> {
+    fn settle(&mut self, engine: &Engine, place: usize) -> Result<(), TransactionError> {
         let (key, token) = self.locks.at(place).name();
         if let Some(rare) = &mut self.rare {
             rare.given_up.take_if(|it| it.0 == key);
-        }
-        if engine.time.has_limit()
-            && engine.spaces().of(key).is_none()
-            && engine.authority().extend_lock(
-                &engine.transactions().name(key, token),
-                deadline,
-                self.ttl,
-            )
-        {
-            self.is_extended.store(true, Ordering::Relaxed);
         }
         self.check(engine)?;
         self.prevent_waits_for(engine, (key, token))
@@ -374,22 +396,6 @@ impl State {
         }
     }
 
-    /// Called with each renewal, which may leave records.
-    pub(super) fn note_renewal(&self, engine: &Engine) {
-        if engine.time.has_limit() {
-            self.is_extended.store(true, Ordering::Relaxed);
-        }
-    }
-
-    #[inline]
-    fn cancel_extension(&self, engine: &Engine, (key, token): (Key, u64)) {
-        if self.is_extended.load(Ordering::Relaxed) {
-            engine
-                .authority()
-                .cancel_extension(&engine.name(key, token));
-        }
-    }
-
     /// Called before it looks at the locks that it resumes.
     pub(super) fn note_resumption(&mut self, engine: &Engine) {
         let before = engine.interventions.count_resumption(self.owner);
@@ -409,11 +415,12 @@ impl State {
         let _intervention = self.may_be_resumed(engine).then(intervene);
         // A transfer changes the bucket, so the fast path fails after it.
         if lock.handle.queued_code().is_none()
-            && engine.release_fast(*now, (lock.handle, None), self.valid_until, lock.token)
+            && engine.release_fast(*now, (lock.handle, None), self.valid_until, lock.name())
         {
             return Ok(());
         }
         let is_light = lock.handle.queued_code().is_some()
+            && engine.leases().is_sure(lock.key, *now)
             && engine.queues().release_light(lock.key, lock.token);
         let released = if is_light {
             Ok(())
@@ -428,8 +435,14 @@ impl State {
     pub(super) fn unlock(&mut self, engine: &Engine, place: usize) -> Result<(), TransactionError> {
         let lock = *self.locks.at(place);
         self.unpublish(place);
-        self.cancel_extension(engine, lock.name());
-        if let Err(lost) = self.release(engine, &lock, &mut engine.time.now()) {
+        let released = match self.release(engine, &lock, &mut engine.time.now()) {
+            Err(TransactionError::Moved { .. }) => {
+                let outcome = away::ask(engine, &[lock.name()], RELEASE, self.member());
+                outcome.of_transaction().map(drop)
+            }
+            released => released,
+        };
+        if let Err(lost) = released {
             self.valid_until = 0;
             // Its handle has to find it lost, too.
             if let Some(core) = self.core.as_ref().filter(|_| place < self.published) {
@@ -459,7 +472,7 @@ impl State {
         }
     }
 
-    /// Releases the locks from that place on. Fails if one is lost; those that have moved are noted.
+    /// Releases the locks from that place on. Fails if one is lost here. It does not wait for other nodes.
     pub(super) fn release_from(
         &mut self,
         engine: &Engine,
@@ -470,9 +483,33 @@ impl State {
                 self.unpublish(place);
             }
         }
-        let released = self.release_places(engine, first);
+        let (released, moved) = self.release_places(engine, first);
+        if !moved.is_empty() && engine.forward().is_on() {
+            engine.forward().ask(moved, RELEASE, self.member());
+        } else if !moved.is_empty() {
+            self.rare().moved.extend(moved);
+        }
         self.locks.truncate(first);
         self.rewind(first);
+        released
+    }
+
+    /// The same, but these locks among them stay. They come after the others in the list.
+    pub(super) fn release_from_but(
+        &mut self,
+        engine: &Engine,
+        first: usize,
+        kept: &[Lock],
+    ) -> Result<(), TransactionError> {
+        for lock in kept {
+            if let Some(place) = self.locks.place_of(lock.key) {
+                self.locks.remove(place);
+            }
+        }
+        let released = self.release_from(engine, first);
+        for lock in kept {
+            self.push(*lock, 0);
+        }
         released
     }
 
@@ -484,15 +521,20 @@ impl State {
         }
     }
 
+    /// Returns the first error, and the locks that have left.
     #[inline(always)]
-    fn release_places(&mut self, engine: &Engine, first: usize) -> Result<(), TransactionError> {
+    fn release_places(
+        &self,
+        engine: &Engine,
+        first: usize,
+    ) -> (Result<(), TransactionError>, Vec<LockName>) {
         if engine.is_closed() {
-            return Err(TransactionError::Closed);
+            return (Err(TransactionError::Closed), vec![]);
         }
         let now = engine.time.now();
         let next = self.release_unchanged(engine, first, now);
         if next == self.locks.places().len() {
-            return Ok(());
+            return (Ok(()), vec![]);
         }
         self.release_places_slow(engine, next, now)
     }
@@ -501,10 +543,7 @@ impl State {
     #[inline(always)]
     fn release_unchanged(&self, engine: &Engine, first: usize, now: u64) -> usize {
         let locks = self.locks.places()[first..].iter();
-        if engine.time.is_before(now, self.valid_until)
-            && !self.is_extended.load(Ordering::Relaxed)
-            && !self.may_be_resumed(engine)
-        {
+        if engine.time.is_before(now, self.valid_until) && !self.may_be_resumed(engine) {
             return first + engine.release_unchanged(locks.map(|it| (it.handle, it.token)));
         }
         first
@@ -512,24 +551,24 @@ impl State {
 
     #[inline(never)]
     fn release_places_slow(
-        &mut self,
+        &self,
         engine: &Engine,
         first: usize,
         mut now: u64,
-    ) -> Result<(), TransactionError> {
+    ) -> (Result<(), TransactionError>, Vec<LockName>) {
         let (mut released, mut moved) = (Ok(()), vec![]);
         for lock in self.locks.from(first) {
             match self.release(engine, lock, &mut now) {
                 Ok(()) => {}
-                Err(TransactionError::Moved { key, token }) => moved.push((key, token)),
+                Err(TransactionError::Moved { .. }) => moved.push(lock.name()),
+                // A loss says more than a lapse.
+                Err(lost) if released == Err(TransactionError::AuthorityLost) => {
+                    released = Err(lost)
+                }
                 Err(lost) => released = released.and(Err(lost)),
             }
-            self.cancel_extension(engine, lock.name());
         }
-        if !moved.is_empty() {
-            self.rare().moved.append(&mut moved);
-        }
-        released
+        (released, moved)
     }
 
     /// Whether [`end`](Self::end) has nothing to do.
@@ -538,15 +577,16 @@ impl State {
         self.locks.places().is_empty() && self.core.is_none() && self.rare.is_none()
     }
 
-    /// Ends the transaction, and releases all locks. Fails unless each was in force until now.
+    /// Ends the transaction, and releases all locks. Fails unless each was in force until now. Only a caller that
+    /// `asks` for that waits for other nodes.
     #[inline]
-    pub(super) fn end(&mut self, engine: &Engine) -> Result<(), TransactionError> {
+    pub(super) fn end(&mut self, engine: &Engine, asks: bool) -> Result<(), TransactionError> {
         if self.core.is_some() || self.rare.is_some() || engine.is_closed() {
-            return self.end_slow(engine, 0);
+            return self.end_slow(engine, 0, asks);
         }
         let next = self.release_unchanged(engine, 0, engine.time.now());
         if next < self.locks.places().len() {
-            return self.end_slow(engine, next);
+            return self.end_slow(engine, next, asks);
         }
         self.locks.clear();
         Ok(())
@@ -554,22 +594,35 @@ impl State {
 
     /// The locks before the place `first` are released.
     #[inline(never)]
-    fn end_slow(&mut self, engine: &Engine, first: usize) -> Result<(), TransactionError> {
-        let phase = self
-            .core
-            .take()
-            .map(|core| engine.transactions().end(&core));
-        let released = self.release_places(engine, first);
+    fn end_slow(
+        &mut self,
+        engine: &Engine,
+        first: usize,
+        asks: bool,
+    ) -> Result<(), TransactionError> {
+        let core = self.core.take();
+        let phase = core.as_ref().map(|core| engine.transactions().end(core));
+        let (mut released, mut moved) = self.release_places(engine, first);
         self.locks.clear();
-        let Some(rare) = self.rare.take() else {
-            return released;
-        };
-        if let Some(watch) = &rare.watch {
-            engine.interventions.unwatch(watch);
+        if let Some(rare) = self.rare.take() {
+            moved.extend(rare.moved);
+            if let Some(watch) = &rare.watch {
+                engine.interventions.unwatch(watch);
+            }
         }
-        match (phase, rare.moved.first()) {
-            (Some(Phase::Aborted(by)), _) => Err(TransactionError::Aborted { by }),
-            (_, Some(&(key, token))) => released.and(Err(TransactionError::Moved { key, token })),
+        if let Some(&first) = moved.first() {
+            let member = core.map_or(Member::Owner, |core| core.member());
+            let answers = engine.forward().ask(moved, RELEASE, member);
+            if asks {
+                released = released.and(
+                    away::wait(engine, &answers, Some(first))
+                        .of_transaction()
+                        .map(drop),
+                );
+            }
+        }
+        match phase {
+            Some(Phase::Aborted(by)) => Err(TransactionError::Aborted { by }),
             _ => released,
         }
     }
@@ -596,7 +649,7 @@ impl State {
             watch: old.watch,
             ..Rare::default()
         };
-        self.valid_until = u64::MAX;
-        self.is_plain = !old.is_shared && !engine.time.has_limit();
+        self.valid_until = engine.time.horizon_tick();
+        self.is_plain = !old.is_shared;
     }
 }

@@ -36,8 +36,6 @@ pub(crate) struct RangeLock {
     pub(crate) mode: Mode,
     /// In ticks.
     pub(crate) deadline: u64,
-    /// The deadline that it would have without the limit of an authority; 0 if there is no limit.
-    pub(crate) wanted: u64,
     /// When it was granted, in nanoseconds of the manager's clock, if that is known.
     pub(crate) granted: Option<u64>,
     /// What was granted.
@@ -64,7 +62,6 @@ impl RangeLock {
             transaction: 0,
             mode,
             deadline,
-            wanted: 0,
             granted: None,
             whole,
             is_numeric: true,

@@ -254,11 +254,10 @@ impl<T> Once<T> {
         }
     }
 
-    /// Gives an operation that is about to begin its whole TTL, also if a term is shorter.
+    /// Gives an operation that is about to begin its whole TTL.
     fn prolong(&self, lease: &Lease<'_>) {
-        if lease.renew(self.ttl).is_ok() {
-            lease.extend(self.ttl);
-        }
+        // A lease that is over is found when the outcome is stored.
+        let _ = lease.renew(self.ttl);
     }
 
     fn key(&self, key: &str) -> Key {

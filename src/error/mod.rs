@@ -1,9 +1,12 @@
 //! Errors: one small type for each operation. Each message says what went wrong, and what to do
 //! next.
 
+mod remedy;
+
 use std::fmt;
 use std::time::Duration;
 
+pub use self::remedy::Remedy;
 use crate::reservation::ReservationError;
 use crate::routing::{NotServed, ShardState};
 use crate::{FencingToken, Key, OwnerId};
@@ -59,6 +62,7 @@ pub enum AcquireError {
     },
     /// The manager has no authority over its shard at the moment, and grants no leases.
     ///
+    /// On a [`Node`](crate::Node), a term has lapsed: see [`served`](crate::Node::served).
     /// Another manager has the [`Reservation`](crate::reservation::Reservation), or its backend
     /// is unreachable. This manager keeps campaigning for the authority; see
     /// [`wait_for_authority`](crate::LockManager::wait_for_authority).
@@ -121,8 +125,8 @@ pub enum AcquireError {
     /// The [`Space`](crate::Space) was made by another manager, or the mode is a permit, which spaces do
     /// not have. Or the key of a position or a range was passed where an ordinary key is locked.
     NotInSpace,
-    /// The key's shard is not served by this [`Node`](crate::Node). A waiter gets this as soon as the shard
-    /// is frozen or closed.
+    /// The key's shard is not served by this [`Node`](crate::Node). A waiter gets this when the shard
+    /// is closed, and keeps its place while it is frozen.
     NotServed {
         /// The state of the shard on this node.
         state: ShardState,
@@ -140,8 +144,8 @@ pub enum AcquireError {
         /// The epoch of the shard.
         epoch: u64,
     },
-    /// The shard of an earlier lock of the transaction is frozen, or has left this [`Node`](crate::Node). So it gets
-    /// no more. Wait for the thaw, or pass the lock on with [`take_moved`](crate::Transaction::take_moved).
+    /// An earlier lock of the transaction has left this [`Node`](crate::Node), and its next node has not confirmed it: this
+    /// one does not [forward](crate::Node::forward_with), or no answer came in time.
     Moved {
         /// The token of that lock.
         token: FencingToken,
@@ -162,6 +166,9 @@ pub enum AcquireError {
     Prepared,
     /// The range lies in more than one shard of this [`Node`](crate::Node). Each shard has tokens of its own.
     AcrossShards,
+    /// The node routes by [ranges](crate::node::Routing::Ranges), and the key has no bytes: it is a tuple, a negative number,
+    /// or the [`Key`] of a long name.
+    Unroutable,
 }
 
 impl AcquireError {
@@ -189,7 +196,7 @@ impl From<TransactionError> for AcquireError {
             TransactionError::AuthorityLost => Self::AuthorityLost,
             TransactionError::OutOfMemory => Self::CapacityExceeded { capacity: 0 },
             TransactionError::Aborted { by } => Self::Aborted { by },
-            TransactionError::Ended => Self::Aborted { by: None },
+            TransactionError::Ended | TransactionError::Unknown => Self::Aborted { by: None },
             TransactionError::Closed => Self::Closed,
         }
     }
@@ -214,19 +221,17 @@ pub enum SessionError {
     /// The session is over, and so are its leases: it was closed, or its deadline passed. It stays
     /// over.
     Over,
-    /// The manager has no authority over its shard at the moment, and renews no session. The
-    /// session lasts until its deadline.
+    /// The manager has no authority over its shard at the moment, and renews no session. The session is live again if
+    /// the term is renewed in time.
     AuthorityLost,
     /// Every handle of the manager was dropped.
     Closed,
-    /// A lease of the session is in a shard that is frozen, or has left this [`Node`](crate::Node). The call has
-    /// worked for all other leases. See [`Session::take_moved`](crate::Session::take_moved).
-    ///
-    /// A lease does not return to its session, even if its shard comes back.
+    /// A lease of the session has left this [`Node`](crate::Node), and its next node has not answered: this one does not
+    /// [forward](crate::Node::forward_with), or no answer came in time. The call has worked for all other leases.
     NotServed {
-        /// The state in which the shard took the lease from the session.
+        /// The state of that shard on this node.
         state: ShardState,
-        /// Its epoch then.
+        /// Its last epoch here.
         epoch: u64,
     },
 }
@@ -243,14 +248,13 @@ pub enum TransactionError {
         /// The fencing token of the lock.
         token: FencingToken,
     },
-    /// The manager has no authority over its shard at the moment, and renews no lock. The locks
-    /// last until their deadlines.
+    /// The manager has no authority over its shard at the moment, so it can neither renew a lock nor say that it is in
+    /// force. The locks are live again if the term is renewed in time.
     AuthorityLost,
     /// A lock could not be renewed: out of memory. The locks last until their deadlines.
     OutOfMemory,
-    /// The shard of a lock is frozen, or has left this [`Node`](crate::Node). Only the node that serves the shard
-    /// next knows whether the lock is in force: renew or release it there by its token.
-    /// [`Transaction::tokens`](crate::Transaction::tokens) lists all locks.
+    /// A lock is not on this [`Node`](crate::Node), and the node that has it has not answered: this one does not
+    /// [forward](crate::Node::forward_with), or no answer came in time. Only that node knows whether the lock is in force.
     Moved {
         /// The key of the lock.
         key: Key,
@@ -262,8 +266,11 @@ pub enum TransactionError {
         /// As in [`AcquireError::Aborted`].
         by: Option<OwnerId>,
     },
-    /// The transaction of this handle was committed or dropped.
+    /// The transaction of this handle or id was committed or dropped.
     Ended,
+    /// This node has no transaction with that id. It has asked for no lock here, was idle for too long, or was lost in a
+    /// crash.
+    Unknown,
     /// Every handle of the manager was dropped, so the locks no longer protect their keys.
     Closed,
 }
@@ -303,7 +310,7 @@ pub enum RenewError {
         token: FencingToken,
     },
     /// The manager has no authority over its shard at the moment, and renews no lease. The lease
-    /// lasts until its deadline.
+    /// is live again if the term is renewed in time.
     AuthorityLost,
     /// Every handle of the manager was dropped, so the lease no longer protects the key.
     Closed,
@@ -357,13 +364,16 @@ pub enum ReleaseError {
     Closed,
     /// The key's shard is not served by this [`Node`](crate::Node). Release the lease by its token where it is.
     ///
-    /// A release by token has changed nothing. That of a guard has ended the lease here, but not in an export.
+    /// A release by token has changed nothing. That of a guard is still on its way, if the node
+    /// [forwards](crate::Node::forward_with).
     NotServed {
         /// The state of the shard on this node.
         state: ShardState,
         /// Its last epoch here, or 0.
         epoch: u64,
     },
+    /// The lease is released, but the term of the manager had lapsed. Another manager may have granted the key meanwhile.
+    AuthorityLost,
 }
 
 /// The reason why a token does not belong to a live lease of the key.
@@ -387,6 +397,9 @@ pub enum ValidateError {
         /// Its last epoch here, or 0.
         epoch: u64,
     },
+    /// The term of the manager has lapsed, so another manager may have granted the key. The lease is live again if the term is
+    /// renewed in time.
+    AuthorityLost,
 }
 
 /// The reason why a revocation failed.
@@ -559,8 +572,8 @@ impl fmt::Display for AcquireError {
             ),
             Self::Moved { token } => write!(
                 f,
-                "the shard of the lock of token {token} is frozen or has left this node, so its transaction \
-                 gets no more locks: try again after a thaw, or pass the lock on with `take_moved`"
+                "the lock of token {token} has left this node, and its next node has not confirmed it: try again \
+                 if the node forwards, or else pass the lock on with `take_moved`"
             ),
             &Self::Aborted { by } => aborted(f, by),
             Self::TooYoung { older } => write!(
@@ -570,6 +583,10 @@ impl fmt::Display for AcquireError {
             Self::Prepared => f.write_str("the transaction is prepared, and takes no more locks: commit or restart it"),
             Self::AcrossShards => f.write_str(
                 "the range lies in several shards: lock a part of it in each, by the spans that `route` returns",
+            ),
+            Self::Unroutable => f.write_str(
+                "this node routes by the bytes of keys, and this key has none: pass a string, a slice or an unsigned \
+                 integer, and a long name itself instead of its `Key`",
             ),
         }
     }
@@ -638,6 +655,9 @@ impl fmt::Display for TransactionError {
             Self::Ended => {
                 f.write_str("the transaction was committed or dropped: stop keeping it alive")
             }
+            Self::Unknown => f.write_str(
+                "this node has no transaction with that id: if it had locks here they are lost, so begin it again",
+            ),
             Self::Closed => closed(f),
         }
     }
@@ -686,6 +706,9 @@ impl fmt::Display for ReleaseError {
             Self::Expired { token } => expired(f, *token),
             Self::NeverGranted { token } => never_granted(f, *token),
             Self::Closed => closed(f),
+            Self::AuthorityLost => f.write_str(
+                "the lease is released, but the manager's term had lapsed: check what was written under it since",
+            ),
             &Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
         }
     }
@@ -696,6 +719,7 @@ impl fmt::Display for ValidateError {
         match self {
             Self::Expired { token } => expired(f, *token),
             Self::NeverGranted { token } => never_granted(f, *token),
+            Self::AuthorityLost => authority_lost(f),
             &Self::NotServed { state, epoch } => NotServed { state, epoch }.fmt(f),
         }
     }

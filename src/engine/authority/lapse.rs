@@ -1,0 +1,174 @@
+//! What a term means for a lease, and what happens when it lapses.
+//!
+//! | the term of the key | grants and renewals | the lease | its waiters |
+//! |---|---|---|---|
+//! | stands | served | live; its holder is told the earlier of its deadline and the end of the term | served |
+//! | has lapsed | `AuthorityLost` | not live; `lost` resolves; it still expires, and is renewed automatically | wait |
+//! | is renewed late | served | live again, unless it has expired | served in their order |
+//! | is lost for good | `AuthorityLost` | has expired at the end of the term | wait for the next term |
+//!
+//! A term is lost for good if a reservation's backend says so, or if a shard skips an epoch during a lapse. Then another
+//! manager may have granted the keys.
+//!
+//! Each operation compares the time with the term by itself. An alarm at the end of the term only tells the watchers.
+//!
+//! - *A watcher* against *the alarm*. The watcher adds its signal, *then* reads the time. The alarm reads the time, *then*
+//!   the signals, under the same locks. So one of them sets the signal.
+//! - *A waiter* against *a late renewal*. The waiter reads the time and the term under the lock of its queue. The renewal
+//!   stores the term, *then* reads the time, and serves the queues if the old term is over by then.
+//! - *The end of all leases* against *the next term* of a reservation. Both hold `Authority::ending`.
+
+use std::time::Duration;
+
+use super::AuthorityHandler;
+use crate::engine::observe::Surveyed;
+use crate::engine::ticks::{BadTtl, ENDLESS};
+use crate::queue::SessionCore;
+use crate::routing::Span;
+use crate::sync::Ordering;
+use crate::sync::wake::postpone;
+use crate::table::Layout;
+use crate::types::{Key, Loss};
+
+impl<L: Layout> AuthorityHandler<'_, L> {
+    /// The deadline of a grant or renewal of that key, at the clock reading `now`.
+    #[inline]
+    pub(crate) fn deadline(self, key: Key, now: u64, ttl: Duration) -> Result<u64, BadTtl> {
+        if self.engine.time.has_shard_terms() {
+            return self.deadline_within(self.shard_term(key), now, ttl);
+        }
+        self.engine.time.deadline(now, ttl)
+    }
+
+    /// The same in a shard whose own term ends at that tick.
+    #[inline(never)]
+    pub(crate) fn deadline_within(self, end: u64, now: u64, ttl: Duration) -> Result<u64, BadTtl> {
+        let time = &self.engine.time;
+        let deadline = time.deadline_of(now, ttl)?;
+        let stands = time.has_authority(now) && time.tick_of(now) < end;
+        stands.then_some(deadline).ok_or(BadTtl::NoAuthority)
+    }
+
+    /// The tick at which the own term of the key's shard ends. A shard that is not here has none: its gate refuses.
+    #[inline(never)]
+    fn shard_term(self, key: Key) -> u64 {
+        let node = self.engine.shards().node();
+        node.and_then(|it| it.routes.term_of(key))
+            .unwrap_or(ENDLESS)
+    }
+
+    /// The tick until which no other manager grants what that lock has. The caller holds no lock of a space.
+    pub(crate) fn term_end(self, key: Key, token: u64) -> u64 {
+        let (time, spaces) = (&self.engine.time, self.engine.spaces());
+        if !time.has_shard_terms() {
+            return time.safe_tick();
+        }
+        time.safe_tick().min(match spaces.of(key) {
+            Some(space) => spaces.term_of(&space, (key, token)),
+            None => self.shard_term(key),
+        })
+    }
+
+    /// The same for all leases of a session. Takes time in their number if shards have terms.
+    pub(crate) fn term_end_of(self, session: &SessionCore) -> u64 {
+        let time = &self.engine.time;
+        let keys = time.has_shard_terms().then(|| session.book.lock().keys());
+        let terms = keys.into_iter().flatten().map(|key| self.shard_term(key));
+        terms.fold(time.safe_tick(), u64::min)
+    }
+
+    /// How much of a deadline the holder of that lock may count on. `None` if its term has lapsed.
+    pub(crate) fn confirm(self, (key, token): (Key, u64), deadline: u64) -> Option<u64> {
+        self.confirm_within(self.term_end(key, token), deadline)
+    }
+
+    pub(crate) fn confirm_within(self, term_end: u64, deadline: u64) -> Option<u64> {
+        let time = &self.engine.time;
+        let stands = term_end == ENDLESS || time.tick_of(time.now()) < term_end;
+        stands.then_some(deadline.min(term_end))
+    }
+
+    /// Whether the key's term has lapsed. The caller may hold the lock of its queue.
+    pub(in crate::engine) fn has_lapsed(self, key: Key) -> bool {
+        let time = &self.engine.time;
+        let own = time.has_shard_terms().then(|| self.shard_term(key));
+        let end = time.safe_tick().min(own.unwrap_or(ENDLESS));
+        self.confirm_within(end, ENDLESS).is_none()
+    }
+
+    /// Makes sure that an alarm rings by that tick, at which a term ends.
+    pub(in crate::engine) fn watch_term(self, end: u64) {
+        let alarm = &self.engine.authority.alarm;
+        if end != ENDLESS && alarm.fetch_min(end, Ordering::SeqCst) > end {
+            self.engine.expiry().alarm(end, move |engine| {
+                // An earlier alarm that was set later has set its own successor.
+                let alarm = &engine.authority.alarm;
+                let _ = alarm.compare_exchange(end, ENDLESS, Ordering::SeqCst, Ordering::SeqCst);
+                engine.authority().check_terms();
+            });
+        }
+    }
+
+    /// Tells the watchers of the leases whose terms have lapsed, and sets the next alarm.
+    fn check_terms(self) {
+        let (engine, time) = (self.engine, &self.engine.time);
+        let (tick, safe) = (time.tick_of(time.precise_now()), time.safe_tick());
+        let by_shard = engine.shards().node().filter(|_| time.has_shard_terms());
+        let (has_lapsed, next) = by_shard.map_or((false, ENDLESS), |it| it.stop_lapsed(tick));
+        self.end_if_lost();
+        if has_lapsed || safe <= tick {
+            self.signal_lapse();
+        }
+        self.watch_term(next.min(if safe > tick { safe } else { ENDLESS }));
+    }
+
+    /// Sets the signals of all leases and sessions without a term. Takes time in the number of queues, sessions and spaces.
+    pub(in crate::engine) fn signal_lapse(self) {
+        let engine = self.engine;
+        // So that the coarse clock, which the checks below read, is not behind the wheel.
+        let tick = engine.time.tick_of(engine.time.precise_now());
+        let is_over = |end: u64| end.min(engine.time.safe_tick()) <= tick;
+        let by_shard = |key| engine.time.has_shard_terms().then(|| self.shard_term(key));
+        engine.queues().signal_all(
+            |key| is_over(by_shard(key).unwrap_or(ENDLESS)),
+            Loss::Expired,
+        );
+        engine.spaces().signal_lapsed(is_over);
+        for session in engine.sessions.all() {
+            if !session.book.lock().watches.is_empty() && is_over(self.term_end_of(&session)) {
+                engine.sessions().signal(&session, Loss::SessionOver);
+            }
+        }
+    }
+
+    /// Ends all leases and sessions, if the reservation is lost and its last term is over.
+    pub(super) fn end_if_lost(self) {
+        let (engine, time) = (self.engine, &self.engine.time);
+        if !engine.authority.exists.load(Ordering::Acquire) {
+            return;
+        }
+        let _postponed = postpone();
+        let _ending = engine.authority.ending.lock();
+        let end = time.safe_tick();
+        if engine.authority.state.lock().is_open || time.tick_of(time.precise_now()) < end {
+            return;
+        }
+        let mut keys = vec![];
+        engine.survey().all(|part, _| match part {
+            Surveyed::Lease(lease) => keys.push(lease.key),
+            Surveyed::Queue(key, _) => keys.push(key),
+        });
+        engine.sessions().expire_all();
+        self.expire(&keys, None, end);
+    }
+
+    /// Lets the leases of these keys expire at that tick, and the locks of spaces in the span, or in all spaces.
+    pub(in crate::engine) fn expire(self, keys: &[Key], span: Option<&Span>, end: u64) {
+        let engine = self.engine;
+        for &key in keys {
+            let hash = engine.table.hash(key);
+            engine.queues().with_key(key, hash, |it| it.expire(end));
+        }
+        engine.spaces().expire(span, end);
+    }
+}

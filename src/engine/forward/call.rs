@@ -1,0 +1,185 @@
+//! A forwarded call, its verdict, and the verdicts that a holder waits for.
+
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use crate::engine::ticks::ENDLESS;
+use crate::error::TransactionError;
+use crate::queue::LockName;
+use crate::sync::wake::wake_one;
+use crate::sync::{Arc, Mutex};
+use crate::types::{FencingToken, HolderId, Mode, OwnerId};
+
+/// What a holder asks of one lock.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Call {
+    /// The sender, and the number of the call there.
+    pub(crate) origin: u64,
+    pub(crate) number: u64,
+    pub(crate) lock: LockName,
+    /// Where the lock is among the spans: its slot, its name, or the start of a part of its range.
+    pub(crate) position: Vec<u8>,
+    pub(crate) op: Op,
+    pub(crate) member: Member,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Op {
+    Check,
+    Renew(Duration),
+    Weaken(Mode),
+    /// Leaves one entry. It is `unclean` if a panic has dropped its guard.
+    Release {
+        unclean: bool,
+    },
+    /// The session has ended, and with it all entries.
+    Close {
+        unclean: bool,
+    },
+    Prepare,
+    Commit,
+    Abort(Option<OwnerId>),
+    /// The first of these steps, and the one behind the last.
+    Rollback(u64, u64),
+}
+
+/// What the lock belongs to.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Member {
+    /// A guard, or a session without an id. It follows the lease through a transfer.
+    Guard,
+    /// A holder without an id, which loses the lock by a transfer.
+    Owner,
+    Session(HolderId),
+    Transaction {
+        id: HolderId,
+        ttl: Duration,
+        age: Option<u64>,
+    },
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Verdict {
+    /// The lock was in force, and is safe for `left` more nanoseconds. The shard that says so ends before `next`.
+    Held {
+        left: u64,
+        next: Option<Vec<u8>>,
+    },
+    Failed(Failure),
+    /// The receiver does not serve the position now. Nothing was changed.
+    Later,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Failure {
+    Over,
+    Aborted(Option<OwnerId>),
+    /// No verdict has come in time. The call may still take effect.
+    Unanswered,
+}
+
+/// What has become of several calls.
+#[derive(Clone, Debug)]
+pub(crate) struct Outcome {
+    /// The first tick at which one of the locks that are in force may end.
+    pub(crate) until: u64,
+    pub(crate) failed: Vec<(LockName, Failure)>,
+}
+
+impl Outcome {
+    /// The failure that says most.
+    pub(crate) fn result(&self) -> Result<u64, (LockName, Failure)> {
+        let weight = |(_, failure): &&(LockName, Failure)| match failure {
+            Failure::Aborted(_) => 0,
+            Failure::Over => 1,
+            Failure::Unanswered => 2,
+        };
+        let worst = self.failed.iter().min_by_key(weight);
+        worst.map_or(Ok(self.until), |failed| Err(*failed))
+    }
+
+    pub(crate) fn of_transaction(&self) -> Result<u64, TransactionError> {
+        self.result().map_err(|((key, token), failure)| {
+            let token = FencingToken::granted(token);
+            match failure {
+                Failure::Over => TransactionError::Lost { key, token },
+                Failure::Aborted(by) => TransactionError::Aborted { by },
+                Failure::Unanswered => TransactionError::Moved { key, token },
+            }
+        })
+    }
+}
+
+/// The verdicts for the calls of one request. No other lock is taken under its mutex.
+#[derive(Debug)]
+pub(crate) struct Answers(Mutex<State>);
+
+#[derive(Debug)]
+struct State {
+    /// The calls without a verdict, and one more while calls are added.
+    open: usize,
+    outcome: Outcome,
+    waker: Option<Waker>,
+}
+
+impl Answers {
+    pub(super) fn new() -> Arc<Self> {
+        let outcome = Outcome {
+            until: ENDLESS,
+            failed: vec![],
+        };
+        Arc::new(Self(Mutex::new(State {
+            open: 1,
+            outcome,
+            waker: None,
+        })))
+    }
+
+    pub(super) fn add_one(&self) {
+        self.0.lock().open += 1;
+    }
+
+    pub(super) fn note(&self, lock: LockName, result: Result<u64, Failure>) {
+        let outcome = &mut self.0.lock().outcome;
+        match result {
+            Ok(until) => outcome.until = outcome.until.min(until),
+            Err(failure) => outcome.failed.push((lock, failure)),
+        }
+    }
+
+    pub(super) fn finish_one(&self) {
+        let mut state = self.0.lock();
+        state.open -= 1;
+        let waker = if state.open == 0 {
+            state.waker.take()
+        } else {
+            None
+        };
+        drop(state);
+        waker.into_iter().for_each(wake_one);
+    }
+
+    /// `None` while a verdict is missing.
+    pub(crate) fn outcome(&self) -> Option<Outcome> {
+        let state = self.0.lock();
+        (state.open == 0).then(|| state.outcome.clone())
+    }
+
+    /// What is known so far. A missing verdict counts as a failure of that lock.
+    pub(crate) fn outcome_so_far(&self, lock: LockName) -> Outcome {
+        let state = self.0.lock();
+        let mut outcome = state.outcome.clone();
+        outcome
+            .failed
+            .extend((state.open > 0).then_some((lock, Failure::Unanswered)));
+        outcome
+    }
+
+    pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Outcome> {
+        // Cloning and dropping a waker runs code of the user's, which must not happen under the lock.
+        let waker = context.waker().clone();
+        let old = self.0.lock().waker.replace(waker);
+        drop(old);
+        self.outcome().map_or(Poll::Pending, Poll::Ready)
+    }
+}

@@ -1,0 +1,379 @@
+//! Calls of a holder whose lock has left with its shard. They go to the node that has the lock now.
+//!
+//! | file | job |
+//! |---|---|
+//! | `mod.rs` | the outbox: a call is sent, repeated and answered |
+//! | `call.rs` | a call, its verdict, and the future of several verdicts |
+//! | `receive.rs` | the node that serves the lock carries the call out |
+//!
+//! A call names one lock. The embedder's *courier* carries it, and may lose, repeat, delay or misroute it.
+//!
+//! | the call | event | becomes |
+//! |---|---|---|
+//! | due | its shard is here again | carried out here |
+//! | due | otherwise | sent; due again after a while of silence |
+//! | sent | the verdict `Later` | due after a pause that doubles |
+//! | sent | a verdict for a part of a range | a new call for the rest |
+//! | sent | any other verdict | answered; later verdicts find no call |
+//! | due | it is of no use any more, or has met silence for [`PATIENCE`] | given up |
+//!
+//! One mutex guards the calls, and no other lock is taken inside it but that of their answers. The thread that takes a call out answers it.
+
+mod call;
+mod receive;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Weak;
+use std::time::Duration;
+
+pub(crate) use self::call::{Answers, Call, Failure, Member, Op, Outcome, Verdict};
+pub(crate) use self::receive::Receipt;
+use self::receive::Receipts;
+use super::Engine;
+use crate::queue::LockName;
+use crate::routing::Span;
+use crate::sync::wake::{call_each, discard};
+use crate::sync::{Arc, Mutex};
+use crate::table::Layout;
+
+/// A call that has had no verdict for so long is given up.
+const PATIENCE: Duration = Duration::from_secs(300);
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+const FIRST_SILENCE: Duration = Duration::from_millis(250);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// Each call that is out lengthens the wait for a verdict by this, so that a busy courier is not flooded with repeats.
+const SILENCE_PER_CALL: Duration = Duration::from_micros(50);
+
+/// Takes a call to the node that serves its position.
+pub(crate) struct Courier {
+    /// How long a guard blocks for a verdict, in real time.
+    pub(crate) patience: Duration,
+    pub(crate) send: Box<dyn Fn(Call) + Send + Sync>,
+}
+
+/// The calls that are out, and the verdicts that this node has given.
+pub(super) struct Outbox {
+    /// Tells this engine from all others of the cluster, also from an earlier one at the same address.
+    origin: u64,
+    courier: Mutex<Option<Arc<Courier>>>,
+    calls: Mutex<Calls>,
+    receipts: Mutex<Receipts>,
+}
+
+#[derive(Default)]
+struct Calls {
+    by_number: BTreeMap<u64, Pending>,
+    /// Ticks and numbers.
+    due: BTreeSet<(u64, u64)>,
+    count: u64,
+    /// The tick of the next alarm.
+    alarm: Option<u64>,
+}
+
+struct Pending {
+    call: Call,
+    /// The span of a range. The call goes through it from shard to shard.
+    end: Option<Span>,
+    answers: Weak<Answers>,
+    /// The clock reading before it was first sent. Its verdict counts from here.
+    asked: u64,
+    /// The tick of the last sign of life.
+    heard: u64,
+    due: u64,
+    tries: u32,
+}
+
+impl Outbox {
+    pub(super) fn new() -> Self {
+        Self {
+            origin: RandomState::new().hash_one(0_u8),
+            courier: Mutex::default(),
+            calls: Mutex::default(),
+            receipts: Mutex::default(),
+        }
+    }
+
+    pub(super) fn origin(&self) -> u64 {
+        self.origin
+    }
+
+    /// Drops the courier, and gives up all calls.
+    pub(super) fn close(&self) {
+        let courier = self.courier.lock().take();
+        discard(courier.into_iter().collect());
+        let calls = std::mem::take(&mut *self.calls.lock());
+        for pending in calls.by_number.into_values() {
+            pending.finish(Err(Failure::Unanswered));
+        }
+    }
+}
+
+impl fmt::Debug for Outbox {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Outbox").finish_non_exhaustive()
+    }
+}
+
+impl Pending {
+    fn finish(self, result: Result<u64, Failure>) {
+        if let Some(answers) = self.answers.upgrade() {
+            answers.note(self.call.lock, result);
+            answers.finish_one();
+        }
+    }
+}
+
+impl Calls {
+    fn insert(&mut self, pending: Pending) {
+        self.due.insert((pending.due, pending.call.number));
+        self.by_number.insert(pending.call.number, pending);
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Pending> {
+        let pending = self.by_number.remove(&number)?;
+        self.due.remove(&(pending.due, number));
+        Some(pending)
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.count += 1;
+        self.count
+    }
+}
+
+/// The operations on the outbox. The caller holds no lock.
+#[derive(Clone, Copy)]
+pub(crate) struct ForwardHandler<'e, L: Layout> {
+    engine: &'e Engine<L>,
+}
+
+impl<'e, L: Layout> ForwardHandler<'e, L> {
+    #[inline(always)]
+    pub(super) fn new(engine: &'e Engine<L>) -> Self {
+        Self { engine }
+    }
+
+    /// Sets the courier. Without one, the calls that are out are given up.
+    pub(crate) fn set_courier(self, courier: Option<Courier>) {
+        let Some(courier) = courier else {
+            return self.engine.outbox.close();
+        };
+        let old = self.engine.outbox.courier.lock().replace(Arc::new(courier));
+        drop(old);
+    }
+
+    fn courier(self) -> Option<Arc<Courier>> {
+        self.engine.outbox.courier.lock().clone()
+    }
+
+    pub(crate) fn is_on(self) -> bool {
+        self.engine.outbox.courier.lock().is_some()
+    }
+
+    /// How long a guard blocks for a verdict.
+    pub(crate) fn patience(self) -> Duration {
+        let courier = self.engine.outbox.courier.lock();
+        courier
+            .as_ref()
+            .map_or(Duration::ZERO, |courier| courier.patience)
+    }
+
+    /// Sends one call for each of these locks. Without a courier, each is unanswered at once.
+    pub(crate) fn ask(
+        self,
+        locks: impl IntoIterator<Item = LockName>,
+        op: Op,
+        member: Member,
+    ) -> Arc<Answers> {
+        let (engine, answers) = (self.engine, Answers::new());
+        let now = engine.time.now();
+        let tick = engine.time.tick_of(now);
+        let (is_on, mut numbers) = (self.is_on(), vec![]);
+        for lock in locks {
+            let route = is_on.then(|| self.route_of(lock, op));
+            let Some(Some((position, end))) = route else {
+                let failure = if is_on {
+                    Failure::Over
+                } else {
+                    Failure::Unanswered
+                };
+                answers.note(lock, Err(failure));
+                continue;
+            };
+            let mut calls = engine.outbox.calls.lock();
+            let (origin, number) = (engine.outbox.origin, calls.next_number());
+            answers.add_one();
+            numbers.push(number);
+            calls.insert(Pending {
+                call: Call {
+                    origin,
+                    number,
+                    lock,
+                    position,
+                    op,
+                    member,
+                },
+                end,
+                answers: Arc::downgrade(&answers),
+                asked: now,
+                heard: tick,
+                due: tick,
+                tries: 0,
+            });
+        }
+        self.send(&numbers);
+        answers.finish_one();
+        answers
+    }
+
+    /// The position of a lock, and its span if it is a range that may lie in several shards. `None` if that is forgotten.
+    fn route_of(self, lock: LockName, op: Op) -> Option<(Vec<u8>, Option<Span>)> {
+        let (engine, node) = (self.engine, self.engine.shards().node()?);
+        if let Some(space) = engine.spaces().of(lock.0) {
+            return engine.spaces().route_of(&space, lock);
+        }
+        if let Op::Renew(ttl) = op {
+            engine.shards().keep_name(lock.0, ttl);
+        }
+        Some((node.routes.at(lock.0, None, <[u8]>::to_vec)?, None))
+    }
+
+    /// Carries out or sends the calls with these numbers.
+    fn send(self, numbers: &[u64]) {
+        let (engine, time) = (self.engine, &self.engine.time);
+        if numbers.is_empty() {
+            return;
+        }
+        let Some(courier) = self.courier() else {
+            return engine.outbox.close();
+        };
+        let tick = time.tick_of(time.now());
+        let mut calls = engine.outbox.calls.lock();
+        let busy = SILENCE_PER_CALL * u32::try_from(calls.by_number.len()).unwrap_or(u32::MAX);
+        let mut sent = vec![];
+        for &number in numbers {
+            let Some(mut pending) = calls.remove(number) else {
+                continue;
+            };
+            let silence = if pending.tries == 0 {
+                FIRST_SILENCE
+            } else {
+                LONGEST_PAUSE
+            };
+            (pending.due, pending.tries) = (time.after(tick, silence + busy), pending.tries + 1);
+            sent.push((Arc::clone(&courier), pending.call.clone()));
+            calls.insert(pending);
+        }
+        drop(calls);
+        sent.retain(|(_, call)| {
+            let verdict = self.receive_if_here(call);
+            verdict
+                .map(|it| self.answer(call.origin, call.number, it))
+                .is_none()
+        });
+        call_each(sent, |(courier, call)| (courier.send)(call));
+        self.set_alarm();
+    }
+
+    fn set_alarm(self) {
+        let mut calls = self.engine.outbox.calls.lock();
+        let first = calls.due.first().map(|&(tick, _)| tick);
+        let Some(due) = first.filter(|&due| calls.alarm.is_none_or(|alarm| due < alarm)) else {
+            return;
+        };
+        calls.alarm = Some(due);
+        drop(calls);
+        self.engine.expiry().alarm(due, move |engine| {
+            engine.outbox.calls.lock().alarm.take_if(|it| *it == due);
+            engine.forward().repeat(|pending, tick| pending.due <= tick);
+        });
+    }
+
+    /// Tries the calls for a shard again that has just thawed, arrived or left.
+    pub(in crate::engine) fn hurry(self, span: &Span) {
+        self.repeat(|pending, _| span.has(&pending.call.position));
+    }
+
+    fn repeat(self, is_due: impl Fn(&Pending, u64) -> bool) {
+        let time = &self.engine.time;
+        let tick = time.tick_of(time.precise_now());
+        let mut calls = self.engine.outbox.calls.lock();
+        let is_useless = |pending: &Pending| match pending.call.op {
+            _ if time.after(pending.heard, PATIENCE) <= tick => true,
+            Op::Check | Op::Prepare => pending.answers.strong_count() == 0,
+            Op::Renew(ttl) => time.after(time.tick_of(pending.asked), ttl) <= tick,
+            _ => false,
+        };
+        let (mut numbers, mut useless) = (vec![], vec![]);
+        for (&number, pending) in calls.by_number.iter().filter(|it| is_due(it.1, tick)) {
+            let list = if is_useless(pending) {
+                &mut useless
+            } else {
+                &mut numbers
+            };
+            list.push(number);
+        }
+        let useless: Vec<_> = useless
+            .into_iter()
+            .filter_map(|it| calls.remove(it))
+            .collect();
+        drop(calls);
+        for pending in useless {
+            pending.finish(Err(Failure::Unanswered));
+        }
+        self.send(&numbers);
+        self.set_alarm();
+    }
+
+    /// Takes the verdict for the call with that number. One for another node, or for no call, is dropped.
+    pub(crate) fn answer(self, origin: u64, number: u64, verdict: Verdict) {
+        let (outbox, time) = (&self.engine.outbox, &self.engine.time);
+        let tick = time.tick_of(time.now());
+        let mut calls = outbox.calls.lock();
+        let Some(mut pending) = (origin == outbox.origin)
+            .then(|| calls.remove(number))
+            .flatten()
+        else {
+            return;
+        };
+        let (left, next) = match verdict {
+            Verdict::Held { left, next } => (left, next),
+            Verdict::Later => {
+                let pause = FIRST_PAUSE * (1 << pending.tries.saturating_sub(1).min(7));
+                (pending.heard, pending.due) = (tick, time.after(tick, pause.min(LONGEST_PAUSE)));
+                calls.insert(pending);
+                drop(calls);
+                return self.set_alarm();
+            }
+            Verdict::Failed(failure) => {
+                drop(calls);
+                return pending.finish(Err(failure));
+            }
+        };
+        let until = time
+            .tick_of(pending.asked.saturating_add(left))
+            .min(time.last_tick());
+        let is_rest = |next: &Vec<u8>| {
+            *next > pending.call.position && pending.end.as_ref().is_some_and(|it| it.has(next))
+        };
+        let Some(next) = next.filter(is_rest) else {
+            drop(calls);
+            return pending.finish(Ok(until));
+        };
+        let (answers, lock, number) = (
+            pending.answers.upgrade(),
+            pending.call.lock,
+            calls.next_number(),
+        );
+        (pending.call.number, pending.call.position) = (number, next);
+        (pending.heard, pending.tries) = (tick, 0);
+        calls.insert(pending);
+        drop(calls);
+        if let Some(answers) = answers {
+            answers.note(lock, Ok(until));
+        }
+        self.send(&[number]);
+    }
+}

@@ -1,0 +1,188 @@
+//! Carries out a forwarded call, on the node that has the lock.
+//!
+//! A call runs between the check of its shard and the next export ([`ShardHandler::calling`]), so its effect moves on with
+//! the lock.
+//!
+//! Only a release does harm when it is repeated: it would leave a second entry of the lease. So the node keeps a *receipt*
+//! with its verdict, for longer than a sender repeats a call. The receipts of a lease that goes on move with it.
+//!
+//! [`ShardHandler::calling`]: crate::engine::shards::ShardHandler::calling
+
+use std::collections::{BTreeMap, VecDeque};
+use std::time::Duration;
+
+use super::{Call, Failure, ForwardHandler, Member, Op, PATIENCE, Verdict};
+use crate::engine::ticks::{ENDLESS, nanos};
+use crate::error::TransactionError;
+use crate::queue::LockName;
+use crate::routing::{Routing, ShardState};
+use crate::table::{Layout, Unrenewed};
+use crate::types::Key;
+
+const RECEIPT_LIFE: Duration = PATIENCE.saturating_mul(2);
+
+/// The key of a call that has released an entry, its sender, and its number.
+pub(crate) type Receipt = (Key, u64, u64);
+
+/// Its mutex is held throughout a release, and so comes before the locks of queues.
+#[derive(Default)]
+pub(super) struct Receipts {
+    verdicts: BTreeMap<Receipt, Result<u64, Failure>>,
+    /// With the ticks at which they go, in their order.
+    oldest: VecDeque<(u64, Receipt)>,
+}
+
+impl<L: Layout> ForwardHandler<'_, L> {
+    pub(crate) fn receive(self, call: &Call) -> Verdict {
+        self.receive_if_here(call).unwrap_or(Verdict::Later)
+    }
+
+    /// `None` unless the call's shard is open here, or is frozen and not exported.
+    pub(super) fn receive_if_here(self, call: &Call) -> Option<Verdict> {
+        let (engine, time) = (self.engine, &self.engine.time);
+        let routes = engine.shards().node()?.routes;
+        engine.shards().calling(|| {
+            let map = routes.map();
+            let is_here = |state| matches!(state, ShardState::Open | ShardState::Frozen);
+            let record = map.find(&call.position);
+            let record = record.filter(|it| is_here(it.gate.state()) && it.exported_for == 0)?;
+            let own = time.has_shard_terms().then(|| record.term());
+            let term = time.safe_tick().min(own.unwrap_or(ENDLESS));
+            let next = (routes.routing == Routing::Ranges && !record.span.end().is_empty())
+                .then(|| record.span.end().to_vec());
+            drop(map);
+            let now = time.precise_now();
+            if engine.is_closed() || term <= time.tick_of(now) {
+                return Some(Verdict::Later);
+            }
+            Some(match self.apply_once(call) {
+                None => Verdict::Later,
+                Some(Err(failure)) => Verdict::Failed(failure),
+                Some(Ok(until)) => Verdict::Held {
+                    left: time.nanos_until(until.min(term).min(time.last_tick()), now),
+                    next,
+                },
+            })
+        })
+    }
+
+    /// The tick until which the lock lasts, or why it does not. `None` if that can't be said now.
+    fn apply_once(self, call: &Call) -> Option<Result<u64, Failure>> {
+        if !matches!(call.op, Op::Release { .. }) {
+            return self.apply(call);
+        }
+        let receipt = (call.lock.0, call.origin, call.number);
+        let mut receipts = self.engine.outbox.receipts.lock();
+        if let Some(verdict) = receipts.verdicts.get(&receipt) {
+            return Some(*verdict);
+        }
+        let verdict = self.apply(call)?;
+        self.keep_receipt(&mut receipts, receipt, verdict);
+        Some(verdict)
+    }
+
+    fn keep_receipt(self, all: &mut Receipts, receipt: Receipt, verdict: Result<u64, Failure>) {
+        let time = &self.engine.time;
+        let until = time.after(time.tick_of(time.now()), RECEIPT_LIFE);
+        all.verdicts.insert(receipt, verdict);
+        all.oldest.push_back((until, receipt));
+        if all.oldest.len() == 1 {
+            self.drop_receipts_at(until);
+        }
+    }
+
+    fn drop_receipts_at(self, tick: u64) {
+        self.engine.expiry().alarm(tick, move |engine| {
+            let mut receipts = engine.outbox.receipts.lock();
+            while let Some(&(until, receipt)) = receipts.oldest.front() {
+                if until > tick {
+                    // A little later, so that one alarm drops many.
+                    let next = engine.time.after(until, Duration::from_secs(1));
+                    drop(receipts);
+                    return engine.forward().drop_receipts_at(next);
+                }
+                receipts.oldest.pop_front();
+                receipts.verdicts.remove(&receipt);
+            }
+            *receipts = Receipts::default();
+        });
+    }
+
+    /// The receipts for these keys, for an export.
+    pub(in crate::engine) fn receipts_of(self, keys: impl Iterator<Item = Key>) -> Vec<Receipt> {
+        let verdicts = &self.engine.outbox.receipts.lock().verdicts;
+        let of = |key| verdicts.range((key, 0, 0)..=(key, u64::MAX, u64::MAX));
+        let all = keys.take_while(|_| !verdicts.is_empty()).flat_map(of);
+        all.filter(|it| it.1.is_ok()).map(|it| *it.0).collect()
+    }
+
+    pub(in crate::engine) fn import_receipts(self, imported: &[Receipt]) {
+        let mut receipts = self.engine.outbox.receipts.lock();
+        for &receipt in imported {
+            self.keep_receipt(&mut receipts, receipt, Ok(ENDLESS));
+        }
+    }
+
+    fn apply(self, call: &Call) -> Option<Result<u64, Failure>> {
+        let (engine, lock, op) = (self.engine, call.lock, call.op);
+        let transactions = engine.transactions().in_part();
+        let result = match call.member {
+            Member::Guard => return self.apply_by_token(lock, op),
+            Member::Session(id) => {
+                let verdict = self.apply_by_token(lock, op);
+                engine.sessions().follow(id, op);
+                return verdict;
+            }
+            Member::Owner => transactions.apply_to_lock(lock, op, None),
+            // Another shard of the same range is exported.
+            Member::Transaction { .. }
+                if transactions.is_exported(lock) && engine.spaces().of(lock.0).is_some() =>
+            {
+                return None;
+            }
+            Member::Transaction { id, ttl, age } => {
+                transactions.apply_to_part((id, ttl, age), lock, op)
+            }
+        };
+        match result {
+            Ok(until) => Some(Ok(until)),
+            Err(TransactionError::Aborted { by }) => Some(Err(Failure::Aborted(by))),
+            Err(TransactionError::Lost { .. } | TransactionError::Ended) => {
+                Some(Err(Failure::Over))
+            }
+            Err(_) => None,
+        }
+    }
+
+    fn apply_by_token(self, (key, token): LockName, op: Op) -> Option<Result<u64, Failure>> {
+        let (engine, leases) = (self.engine, self.engine.leases());
+        let (name, now) = (engine.name(key, token), engine.time.now());
+        let deadline = || {
+            leases
+                .validate(&name, now)
+                .map(|seen| seen.contents.deadline)
+        };
+        let until = match op {
+            Op::Renew(ttl) => {
+                // The nodes may differ in their limits on TTLs.
+                let wanted = engine.time.resumed(now, nanos(ttl))?;
+                match leases.renew_by_key(&name, wanted, now) {
+                    Ok((until, _)) => Ok(until),
+                    Err(Unrenewed::Ended(ended)) => Err(ended),
+                    // The shard has thawed, and the session holds the lease again.
+                    Err(Unrenewed::InSession) => deadline(),
+                    Err(Unrenewed::NoMemory) => return None,
+                }
+            }
+            Op::Weaken(mode) => {
+                // A lease that is over is found below.
+                let _ = leases.weaken(&name, mode);
+                deadline()
+            }
+            Op::Release { unclean } => leases.release_remote(&name, unclean).map(|()| ENDLESS),
+            Op::Close { unclean } => leases.release_all_entries(&name, unclean).map(|()| ENDLESS),
+            _ => deadline(),
+        };
+        Some(until.map_err(|_| Failure::Over))
+    }
+}

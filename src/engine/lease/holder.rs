@@ -1,0 +1,118 @@
+//! Calls of a lease's holder where the table does not have the last word: on a node, and under a term.
+//!
+//! | the key's shard | a guard or a transaction | a call by token |
+//! |---|---|---|
+//! | open | served | served |
+//! | frozen | served: the export will have the change | refused |
+//! | exported, be it frozen or closed | forwarded, or refused | refused |
+//! | closed without an export | the lease is over | refused |
+//!
+//! An export marks its shard, *then* reads the leases. A holder changes its lease, *then* reads the mark. Both are
+//! sequentially consistent, so the change is in the export, or the holder finds the mark and forwards its call.
+//!
+//! A release by the word of its grant reads no mark. The freeze has changed that word, so such a release came before it.
+
+use super::LeaseHandler;
+use crate::engine::forward::{Member, Op};
+use crate::table::{Ended, Handle, Layout, Name};
+use crate::types::Key;
+
+/// Why a holder's release has not found its lease in force.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Unreleased {
+    Ended(Ended),
+    /// It is released, but its term had lapsed.
+    Lapsed,
+    /// Only its next node can release it.
+    Exported,
+}
+
+impl<L: Layout> LeaseHandler<'_, L> {
+    /// Whether the key's term stands at that reading, and its shard is not exported.
+    #[inline(always)]
+    pub(crate) fn is_sure(self, key: Key, now: u64) -> bool {
+        let engine = self.engine;
+        (engine.time.vouches_for_all(now) || !engine.authority().has_lapsed(key))
+            && !engine.shards().is_exported(key)
+    }
+
+    /// Called after a holder has ended a lease in the table. An export may have read it just before.
+    #[inline(always)]
+    pub(in crate::engine) fn released_in_table(self, key: Key, token: u64) {
+        if self.engine.shards().is_exported(key) {
+            self.forward_release(key, token, false);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn forward_release(self, key: Key, token: u64, unclean: bool) {
+        let op = Op::Release { unclean };
+        self.engine.forward().ask([(key, token)], op, Member::Guard);
+    }
+
+    /// Runs a holder's `release`, which changes nothing if it fails, unless the call has to be forwarded.
+    pub(crate) fn release_here(
+        self,
+        key: Key,
+        release: impl Fn() -> Result<(), Ended>,
+    ) -> Result<(), Unreleased> {
+        let (engine, shards) = (self.engine, self.engine.shards());
+        loop {
+            let before = shards.openings();
+            if shards.is_exported(key) {
+                // Without a courier, the holder can't try again after a thaw.
+                if !engine.forward().is_on() {
+                    let _ = release();
+                }
+                return Err(Unreleased::Exported);
+            }
+            let has_lapsed = engine.authority().has_lapsed(key);
+            match release() {
+                Ok(()) if has_lapsed => return Err(Unreleased::Lapsed),
+                Err(_) if shards.openings() != before => {}
+                released => return released.map_err(Unreleased::Ended),
+            }
+        }
+    }
+
+    /// The release of a guard that is not [sure](Self::is_sure) of its lease. That of a dropped one is forwarded.
+    #[cold]
+    #[inline(never)]
+    pub(super) fn release_in_doubt(
+        self,
+        handle: Handle,
+        (key, token): (Key, u64),
+        dropped: bool,
+    ) -> Result<(), Unreleased> {
+        let release = || self.release_slow(handle, key, token, self.engine.time.now(), dropped);
+        let released = self.release_here(key, release);
+        if dropped && released == Err(Unreleased::Exported) {
+            self.forward_release(key, token, std::thread::panicking());
+        }
+        released
+    }
+
+    /// Leaves one entry of a lease for its holder on another node. After an `unclean` end, its lock-delay begins.
+    pub(in crate::engine) fn release_remote(self, name: &Name, unclean: bool) -> Result<(), Ended> {
+        let _intervention = self.intervene(name);
+        if unclean {
+            self.engine.queues().fail_entry(name);
+        }
+        self.release_by_key(name, self.engine.time.now())
+    }
+
+    /// The same for all entries, whose session has ended.
+    pub(in crate::engine) fn release_all_entries(
+        self,
+        name: &Name,
+        unclean: bool,
+    ) -> Result<(), Ended> {
+        if self.owned_until(name).is_none() {
+            return Err(Ended::Expired);
+        }
+        self.release_remote(name, unclean)?;
+        while self.release_remote(name, unclean).is_ok() {}
+        Ok(())
+    }
+}

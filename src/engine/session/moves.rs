@@ -1,0 +1,275 @@
+//! Sessions on a node: their leases that have moved, and sessions by id.
+//!
+//! A lease that has been exported has a deadline of its own from then on. Its session keeps its key and token in
+//! [`Book::moved`](crate::queue::SessionCore), and renews and ends it by those: on this node if it is here, and otherwise
+//! by a forwarded call. An import notes the leases of a session with an id in the same way.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::SessionHandler;
+use crate::checkpoint::Content;
+use crate::engine::Engine;
+use crate::engine::forward::{Answers, Member, Op};
+use crate::engine::ticks::nanos;
+use crate::error::AcquireError;
+use crate::queue::{Holder, LockName, SessionCore};
+use crate::routing::Span;
+use crate::sync::Arc;
+use crate::sync::wake::wake_all;
+use crate::table::{Ended, Layout, Unrenewed};
+use crate::types::{HolderId, Key, Loss};
+
+/// A session with an id, in an export.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SavedSession {
+    pub(crate) id: HolderId,
+    pub(crate) ttl: Duration,
+    /// Zero if it was closed.
+    pub(crate) remaining: Duration,
+    /// Its leases in the shard, sorted.
+    pub(crate) leases: Vec<LockName>,
+}
+
+impl SessionCore {
+    fn member(&self) -> Member {
+        let number = self.book.lock().number;
+        number.map_or(Member::Guard, |it| {
+            Member::Session(HolderId::new(self.owner, it))
+        })
+    }
+
+    pub(crate) fn moved(&self) -> Vec<LockName> {
+        self.book.lock().moved.iter().copied().collect()
+    }
+}
+
+impl<L: Layout> SessionHandler<'_, L> {
+    /// The session with that id, which is opened if there is none. It may be over.
+    pub(crate) fn by_id(
+        self,
+        id: HolderId,
+        ttl: Duration,
+    ) -> Result<Arc<SessionCore>, AcquireError> {
+        match self.engine.sessions.by_id.get(id) {
+            Some(core) => Ok(core),
+            None => Ok(self.give_id(id, &self.open(id.owner(), ttl, false)?, |_| true)),
+        }
+    }
+
+    /// The id of a session. It gets one now if it has none.
+    pub(crate) fn id_of(self, core: &Arc<SessionCore>) -> HolderId {
+        let number = core.book.lock().number;
+        let id = HolderId::new(
+            core.owner,
+            number.unwrap_or(self.engine.outbox.origin() ^ core.id),
+        );
+        if number.is_none() {
+            self.give_id(id, core, |_| true);
+        }
+        id
+    }
+
+    /// Gives the id to a new session, unless another one has it that `stays`. Returns the one that has it.
+    fn give_id(
+        self,
+        id: HolderId,
+        new: &Arc<SessionCore>,
+        stays: impl FnOnce(&SessionCore) -> bool,
+    ) -> Arc<SessionCore> {
+        new.book.lock().number = Some(id.number());
+        let core = self.engine.sessions.by_id.insert(id, new, stays);
+        if Arc::ptr_eq(&core, new) {
+            self.forget_when_over(id, Arc::clone(&core));
+        } else {
+            self.close(new);
+        }
+        core
+    }
+
+    /// An id is remembered for a TTL after the last deadline of its session.
+    fn forget_when_over(self, id: HolderId, core: Arc<SessionCore>) {
+        let (time, deadline) = (&self.engine.time, core.deadline());
+        let forget = move |engine: &Engine<L>| {
+            if core.deadline() > deadline {
+                return engine.sessions().forget_when_over(id, core);
+            }
+            engine
+                .sessions
+                .by_id
+                .remove(id, |known| Arc::ptr_eq(known, &core));
+        };
+        let ttl = self.engine.sessions.by_id.get(id).map(|core| core.ttl);
+        self.engine
+            .expiry()
+            .alarm(time.after(deadline, ttl.unwrap_or_default()), forget);
+    }
+
+    /// Has exports of the shards of its leases carry a session with an id. Called before it ends.
+    pub(super) fn touch_all(self, core: &SessionCore) {
+        let (Member::Session(id), Some(node)) = (core.member(), self.engine.shards().node()) else {
+            return;
+        };
+        let keys = core.book.lock().keys();
+        for key in keys {
+            let span = node
+                .routes
+                .at(key, None, |at| self.engine.shards().span_at(at));
+            if let Some(span) = span.flatten() {
+                self.engine.sessions.by_id.touch(id, &span);
+            }
+        }
+    }
+
+    /// Renews, checks or ends the leases that have moved. The answers are for those that are on other nodes.
+    pub(crate) fn apply_to_moved(self, core: &SessionCore, op: Op) -> Arc<Answers> {
+        let (engine, leases, mut away) = (self.engine, self.engine.leases(), vec![]);
+        for lease @ (key, token) in core.moved() {
+            let (name, now) = (engine.name(key, token), engine.time.now());
+            let apply = || match op {
+                Op::Close { unclean } => leases.release_all_entries(&name, unclean).or(Ok(())),
+                _ if leases.owned_until(&name).is_none() => Err(Unrenewed::Ended(Ended::Expired)),
+                Op::Renew(_) => leases.renew_by_key(&name, core.deadline(), now).map(drop),
+                _ => Ok(()),
+            };
+            match engine
+                .shards()
+                .calling(|| (!engine.shards().is_exported(key)).then(apply))
+            {
+                None => away.push(lease),
+                // The shard has thawed, and the session holds the lease again.
+                Some(Err(Unrenewed::InSession)) => _ = core.book.lock().moved.remove(&lease),
+                Some(Err(Unrenewed::Ended(_))) => self.lose_moved(core, lease),
+                Some(_) => {}
+            }
+        }
+        engine.forward().ask(away, op, core.member())
+    }
+
+    /// Whether that lease is here, with a deadline of its own.
+    pub(crate) fn is_imported(self, key: Key, token: u64) -> bool {
+        let (engine, name) = (self.engine, self.engine.name(key, token));
+        let in_session = |holder: &Holder| holder.session.as_ref().map(drop);
+        !engine.shards().is_exported(key)
+            && engine.leases().owned_until(&name).is_some()
+            && engine.queues().read_holder(&name, in_session).is_none()
+    }
+
+    /// Takes out a lease that has moved, and is over.
+    pub(crate) fn lose_moved(self, core: &SessionCore, (key, token): LockName) {
+        let mut book = core.book.lock();
+        book.moved.remove(&(key, token));
+        let watches = book.lose_lease(key, token, Loss::Revoked);
+        drop(book);
+        wake_all(
+            watches
+                .iter()
+                .filter_map(|it| it.upgrade()?.set(Loss::Revoked))
+                .collect(),
+        );
+    }
+
+    /// Lets this node's part of a session follow a call that another node has forwarded for one of its leases.
+    pub(in crate::engine) fn follow(self, id: HolderId, op: Op) {
+        let (time, now) = (&self.engine.time, self.engine.time.now());
+        match (self.engine.sessions.by_id.get(id), op) {
+            (Some(core), Op::Renew(ttl)) => {
+                core.keep_alive(
+                    time.tick_of(now),
+                    time.resumed(now, nanos(ttl)).unwrap_or(0),
+                );
+            }
+            (Some(core), Op::Close { unclean }) => _ = self.end_everywhere(&core, unclean),
+            _ => {}
+        }
+    }
+
+    /// Ends a session, and its leases that have moved. `None` if it was over before.
+    pub(crate) fn end_everywhere(
+        self,
+        core: &Arc<SessionCore>,
+        unclean: bool,
+    ) -> Option<Arc<Answers>> {
+        self.touch_all(core);
+        self.end(core, unclean)
+            .then(|| self.apply_to_moved(core, Op::Close { unclean }))
+    }
+
+    /// The records of these sessions of exported leases, and of those that have touched the shard, if they have ids.
+    pub(in crate::engine) fn export(
+        self,
+        span: &Span,
+        content: &Content,
+        seen: impl Iterator<Item = Arc<SessionCore>>,
+    ) -> Vec<SavedSession> {
+        let (time, now) = (&self.engine.time, self.engine.time.now());
+        let mut cores: BTreeMap<_, _> = self.engine.sessions.by_id.touching(span);
+        for core in seen {
+            if let Member::Session(id) = core.member() {
+                cores.insert(id, core);
+            }
+        }
+        let is_exported = |lease: &LockName| {
+            let found = content.leases.binary_search_by_key(lease, |it| it.place());
+            found.is_ok()
+        };
+        let save = |(id, core): (HolderId, Arc<SessionCore>)| {
+            let remaining = time.until(core.until(), now);
+            let mut leases = core.moved();
+            leases.retain(is_exported);
+            // One that has expired here may be kept alive elsewhere.
+            (!remaining.is_zero() || core.was_closed()).then_some(SavedSession {
+                id,
+                ttl: core.ttl,
+                remaining,
+                leases,
+            })
+        };
+        cores.into_iter().filter_map(save).collect()
+    }
+
+    /// Joins a record to its session here. The leases are there, and the gate is still closed.
+    pub(in crate::engine) fn import(
+        self,
+        saved: &SavedSession,
+        span: &Span,
+    ) -> Option<Arc<SessionCore>> {
+        let (time, now) = (&self.engine.time, self.engine.time.now());
+        let (tick, deadline) = (
+            time.tick_of(now),
+            time.resumed(now, nanos(saved.remaining))?,
+        );
+        let stays =
+            |core: &SessionCore| core.was_closed() || core.keep_alive(tick, deadline).is_some();
+        let known = self.engine.sessions.by_id.get(saved.id);
+        let core = match known.filter(|core| stays(core)) {
+            Some(core) => core,
+            None => {
+                let new = self
+                    .open_until(saved.id.owner(), saved.ttl, deadline, false)
+                    .ok()?;
+                self.give_id(saved.id, &new, stays)
+            }
+        };
+        self.engine.sessions.by_id.touch(saved.id, span);
+        core.book.lock().moved.extend(&saved.leases);
+        Some(core)
+    }
+
+    /// What follows once the gate is open: the session may have been closed here or there, or lasts longer here.
+    pub(in crate::engine) fn settle_import(self, saved: &SavedSession, core: &Arc<SessionCore>) {
+        let (engine, now) = (self.engine, self.engine.time.now());
+        if saved.remaining.is_zero() {
+            self.end_everywhere(core, false);
+        }
+        for &(key, token) in &saved.leases {
+            let name = engine.name(key, token);
+            // An error says that the lease is over.
+            if core.was_closed() {
+                let _ = engine.leases().release_all_entries(&name, false);
+            } else {
+                let _ = engine.leases().renew_by_key(&name, core.deadline(), now);
+            }
+        }
+    }
+}

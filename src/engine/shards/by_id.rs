@@ -1,0 +1,111 @@
+//! The transactions and sessions that have an id in the cluster, and the shards that each has *touched*.
+//!
+//! An export has the record of each one that has touched its shard, also without a lock there. So the next node knows what
+//! has ended, and a late call revives nothing.
+//!
+//! The mutex of a stripe comes before those of transactions and sessions.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+use std::hash::BuildHasher;
+
+use foldhash::fast::{FixedState, RandomState};
+
+use crate::routing::Span;
+use crate::sync::shrink::shrink;
+use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
+use crate::types::HolderId;
+
+const STRIPES: usize = if MODELLED { 1 } else { 16 };
+
+/// The transactions, or the sessions.
+#[derive(Debug)]
+pub(in crate::engine) struct ById<T>([Mutex<Stripe<T>>; STRIPES]);
+
+#[derive(Debug)]
+struct Stripe<T> {
+    holders: HashMap<HolderId, (Arc<T>, HashSet<Span, RandomState>), RandomState>,
+    /// By the span that a shard had when it was touched.
+    touched: BTreeMap<Span, HashSet<HolderId, RandomState>>,
+}
+
+impl<T> Default for ById<T> {
+    fn default() -> Self {
+        Self(std::array::from_fn(|_| {
+            Mutex::new(Stripe {
+                holders: HashMap::default(),
+                touched: BTreeMap::new(),
+            })
+        }))
+    }
+}
+
+impl<T> ById<T> {
+    fn stripe(&self, id: HolderId) -> MutexGuard<'_, Stripe<T>> {
+        self.0[FixedState::default().hash_one(id) as usize % STRIPES].lock()
+    }
+
+    pub(in crate::engine) fn get(&self, id: HolderId) -> Option<Arc<T>> {
+        Some(Arc::clone(&self.stripe(id).holders.get(&id)?.0))
+    }
+
+    /// Gives the id to `new`, unless another one has it that `stays`. Returns the one that has it now.
+    pub(in crate::engine) fn insert(
+        &self,
+        id: HolderId,
+        new: &Arc<T>,
+        stays: impl FnOnce(&T) -> bool,
+    ) -> Arc<T> {
+        let mut stripe = self.stripe(id);
+        let entry = stripe.holders.entry(id);
+        let (holder, _) = entry.or_insert_with(|| (Arc::clone(new), HashSet::default()));
+        if !stays(holder) {
+            *holder = Arc::clone(new);
+        }
+        Arc::clone(holder)
+    }
+
+    pub(in crate::engine) fn touch(&self, id: HolderId, span: &Span) {
+        let stripe = &mut *self.stripe(id);
+        if let Some((_, spans)) = stripe.holders.get_mut(&id)
+            && !spans.contains(span)
+        {
+            spans.insert(span.clone());
+            stripe.touched.entry(span.clone()).or_default().insert(id);
+        }
+    }
+
+    /// Those that have touched a part of the span. Takes time in their number, and in that of the shards in use.
+    pub(in crate::engine) fn touching(&self, span: &Span) -> BTreeMap<HolderId, Arc<T>> {
+        let mut found = BTreeMap::new();
+        for stripe in &self.0 {
+            let stripe = stripe.lock();
+            let touched = stripe.touched.iter().filter(|it| it.0.overlaps(span));
+            for id in touched.flat_map(|(_, ids)| ids) {
+                found.extend(stripe.holders.get(id).map(|it| (*id, Arc::clone(&it.0))));
+            }
+        }
+        found
+    }
+
+    /// Forgets the holder of that id, if it `goes`.
+    pub(in crate::engine) fn remove(
+        &self,
+        id: HolderId,
+        goes: impl FnOnce(&Arc<T>) -> bool,
+    ) -> bool {
+        let stripe = &mut *self.stripe(id);
+        if !stripe.holders.get(&id).is_some_and(|it| goes(&it.0)) {
+            return false;
+        }
+        for span in stripe.holders.remove(&id).into_iter().flat_map(|it| it.1) {
+            if let Some(ids) = stripe.touched.get_mut(&span)
+                && ids.remove(&id)
+                && ids.is_empty()
+            {
+                stripe.touched.remove(&span);
+            }
+        }
+        shrink(&mut stripe.holders);
+        true
+    }
+}

@@ -1,0 +1,173 @@
+//! Transactions move with their locks. An export has a record of each, and an import joins it to the part that is there.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::time::Duration;
+
+use super::TransactionHandler;
+use crate::checkpoint::Content;
+use crate::engine::ticks::nanos;
+use crate::queue::{LockName, Phase, Published, Steps, TransactionCore};
+use crate::routing::Span;
+use crate::sync::Arc;
+use crate::table::Layout;
+use crate::types::{HolderId, Mode};
+
+/// A transaction in an export.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct SavedTransaction {
+    pub(crate) id: HolderId,
+    pub(crate) ttl: Duration,
+    pub(crate) age: Option<u64>,
+    pub(crate) phase: Phase,
+    /// For how long the manager renews its locks.
+    pub(crate) renewed_for: Duration,
+    /// Its locks in the shard, sorted.
+    pub(crate) locks: Vec<(LockName, Steps)>,
+    pub(crate) undone: Vec<Range<u64>>,
+    /// Sorted; see [`Part::released`](crate::queue::Part).
+    pub(crate) released: Vec<u64>,
+}
+
+impl Published {
+    /// Lists a lock of a part, in place of an earlier one of its key.
+    pub(crate) fn list(&mut self, (key, token): LockName) {
+        let old = self.locks.insert(key, token);
+        if let Some(old) = old.filter(|&old| old != token) {
+            self.note_released((key, old));
+        }
+        if let Some(part) = self.part.as_mut().filter(|_| old.is_none()) {
+            part.in_spaces.extend(key.space_of_lock().map(|_| key));
+        }
+    }
+}
+
+impl<L: Layout> TransactionHandler<'_, L> {
+    /// The records of the transactions with a lock in the content, and of the parts that have touched the shard.
+    pub(in crate::engine) fn export(self, span: &Span, content: &Content) -> Vec<SavedTransaction> {
+        let mut by_owner = BTreeMap::<u64, Vec<LockName>>::new();
+        let leases = content.by_lease().map(|it| (it[0].owner, it[0].place()));
+        for (owner, lock) in leases.chain(content.ranges.iter().map(|it| (it.owner, it.name()))) {
+            by_owner.entry(owner).or_default().push(lock);
+        }
+        let parts = self.engine.transactions.parts.touching(span).into_values();
+        let mut cores: BTreeMap<u64, _> = parts.map(|core| (core.id, (core, true))).collect();
+        for (&owner, locks) in &mut by_owner {
+            locks.sort_unstable();
+            let stripe = self.engine.transactions.stripe(owner);
+            for (&(_, id), core) in stripe.cores.range((owner, 0)..=(owner, u64::MAX)) {
+                cores.entry(id).or_insert_with(|| (Arc::clone(core), false));
+            }
+        }
+        let save = |(core, has_touched): (Arc<TransactionCore>, bool)| {
+            let in_shard = by_owner.get(&core.owner).map_or(&[][..], |locks| locks);
+            Some(self.save(&core, in_shard, has_touched)?)
+        };
+        let mut saved: Vec<_> = cores.into_values().filter_map(save).collect();
+        saved.sort_by_key(|it| it.id);
+        saved
+    }
+
+    /// Takes time in the number of the transaction's locks or of the sorted ones `in_shard`, whichever is lower.
+    fn save(
+        self,
+        core: &TransactionCore,
+        in_shard: &[LockName],
+        has_touched: bool,
+    ) -> Option<SavedTransaction> {
+        let time = &self.engine.time;
+        let (now, state) = (time.now(), core.state.lock());
+        let mut locks: Vec<LockName> = if state.locks.len() < in_shard.len() {
+            let own = state.locks.iter().map(|(&key, &token)| (key, token));
+            own.filter(|it| in_shard.binary_search(it).is_ok())
+                .collect()
+        } else {
+            let is_own = |(key, token): &&LockName| state.locks.get(key) == Some(token);
+            in_shard.iter().filter(is_own).copied().collect()
+        };
+        if locks.is_empty() && !has_touched {
+            return None;
+        }
+        locks.sort_unstable();
+        let part = state.part.as_deref();
+        let steps = |key| part.and_then(|it| it.steps.get(&key)).cloned();
+        let mut released: Vec<_> = part.iter().flat_map(|it| &it.released).copied().collect();
+        released.sort_unstable();
+        let with_steps = |lock: LockName| (lock, steps(lock.0).unwrap_or_default());
+        Some(SavedTransaction {
+            id: HolderId::new(core.owner, state.number),
+            ttl: core.ttl,
+            age: state.age,
+            phase: part
+                .and_then(|it| it.aborted)
+                .map_or(state.phase, Phase::Aborted),
+            renewed_for: time.until(state.renew_until, now),
+            locks: locks.into_iter().map(with_steps).collect(),
+            undone: part.map(|it| it.undone.clone()).unwrap_or_default(),
+            released,
+        })
+    }
+
+    /// Joins a record to its transaction here. The leases are there, and the gate is still closed.
+    pub(in crate::engine) fn import(
+        self,
+        saved: &SavedTransaction,
+        span: &Span,
+        content: &Content,
+    ) -> Arc<TransactionCore> {
+        let (time, home) = (&self.engine.time, self.with_guard(saved.id));
+        let core = home
+            .clone()
+            .unwrap_or_else(|| self.part(saved.id, saved.ttl));
+        for (lock, _) in &saved.locks {
+            self.link(&core, *lock);
+        }
+        // The guard knows its locks.
+        if home.is_some() {
+            return core;
+        }
+        self.engine.transactions.parts.touch(saved.id, span);
+        let renewed_until = time.resumed(time.now(), nanos(saved.renewed_for));
+        let mut state = core.state.lock();
+        state.age = state.age.or(saved.age);
+        if !saved.renewed_for.is_zero() {
+            state.renew_until = state
+                .renew_until
+                .max(renewed_until.unwrap_or(time.last_tick()));
+        }
+        if saved.phase != Phase::Active && state.phase == Phase::Active {
+            state.phase = Phase::Prepared;
+        }
+        for (lock, steps) in &saved.locks {
+            state.list(*lock);
+            let lease = content.leases.binary_search_by_key(lock, |it| it.place());
+            let is_permit = |at: usize| matches!(content.leases[at].mode, Mode::Permit { .. });
+            state.has_permit |= lease.is_ok_and(is_permit);
+            if let Some(part) = state.part.as_mut().filter(|_| !steps.is_empty()) {
+                part.steps.insert(lock.0, steps.clone());
+            }
+        }
+        if let Some(part) = &mut state.part {
+            part.released.extend(&saved.released);
+            saved.undone.iter().for_each(|it| part.undo(it.clone()));
+        }
+        drop(state);
+        core
+    }
+
+    /// What follows once the gate is open: the transaction may have ended here or there, or renews its locks.
+    pub(in crate::engine) fn settle_import(self, saved: &SavedTransaction, core: &TransactionCore) {
+        let is_part = core.state.lock().part.is_some();
+        match saved.phase {
+            Phase::Aborted(by) => self.abort_as(core, by),
+            Phase::Ended if is_part => _ = self.end(core),
+            _ => {}
+        }
+        if is_part {
+            self.settle_part(core, None);
+        }
+        if !saved.renewed_for.is_zero() {
+            self.renew_now(core);
+        }
+    }
+}

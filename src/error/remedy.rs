@@ -1,0 +1,87 @@
+//! What a caller does after an error.
+
+use super::{
+    AcquireError, LiftError, ReleaseError, RenewError, RevokeError, SessionError, TransactionError,
+    ValidateError,
+};
+use crate::routing::{NotServed, ShardState};
+
+/// What to do after an error; each error of a lock, a session or a transaction has a method `remedy`.
+///
+/// ```
+/// use std::time::Duration;
+/// use tenure::Remedy;
+/// use tenure::node::{Node, Routing};
+///
+/// let node = Node::new("bank", Routing::Hashed { slots: 16 })?;
+/// let remedy = || node.try_acquire("alice", 1, Duration::from_secs(30)).err().map(|it| it.remedy());
+/// assert_eq!(remedy(), Some(Remedy::Elsewhere));
+/// node.open(0..16, 1)?;
+/// node.freeze(0..16)?;
+/// assert_eq!(remedy(), Some(Remedy::Retry));
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[non_exhaustive]
+pub enum Remedy {
+    /// Ask the node that serves the key now. Only that one knows whether a lock is in force.
+    Elsewhere,
+    /// Try again later. A lock that you hold may still be in force, but do not count on it until a call succeeds.
+    Retry,
+    /// The lock, the session or the transaction is over. Stop the work under it, and begin again.
+    Over,
+    /// The same call will fail again, on any node. The message says what to change.
+    Fix,
+}
+
+fn of_state(state: ShardState) -> Remedy {
+    match state {
+        ShardState::Closed => Remedy::Elsewhere,
+        ShardState::Open | ShardState::Frozen => Remedy::Retry,
+        ShardState::Unrouted => Remedy::Fix,
+    }
+}
+
+impl NotServed {
+    /// Returns what to do next.
+    #[must_use]
+    pub fn remedy(&self) -> Remedy {
+        of_state(self.state)
+    }
+}
+
+/// Gives an error its method. The variant `NotServed`, if it has one, goes by the state of the shard.
+macro_rules! remedies {
+    ($error:ty $(, $not_served:ident)?: $($remedy:ident for $($variant:ident)|+);+) => {
+        impl $error {
+            /// Returns what to do next.
+            #[must_use]
+            pub fn remedy(&self) -> Remedy {
+                match self {
+                    $(Self::$not_served { state, .. } => of_state(*state),)?
+                    $($(Self::$variant { .. })|+ => Remedy::$remedy,)+
+                }
+            }
+        }
+    };
+}
+
+remedies!(AcquireError, NotServed:
+    Elsewhere for Moved;
+    Retry for Held | CapacityExceeded | AuthorityLost | TokensNotReserved | QueueFull | Delayed | TimedOut | ShardFull
+        | EpochExhausted;
+    Over for Deadlock | SessionOver | Lapsed | Closed | Aborted | TooYoung;
+    Fix for TtlTooShort | TtlTooLong | TokensExhausted | Permits | NotInSpace | Prepared | AcrossShards | Unroutable);
+remedies!(SessionError, NotServed: Retry for AuthorityLost; Over for Over | Closed);
+remedies!(TransactionError:
+    Elsewhere for Moved;
+    Retry for AuthorityLost | OutOfMemory;
+    Over for Lost | Aborted | Ended | Unknown | Closed);
+remedies!(RenewError, NotServed:
+    Retry for AuthorityLost | OutOfMemory | TokensNotReserved;
+    Over for Expired | Closed;
+    Fix for NeverGranted | TtlTooShort | TtlTooLong | InSession | RaiseTooFar | OfRange);
+remedies!(ReleaseError, NotServed: Over for Expired | Closed | AuthorityLost; Fix for NeverGranted);
+remedies!(ValidateError, NotServed: Retry for AuthorityLost; Over for Expired; Fix for NeverGranted);
+remedies!(RevokeError, NotServed: Over for NotHeld);
+remedies!(LiftError, NotServed: Over for NotDelayed);

@@ -1,0 +1,156 @@
+//! What a transaction's [`State`] does on a node: with locks that have left, and as one request of a part.
+//!
+//! A lock that has left stays in the list. If the node forwards, the check after a grant notes it as *away*, and the request
+//! then asks its next node before it answers. Otherwise the check fails with `Moved`.
+
+use super::list::Lock;
+use super::state::State;
+use crate::engine::{Answers, Engine, Member, Op};
+use crate::error::TransactionError;
+use crate::manager::away;
+use crate::queue::{Acquired, LockName, Part, Phase, Published, TransactionCore};
+use crate::sync::Arc;
+use crate::table::{FIRST_ENTRY, Handle};
+use crate::types::{HolderId, Key, Mode};
+
+impl State {
+    /// What another node has to know of it.
+    pub(super) fn member(&self) -> Member {
+        self.core
+            .as_ref()
+            .map_or(Member::Owner, |core| core.member())
+    }
+
+    /// The locks that were on other nodes at the last check.
+    pub(super) fn away(&self) -> Vec<LockName> {
+        let away = self.rare.iter().flat_map(|rare| &rare.away).copied();
+        away.filter(|&(key, token)| self.token_of(key) == Some(token))
+            .collect()
+    }
+
+    pub(super) fn token_of(&self, key: Key) -> Option<u64> {
+        Some(self.locks.places()[self.locks.place_of(key)?].token)
+    }
+
+    /// Asks the nodes of the locks that are away. `None` if there are none.
+    pub(super) fn ask_away(&self, engine: &Engine, op: Op) -> Option<Arc<Answers>> {
+        let away = self.away();
+        (!away.is_empty()).then(|| engine.forward().ask(away, op, self.member()))
+    }
+
+    /// The same, and blocks for their verdicts.
+    pub(super) fn confirm_away(&self, engine: &Engine, op: Op) -> Result<(), TransactionError> {
+        let away = self.away();
+        if away.is_empty() {
+            return Ok(());
+        }
+        away::ask(engine, &away, op, self.member())
+            .of_transaction()
+            .map(drop)
+    }
+
+    /// A lock that another state has taken. It is released by its token.
+    pub(super) fn adopted(key: Key, token: u64, mode: Mode) -> Lock {
+        let acquired = Acquired {
+            handle: Handle::queued(mode.code(), FIRST_ENTRY),
+            token,
+            deadline: 0,
+        };
+        Lock::new(key, mode, &acquired)
+    }
+
+    /// The state for one request of a part. It has the part's lock on that key first. For a lock in a space, it has the part's
+    /// others there too.
+    pub(super) fn of_part(
+        engine: &Engine,
+        core: &Arc<TransactionCore>,
+        key: Key,
+        is_in_space: bool,
+    ) -> Self {
+        let mut state = Self::default();
+        state.begin(engine, core.owner, core.ttl);
+        let mut published = core.state.lock();
+        let Published { locks, part, .. } = &mut *published;
+        let mut own: Vec<LockName> = locks
+            .get(&key)
+            .map(|&token| (key, token))
+            .into_iter()
+            .collect();
+        if let Some(part) = part.as_mut().filter(|_| is_in_space) {
+            part.in_spaces.retain(|key| locks.contains_key(key));
+            let others = part.in_spaces.iter().filter(|other| **other != key);
+            own.extend(others.filter_map(|other| Some((*other, *locks.get(other)?))));
+        }
+        let (age, phase, count) = (published.age, published.phase, published.locks.len());
+        drop(published);
+        let has_own = own.first().is_some_and(|lock| lock.0 == key);
+        for (other, token) in own {
+            let mode = engine.transactions().mode_of(other, token);
+            // Only the request's own lock is checked.
+            if other == key || mode.is_some() {
+                let mut lock = Self::adopted(other, token, mode.unwrap_or_default());
+                lock.set_ranges(u32::MAX);
+                state.push(lock, 0);
+            }
+        }
+        let others = count - state.locks.len().min(count);
+        state.become_request(Arc::clone(core), (others, has_own));
+        state.rare().age.given = age;
+        if phase == Phase::Prepared {
+            state.set_prepared();
+        }
+        state
+    }
+
+    /// The token that the part had for the key of its request.
+    pub(super) fn first_token(&self) -> Option<u64> {
+        self.rare.as_ref()?.request?.token
+    }
+
+    /// Ends the state of a request, and leaves its locks to the part.
+    pub(super) fn leave_part(&mut self, engine: &Engine) {
+        self.core = None;
+        self.locks.truncate(0);
+        // It has nothing to release.
+        let _ = self.end(engine, false);
+    }
+
+    /// Leaves the locks to a part, and returns its id.
+    pub(super) fn detach(&mut self, engine: &Engine) -> HolderId {
+        let core = self.share(engine);
+        let in_spaces = self.locks.from(0).map(|lock| lock.key);
+        let part = Part {
+            steps: self.steps(),
+            in_spaces: in_spaces
+                .filter(|key| key.space_of_lock().is_some())
+                .collect(),
+            ..Part::default()
+        };
+        let rare = self.rare();
+        let (age, is_prepared) = (rare.age.given, rare.is_prepared);
+        let mut published = core.state.lock();
+        (published.part, published.age) = (Some(Box::new(part)), age);
+        if is_prepared && published.phase == Phase::Active {
+            published.phase = Phase::Prepared;
+        }
+        let id = HolderId::new(core.owner, published.number);
+        drop(published);
+        let transactions = engine.transactions();
+        transactions.add_part(id, &core);
+        if let Some(node) = engine.shards().node() {
+            for lock in self.locks.from(0) {
+                node.routes
+                    .at(lock.key, None, |at| transactions.touch(id, at));
+            }
+        }
+        // So that the next nodes list the locks that have left before they were published.
+        if self.check(engine).is_ok() {
+            let away = self.away();
+            engine
+                .forward()
+                .ask(away, Op::Renew(self.ttl), core.member());
+        }
+        self.leave_part(engine);
+        id
+    }
+}

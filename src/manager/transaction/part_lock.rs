@@ -1,0 +1,288 @@
+//! A lock that is asked for by the id of its transaction.
+//!
+//! The node keeps only the shared part of such a transaction. So each request makes a [`State`] of its own around that part,
+//! with the locks that matter to it, and goes the way of a guard's request (`asking.rs`).
+//!
+//! | the request | goes on when |
+//! |---|---|
+//! | waits for the turn | the request before it has ended |
+//! | has the turn | its step is noted, *then* it asks; so an export that has the lock has the step |
+//! | is granted | it publishes the lock, *then* looks for a rollback or an end. Those do the opposite, so one releases it |
+
+use std::fmt;
+use std::future::{Future, poll_fn};
+use std::pin::Pin;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::{Duration, Instant};
+
+use super::asking::{Answer, Asking, Paused, Target};
+use super::part::TransactionPart;
+use super::state::State;
+use crate::engine::block_on::block_on;
+use crate::error::AcquireError;
+use crate::queue::{Phase, Published, TransactionCore};
+use crate::sync::Arc;
+use crate::sync::wake::wake_all;
+use crate::types::{FencingToken, Key, Mode};
+
+/// What is asked for.
+#[derive(Debug)]
+pub(super) struct Wish {
+    pub(super) key: Key,
+    pub(super) mode: Mode,
+    pub(super) target: Option<Target>,
+    /// Where it is among the spans.
+    pub(super) position: Option<Vec<u8>>,
+}
+
+/// A request that has the turn of its part.
+struct Turn {
+    core: Arc<TransactionCore>,
+    state: State,
+    key: Key,
+    /// `None` while it is polled.
+    request: Option<Paused>,
+}
+
+/// A pending lock of a [`TransactionPart`]: a future that resolves to the lock's fencing token.
+///
+/// # Cancel safety
+///
+/// May be dropped at any time. The transaction then leaves the queue, and keeps the locks that it has.
+#[must_use = "a lock does nothing until it is awaited or waited for"]
+pub struct PartLock<'n> {
+    part: TransactionPart<'n>,
+    mode: Mode,
+    /// Until it has the turn.
+    wish: Option<Wish>,
+    turn: Option<Box<Turn>>,
+}
+
+/// Fails unless the part may be granted a lock at that step.
+fn check(state: &Published, step: u64) -> Result<(), AcquireError> {
+    let part = state.part.as_deref();
+    match (state.phase, part.and_then(|it| it.aborted)) {
+        (Phase::Aborted(by), _) | (_, Some(by)) => Err(AcquireError::Aborted { by }),
+        (Phase::Ended, _) => Err(AcquireError::Aborted { by: None }),
+        _ if part.is_some_and(|it| it.is_undone(step)) => Err(AcquireError::Aborted { by: None }),
+        _ => Ok(()),
+    }
+}
+
+impl<'n> PartLock<'n> {
+    pub(super) fn new(part: TransactionPart<'n>, wish: Wish) -> Self {
+        Self {
+            part,
+            mode: wish.mode,
+            wish: Some(wish),
+            turn: None,
+        }
+    }
+
+    /// Blocks the thread until the lock is granted.
+    ///
+    /// # Errors
+    ///
+    /// See [`TransactionPart::lock`].
+    pub fn wait(mut self) -> Result<FencingToken, AcquireError> {
+        self.block(None)
+    }
+
+    /// Blocks the thread until the lock is granted, for `timeout` of real time at most.
+    ///
+    /// # Errors
+    ///
+    /// See [`TransactionPart::lock`], and [`AcquireError::TimedOut`].
+    pub fn wait_timeout(mut self, timeout: Duration) -> Result<FencingToken, AcquireError> {
+        if timeout.is_zero() && self.wish.is_some() {
+            return self.now().map_err(super::keys::as_timeout);
+        }
+        self.block(Instant::now().checked_add(timeout))
+    }
+
+    fn block(&mut self, deadline: Option<Instant>) -> Answer {
+        let engine = self.part.engine;
+        let answer = block_on(poll_fn(|it| self.poll_answer(it)), deadline, Some(engine));
+        answer.unwrap_or(Err(AcquireError::TimedOut))
+    }
+
+    /// The answer without a wait.
+    pub(super) fn now(mut self) -> Answer {
+        match self.take_turn(None)? {
+            Poll::Pending => Err(AcquireError::TimedOut),
+            Poll::Ready(Some(token)) => Ok(token),
+            Poll::Ready(None) => {
+                let answer = self.ask(|asking| asking.answer_now_slow());
+                self.finish(answer.unwrap_or(Err(AcquireError::TimedOut)))
+            }
+        }
+    }
+
+    fn poll_answer(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        if let Some(token) = ready!(self.take_turn(Some(context.waker()))?) {
+            return Poll::Ready(Ok(token));
+        }
+        let answer = ready!(
+            self.ask(|asking| asking.poll(context))
+                .unwrap_or(Poll::Pending)
+        );
+        Poll::Ready(self.finish(answer))
+    }
+
+    /// Takes the turn, unless it has it. Returns the token if the request is a repeat of one that was granted.
+    fn take_turn(
+        &mut self,
+        waker: Option<&Waker>,
+    ) -> Poll<Result<Option<FencingToken>, AcquireError>> {
+        let Some(wish) = self.wish.take() else {
+            return Poll::Ready(Ok(None));
+        };
+        let (part, transactions) = (self.part, self.part.engine.transactions());
+        let time = &part.engine.time;
+        // Before the part is made, which would keep that TTL.
+        if let Err(bad) = time.deadline_of(time.now(), part.ttl) {
+            return Poll::Ready(Err(super::asking::refused(part.ttl, bad)));
+        }
+        let (core, waker) = (part.core(), waker.cloned());
+        if let Some(position) = &wish.position {
+            transactions.touch(part.id, position);
+        }
+        let mut published = core.state.lock();
+        check(&published, part.step)?;
+        published.age = published.age.or(part.age);
+        let starts_renewal = part.max_hold.filter(|_| published.renew_until == 0);
+        let token = published.locks.get(&wish.key).copied();
+        let own = published.part.get_or_insert_default();
+        if own.asking.is_some() {
+            own.next.extend(waker);
+            self.wish = Some(wish);
+            return Poll::Pending;
+        }
+        let steps = own.steps.entry(wish.key).or_default();
+        if token.is_some() && steps.is_empty() {
+            // A guard has taken it, before all steps.
+            steps.push((0, Mode::IntentionShared));
+        }
+        let repeated = token.filter(|_| steps.contains(&(part.step, wish.mode)));
+        if repeated.is_none() {
+            steps.push((part.step, wish.mode));
+            own.asking = Some(part.step);
+        }
+        drop(published);
+        if let Some(token) = repeated {
+            return Poll::Ready(self.repeat(wish.key, token).map(Some));
+        }
+        if let Some(max_hold) = starts_renewal {
+            transactions.renew_for(&core, max_hold);
+        }
+        let is_in_space = matches!(wish.target, Some(Target::InSpace(_)));
+        self.turn = Some(Box::new(Turn {
+            state: State::of_part(part.engine, &core, wish.key, is_in_space),
+            core,
+            key: wish.key,
+            request: Some(Paused::new(wish.key, wish.mode, wish.target)),
+        }));
+        Poll::Ready(Ok(None))
+    }
+
+    fn repeat(&self, key: Key, token: u64) -> Answer {
+        let owned = self.part.engine.transactions().owned_until(key, token);
+        owned.map_err(|error| self.explain(key, error.into()))?;
+        Ok(FencingToken::granted(token))
+    }
+
+    /// The part's only lock that a request looks at is that of its own key.
+    fn explain(&self, key: Key, error: AcquireError) -> AcquireError {
+        match error {
+            AcquireError::Moved { .. } => self.part.engine.shards().departure(key).into(),
+            other => other,
+        }
+    }
+
+    fn ask<R>(&mut self, ask: impl FnOnce(&mut Asking<'_>) -> R) -> Option<R> {
+        let turn = self.turn.as_mut()?;
+        let mut asking = turn
+            .request
+            .take()?
+            .resume(self.part.engine, &mut turn.state);
+        let result = ask(&mut asking);
+        turn.request = Some(asking.pause());
+        Some(result)
+    }
+
+    /// Gives the turn back. A request that still waits gives up.
+    fn finish(&mut self, answer: Answer) -> Answer {
+        let Some(mut turn) = self.turn.take() else {
+            return answer;
+        };
+        let (engine, asked) = (self.part.engine, (self.part.step, self.mode));
+        let before = turn.state.first_token();
+        // A range may have got another key, if the part has one with the same hash.
+        let key = turn.request.as_ref().map_or(turn.key, Paused::key);
+        drop(
+            turn.request
+                .take()
+                .map(|it| it.resume(engine, &mut turn.state)),
+        );
+        let token = turn.state.token_of(key);
+        turn.state.leave_part(engine);
+
+        let mut published = turn.core.state.lock();
+        let is_new = token.is_some() && token != before;
+        if let Some(token) =
+            token.filter(|_| is_new && !matches!(published.phase, Phase::Aborted(_)))
+        {
+            // So that the list knows which lock it replaces.
+            published.locks.remove(&key);
+            published
+                .locks
+                .extend(before.filter(|_| key == turn.key).map(|old| (key, old)));
+            published.list((key, token));
+        }
+        let checked = check(&published, self.part.step);
+        let own = published.part.get_or_insert_default();
+        let mut steps = own.steps.remove(&turn.key).unwrap_or_default();
+        if key != turn.key || answer.is_err() && !is_new {
+            steps.retain(|step| *step != asked);
+        }
+        own.steps
+            .extend((!steps.is_empty()).then_some((turn.key, steps)));
+        if key != turn.key && token.is_some() {
+            own.steps.entry(key).or_default().push(asked);
+        }
+        own.asking = None;
+        let next = std::mem::take(&mut own.next);
+        drop(published);
+        if checked.is_err() && token.is_some() {
+            engine.transactions().settle_part(&turn.core, Some(key));
+        }
+        wake_all(next);
+        checked.and(answer.map_err(|error| self.explain(key, error)))
+    }
+}
+
+impl Future for PartLock<'_> {
+    type Output = Result<FencingToken, AcquireError>;
+
+    /// Polls the lock. Does not panic: after it has resolved, it stays pending.
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.poll_answer(context)
+    }
+}
+
+impl Drop for PartLock<'_> {
+    fn drop(&mut self) {
+        // No caller asks for the answer.
+        let _ = self.finish(Err(AcquireError::TimedOut));
+    }
+}
+
+impl fmt::Debug for PartLock<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("PartLock")
+            .field("id", &self.part.id)
+            .field("mode", &self.mode)
+            .field("waiting", &self.turn.is_some())
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,55 @@
+//! The methods of a node for transactions and sessions whose coordinator is on another machine.
+
+use std::time::Duration;
+
+use super::Node;
+use crate::error::AcquireError;
+use crate::manager::{Session, TransactionPart};
+use crate::types::HolderId;
+
+/// # Holders by id
+impl Node {
+    /// Returns this node's part of the transaction with that id, whose locks last for `ttl`.
+    ///
+    /// It costs nothing. The first lock begins the part, and sets its TTL. [`TransactionPart`] has the rules and an example.
+    pub fn transaction_by_id(&self, id: HolderId, ttl: Duration) -> TransactionPart<'_> {
+        TransactionPart::new(self.locks.engine(), id, ttl, None)
+    }
+
+    /// Returns the session with that id, and opens it with `ttl` if this node does not know it.
+    ///
+    /// Dropping the result leaves the session open. It moves with its leases: send its heartbeats, and its
+    /// [`close`](Session::close), to each node that has one of their keys, or that had it and [forwards](Self::forward_with).
+    /// A node remembers the end of a session for its TTL, so a late call does not open it again.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`session`](crate::LockManager::session).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::HolderId;
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let routing = Routing::Hashed { slots: 16 };
+    /// let (a, b) = (Node::new("jobs", routing)?, Node::new("jobs", routing)?);
+    /// let (id, ttl) = (HolderId::new(7, 1), Duration::from_secs(30));
+    /// a.open(0..16, 1)?;
+    /// let token = a.session_by_id(id, ttl)?.try_acquire("report")?.detach();
+    ///
+    /// a.freeze(0..16)?;
+    /// b.import(&a.export(0..16, 2)?, 2)?;
+    /// a.close(0..16)?;
+    ///
+    /// b.session_by_id(id, ttl)?.keep_alive()?;
+    /// b.validate("report", token)?;
+    /// b.session_by_id(id, ttl)?.close()?;
+    /// assert!(b.is_empty());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn session_by_id(&self, id: HolderId, ttl: Duration) -> Result<Session<'_>, AcquireError> {
+        self.locks.session_of(id, ttl)
+    }
+}

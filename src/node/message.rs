@@ -1,0 +1,179 @@
+//! A forwarded call or its answer, as bytes.
+//!
+//! Format 1. `bytes.rs` has the frame, whose magic is `tenureFW`, and the forms.
+//!
+//! | field | form |
+//! |---|---|
+//! | fingerprint of the cluster | `u128` |
+//! | the caller's node, and the number of the call there | two `u64` |
+//! | a call | 0, lock, position as a string, operation, holder |
+//! | (operation) | 0 check; 1 renew, TTL; 2 weaken, mode; 3 release; 4 the same after a panic; 5 close; 6 the same after a panic; 7 prepare; 8 commit; 9 abort, option of owner `u64`; 10 roll back, two `u64` |
+//! | (holder) | 0 a guard; 1 an owner; 2 a session, id; 3 a transaction, id, TTL, option of age `u64` |
+//! | or an answer | 1 held, remaining `u64`, option of the next position; 2 over; 3 aborted, option of owner `u64`; 4 ask again later |
+
+use super::ShardError;
+use super::bytes::{Reader, Writer};
+use crate::engine::{Call, Failure, Member, Op, Verdict};
+
+const MAGIC: [u8; 8] = *b"tenureFW";
+const FORMAT: u32 = 1;
+
+pub(super) enum Message {
+    Call(Call),
+    /// With the origin and the number of its call.
+    Answer(u64, u64, Verdict),
+}
+
+fn begin(fingerprint: u128, origin: u64, number: u64) -> Writer {
+    let mut out = Writer::new(MAGIC, FORMAT, 160);
+    out.put(fingerprint.to_le_bytes());
+    out.number(origin);
+    out.number(number);
+    out
+}
+
+pub(super) fn write_call(fingerprint: u128, call: &Call) -> Vec<u8> {
+    let mut out = begin(fingerprint, call.origin, call.number);
+    out.put([0]);
+    out.lock(call.lock);
+    out.string(&call.position);
+    out.op(call.op);
+    out.member(call.member);
+    out.finish()
+}
+
+pub(super) fn write_answer(fingerprint: u128, call: &Call, verdict: &Verdict) -> Vec<u8> {
+    let mut out = begin(fingerprint, call.origin, call.number);
+    match verdict {
+        Verdict::Held { left, next } => {
+            out.put([1]);
+            out.number(*left);
+            out.option(next.as_deref(), Writer::string);
+        }
+        Verdict::Failed(Failure::Over) => out.put([2]),
+        Verdict::Failed(Failure::Aborted(by)) => {
+            out.put([3]);
+            out.owner(*by);
+        }
+        Verdict::Later | Verdict::Failed(Failure::Unanswered) => out.put([4]),
+    }
+    out.finish()
+}
+
+pub(super) fn read(fingerprint: u128, bytes: &[u8]) -> Result<Message, ShardError> {
+    let bad = |reason| ShardError::BadMessage { reason };
+    let (_, mut reader) = Reader::new(bytes, MAGIC, FORMAT).map_err(|error| match error {
+        ShardError::Format { .. } => bad("it is of a later version: upgrade this node"),
+        ShardError::Damaged => bad("it was cut off or changed on its way"),
+        _ => bad("pass only the bytes of a `Forwarded`, or those that `receive` has returned"),
+    })?;
+    if reader.take().map(u128::from_le_bytes) != Some(fingerprint) {
+        return Err(bad(
+            "it is of a cluster with another name, routing, hash seed or number of epoch bits",
+        ));
+    }
+    let message = reader.message().filter(|_| reader.len() == 0);
+    message.ok_or_else(|| bad("no node writes this content"))
+}
+
+impl Writer {
+    fn op(&mut self, op: Op) {
+        match op {
+            Op::Check => self.put([0]),
+            Op::Renew(ttl) => {
+                self.put([1]);
+                self.time(ttl);
+            }
+            Op::Weaken(mode) => {
+                self.put([2]);
+                self.mode(mode, 0);
+            }
+            Op::Release { unclean } => self.put([3 + u8::from(unclean)]),
+            Op::Close { unclean } => self.put([5 + u8::from(unclean)]),
+            Op::Prepare => self.put([7]),
+            Op::Commit => self.put([8]),
+            Op::Abort(by) => {
+                self.put([9]);
+                self.owner(by);
+            }
+            Op::Rollback(first, end) => {
+                self.put([10]);
+                self.number(first);
+                self.number(end);
+            }
+        }
+    }
+
+    fn member(&mut self, member: Member) {
+        match member {
+            Member::Guard => self.put([0]),
+            Member::Owner => self.put([1]),
+            Member::Session(id) => {
+                self.put([2]);
+                self.id(id);
+            }
+            Member::Transaction { id, ttl, age } => {
+                self.put([3]);
+                self.id(id);
+                self.time(ttl);
+                self.option(age, Self::number);
+            }
+        }
+    }
+}
+
+impl Reader<'_> {
+    fn message(&mut self) -> Option<Message> {
+        let (origin, number) = (self.number()?, self.number()?);
+        let verdict = match self.take()? {
+            [0] => {
+                return Some(Message::Call(Call {
+                    origin,
+                    number,
+                    lock: self.lock()?,
+                    position: self.string()?.to_vec(),
+                    op: self.op()?,
+                    member: self.member()?,
+                }));
+            }
+            [1] => Verdict::Held {
+                left: self.number()?,
+                next: self.option(Self::string)?.map(<[u8]>::to_vec),
+            },
+            [2] => Verdict::Failed(Failure::Over),
+            [3] => Verdict::Failed(Failure::Aborted(self.owner()?)),
+            [4] => Verdict::Later,
+            _ => return None,
+        };
+        Some(Message::Answer(origin, number, verdict))
+    }
+
+    fn op(&mut self) -> Option<Op> {
+        Some(match self.take()? {
+            [0] => Op::Check,
+            [1] => Op::Renew(self.time()?),
+            [2] => Op::Weaken(self.mode()?),
+            [code @ (3 | 4)] => Op::Release { unclean: code == 4 },
+            [code @ (5 | 6)] => Op::Close { unclean: code == 6 },
+            [7] => Op::Prepare,
+            [8] => Op::Commit,
+            [9] => Op::Abort(self.owner()?),
+            [10] => Op::Rollback(self.number()?, self.number()?),
+            _ => return None,
+        })
+    }
+
+    fn member(&mut self) -> Option<Member> {
+        Some(match self.take()? {
+            [0] => Member::Guard,
+            [1] => Member::Owner,
+            [2] => Member::Session(self.id()?),
+            [3] => Member::Transaction {
+                id: self.id()?,
+                ttl: self.time()?,
+                age: self.option(Self::number)?,
+            },
+            _ => return None,
+        })
+    }
+}

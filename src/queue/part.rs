@@ -1,0 +1,79 @@
+//! What a node keeps of a transaction that has no guard here: its *part* of the transaction.
+//!
+//! The calls of a coordinator may be repeated, late, or sent to two nodes. So a part remembers what it has given up, and
+//! which steps were rolled back.
+
+use std::collections::{HashMap, HashSet};
+use std::ops::Range;
+use std::task::Waker;
+
+use foldhash::fast::RandomState;
+
+use super::LockName;
+use crate::types::{Key, Mode, OwnerId};
+
+/// The steps at which a lock was asked for, each with its mode.
+pub(crate) type Steps = Vec<(u64, Mode)>;
+
+/// See the head of this file. It is under the mutex of its transaction.
+#[derive(Debug, Default)]
+pub(crate) struct Part {
+    /// A lock without an entry was taken by a guard, and no rollback by step releases it.
+    pub(crate) steps: HashMap<Key, Steps, RandomState>,
+    pub(crate) undone: Vec<Range<u64>>,
+    /// The [`fingerprint`]s of the locks that the transaction has given up while they were in force.
+    pub(crate) released: HashSet<u64, RandomState>,
+    /// Its locks in spaces. Some may be over.
+    pub(crate) in_spaces: Vec<Key>,
+    /// The first lock that a commit has found lost.
+    pub(crate) lost: Option<LockName>,
+    /// Set if it has ended by an abort: with the transaction that has wounded it, if any.
+    #[expect(
+        clippy::option_option,
+        reason = "the inner one is that of `Phase::Aborted`"
+    )]
+    pub(crate) aborted: Option<Option<OwnerId>>,
+    /// It is forgotten after this tick, unless it has a live lock.
+    pub(crate) kept_until: u64,
+    /// The step of the request that has the turn. One request at a time asks for a lock.
+    pub(crate) asking: Option<u64>,
+    /// The requests that wait for the turn.
+    pub(crate) next: Vec<Waker>,
+}
+
+/// Tells a lock from the transaction's others. Exports have it, so it is the same in every version.
+pub(crate) fn fingerprint((key, token): LockName) -> u64 {
+    let mix = |word: u64| (word ^ word >> 32).wrapping_mul(0x9e37_79b9_7f4a_7c15);
+    let raw = key.as_raw();
+    mix(mix(mix(raw as u64) ^ (raw >> 64) as u64) ^ token)
+}
+
+impl Part {
+    pub(crate) fn is_undone(&self, step: u64) -> bool {
+        self.undone.iter().any(|steps| steps.contains(&step))
+    }
+
+    /// Notes that these steps are rolled back.
+    pub(crate) fn undo(&mut self, steps: Range<u64>) {
+        let covers = |outer: &Range<u64>, inner: &Range<u64>| {
+            outer.start <= inner.start && inner.end <= outer.end
+        };
+        if !steps.is_empty() && !self.undone.iter().any(|old| covers(old, &steps)) {
+            self.undone.retain(|old| !covers(&steps, old));
+            self.undone.push(steps);
+        }
+    }
+
+    /// What the steps that stand ask of a lock, if any of its steps was rolled back. The inner `None` is nothing.
+    #[expect(clippy::option_option, reason = "three outcomes")]
+    pub(crate) fn mode_after_rollback(&self, key: Key) -> Option<Option<Mode>> {
+        let steps = self.steps.get(&key)?;
+        let standing = || steps.iter().filter(|(step, _)| !self.is_undone(*step));
+        (standing().count() < steps.len())
+            .then(|| standing().map(|(_, mode)| *mode).reduce(Mode::join))
+    }
+
+    pub(crate) fn has_released(&self, lock: LockName) -> bool {
+        self.released.contains(&fingerprint(lock))
+    }
+}

@@ -1,0 +1,50 @@
+//! The name of a transaction or a session in a cluster.
+
+use std::fmt;
+
+use super::OwnerId;
+
+/// Names a transaction or a session on all nodes of a cluster: an owner, and a number that this owner uses only once.
+///
+/// A coordinator on another machine makes one up, and sends it with each call:
+/// see [`Node::transaction_by_id`](crate::Node::transaction_by_id). A retry of a transaction needs a new number.
+///
+/// ```
+/// use tenure::{HolderId, OwnerId};
+///
+/// let id = HolderId::new(7, 1_700_000_000_123);
+/// assert_eq!((id.owner(), id.number()), (OwnerId(7), 1_700_000_000_123));
+/// assert_eq!(id.to_string(), "7/1700000000123");
+/// ```
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub struct HolderId {
+    owner: OwnerId,
+    number: u64,
+}
+
+impl HolderId {
+    /// Returns the id with that owner and number. Any values are allowed.
+    pub fn new(owner: impl Into<OwnerId>, number: u64) -> Self {
+        let owner = owner.into();
+        Self { owner, number }
+    }
+
+    /// Returns the owner of the holder's locks.
+    #[must_use]
+    pub fn owner(self) -> OwnerId {
+        self.owner
+    }
+
+    /// Returns the number that tells it from the owner's others.
+    #[must_use]
+    pub fn number(self) -> u64 {
+        self.number
+    }
+}
+
+impl fmt::Display for HolderId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.owner, self.number)
+    }
+}
