@@ -387,6 +387,9 @@ impl<L: Layout> Engine<L> {
 
     /// Gives back what the calling thread keeps, and then trims all maps.
     pub(crate) fn trim_thread(&self) {
+        if let Some(node) = self.shards().node() {
+            node.trim();
+        }
         thread_state::forget(self);
         self.trim();
     }
@@ -398,6 +401,9 @@ impl<L: Layout> Engine<L> {
     fn trim_if_smaller(&self, buckets: usize) {
         if self.trimmed.swap(buckets, Ordering::Relaxed) > buckets {
             self.trim();
+            if let Some(node) = self.shards().node() {
+                node.begin_trim();
+            }
         }
     }
 

@@ -57,7 +57,8 @@ pub struct Stats {
     pub buckets: usize,
     /// Whether leases are being moved to a table of another size.
     pub resizing: bool,
-    /// Bytes of all buckets, and of all cells that were ever used.
+    /// Bytes of all buckets, and of all cells that were ever used. On a node with an
+    /// [index](crate::node::NodeBuilder::index_shards), also of its entries.
     pub memory_bytes: usize,
     /// Cells that were ever used, of 64 bytes each.
     pub cells: usize,
@@ -109,6 +110,9 @@ impl LockManager {
     /// table has shrunk and the manager [advances](LockManager::advance). Takes a few locks and
     /// some microseconds; so does the next operation of this thread. [`Stats`] describes the memory
     /// that stays.
+    ///
+    /// On a node, it also drops the names and the index entries of keys that are no longer in use, if
+    /// those are the majority. That takes time in their number.
     ///
     /// ```
     /// use std::time::Duration;

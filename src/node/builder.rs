@@ -28,6 +28,7 @@ pub struct NodeBuilder {
     epoch_bits: u32,
     limit: Option<usize>,
     has_term: bool,
+    indexes_shards: bool,
 }
 
 impl NodeBuilder {
@@ -39,6 +40,7 @@ impl NodeBuilder {
             epoch_bits: 20,
             limit: None,
             has_term: false,
+            indexes_shards: false,
         }
     }
 
@@ -75,6 +77,27 @@ impl NodeBuilder {
     /// the limit.
     pub fn max_leases_per_shard(mut self, leases: usize) -> Self {
         self.limit = Some(leases);
+        self
+    }
+
+    /// Keeps an index of the keys by shard. Default: none.
+    ///
+    /// With it, a freeze, a close and [`Shard::stats`](super::Shard::stats) take time in the leases of their shards. Without
+    /// it, each such call reads the node's whole table. Choose it if a node with many leases often moves small shards one
+    /// by one. The nodes of a cluster may differ in this.
+    ///
+    /// Each grant then takes one of 32 mutexes, and so is no longer lock-free. Releases and renewals don't touch the index. A
+    /// key in use takes about 80 bytes more, and a copy of its name if that is long and the node routes by ranges. See
+    /// [performance](crate::manual::performance) for the times.
+    ///
+    /// ```
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let node = Node::builder("bank", Routing::Hashed { slots: 16_384 }).index_shards().build()?;
+    /// # Ok::<(), tenure::BuildError>(())
+    /// ```
+    pub fn index_shards(mut self) -> Self {
+        self.indexes_shards = true;
         self
     }
 
@@ -119,7 +142,10 @@ impl NodeBuilder {
             settings.as_flattened(),
             self.cluster.as_bytes(),
         ];
-        let routes = Routes::new(self.routing, self.epoch_bits, self.limit);
+        let mut routes = Routes::new(self.routing, self.epoch_bits, self.limit);
+        if self.indexes_shards {
+            routes = routes.and_then(Routes::indexing_shards);
+        }
         let routes = routes.ok_or(BuildError::OutOfMemory)?;
         Ok(Node {
             fingerprint: seed.derive(&identity.concat()).get(),

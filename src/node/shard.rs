@@ -139,7 +139,8 @@ impl<'n> Shard<'n> {
 
     /// Counts the leases and the waiters in the span.
     ///
-    /// Reads the node's whole table. [`Node::shard_stats`] does that once for all shards.
+    /// Reads the node's whole table, unless it has an [index](super::NodeBuilder::index_shards). [`Node::shard_stats`] does
+    /// that once for all shards.
     #[must_use]
     pub fn stats(&self) -> ShardStats {
         if self.node.routing.check(&self.span).is_err() {

@@ -60,7 +60,7 @@ pub(crate) use self::entries::{AutoRenewal, Entry};
 pub(crate) use self::holders::{Holder, Holders, LeaveOutcome, delayed};
 pub(crate) use self::light::Light;
 use self::line::{Class, Line};
-pub(crate) use self::ranges::{LockName, RangeAsk, RangeLock, RangeTable};
+pub(crate) use self::ranges::{IntervalIndex, LockName, RangeAsk, RangeLock, RangeTable};
 pub(crate) use self::request::{Acquired, PlainRequest, Request, Terms, WaitPolicy};
 pub(crate) use self::session_state::SessionCore;
 pub(crate) use self::signal::Signal;

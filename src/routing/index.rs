@@ -25,6 +25,8 @@ const WORD: usize = size_of::<u64>();
 #[derive(Debug)]
 struct Index {
     openings: u64,
+    /// The fast path of a grant may use it: there are no common words, and the grant has no key to note.
+    is_fast: bool,
     /// The first words, as far as all bounds have the same.
     common: Box<[u64]>,
     /// The next word of each bound, which decides most comparisons: a complete search tree, in which the children of `n`
@@ -62,7 +64,7 @@ fn word(bytes: &[u8], number: usize) -> u64 {
 }
 
 impl Index {
-    fn new(map: &ShardMap, openings: u64) -> Self {
+    fn new(map: &ShardMap, openings: u64, notes_keys: bool) -> Self {
         let (mut bounds, mut gates) = (Vec::<Box<[u8]>>::new(), vec![Gate::UNKNOWN]);
         for record in map.iter() {
             let (start, end) = (record.span.start(), record.span.end());
@@ -92,6 +94,7 @@ impl Index {
         };
         Self {
             openings,
+            is_fast: common.is_empty() && !notes_keys,
             common,
             tree: (0..size).map(|it| node(it).unwrap_or(u64::MAX)).collect(),
             leaves,
@@ -153,19 +156,19 @@ impl Routes {
     pub(crate) fn indexed_gate_fast(&self, last: &LastIndex, key: Key) -> Option<Gate> {
         let (number, last) = (u64::try_from(key.as_raw()).ok()?, last.0.try_borrow().ok()?);
         let index = last.as_ref()?;
-        if index.openings != self.openings() || !index.common.is_empty() {
+        if index.openings != self.openings() || !index.is_fast {
             return None;
         }
         index.gate_fast(number)
     }
 
-    /// Like [`gate`](Self::gate), but by the thread's index if the node routes by ranges.
-    #[inline(never)]
+    /// Like [`gate`](Self::gate) on a node without fast gates, but by the thread's index if it routes by ranges.
+    #[inline]
     pub(crate) fn thread_gate(&self, last: &LastIndex, key: Key) -> Gate {
         if self.routing == Routing::Ranges {
             return self.indexed_gate(last, key);
         }
-        self.fast_gate(key).load()
+        self.gate_slow(key)
     }
 
     #[inline(never)]
@@ -186,7 +189,7 @@ impl Routes {
     fn renew_index(&self, last: &LastIndex) {
         let (map, shared) = (self.map(), &self.index);
         if shared.searches.fetch_add(1, Ordering::Relaxed) == map.len() / 2 {
-            let index = Arc::new(Index::new(&map, self.openings()));
+            let index = Arc::new(Index::new(&map, self.openings(), self.indexes_shards));
             *shared.newest.lock() = Some(index);
         }
         let newest = shared.newest.lock().clone();
@@ -229,7 +232,7 @@ mod tests {
                 let span = Span::keys(start, bounds.get(at + 1).map_or(&[][..], |end| end));
                 map.insert(Record::new(span, Gate::open(at as u64 + 1, 0, 43)));
             }
-            let index = Index::new(&map, 0);
+            let index = Index::new(&map, 0, false);
             for position in positions.iter().map(whole).chain(bounds) {
                 let gate = map.find(&position).map_or(Gate::UNKNOWN, |it| it.gate);
                 prop_assert_eq!(index.gate(&position), gate);

@@ -43,7 +43,7 @@ pub(crate) use self::names::Names;
 pub use self::span::Span;
 use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU64, Ordering, zeroed_words};
-use crate::types::{Key, MAX_SLOTS};
+use crate::types::{Key, MAX_SLOTS, Point};
 
 /// How a [`Node`](crate::Node) finds the shard of a key. All nodes of a cluster need the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -121,6 +121,12 @@ pub(crate) struct Routes {
     /// index also checks the routing.
     hashed_gates: Box<[AtomicU64]>,
     caller_gates: Box<[AtomicU64]>,
+    /// Takes their place if the table has an index by shard. They then stay closed, since a grant on the fast path would
+    /// not note its key.
+    slow_gates: Box<[AtomicU64]>,
+    pub(crate) indexes_shards: bool,
+    /// [`fast_gate`](Self::fast_gate) has the last word.
+    pub(crate) has_fast_gates: bool,
     /// The leases of each slot, if they are limited (`quota.rs`).
     slot_counts: Box<[AtomicU64]>,
     /// The gate of the keys without a slot. Never opens.
@@ -147,6 +153,9 @@ impl Routes {
             counter_bits: i64::BITS - 1 - epoch_bits,
             hashed_gates: zeroed_words(hashed)?,
             caller_gates: zeroed_words(by_caller)?,
+            slow_gates: Box::default(),
+            indexes_shards: false,
+            has_fast_gates: routing != Routing::Ranges,
             slot_counts: zeroed_words(limit.map_or(0, |_| slots))?,
             no_gate: AtomicU64::new(Gate::UNROUTED.0),
             map: ShardedLock::default(),
@@ -154,6 +163,16 @@ impl Routes {
             names: Names::new(routing == Routing::Ranges),
             limit,
             openings: AtomicU64::new(0),
+        })
+    }
+
+    /// The same for a table with an index by shard (`table/shard_index.rs`). No shard has opened yet.
+    pub(crate) fn indexing_shards(self) -> Option<Self> {
+        Some(Self {
+            slow_gates: zeroed_words(self.routing.slots() as usize)?,
+            indexes_shards: true,
+            has_fast_gates: false,
+            ..self
         })
     }
 
@@ -179,14 +198,18 @@ impl Routes {
     /// The gate of the key's shard.
     #[inline(never)]
     pub(crate) fn gate(&self, key: Key) -> Gate {
-        if self.routing == Routing::Ranges {
-            return self.range_gate(key);
+        if !self.has_fast_gates {
+            return self.gate_slow(key);
         }
         self.fast_gate(key).load()
     }
 
     #[inline(never)]
-    fn range_gate(&self, key: Key) -> Gate {
+    fn gate_slow(&self, key: Key) -> Gate {
+        if self.routing != Routing::Ranges {
+            let gate = self.slow_gates.get(self.routing.slot(key) as usize);
+            return SlotGate(gate.unwrap_or(&self.no_gate)).load();
+        }
         let map = self.map();
         let gate = |position: &[u8]| map.find(position).map_or(Gate::UNKNOWN, |it| it.gate);
         self.with_bytes(key, gate).unwrap_or(Gate::UNROUTED)
@@ -226,6 +249,14 @@ impl Routes {
         }
     }
 
+    /// The key's position among the spans, if it has one.
+    pub(crate) fn point_of(&self, key: Key) -> Option<Point> {
+        if self.needs_name(key) {
+            return self.names.with_bytes(key, Point::new);
+        }
+        self.at(key, None, Point::new)
+    }
+
     /// Whether the key can be routed only by its name.
     #[inline]
     pub(crate) fn needs_name(&self, key: Key) -> bool {
@@ -258,6 +289,7 @@ impl Routes {
         self.index.outdate();
         let result = change(&mut map);
         let gates = match self.routing {
+            _ if self.indexes_shards => &self.slow_gates,
             Routing::Hashed { .. } => &self.hashed_gates,
             _ => &self.caller_gates,
         };

@@ -4,6 +4,8 @@ use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
+use crate::types::{Interval, Point};
+
 /// A range of slots or of keys, with its start and without its end. It names a shard.
 ///
 /// Cheap to clone. A number converts to the span of that one slot, and a `Range<u32>` to that of its slots.
@@ -123,6 +125,17 @@ impl Span {
 
     pub(crate) fn end(&self) -> &[u8] {
         self.keys.as_ref().map_or(&self.slots.1, |keys| &keys[1])
+    }
+
+    /// All positions that it [has](Self::has).
+    pub(crate) fn positions(&self) -> Interval {
+        Interval {
+            start: Point::new(self.start()),
+            end: match self.end() {
+                [] => Point::END,
+                end => Point::new(end),
+            },
+        }
     }
 
     /// A span of the same kind, between bounds of such spans.

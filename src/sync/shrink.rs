@@ -2,6 +2,7 @@
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash};
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 /// Collections with no more room than this are left as they are.
 pub(crate) const SMALL: usize = 64;
@@ -18,6 +19,35 @@ pub(crate) fn shrinks(len: usize, room: usize) -> Option<usize> {
 pub(crate) fn shrink<K: Eq + Hash, V, S: BuildHasher>(map: &mut HashMap<K, V, S>) {
     if let Some(room) = shrinks(map.len(), map.capacity()) {
         map.shrink_to(room);
+    }
+}
+
+/// A pass over all stripes of a collection, in steps that take a few milliseconds at most.
+///
+/// It has the number of stripes that are left. That orders nothing: each stripe has its own lock.
+#[derive(Debug, Default)]
+pub(crate) struct Round(AtomicUsize);
+
+impl Round {
+    /// A step ends with the stripe in which it has passed so many entries.
+    pub(crate) const STEP: usize = 4096;
+
+    pub(crate) fn begin(&self, stripes: usize) {
+        self.0.store(stripes, Ordering::Relaxed);
+    }
+
+    pub(crate) fn is_under_way(&self) -> bool {
+        self.0.load(Ordering::Relaxed) > 0
+    }
+
+    /// Runs `visit` on the numbers of the next stripes. It returns the number of entries that it has passed.
+    pub(crate) fn step(&self, mut visit: impl FnMut(usize) -> usize) {
+        let (mut passed, next) = (0, |left: usize| left.checked_sub(1));
+        while passed < Self::STEP
+            && let Ok(left) = (self.0).fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
+        {
+            passed += visit(left - 1);
+        }
     }
 }
 

@@ -11,7 +11,7 @@ use super::grant::Ask;
 use super::layout::Layout;
 use super::local::Local;
 use super::{Cell, Table};
-use crate::routing::SlotGate;
+use crate::routing::{Gate, Routes, SlotGate};
 use crate::sync::hint::unlikely;
 use crate::types::Key;
 
@@ -108,9 +108,25 @@ impl<L: Layout> Table<L> {
             None => Some(counter),
             Some(routes) => {
                 unlikely();
-                routes.thread_gate(&local.ranges, key).token(counter)
+                self.gate_for(routes, local, key, counter).token(counter)
             }
         }
+    }
+
+    /// The gate for a grant of `key` with that counter.
+    #[inline(never)]
+    pub(super) fn gate_for(&self, routes: &Routes, local: &Local, key: Key, counter: u64) -> Gate {
+        if routes.has_fast_gates {
+            return routes.fast_gate(key).load();
+        }
+        self.gate_for_slow(routes, local, key, counter)
+    }
+
+    #[inline(never)]
+    fn gate_for_slow(&self, routes: &Routes, local: &Local, key: Key, counter: u64) -> Gate {
+        // Before the gate is read: see `shard_index.rs`.
+        self.note_key(local, key, counter);
+        routes.thread_gate(&local.ranges, key)
     }
 
     /// Undoes a short grant whose CAS has failed. The thread keeps its place until it settles.

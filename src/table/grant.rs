@@ -515,7 +515,7 @@ impl<L: Layout> Table<L> {
             return Ok(if self.exact { ask.at_least } else { counter });
         };
         // Rule N: after the load of the bucket.
-        let gate = routes.gate(ask.key);
+        let gate = self.gate_for(routes, local, ask.key, counter);
         let token = gate.token(counter);
         let token = token.filter(|&token| token >= ask.at_least);
         token.ok_or_else(|| Refused::Gate(gate.no_token()))

@@ -139,6 +139,7 @@ impl<L: Layout> Table<L> {
                     return Marked::Full;
                 }
             };
+            self.note_key(local, ask.key, local.array.base + version);
             self.cell(new)
                 .prepare_mark::<L>(ask.key, version, room.keep);
             let bucket = local.array.bucket(ask.hash);

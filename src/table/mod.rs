@@ -62,7 +62,7 @@
 //! | K | Tokens may be granted up to a limit; a table can be shut, and then grants none | `token_limit.rs` |
 //! | L | Raise: one CAS on the bucket raises its version and leaves the chain as it is | `raise.rs` |
 //! | M | Hints in the bucket's word spare a grant and an end the walk | `bucket.rs` |
-//! | N | On a node, a grant reads its key's gate between the load of the bucket and the CAS; a sweep stops those under way | `sweep.rs` |
+//! | N | On a node, a grant reads its key's gate between the load of the bucket and the CAS; a sweep stops those under way | `sweep.rs`, `shard_index.rs` |
 //!
 //! `docs/architecture.md` defines all of them in full. The protocol is model-checked: `tests/model`.
 //!
@@ -105,6 +105,7 @@ mod release;
 mod renew;
 mod restore;
 mod session;
+mod shard_index;
 mod share;
 mod slab;
 mod sweep;
@@ -298,6 +299,7 @@ pub(crate) struct Table<L: Layout> {
     /// The engine has a limit on its leases (`loan.rs`).
     needs_places: bool,
     notes: sweep::Notes,
+    shard_index: Option<Box<shard_index::ShardIndex>>,
 }
 
 impl<L: Layout> Table<L> {
@@ -321,6 +323,7 @@ impl<L: Layout> Table<L> {
             counts_leases: false,
             needs_places: false,
             notes: sweep::Notes::new(),
+            shard_index: None,
         })
     }
 
@@ -372,10 +375,11 @@ impl<L: Layout> Table<L> {
         self.slab.used() as usize - 1
     }
 
-    /// Bytes of the arrays and of all cells that were ever used.
+    /// Bytes of the arrays, of all cells that were ever used, and of the index by shard.
     pub(crate) fn memory(&self) -> usize {
         let newest = self.newest();
         let parent = newest.parent.load().map_or(0, |parent| parent.len());
-        (newest.len() + parent + self.slab.used() as usize * cell::CELL_WORDS) * size_of::<u64>()
+        let words = newest.len() + parent + self.slab.used() as usize * cell::CELL_WORDS;
+        words * size_of::<u64>() + self.shard_index.as_ref().map_or(0, |it| it.memory())
     }
 }

@@ -51,7 +51,7 @@ impl<L: Layout> Table<L> {
     ) -> Result<Granted, Refused> {
         debug_assert!(super::has_room_for(contents.mode.get()));
         let prepare = |cell: Cell<'_>, _, next| (cell.prepare::<L>(contents, next), next);
-        let (new, (state, next)) = self.place(local, hash, prepare)?;
+        let (new, (state, next)) = self.place(local, (contents.key, hash), prepare)?;
         local.counters.add_grant();
         let handle = Handle::new(hash, Head::over(next, new, hash), state);
         Ok(Granted::new(self.cell(new), handle, contents.token))
@@ -67,7 +67,7 @@ impl<L: Layout> Table<L> {
         hash: u64,
     ) -> Result<(), Refused> {
         let prepare = |cell: Cell<'_>, version, next| cell.prepare_mark::<L>(key, version, next);
-        self.place(local, hash, prepare).map(drop)
+        self.place(local, (key, hash), prepare).map(drop)
     }
 
     /// Takes a cell, has it filled in by `prepare` (from the bucket's next version and its chain), and
@@ -75,7 +75,7 @@ impl<L: Layout> Table<L> {
     fn place<R>(
         &self,
         local: &mut Local,
-        hash: u64,
+        (key, hash): (Key, u64),
         prepare: impl Fn(Cell<'_>, u64, Head) -> R,
     ) -> Result<(u32, R), Refused> {
         let free = local.free.pop().or_else(|| self.cell_for_grant(local));
@@ -95,6 +95,7 @@ impl<L: Layout> Table<L> {
                     return Err(refused);
                 }
             };
+            self.note_key(local, key, local.array.base + version);
             let prepared = prepare(self.cell(new), version, word.head());
             // The chain has not been searched for a mark.
             let head = Head::over(word.head(), new, hash).without_clear();

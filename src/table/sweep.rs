@@ -17,6 +17,8 @@
 //! An open gate may be replaced by one of a higher epoch without a sweep. A grant that has read the old one succeeds only
 //! if no other grant has come to its bucket since. So the tokens of a key still rise.
 //!
+//! With an index by shard, only the buckets of the shard's keys are swept, and no cells are read (`shard_index.rs`).
+//!
 //! # Finding the keys
 //!
 //! After the sweep, a *scan* reads all cells in the order of their memory. That is three times as fast as to follow
@@ -38,6 +40,7 @@ use super::array::Array;
 use super::grant::Refused;
 use super::layout::Layout;
 use super::local::Local;
+use super::shard_index::ShardIndex;
 use super::{BucketWord, Table};
 use crate::routing::Routes;
 use crate::sync::{AtomicBool, Mutex, Ordering};
@@ -77,6 +80,8 @@ impl<L: Layout> Table<L> {
     /// Makes this the table of a node. No thread has seen it yet.
     pub(crate) fn with_routes(mut self, routes: Option<Routes>) -> Self {
         self.counts_leases = routes.as_ref().is_some_and(|it| it.limit.is_some());
+        let is_indexed = routes.as_ref().is_some_and(|it| it.indexes_shards);
+        self.shard_index = is_indexed.then(|| Box::new(ShardIndex::new()));
         self.routes = routes;
         self
     }
@@ -113,9 +118,30 @@ impl<L: Layout> Table<L> {
         }
     }
 
+    /// Sweeps the bucket of one key.
+    pub(crate) fn sweep_key(&self, local: &mut Local, key: Key) -> Result<(), Refused> {
+        let hash = self.hash(key);
+        while !Self::sweep_bucket(&local.array, local.array.index(hash)) {
+            self.prepare_retry(local, hash)?;
+        }
+        Ok(())
+    }
+
+    /// Removes the reason for which the sweep of a bucket has failed. The thread may have another array afterwards.
+    #[cold]
+    fn prepare_retry(&self, local: &mut Local, hash: u64) -> Result<(), Refused> {
+        let word = local.array.bucket(hash).load::<L>();
+        if word.is_normal() {
+            self.version_without_token(local, word)?;
+        } else {
+            self.help_bucket(local, hash);
+        }
+        Ok(())
+    }
+
     /// False if the bucket is being copied, has no version left, or has just changed.
     #[inline(always)]
-    fn sweep_bucket(array: &Array, index: usize) -> bool {
+    pub(super) fn sweep_bucket(array: &Array, index: usize) -> bool {
         let bucket = array.at(index);
         let word = bucket.load::<L>();
         // Publishes the closed gate to every later grant in this bucket, and makes those under way fail. If any change
@@ -133,13 +159,7 @@ impl<L: Layout> Table<L> {
                 index += 1 << bits;
                 continue;
             }
-            let word = local.array.at(index).load::<L>();
-            if word.is_normal() {
-                self.version_without_token(local, word)?;
-            } else {
-                self.help_bucket(local, index as u64);
-            }
-            // The thread may have another array now, whatever the word has said.
+            self.prepare_retry(local, index as u64)?;
             index = class & (local.array.len() - 1);
         }
         Ok(())

@@ -4,8 +4,11 @@ mod across;
 mod epochs;
 mod exports;
 mod frozen;
+mod index;
 mod limits;
+mod names;
 mod routing;
+mod spaces;
 #[path = "../common/task.rs"]
 mod task;
 

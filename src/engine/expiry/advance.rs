@@ -6,12 +6,13 @@
 //!    deadline.
 //! 4. If the key has a queue, `chores` (`after_op.rs`) passes the key on to the next waiter.
 //!
-//! `advance` also moves a share of a resize that is under way.
+//! `advance` also moves a share of a resize that is under way. On a node, it drops names that are no longer needed
+//! (`shards/trim.rs`).
 
 use scopeguard::guard;
 
 use crate::engine::thread_state::ThreadState;
-use crate::engine::{Engine, after_op};
+use crate::engine::{Engine, NodeHandler, after_op};
 use crate::sync::Ordering;
 use crate::table::{GROUPS_A_STEP, Layout, Look};
 
@@ -55,6 +56,9 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
             (ended, self.engine.table.catch_up(thread))
         });
         self.engine.trim_if_smaller(buckets);
+        if let Some(node) = self.engine.shards().node() {
+            node.trim_some(now);
+        }
         ended
     }
 
@@ -99,7 +103,9 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
         if self.engine.table.wants_resize() {
             return Some(0);
         }
-        self.engine.timers.wheel.next_due()
+        let trim = self.engine.shards().node().and_then(NodeHandler::trim_due);
+        let turn = self.engine.timers.wheel.next_due();
+        turn.into_iter().chain(trim).min()
     }
 
     /// The same for a caller that is not woken when an earlier tick is registered. While another thread is

@@ -150,7 +150,15 @@ impl Observers {
         }
     }
 
-    fn name_of(&self, key: Key) -> Option<Arc<str>> {
+    /// Keeps the name of a key that is about to get leases by an import.
+    pub(super) fn set_name(&self, key: Key, name: &Arc<str>) {
+        if let Some(tracked) = &self.tracked {
+            tracked.keep_name(key, name);
+        }
+    }
+
+    /// The name for people of a key that is in use, if introspection has one.
+    pub(super) fn name_of(&self, key: Key) -> Option<Arc<str>> {
         self.tracked.as_ref()?.name_of(key)
     }
 

@@ -11,7 +11,9 @@
 //! | `mod.rs` | what operations on leases ask: the gate, the limit, the name of a key |
 //! | `epochs.rs` | changes that only rewrite gates: open, split, merge |
 //! | `moves.rs` | changes that touch leases: freeze, thaw, export, import, close |
+//! | `names.rs` | the names of keys in a move |
 //! | `scan.rs` | finds the keys of some shards in the table |
+//! | `trim.rs` | drops the names and the entries in the index of keys that are no longer in use |
 //!
 //! A freeze has three steps. It closes the gate. It sweeps the table, after which no grant succeeds, and scans it for
 //! the keys of the shard (`table/sweep.rs`). Then it moves their leases into their queues, after which no renewal or release
@@ -22,7 +24,9 @@
 
 mod epochs;
 mod moves;
+mod names;
 mod scan;
+mod trim;
 
 use std::collections::BTreeMap;
 

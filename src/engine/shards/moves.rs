@@ -200,6 +200,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             for span in &spans {
                 self.drop_leases(all, span);
             }
+            self.begin_trim();
             Ok(())
         })
     }
@@ -225,7 +226,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         self.wind_up_closed(&in_sessions);
         if pin.is_some() {
             // So that its guard is told that the lease has moved, and not that it has expired.
-            self.routes.names.keep_until(key, deadline);
+            self.keep_name_until(key, deadline);
         }
     }
 
@@ -251,11 +252,13 @@ impl<L: Layout> NodeHandler<'_, L> {
             }
             let mark =
                 |&(key, token): &(Key, u64)| self.with_key(key, |it| it.mark_transferred(token));
+            self.show_names(&export.names);
             if import(engine, content).is_err() || !export.transferred.iter().all(mark) {
                 engine.spaces().evict(span, closed.refusal());
                 for key in export.keys() {
                     self.evict(key, closed.refusal());
                 }
+                self.forget_names(&export.names);
                 self.routes.change(span, |map| {
                     map.update(span, |it| self.routes.clear_count(it));
                 });

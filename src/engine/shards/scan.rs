@@ -1,4 +1,4 @@
-//! Finds the keys of some shards. The table has no index by shard, so this reads all of its cells.
+//! Finds the keys of some shards: in the table's index by shard if it has one, and otherwise among all of its cells.
 
 use std::collections::HashSet;
 
@@ -31,10 +31,13 @@ fn index_of(spans: &[Span], position: &[u8]) -> Option<usize> {
 
 impl<L: Layout> NodeHandler<'_, L> {
     /// For each of these sorted spans, its keys that have a lease or a queue. If the scan `stops` grants, the caller has
-    /// closed the gates (`table/sweep.rs`).
+    /// closed the gates. Then no grant in these spans succeeds any more, and the bucket of each key has a higher version
+    /// (`table/sweep.rs`).
     pub(super) fn scan(self, spans: &[Span], stops: bool) -> Result<Vec<Vec<Key>>, ShardError> {
         let routes = self.routes;
-        let mut keys = if routes.routing == Routing::Ranges {
+        let mut keys = if routes.indexes_shards {
+            self.look_up(spans, stops)
+        } else if routes.routing == Routing::Ranges {
             // A name that comes later is that of a grant that comes later.
             let mut named = HashSet::with_hasher(RandomState::default());
             routes.names.for_each(|key, bytes| {
@@ -62,6 +65,29 @@ impl<L: Layout> NodeHandler<'_, L> {
             }
         }
         Ok(by_span)
+    }
+
+    fn look_up(self, spans: &[Span], stops: bool) -> Result<Vec<Key>, ShardError> {
+        let engine = self.engine;
+        if stops {
+            // A waiter reads the gate under the lock of its queue, and puts its mark later. Afterwards each queue of
+            // these spans has a mark, and so is in the index.
+            engine.queues.synchronize();
+        }
+        let mut keys = engine.with(engine.time.now(), |thread| {
+            engine.table.catch_up(thread);
+            engine.table.indexed_keys(thread, spans)
+        });
+        keys.sort_unstable();
+        keys.dedup();
+        for keys in keys.chunks(STEP).filter(|_| stops) {
+            let swept = engine.with(engine.time.now(), |thread| {
+                let mut keys = keys.iter();
+                keys.try_for_each(|&key| engine.table.sweep_key(thread, key))
+            });
+            swept.map_err(|_| ShardError::OutOfMemory)?;
+        }
+        Ok(keys)
     }
 
     fn scan_for(self, stops: bool, is_meant: impl Fn(Key) -> bool) -> Result<Vec<Key>, ShardError> {

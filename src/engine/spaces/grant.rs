@@ -93,7 +93,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             Err(bad) => return Err(plain.refused(Some(bad))),
             Ok(_) => {}
         }
-        self.gate(&ask.interval, false)?;
+        self.enter_shard(&ask.interval)?;
         let (table, mut ask) = (&self.state.table, ask.clone());
         ask.passes = table.has_to_pass(&ask, own.clone());
         let place = request.work.as_ref().and_then(|work| work.place);

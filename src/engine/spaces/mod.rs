@@ -10,12 +10,14 @@
 //! | `mod.rs` | the spaces of an engine; the lock of one, its expiry and its timer |
 //! | `grant.rs` | a request is granted, refused or waits; the next waiters are served |
 //! | `locks.rs` | operations on a lock by its key and token |
+//! | `regions.rs` | on a node: which spaces have locks in a shard |
 //! | `shards.rs` | on a node: which shards a lock is in; freeze and close |
 //! | `stored.rs` | snapshots, checkpoints and exports |
 //! | `waits.rs` | what deadlock detection asks |
 
 mod grant;
 mod locks;
+mod regions;
 mod shards;
 mod stored;
 mod waits;
@@ -27,6 +29,7 @@ use foldhash::fast::RandomState;
 
 pub(crate) use self::grant::SpaceRequest;
 pub(crate) use self::locks::Gone;
+use self::regions::{RegionIndex, Regions};
 use super::Engine;
 use super::observe::{Change, kind_of};
 use super::thread_state::ThreadState;
@@ -44,7 +47,10 @@ const STRIPES: usize = 16;
 
 /// The spaces that have a handle, a lock or a waiter. Others are dropped now and then.
 #[derive(Debug)]
-pub(super) struct Spaces([Mutex<Stripe>; STRIPES]);
+pub(super) struct Spaces {
+    stripes: [Mutex<Stripe>; STRIPES],
+    regions: RegionIndex,
+}
 
 #[derive(Debug, Default)]
 struct Stripe {
@@ -56,12 +62,18 @@ struct Stripe {
 }
 
 impl Stripe {
-    fn drop_unused(&mut self) {
+    fn drop_unused(&mut self, regions: &RegionIndex) {
         // Only this map could make another reference, so no thread has the lock of such a space.
-        let is_used = |space: &Arc<SpaceCore>| {
-            Arc::strong_count(space) > 1 || !space.state.lock().table.is_empty()
-        };
-        self.by_number.retain(|_, space| is_used(space));
+        self.by_number.retain(|&number, space| {
+            if Arc::strong_count(space) > 1 {
+                return true;
+            }
+            let mut state = space.state.lock();
+            if state.table.is_empty() {
+                regions.remove_space(number, &mut state.regions);
+            }
+            !state.table.is_empty()
+        });
         shrink(&mut self.by_number);
         self.kept = self.by_number.len();
     }
@@ -69,11 +81,14 @@ impl Stripe {
 
 impl Spaces {
     pub(super) fn new() -> Self {
-        Self(std::array::from_fn(|_| Mutex::new(Stripe::default())))
+        Self {
+            stripes: std::array::from_fn(|_| Mutex::new(Stripe::default())),
+            regions: RegionIndex::new(),
+        }
     }
 
     fn stripe(&self, number: u64) -> MutexGuard<'_, Stripe> {
-        self.0[number as usize % STRIPES].lock()
+        self.stripes[number as usize % STRIPES].lock()
     }
 
     fn get(&self, number: u64) -> Option<Arc<SpaceCore>> {
@@ -82,15 +97,15 @@ impl Spaces {
 
     fn all(&self) -> Vec<Arc<SpaceCore>> {
         let mut all = vec![];
-        for stripe in &self.0 {
+        for stripe in &self.stripes {
             all.extend(stripe.lock().by_number.values().cloned());
         }
         all
     }
 
     pub(super) fn trim(&self) {
-        for stripe in &self.0 {
-            stripe.lock().drop_unused();
+        for stripe in &self.stripes {
+            stripe.lock().drop_unused(&self.regions);
         }
     }
 }
@@ -115,6 +130,7 @@ struct SpaceState {
     retry: Option<u64>,
     /// Leases in the table that are locks of this space, and have yet to be moved here (`stored.rs`).
     strays: Vec<Key>,
+    regions: Regions,
 }
 
 /// The operations on spaces. The caller holds no lock of a space or of a queue.
@@ -136,13 +152,16 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         if let Some(known) = stripe.by_number.get(&number) {
             return Arc::clone(known);
         }
+        let (regions, node) = (&engine.spaces.regions, engine.shards().node());
         if stripe.by_number.len() > 2 * stripe.kept {
-            stripe.drop_unused();
+            stripe.drop_unused(regions);
         }
         let strays = stripe.strays.remove(&number).unwrap_or_default();
         let has_strays = !strays.is_empty();
+        let regions = node.map(|it| regions.add_space(number, name, it.routes.routing));
         let state = SpaceState {
             strays,
+            regions: regions.unwrap_or_default(),
             ..SpaceState::default()
         };
         let space = Arc::new(SpaceCore {

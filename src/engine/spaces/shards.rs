@@ -8,10 +8,8 @@
 //! Each change of a lock reads the gates under the lock of the space. A freeze closes the gate, *then* takes that lock. So
 //! a change that has succeeded is in the export.
 
-use std::ops::Bound;
-
 use super::locks::{Gone, OVER};
-use super::{LockedSpace, SpaceCore, SpaceHandler};
+use super::{LockedSpace, SpaceHandler};
 use crate::error::AcquireError;
 use crate::queue::{LockName, RangeLock, Waiter};
 use crate::routing::{Gate, NotServed, Routes, Routing, ShardState, Span};
@@ -28,8 +26,7 @@ const UNKNOWN: NotServed = NotServed {
 /// The positions of a span of keys. A span of slots has all positions of its spaces.
 pub(super) fn positions_of(span: &Span) -> Interval {
     match span.as_keys() {
-        Some((start, [])) => Interval::of_bytes(Bound::Included(start), Bound::Unbounded),
-        Some((start, end)) => Interval::of_bytes(Bound::Included(start), Bound::Excluded(end)),
+        Some(_) => span.positions(),
         None => Interval::all(),
     }
 }
@@ -71,31 +68,20 @@ impl<L: Layout> SpaceHandler<'_, L> {
         span: &Span,
         mut f: impl FnMut(&mut LockedSpace<'_, L>, Vec<LockName>),
     ) {
-        for space in self.engine.spaces.all() {
-            if span.as_keys().is_some() {
-                self.with(&space, |locked| {
-                    let names = locked.state.table.overlapping(&positions_of(span));
-                    f(locked, names);
-                });
-            } else if self.is_in_slots(&space, span) {
-                self.with(&space, |locked| {
+        let (spaces, positions) = (&self.engine.spaces, positions_of(span));
+        let numbers = spaces.regions.spaces_in(span).into_iter();
+        for space in numbers.filter_map(|it| spaces.get(it)) {
+            self.with(&space, |locked| {
+                let names = if span.as_keys().is_some() {
+                    locked.state.table.overlapping(&positions)
+                } else {
                     let here = locked.state.table.locks().filter(|it| !it.1.has_left());
-                    let names = here.map(|it| it.0).collect();
-                    f(locked, names);
-                });
-            }
+                    here.map(|it| it.0).collect()
+                };
+                f(locked, names);
+                locked.narrow_regions(&positions);
+            });
         }
-    }
-
-    fn is_in_slots(self, space: &SpaceCore, span: &Span) -> bool {
-        let slot = self
-            .engine
-            .shards()
-            .node()
-            .map(|it| it.routes.routing.slot(space.name));
-        span.as_slots()
-            .zip(slot)
-            .is_some_and(|(slots, slot)| slots.contains(&slot))
     }
 
     /// Refuses the waiters of a shard whose gate is closed, and has the transactions look at their locks there.
@@ -147,7 +133,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         Some(self.engine.shards().node()?.routes)
     }
 
-    fn ranges(&self) -> Option<&Routes> {
+    pub(super) fn ranges(&self) -> Option<&Routes> {
         self.routes().filter(|it| it.routing == Routing::Ranges)
     }
 

@@ -95,6 +95,9 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 was_transferred: saved.was_transferred,
                 ..RangeLock::new(saved.owner, saved.mode, saved.bounds.interval(), deadline)
             };
+            for part in lock.intervals() {
+                locked.add_region(part);
+            }
             match locked.state.table.remove(saved.name()) {
                 Some(mut other) if !other.has_left() => {
                     join(&mut other, &lock);

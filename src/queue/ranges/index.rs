@@ -138,7 +138,7 @@ fn find<V: Copy, R>(
 
 /// Intervals with values. Equal intervals differ by a serial number.
 #[derive(Debug)]
-pub(super) struct Index<V>([Node<V>; KINDS]);
+pub(crate) struct Index<V>([Node<V>; KINDS]);
 
 impl<V> Default for Index<V> {
     fn default() -> Self {
@@ -147,7 +147,7 @@ impl<V> Default for Index<V> {
 }
 
 impl<V: Copy> Index<V> {
-    pub(super) fn insert(&mut self, mode: Mode, interval: &Interval, serial: u64, value: V) {
+    pub(crate) fn insert(&mut self, mode: Mode, interval: &Interval, serial: u64, value: V) {
         if interval.is_empty() {
             return;
         }
@@ -163,7 +163,7 @@ impl<V: Copy> Index<V> {
         }
     }
 
-    pub(super) fn remove(&mut self, mode: Mode, interval: &Interval, serial: u64) {
+    pub(crate) fn remove(&mut self, mode: Mode, interval: &Interval, serial: u64) {
         let root = &mut self.0[mode.kind() as usize];
         remove(root, interval, serial);
         if let [only] = root.as_mut_slice()
@@ -174,7 +174,7 @@ impl<V: Copy> Index<V> {
     }
 
     /// Shows the values of the intervals that overlap this one, in these kinds of modes, until `look` returns something.
-    pub(super) fn find<R>(
+    pub(crate) fn find<R>(
         &self,
         kinds: u64,
         interval: &Interval,

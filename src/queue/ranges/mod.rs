@@ -18,6 +18,7 @@ use std::sync::Weak;
 use foldhash::fast::RandomState;
 
 use self::index::Index;
+pub(crate) use self::index::Index as IntervalIndex;
 pub(crate) use self::waiters::RangeAsk;
 use self::waiters::Waiters;
 use super::Signal;
@@ -139,6 +140,11 @@ impl RangeTable {
         names.sort_unstable();
         names.dedup();
         names
+    }
+
+    /// One of them.
+    pub(crate) fn any_overlapping(&self, interval: &Interval) -> Option<&RangeLock> {
+        self.held.find(u64::MAX, interval, |name| self.get(name))
     }
 
     /// Adds a lock under a name that none has.

@@ -22,6 +22,7 @@ mod rebuilds;
 mod recycling;
 mod sessions;
 
+mod shard_index;
 mod sharing;
 mod shutting;
 mod store;

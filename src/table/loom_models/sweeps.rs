@@ -5,14 +5,17 @@ use crate::routing::{Gate, Record, Routing, ShardState, Span};
 
 /// With one shard, which is open.
 fn node_table() -> Arc<Small> {
-    let routes = Routes::new(Routing::Hashed { slots: 1 }, 20, None);
+    table_of(Routes::new(Routing::Hashed { slots: 1 }, 20, None))
+}
+
+pub(super) fn table_of(routes: Option<Routes>) -> Arc<Small> {
     let table = Table::new(1, BucketHasher::new(&HashSeed::new(7)));
     let table = table.expect("memory").with_routes(routes);
     set_gate(&table, 1, ShardState::Open);
     Arc::new(table)
 }
 
-fn set_gate(table: &Small, epoch: u64, state: ShardState) {
+pub(super) fn set_gate(table: &Small, epoch: u64, state: ShardState) {
     let (routes, span) = (table.routes.as_ref().expect("a node"), Span::from(0));
     let gate = Gate::open(epoch, 0, routes.counter_bits).with_state(state);
     routes.change(&span, |map| {
@@ -23,7 +26,7 @@ fn set_gate(table: &Small, epoch: u64, state: ShardState) {
 
 impl Hand {
     /// The lease, if the key is granted.
-    fn grant_on_node(&mut self, raw: u128) -> Option<Lease> {
+    pub(super) fn grant_on_node(&mut self, raw: u128) -> Option<Lease> {
         let (ask, stamp) = (self.ask(raw, 10, false), Stamp::new::<Wide>(10));
         let Self { table, local, path } = self;
         let short = match path {

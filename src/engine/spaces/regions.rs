@@ -1,0 +1,196 @@
+//! On a node: which spaces may have a lock or a waiter in a span. So a move looks at the spaces of its shard only.
+//!
+//! A space has *regions*: disjoint intervals of positions, which cover all its locks and waiters. With slots, its one region
+//! is the slot of its name. With ranges of keys, a region is the span that a shard had when the space was first asked for a
+//! lock there. So further locks in that shard cost one search of the space's own regions.
+//!
+//! A split or a release leaves regions that are too wide, which does no harm. They are *narrowed* to the shards that have
+//! a lock or a waiter when a move finds them, and when their number has doubled.
+//!
+//! A request adds its region, *then* reads the gate. A freeze closes the gate, *then* searches the regions. If the request
+//! has the mutex of the index first, the freeze finds the space. If the freeze has it first, the request is refused.
+//!
+//! That mutex is taken under the lock of the space, and no lock is taken inside it.
+
+use std::collections::BTreeMap;
+
+use super::{LockedSpace, STRIPES};
+use crate::error::AcquireError;
+use crate::queue::{IntervalIndex, RangeTable};
+use crate::routing::{Routes, Routing, Span};
+use crate::sync::Mutex;
+use crate::table::Layout;
+use crate::types::{Interval, Key, Mode, Point};
+
+/// A space may have so many regions more than twice those that it needed last.
+const SPARE: usize = 8;
+/// The index has a tree for each kind of mode. Regions need only one.
+const ANY: Mode = Mode::Exclusive;
+
+/// The regions of all spaces, each with the number of its space.
+#[derive(Debug)]
+pub(super) struct RegionIndex([Mutex<IntervalIndex<u64>>; STRIPES]);
+
+/// The regions of one space.
+#[derive(Debug, Default)]
+pub(super) struct Regions {
+    /// The end of each, by its start.
+    ends: BTreeMap<Point, Point>,
+    /// Their number when all were last narrowed.
+    needed: usize,
+}
+
+impl RegionIndex {
+    pub(super) fn new() -> Self {
+        Self(std::array::from_fn(|_| Mutex::default()))
+    }
+
+    /// The numbers of the spaces with a region in the span, each once.
+    pub(super) fn spaces_in(&self, span: &Span) -> Vec<u64> {
+        let (mut numbers, positions) = (vec![], span.positions());
+        for stripe in &self.0 {
+            stripe.lock().find(u64::MAX, &positions, |number| {
+                numbers.push(number);
+                None::<()>
+            });
+        }
+        numbers.sort_unstable();
+        numbers.dedup();
+        numbers
+    }
+
+    /// Gives a new space its region, if the node has slots.
+    pub(super) fn add_space(&self, number: u64, name: Key, routing: Routing) -> Regions {
+        let (mut regions, slot) = (Regions::default(), routing.slot(name));
+        if slot < routing.slots() {
+            self.replace((number, &mut regions), &[], &[Span::from(slot).positions()]);
+        }
+        regions
+    }
+
+    pub(super) fn remove_space(&self, number: u64, regions: &mut Regions) {
+        if !regions.ends.is_empty() {
+            let all = regions.overlapping(&Interval::all());
+            self.replace((number, regions), &all, &[]);
+        }
+    }
+
+    /// In one step, so that no search misses the space in between.
+    fn replace(&self, (number, regions): (u64, &mut Regions), old: &[Interval], new: &[Interval]) {
+        let mut index = self.0[number as usize % STRIPES].lock();
+        for region in old {
+            index.remove(ANY, region, number);
+            regions.ends.remove(&region.start);
+        }
+        for region in new {
+            index.insert(ANY, region, number, number);
+            let Interval { start, end } = region.clone();
+            regions.ends.insert(start, end);
+        }
+    }
+}
+
+impl Regions {
+    fn cover(&self, interval: &Interval) -> bool {
+        let last = self.ends.range(..=&interval.start).next_back();
+        last.is_some_and(|(_, end)| interval.start < *end && interval.end <= *end)
+    }
+
+    /// The last one first.
+    fn overlapping(&self, interval: &Interval) -> Vec<Interval> {
+        let before_its_end = self.ends.range(..&interval.end).rev();
+        let found = before_its_end.take_while(|(_, end)| **end > interval.start);
+        let region = |(start, end): (&Point, &Point)| Interval {
+            start: start.clone(),
+            end: end.clone(),
+        };
+        found.map(region).collect()
+    }
+}
+
+/// The positions of the shard that has this one; all, if there is no such shard.
+fn shard_at(routes: &Routes, position: &Point) -> Interval {
+    let (mut buffer, map) = ([0; 16], routes.map());
+    let record = position.bytes(&mut buffer).and_then(|it| map.find(it));
+    record.map_or_else(Interval::all, |it| it.span.positions())
+}
+
+/// The smallest interval that has both.
+fn hull(one: Interval, other: &Interval) -> Interval {
+    Interval {
+        start: one.start.min(other.start.clone()),
+        end: one.end.max(other.end.clone()),
+    }
+}
+
+/// A position in `part` that a lock or a waiter has.
+fn used_in(table: &RangeTable, part: &Interval) -> Option<Point> {
+    let start_in = |it: &Interval| Some(it.within(part)?.start);
+    let lock = table.any_overlapping(part);
+    let held = lock.and_then(|it| it.intervals().iter().find_map(start_in));
+    held.or_else(|| {
+        let mut waiters = table.waiters_against(part, Mode::Exclusive);
+        waiters.find_map(|it| start_in(&it.1.interval))
+    })
+}
+
+impl<L: Layout> LockedSpace<'_, L> {
+    /// Fails unless the interval is in one open shard. From then on, a freeze of that shard finds this space.
+    pub(super) fn enter_shard(&mut self, interval: &Interval) -> Result<(), AcquireError> {
+        // First, so that a request that is refused leaves no region.
+        self.gate(interval, false)?;
+        if self.add_region(interval) {
+            self.gate(interval, false)?;
+        }
+        Ok(())
+    }
+
+    /// Makes the regions cover a lock or a waiter that is about to be added. False if they do already.
+    #[inline]
+    pub(super) fn add_region(&mut self, interval: &Interval) -> bool {
+        let is_new = self.ranges().is_some() && !self.state.regions.cover(interval);
+        if is_new {
+            self.add_region_slow(interval);
+        }
+        is_new
+    }
+
+    #[cold]
+    fn add_region_slow(&mut self, interval: &Interval) {
+        if self.state.regions.ends.len() > 2 * self.state.regions.needed + SPARE {
+            self.narrow_regions(&Interval::all());
+            self.state.regions.needed = self.state.regions.ends.len();
+        }
+        let Some(routes) = self.ranges() else {
+            return;
+        };
+        let wanted = hull(shard_at(routes, &interval.start), interval);
+        let old = self.state.regions.overlapping(&wanted);
+        let new = old.iter().fold(wanted, hull);
+        self.replace_regions(&old, &[new]);
+    }
+
+    /// Narrows the regions that overlap these positions. Takes a search for each shard that they keep.
+    pub(super) fn narrow_regions(&mut self, positions: &Interval) {
+        let Some(routes) = self.ranges() else {
+            return;
+        };
+        let old = self.state.regions.overlapping(positions);
+        let (mut parts, mut new) = (old.clone(), vec![]);
+        while let Some(part) = parts.pop() {
+            if let Some(used) = used_in(&self.state.table, &part) {
+                let shard = shard_at(routes, &used);
+                new.extend(shard.within(&part));
+                parts.extend(part.without(&shard));
+            }
+        }
+        if old != new {
+            self.replace_regions(&old, &new);
+        }
+    }
+
+    fn replace_regions(&mut self, old: &[Interval], new: &[Interval]) {
+        let space = (self.space.number, &mut self.state.regions);
+        self.engine.spaces.regions.replace(space, old, new);
+    }
+}

@@ -1,0 +1,78 @@
+//! Rule N with an index by shard: a key stays in the index while a grant of it can succeed.
+
+use super::sweeps::{set_gate, table_of};
+use super::*;
+use crate::routing::{Routing, ShardState, Span};
+
+fn indexed_table() -> Arc<Small> {
+    let routes = Routes::new(Routing::Hashed { slots: 1 }, 20, None);
+    table_of(routes.and_then(Routes::indexing_shards))
+}
+
+impl Hand {
+    /// Settles the notes, and returns the keys of the shard.
+    fn indexed_keys(&self) -> Vec<Key> {
+        self.table.indexed_keys(&self.local, &[Span::from(0)])
+    }
+
+    /// Closes the gate, and says whether the index has a key.
+    fn freeze_by_index(&mut self) -> bool {
+        set_gate(&self.table, 1, ShardState::Frozen);
+        let keys = self.indexed_keys();
+        for &key in &keys {
+            let swept = self.table.sweep_key(&mut self.local, key);
+            swept.expect("versions are left");
+        }
+        !keys.is_empty()
+    }
+}
+
+/// Settling against a grant that has noted its key, with and without a resize.
+///
+/// Fails if a note goes without a raise of its bucket, or if the key is looked for before the raise.
+#[test]
+fn a_key_whose_note_is_settled_before_its_grant_is_noted_again() {
+    for resizes in [false, true] {
+        model(if resizes { 2 } else { 4 }, move |path| {
+            let table = indexed_table();
+            let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+            if resizes {
+                start_resize(&table, 2);
+                table.catch_up(&mut a.local);
+            }
+            let granter = spawn(b, |b| b.grant_on_node(1).expect("the key is free"));
+            if resizes {
+                a.help();
+            }
+            a.indexed_keys();
+            let (_, mut b) = granter.join().unwrap();
+            assert!(!a.indexed_keys().is_empty(), "the lease is in no export");
+            assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
+        });
+    }
+}
+
+/// Freeze against a grant, with and without a resize: a grant that succeeds is found.
+///
+/// Fails if the grant reads the gate before it notes its key.
+#[test]
+fn a_grant_is_refused_or_found_in_the_index() {
+    for resizes in [false, true] {
+        model(if resizes { 2 } else { 4 }, move |path| {
+            let table = indexed_table();
+            let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+            if resizes {
+                start_resize(&table, 2);
+                table.catch_up(&mut a.local);
+            }
+            let granter = spawn(b, |b| b.grant_on_node(1).is_some());
+            let found = a.freeze_by_index();
+            let (granted, mut b) = granter.join().unwrap();
+            assert!(found || !granted, "the lease is in no export");
+            assert_eq!(
+                settle(&mut [&mut a, &mut b]),
+                totals(i64::from(granted), 0, 0)
+            );
+        });
+    }
+}

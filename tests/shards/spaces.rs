@@ -1,0 +1,118 @@
+//! A move looks at the spaces of its shard only, and finds all of them.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use tenure::{Clock, Timestamp, Transaction};
+
+use super::*;
+
+/// Stands still, and counts its readings. Each look at a space takes some.
+#[derive(Clone, Debug, Default)]
+struct Counting(Arc<AtomicUsize>);
+
+impl Clock for Counting {
+    fn now(&self) -> Timestamp {
+        self.0.fetch_add(1, Ordering::Relaxed);
+        Timestamp::from_nanos(0)
+    }
+
+    fn is_real_time(&self) -> bool {
+        false
+    }
+}
+
+/// The positions from `first` hundred on, and below `end` hundred.
+fn hundreds(first: u64, end: u64) -> Span {
+    Span::keys((100 * first).to_be_bytes(), (100 * end).to_be_bytes())
+}
+
+fn lock<'n>(node: &'n Node, space: impl tenure::ToKey, positions: &[u64]) -> Transaction<'n> {
+    let (mut transaction, space) = (node.transaction(1, TTL), node.space(space));
+    for &at in positions {
+        let locked = transaction.try_lock_at(&space, at, Mode::Exclusive);
+        locked.unwrap();
+    }
+    transaction
+}
+
+/// Checks that ten times the shards take about ten times the readings of the clock to hand over. `fill` gives a node so
+/// many shards with locks.
+fn assert_linear(routing: Routing, fill: impl Fn(&Node, u64) -> Vec<(Span, Transaction<'_>)>) {
+    let readings = |shards| {
+        let clock = Counting::default();
+        let [from, to] = [(); 2].map(|()| {
+            let locks = LockManager::builder().clock(clock.clone());
+            Node::builder("test", routing).locks(locks).build().unwrap()
+        });
+        let held = fill(&from, shards);
+        let (locks, before) = (from.len(), clock.0.load(Ordering::Relaxed));
+        for (span, _) in &held {
+            move_shard(&from, &to, span, 1_000);
+        }
+        let readings = clock.0.load(Ordering::Relaxed) - before;
+        assert_eq!((from.len(), to.len()), (0, locks));
+        readings
+    };
+    let [few, many] = [20, 200].map(readings);
+    assert!(many <= 12 * few, "{few}, then {many}");
+}
+
+#[test]
+fn handing_over_slots_with_a_space_each_is_linear() {
+    assert_linear(Routing::Caller { slots: 200 }, |node, shards| {
+        let fill = |slot| {
+            node.open(slot, 1).unwrap();
+            let space = node.shard(slot).key("index");
+            (Span::from(slot), lock(node, space, &[7]))
+        };
+        (0..shards as u32).map(fill).collect()
+    });
+}
+
+#[test]
+fn handing_over_ranges_is_linear_if_each_space_has_locks_far_apart() {
+    assert_linear(Routing::Ranges, |node, shards| {
+        (0..shards).for_each(|at| node.open(hundreds(at, at + 1), 1).unwrap());
+        let fill = |at| {
+            let positions = [100 * at, 100 * (shards - at) - 1];
+            (hundreds(at, at + 1), lock(node, at, &positions))
+        };
+        (0..shards).map(fill).collect()
+    });
+}
+
+#[test]
+fn handing_over_ranges_is_linear_if_the_locks_are_older_than_the_splits() {
+    assert_linear(Routing::Ranges, |node, shards| {
+        node.open(hundreds(0, shards), 1).unwrap();
+        let fill = |at| (hundreds(at, at + 1), lock(node, at, &[100 * at]));
+        let held = (0..shards).map(fill).collect();
+        for at in 1..shards {
+            let split = node.split(hundreds(at - 1, at), hundreds(at, shards), at + 1);
+            split.unwrap();
+        }
+        held
+    });
+}
+
+#[test]
+fn a_space_that_has_been_in_many_shards_keeps_its_locks_and_waiters() {
+    let clock = ManualClock::new();
+    let [from, to] = [(); 2].map(|()| node(Routing::Ranges, &clock));
+    (1..50).for_each(|at| from.open(hundreds(2 * at, 2 * at + 2), 1).unwrap());
+    let (_holder, space) = (lock(&from, "index", &[250]), from.space("index"));
+    let mut other = from.transaction(2, TTL);
+    let mut waiter = Task::pending(other.lock_range(&space, 250..350, Mode::Shared));
+    from.split(hundreds(2, 3), hundreds(3, 4), 2).unwrap();
+    (4..100).for_each(|at| drop(lock(&from, "index", &[100 * at])));
+
+    // This half has a part of the waiter, and no lock.
+    from.close(hundreds(3, 4)).unwrap();
+    assert!(matches!(
+        waiter.poll(),
+        Some(Err(AcquireError::NotServed { .. }))
+    ));
+    move_shard(&from, &to, hundreds(2, 3), 3);
+    assert_eq!(to.shard(hundreds(2, 3)).stats().leases, 1);
+}
