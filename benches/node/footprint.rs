@@ -54,13 +54,13 @@ fn weigh(name: &str, build: fn(u32) -> Node, pair: fn(&Node, u64) -> bool) -> No
     node
 }
 
-struct Usage {
+pub(crate) struct Usage {
     threads: f64,
     /// Resident, without the pages of the program's code.
-    kibibytes: f64,
+    pub(crate) kibibytes: f64,
 }
 
-fn usage() -> Option<Usage> {
+pub(crate) fn usage() -> Option<Usage> {
     let status = fs::read_to_string("/proc/self/status").ok()?;
     let field = |name: &str| {
         let line = status.lines().find_map(|line| line.strip_prefix(name))?;

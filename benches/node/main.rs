@@ -1,5 +1,5 @@
 //! The headline figures: everyday calls, hand-overs, cost by size and a whole workload. Then a node with many shards:
-//! the time of a pair, the move of a shard, and a cluster on etcd.
+//! the time of a pair, the move of a shard, locks that last through terms and moves, and a cluster on etcd.
 //!
 //! ```text
 //! cargo bench -p tenure-benches --bench node                        everything
@@ -17,6 +17,7 @@ mod crowds;
 mod everyday;
 mod footprint;
 mod hand_over;
+mod lasting;
 mod moves;
 mod nodes;
 mod pairs;
@@ -29,6 +30,7 @@ mod tpcc;
 use plan::Plan;
 
 fn main() {
+    lasting::run_if_child();
     let plan = Plan::from_args();
     // First, while the process has no freed memory that would hide its growth.
     footprint::run(&plan);
@@ -38,5 +40,6 @@ fn main() {
     tpcc::run(&plan);
     pairs::run(&plan);
     moves::run(&plan);
+    lasting::run(&plan);
     store::run(&plan);
 }

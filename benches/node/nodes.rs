@@ -33,7 +33,12 @@ pub(crate) fn hashed(slots: u32) -> Node {
 
 /// A node that serves all keys, in so many equal ranges.
 pub(crate) fn of_ranges<K: Name>(shards: u32) -> Node {
-    let node = builder(Routing::Ranges).build().expect("valid settings");
+    in_ranges::<K>(builder(Routing::Ranges), shards)
+}
+
+/// The same with these options.
+pub(crate) fn in_ranges<K: Name>(builder: NodeBuilder, shards: u32) -> Node {
+    let node = builder.build().expect("valid settings");
     let mut start = vec![];
     for end in boundaries::<K>(shards).map(K::bytes).chain([vec![]]) {
         node.open(Span::keys(&start, &end), 1).expect("a new shard");

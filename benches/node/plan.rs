@@ -6,6 +6,8 @@ use std::env;
 pub(crate) struct Plan {
     /// Everything runs once and small. The figures mean nothing.
     pub(crate) test: bool,
+    /// `--runs=N`: how often a member joins.
+    pub(crate) runs: Option<u32>,
     words: Vec<String>,
 }
 
@@ -14,8 +16,10 @@ impl Plan {
         let args: Vec<String> = env::args().skip(1).collect();
         let flag = |name: &str| args.iter().any(|arg| arg == name);
         let words = args.iter().filter(|arg| !arg.starts_with('-'));
+        let runs = args.iter().find_map(|arg| arg.strip_prefix("--runs="));
         Self {
             test: flag("--test") || !flag("--bench"),
+            runs: runs.map(|runs| runs.parse().expect("`--runs=` takes a number")),
             words: words.cloned().collect(),
         }
     }

@@ -1,0 +1,116 @@
+//! The costs of locks that last their TTL and move with their shards: of a term, a freeze, a move, and the index by shard.
+
+mod apart;
+mod shard_move;
+
+use std::time::Duration;
+
+use tenure::node::{NodeBuilder, Routing};
+use tenure::{Mode, Node};
+use tenure_benches::measure::{Budget, Kind, Lane, interleave};
+
+pub(crate) use self::apart::run_if_child;
+use crate::nodes::{self, Long, Name, Numbers, OWNER, TTL, shard_of};
+use crate::plan::{Plan, Table, Target};
+use crate::rounds::Calm;
+
+const SHARDS: u32 = 256;
+const BY_CALLER: Routing = Routing::Caller { slots: SHARDS };
+/// Much shorter than the TTL, as in a cluster.
+const TERM: Duration = Duration::from_secs(10);
+
+pub(crate) fn run(plan: &Plan) {
+    apart::join(plan);
+    terms(plan);
+    apart::freeze(plan);
+    shard_move::run(plan);
+    index(plan);
+}
+
+fn terms(plan: &Plan) {
+    let columns = ["without, ns", "with, ns", "multiple"];
+    let mut table = Table::new(plan, "lasting locks, transaction of 10", columns);
+    let mut row = |name: &str, option: fn(NodeBuilder) -> NodeBuilder, extend: fn(&Node)| {
+        if table.wants(name) {
+            let without = nodes::by_caller(SHARDS);
+            let with = nodes::of_slots(option(nodes::builder(BY_CALLER)), SHARDS);
+            let lanes = [lane(&without, |_| (), ten), lane(&with, extend, ten)];
+            table.print(name, &compare(plan, name, &lanes), Target::AtMost(1.1));
+        }
+    };
+    row("a term of the node", NodeBuilder::with_term, |node| {
+        node.extend_term(node.precise_now().saturating_add(TERM));
+    });
+}
+
+/// A transaction of 10 locks in a random shard.
+fn ten(node: &Node, number: u64) -> bool {
+    let mut transaction = node.shard(shard_of(number, SHARDS)).transaction(OWNER, TTL);
+    let mut keys = (0..10).map(|row| number ^ row << 8);
+    keys.all(|key| transaction.try_lock(key, Mode::Exclusive).is_ok())
+        && transaction.commit().is_ok()
+}
+
+fn index(plan: &Plan) {
+    let columns = ["without, ns", "with, ns", "multiple"];
+    let mut table = Table::new(plan, "lasting locks, cost of index_shards", columns);
+    let by_caller = |node: &Node, key| nodes::pair_in(node, shard_of(key, SHARDS), key);
+    index_row(plan, &mut table, "pair, Caller", BY_CALLER, by_caller);
+    let (name, routing) = ("pair, Hashed", Routing::Hashed { slots: SHARDS });
+    index_row(plan, &mut table, name, routing, |node, key| key.pair(node));
+    let (name, routing) = ("pair, Ranges, 40-byte keys", Routing::Ranges);
+    index_row(plan, &mut table, name, routing, |node, key| {
+        Long::of(key).pair(node)
+    });
+    index_row(plan, &mut table, "ten locks, Caller", BY_CALLER, ten);
+}
+
+fn index_row(
+    plan: &Plan,
+    table: &mut Table<'_>,
+    name: &str,
+    routing: Routing,
+    operation: impl Fn(&Node, u64) -> bool + Copy + Sync,
+) {
+    if !table.wants(name) {
+        return;
+    }
+    let builders = [
+        nodes::builder(routing),
+        nodes::builder(routing).index_shards(),
+    ];
+    let nodes = builders.map(|builder| match routing {
+        Routing::Ranges => nodes::in_ranges::<Long>(builder, SHARDS),
+        _ => nodes::of_slots(builder, SHARDS),
+    });
+    let lanes = nodes.each_ref().map(|node| lane(node, |_| (), operation));
+    table.print(name, &compare(plan, name, &lanes), Target::None);
+}
+
+/// A contender that runs `prepare` before each round, and then `operation` on random numbers.
+fn lane<'n>(
+    node: &'n Node,
+    prepare: fn(&Node),
+    operation: impl Fn(&Node, u64) -> bool + Sync + 'n,
+) -> Lane<'n> {
+    Lane {
+        name: "tenure",
+        kind: Kind::Tenure,
+        run: Box::new(move |seat| {
+            prepare(node);
+            let mut numbers = Numbers::new(seat.thread, seat.round);
+            seat.measure(|| operation(node, numbers.draw()))
+        }),
+    }
+}
+
+/// The nanoseconds of both contenders on one thread, and the time of the second over that of the first.
+fn compare(plan: &Plan, name: &str, lanes: &[Lane<'_>; 2]) -> [f64; 3] {
+    let (rounds, budget) = if plan.test {
+        (1, Budget::Operations(100))
+    } else {
+        (61, Budget::Time(Duration::from_millis(4)))
+    };
+    let tracks = interleave(lanes, 1, rounds, budget);
+    Calm::new(name, &tracks).compare(&tracks[0], &tracks[1])
+}
