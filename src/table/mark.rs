@@ -97,6 +97,8 @@ impl<L: Layout> Table<L> {
                     return Marked::Full;
                 }
             };
+            // The lease may be killed before the CAS, and its key leave the index.
+            self.note_key(local, key, local.array.base + version);
             self.cell(new).prepare_mark::<L>(key, version, word.head());
             let bucket = local.array.bucket(hash);
             // Publishes: the key has a queue. Races with a release that unlinks the lease, and with grants. If one of

@@ -86,12 +86,15 @@
 //! | `a_shard_has_room_for_exactly_its_limit` | the allowances of slots, against a split and a merge | no recall in a full shard, or at a split; a plain store on an allowance; a failed grant keeps its count |
 //! | `a_keep_alive_is_refused_or_exported` | the same against a session | the freeze leaves no note in the session's book |
 //! | `a_lease_is_never_told_to_be_over_while_its_shard_thaws` | a thaw against a call by token (I3) | the call is not repeated although the gate has opened meanwhile |
+//! | `a_close_finds_a_waiter_for_a_free_key_in_the_index` | the index of keys by shard | the index is read without a wait for the locks of queues; a lone mark does not note its key |
+//! | `a_close_finds_the_first_lock_of_a_space` | the regions of spaces | the region is added after the gate is read |
 
 mod blocks;
 mod deferred;
 mod endings;
 mod freezes;
 mod handing;
+mod indexed;
 mod late;
 mod light;
 mod modes;

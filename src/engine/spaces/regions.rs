@@ -136,6 +136,7 @@ fn used_in(table: &RangeTable, part: &Interval) -> Option<Point> {
 
 impl<L: Layout> LockedSpace<'_, L> {
     /// Fails unless the interval is in one open shard. From then on, a freeze of that shard finds this space.
+    #[inline]
     pub(super) fn enter_shard(&mut self, interval: &Interval) -> Result<(), AcquireError> {
         // First, so that a request that is refused leaves no region.
         self.gate(interval, false)?;

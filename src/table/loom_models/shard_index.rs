@@ -76,3 +76,24 @@ fn a_grant_is_refused_or_found_in_the_index() {
         });
     }
 }
+
+/// A check against a mark that is put for a lease which has just been killed: the kill does not change the bucket.
+///
+/// Fails if such a mark does not note its key.
+#[test]
+fn a_key_that_gets_a_mark_after_its_lease_has_ended_is_in_the_index() {
+    explore(2, "", || {
+        let table = indexed_table();
+        let [mut a, b, c] = [(); 3].map(|()| Hand::new(&table, Path::ByKey, 1));
+        let lease = a.grant_on_node(1).expect("the key is free");
+        a.indexed_keys();
+        let marker = spawn(b, |b| b.mark(1));
+        let releaser = spawn(c, move |c| c.release(&lease));
+        let checker = spawn(a, |a| a.indexed_keys());
+        let (marked, _) = marker.join().unwrap();
+        assert_eq!(releaser.join().unwrap().0, Ok(()));
+        let (_, a) = checker.join().unwrap();
+        let is_found = !a.indexed_keys().is_empty();
+        assert!(is_found || marked == Marked::Free, "a queue is missed");
+    });
+}

@@ -1,0 +1,58 @@
+//! The close of a shard against waiters that it has to find by an index: that of keys, or that of spaces.
+
+use super::*;
+use crate::Mode;
+use crate::routing::{Routes, Routing, Span};
+
+/// A node with an index and one open shard.
+fn indexed(routing: Routing, span: &Span, max_leases: Option<usize>) -> Arc<World> {
+    let routes = Routes::new(routing, 20, None).and_then(Routes::indexing_shards);
+    let world = World::of(|plain| Options {
+        max_leases,
+        routes,
+        ..plain
+    });
+    open(&world, span);
+    world
+}
+
+fn open(world: &World, span: &Span) {
+    let node = world.engine.shards().node().expect("a node");
+    assert_eq!(node.open(span, 1), Ok(()));
+}
+
+fn close(world: &World, span: &Span) {
+    let node = world.engine.shards().node().expect("a node");
+    assert_eq!(node.close(std::slice::from_ref(span)), Ok(()));
+}
+
+/// The only place is taken in another shard. So the waiter's key has a mark and no lease, and only the close can wake it.
+#[test]
+fn shuttle_a_close_finds_a_waiter_for_a_free_key_in_the_index() {
+    check(|| {
+        let world = indexed(Routing::Caller { slots: 2 }, &Span::from(0), Some(1));
+        open(&world, &Span::from(1));
+        let [key, other] = [0, 1].map(|slot| Key::from_raw(1).in_slot(slot, &world.engine.seed));
+        let _only_place = world.locks.try_acquire(other, 1, LONG).expect("free");
+        let waiter = world.spawn(move |world| world.locks.acquire(key, 2, LONG).wait().map(drop));
+        close(&world, &Span::from(0));
+        assert!(matches!(join(waiter), Err(AcquireError::NotServed { .. })));
+    });
+}
+
+#[test]
+fn shuttle_a_close_finds_the_first_lock_of_a_space() {
+    check(|| {
+        let all = Span::keys("", "");
+        let world = indexed(Routing::Ranges, &all, None);
+        let mut transaction = world.locks.transaction(1, LONG).into_owned();
+        let locker = world.spawn(move |world| {
+            let space = world.locks.space(KEY);
+            drop(transaction.try_lock_at(&space, 7, Mode::Exclusive));
+            transaction
+        });
+        close(&world, &all);
+        let _transaction = join(locker);
+        assert!(world.locks.is_empty(), "a closed shard has a lock");
+    });
+}
