@@ -2,6 +2,7 @@
 
 mod apart;
 mod shard_move;
+mod spaces;
 
 use std::time::Duration;
 
@@ -24,6 +25,7 @@ pub(crate) fn run(plan: &Plan) {
     terms(plan);
     apart::freeze(plan);
     shard_move::run(plan);
+    spaces::run(plan);
     index(plan);
 }
 
