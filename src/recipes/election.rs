@@ -281,7 +281,8 @@ impl fmt::Debug for Campaign {
 pub struct Leadership {
     lease: Lease<'static>,
     ttl: Duration,
-    announcer: Announcer,
+    /// After the lease, so that observers are told once that is released.
+    _announcer: Announcer,
 }
 
 impl Leadership {
@@ -293,7 +294,7 @@ impl Leadership {
         Ok(Self {
             lease: lease?,
             ttl,
-            announcer: Announcer(election.clone()),
+            _announcer: Announcer(election.clone()),
         })
     }
 

@@ -11,9 +11,11 @@
 //! | `mod.rs` | what operations on leases ask: the gate, the limit, the name of a key |
 //! | `epochs.rs` | changes that only rewrite gates: open, split, merge |
 //! | `moves.rs` | changes that touch leases: freeze, thaw, export, import, close |
+//! | `names.rs` | the names of keys in a move |
 //! | `scan.rs` | finds the keys of some shards in the table |
 //! | `terms.rs`, `served.rs` | the term of each shard; tasks that wait for a shard |
 //! | `by_id.rs` | the transactions and sessions with an id |
+//! | `trim.rs` | drops the names and the entries in the index of keys that are no longer in use |
 //!
 //! A freeze closes the gate, and sweeps the table. After that no grant succeeds, and it knows the keys of the shard
 //! (`table/sweep.rs`). An export marks the shard, and reads those keys. After the mark no other change of a lease counts
@@ -25,9 +27,11 @@
 mod by_id;
 mod epochs;
 mod moves;
+mod names;
 mod scan;
 mod served;
 mod terms;
+mod trim;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -271,7 +275,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         let time = &self.engine.time;
         if let Some(node) = self.node().filter(|it| it.routes.needs_name(key)) {
             let until = time.after(time.tick_of(time.now()), lasting.saturating_add(NAME_GRACE));
-            node.routes.names.keep_until(key, until);
+            node.keep_name_until(key, until);
         }
     }
 

@@ -186,6 +186,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         for key in self.fetching(&frozen.keys) {
             // Before the leases: a name is dropped only after them.
             let (name, before, mut last) = (self.routes.name_of(key), saver.len(), 0);
+            let label = name.is_none().then(|| self.label_of(key)).flatten();
             let pin = engine.shards().pin(key, &key);
             let add = |part: &Surveyed<'_>, seen| {
                 match part {
@@ -206,6 +207,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                 frozen.lasting.push((key, lasting));
                 names.push((key, name));
             }
+            labels.extend(label.filter(|_| saver.len() > before));
             drop(pin);
         }
         saver.ranges = engine.spaces().export(span, saver.now);
@@ -244,6 +246,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             for span in &spans {
                 self.drop_leases(all, span);
             }
+            self.begin_trim();
             Ok(())
         })
     }
@@ -307,11 +310,13 @@ impl<L: Layout> NodeHandler<'_, L> {
             }
             let mark =
                 |&(key, token): &(Key, u64)| self.with_key(key, |it| it.mark_transferred(token));
+            self.show_names(export);
             if import(engine, content).is_err() || !export.transferred.iter().all(mark) {
                 engine.spaces().evict(span, closed.refusal(), Loss::Moved);
                 for key in export.keys() {
                     self.evict(key, Loss::Moved);
                 }
+                self.forget_names(export);
                 self.routes.change(span, |map| {
                     map.update(span, |it| self.routes.clear_count(it));
                 });
@@ -379,20 +384,21 @@ impl<L: Layout> NodeHandler<'_, L> {
         if leases.iter().any(|it| it.token > last) || ranges.iter().any(|it| it.token > last) {
             return Err(ShardError::malformed("a token is of a later epoch"));
         }
-        let is_named = |(key, name): &(Key, Arc<[u8]>)| {
-            let is_held = export
-                .content
-                .leases
-                .binary_search_by_key(key, |it| it.key)
-                .is_ok();
-            let is_kept = export
-                .content
-                .kept
-                .binary_search_by_key(key, |it| it.key)
-                .is_ok();
-            routes.needs_name(*key) && !name.is_empty() && (is_held || is_kept)
+        let is_there = |key: &Key| {
+            let is_held = leases.binary_search_by_key(key, |it| it.key).is_ok();
+            is_held
+                || export
+                    .content
+                    .kept
+                    .binary_search_by_key(key, |it| it.key)
+                    .is_ok()
         };
-        if !export.names.iter().all(is_named) {
+        let is_named = |(key, name): &(Key, Arc<[u8]>)| {
+            routes.needs_name(*key) && !name.is_empty() && is_there(key)
+        };
+        if !export.names.iter().all(is_named)
+            || !export.holders.labels.iter().all(|it| is_there(&it.0))
+        {
             return Err(ShardError::malformed(
                 "a key has a name that it does not need",
             ));

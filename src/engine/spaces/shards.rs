@@ -8,8 +8,6 @@
 //! Each change of a lock reads the gates and marks of its shards under the lock of the space. An export marks its shard, *then*
 //! takes that lock. So a change that has succeeded is in the export.
 
-use std::ops::Bound;
-
 use super::locks::{Gone, OVER};
 use super::{LockedSpace, SpaceCore, SpaceHandler};
 use crate::engine::ticks::ENDLESS;
@@ -29,8 +27,7 @@ const UNKNOWN: NotServed = NotServed {
 /// The positions of a span of keys. A span of slots has all positions of its spaces.
 pub(super) fn positions_of(span: &Span) -> Interval {
     match span.as_keys() {
-        Some((start, [])) => Interval::of_bytes(Bound::Included(start), Bound::Unbounded),
-        Some((start, end)) => Interval::of_bytes(Bound::Included(start), Bound::Excluded(end)),
+        Some(_) => span.positions(),
         None => Interval::all(),
     }
 }
@@ -76,31 +73,20 @@ impl<L: Layout> SpaceHandler<'_, L> {
         span: &Span,
         mut f: impl FnMut(&mut LockedSpace<'_, L>, Vec<LockName>),
     ) {
-        for space in self.engine.spaces.all() {
-            if span.as_keys().is_some() {
-                self.with(&space, |locked| {
-                    let names = locked.state.table.overlapping(&positions_of(span));
-                    f(locked, names);
-                });
-            } else if self.is_in_slots(&space, span) {
-                self.with(&space, |locked| {
+        let (spaces, positions) = (&self.engine.spaces, positions_of(span));
+        let numbers = spaces.regions.spaces_in(span).into_iter();
+        for space in numbers.filter_map(|it| spaces.get(it)) {
+            self.with(&space, |locked| {
+                let names = if span.as_keys().is_some() {
+                    locked.state.table.overlapping(&positions)
+                } else {
                     let here = locked.state.table.locks().filter(|it| !it.1.has_left());
-                    let names = here.map(|it| it.0).collect();
-                    f(locked, names);
-                });
-            }
+                    here.map(|it| it.0).collect()
+                };
+                f(locked, names);
+                locked.narrow_regions(&positions);
+            });
         }
-    }
-
-    fn is_in_slots(self, space: &SpaceCore, span: &Span) -> bool {
-        let slot = self
-            .engine
-            .shards()
-            .node()
-            .map(|it| it.routes.routing.slot(space.name));
-        span.as_slots()
-            .zip(slot)
-            .is_some_and(|(slots, slot)| slots.contains(&slot))
     }
 
     /// Refuses the waiters of a shard that is closed, and takes its part out of each lock.
@@ -179,7 +165,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         Some(self.engine.shards().node()?.routes)
     }
 
-    fn ranges(&self) -> Option<&Routes> {
+    pub(super) fn ranges(&self) -> Option<&Routes> {
         self.routes().filter(|it| it.routing == Routing::Ranges)
     }
 
