@@ -141,7 +141,8 @@ impl World {
             _ => self
                 .engine
                 .leases()
-                .release_by_key(&name, self.engine.time.now()),
+                .release_by_key(&name, self.engine.time.now())
+                .map_err(crate::engine::Unreleased::Ended),
         };
         assert_eq!(released, Ok(()), "I3: ended early");
     }
