@@ -41,7 +41,9 @@ impl EngineRef<'_> {
         let engine = self.get();
         if acquired.handle.queued_code().is_some()
             && let Some(deadline) = engine.queues().light_deadline(key, acquired.token)
-            && engine.time.is_before(engine.time.now(), deadline)
+            && let now = engine.time.now()
+            && engine.time.is_before(now, deadline)
+            && engine.time.vouches_for_all(now)
         {
             return !self.is_closed();
         }
@@ -65,7 +67,12 @@ impl EngineRef<'_> {
             engine.shards().is_exported(key)
                 && engine.time.is_before(engine.time.now(), acquired.deadline)
         };
-        !self.is_closed() && (lease.lasts_by_itself() || has_moved())
+        let is_here = lease.lasts_by_itself()
+            && engine
+                .authority()
+                .confirm((key, acquired.token), 0)
+                .is_some();
+        !self.is_closed() && (is_here || has_moved())
     }
 
     /// Returns `true` if every handle of the manager was dropped. Only an owned reference can see

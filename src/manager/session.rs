@@ -421,7 +421,12 @@ impl<'m> Session<'m> {
         let has_all_left = !self.core.book.lock().moved.is_empty() && self.is_empty();
         let confirmed = if has_all_left { Ok(0) } else { self.confirm(0) };
         let answers = engine.sessions().end_everywhere(&self.core, false);
-        self.wait_for(&*answers.ok_or(SessionError::Over)?, false)?;
+        let Some(answers) = answers else {
+            // The close of a session by id may be repeated, or have come from another node.
+            let is_repeated = self.core.was_closed() && self.core.book.lock().number.is_some();
+            return is_repeated.then_some(()).ok_or(SessionError::Over);
+        };
+        self.wait_for(&answers, false)?;
         confirmed.map(drop)
     }
 

@@ -10,6 +10,7 @@
 //! | lock | key `u128`, token `u64` |
 //! | id | owner `u64`, number `u64` |
 //! | mode | its index in [`MODES`] `u8`, permits `u32` |
+//! | steps | list of: step `u64`, mode |
 //! | frame | magic of 8 bytes, format `u32`, the content, and SipHash-2-4 of all that under a key of zeros, `u64` |
 //!
 //! The checksum detects torn writes and corruption. It is no signature, so the content is checked as well.
@@ -20,8 +21,8 @@ use siphasher::sip::SipHasher24;
 
 use super::ShardError;
 use crate::engine::ticks::nanos;
-use crate::queue::LockName;
-use crate::types::{FencingToken, HolderId, Key, Mode, OwnerId};
+use crate::queue::{LockName, Steps};
+use crate::types::{FencingToken, HolderId, Key, MAX_PERMITS, Mode, OwnerId};
 
 /// A mode is stored as its index here.
 pub(super) const MODES: [Mode; 6] = [
@@ -107,6 +108,13 @@ impl Writer {
 
     pub(super) fn owner(&mut self, owner: Option<OwnerId>) {
         self.option(owner.map(|it| it.0), Self::number);
+    }
+
+    pub(super) fn steps(&mut self, steps: &[(u64, Mode)]) {
+        self.list(steps, |out, &(step, mode)| {
+            out.number(step);
+            out.mode(mode, 0);
+        });
     }
 
     /// `flags` are added to its index.
@@ -207,8 +215,13 @@ impl<'b> Reader<'b> {
 
     pub(super) fn mode(&mut self) -> Option<Mode> {
         let [index] = self.take()?;
-        let is_valid = |mode: &Mode| !matches!(mode, Mode::Permit { of } if !(1..=crate::types::MAX_PERMITS).contains(of));
+        let is_valid =
+            |mode: &Mode| !matches!(mode, Mode::Permit { of } if !(1..=MAX_PERMITS).contains(of));
         self.mode_at(index).filter(is_valid)
+    }
+
+    pub(super) fn steps(&mut self) -> Option<Steps> {
+        self.list(|it| Some((it.number()?, it.mode()?)))
     }
 
     /// The rest of a mode whose index was read.

@@ -17,9 +17,10 @@
 //! | format 3: names that only people read, by key | as the other names |
 //! | format 3: transactions, by id | list of: id, TTL, option of age `u64`, phase, time of automatic renewal, list of its locks, list of the steps that were rolled back (two `u64` each), list of the fingerprints of its released locks (`u64`) |
 //! | (phase) | 0 active, 1 prepared, 2 aborted and an option of the owner that did it, 3 ended |
-//! | (its locks) | lock, list of: step `u64`, mode |
+//! | (its locks) | lock, steps |
 //! | format 3: sessions, by id | list of: id, TTL, remaining (0 if it was closed), list of locks |
-//! | format 3: receipts of forwarded releases, sorted | list of: key `u128`, sender `u64`, number `u64` |
+//! | format 3: leases that were entered more than once, sorted | list of: lock, number of the next entry `u64`, list of its entries |
+//! | (its entries) | number `u64`, token `u64`, 1 if it has a guard or else 0 `u8`, option of the mode if it has lapsed |
 
 use std::fmt;
 use std::sync::Arc;
@@ -28,7 +29,7 @@ use super::bytes::{MODES, Reader, Writer, index_of};
 use super::{ShardError, Span};
 use crate::checkpoint::{Bounds, Content, Kept, Renewal, Saved, SavedRange, Terms};
 use crate::engine::{Exported, Holders, SavedSession, SavedTransaction};
-use crate::queue::Phase;
+use crate::queue::{Numbered, Numbering, Phase};
 use crate::types::Key;
 
 const MAGIC: [u8; 8] = *b"tenureSX";
@@ -200,10 +201,15 @@ impl Writer {
             out.time(session.remaining);
             out.list(&session.leases, |out, lease| out.lock(*lease));
         });
-        self.list(&holders.receipts, |out, &(key, sender, number)| {
-            out.key(key);
-            out.number(sender);
-            out.number(number);
+        self.list(&holders.entries, |out, (lease, numbering)| {
+            out.lock(*lease);
+            out.number(numbering.next);
+            out.list(&numbering.entries, |out, entry| {
+                out.number(entry.number);
+                out.number(entry.token);
+                out.put([u8::from(entry.is_guarded)]);
+                out.option(entry.lapsed, |out, mode| out.mode(mode, 0));
+            });
         });
     }
 
@@ -223,10 +229,7 @@ impl Writer {
         self.time(saved.renewed_for);
         self.list(&saved.locks, |out, (lock, steps)| {
             out.lock(*lock);
-            out.list(steps, |out, &(step, mode)| {
-                out.number(step);
-                out.mode(mode, 0);
-            });
+            out.steps(steps);
         });
         self.list(&saved.undone, |out, steps| {
             out.number(steps.start);
@@ -338,12 +341,26 @@ impl Reader<'_> {
                     leases: it.list(Self::lock)?,
                 })
             })?,
-            receipts: self.list(|it| Some((it.key()?, it.number()?, it.number()?)))?,
+            entries: self.list(|it| Some((it.lock()?, it.numbering()?)))?,
+        })
+    }
+
+    fn numbering(&mut self) -> Option<Numbering> {
+        let entry = |it: &mut Self| {
+            Some(Numbered {
+                number: it.number()?,
+                token: it.number()?,
+                is_guarded: it.option(|_| Some(()))?.is_some(),
+                lapsed: it.option(Self::mode)?,
+            })
+        };
+        Some(Numbering {
+            next: self.number()?,
+            entries: self.list(entry)?,
         })
     }
 
     fn transaction(&mut self) -> Option<SavedTransaction> {
-        let step = |it: &mut Self| Some((it.number()?, it.mode()?));
         Some(SavedTransaction {
             id: self.id()?,
             ttl: self.time()?,
@@ -356,7 +373,7 @@ impl Reader<'_> {
                 _ => return None,
             },
             renewed_for: self.time()?,
-            locks: self.list(|it| Some((it.lock()?, it.list(step)?)))?,
+            locks: self.list(|it| Some((it.lock()?, it.steps()?)))?,
             undone: self.list(|it| Some(it.number()?..it.number()?))?,
             released: self.list(Self::number)?,
         })

@@ -6,10 +6,11 @@
 //! |---|---|
 //! | fingerprint of the cluster | `u128` |
 //! | the caller's node, and the number of the call there | two `u64` |
-//! | a call | 0, lock, position as a string, operation, holder |
-//! | (operation) | 0 check; 1 renew, TTL; 2 weaken, mode; 3 release; 4 the same after a panic; 5 close; 6 the same after a panic; 7 prepare; 8 commit; 9 abort, option of owner `u64`; 10 roll back, two `u64` |
-//! | (holder) | 0 a guard; 1 an owner; 2 a session, id; 3 a transaction, id, TTL, option of age `u64` |
-//! | or an answer | 1 held, remaining `u64`, option of the next position; 2 over; 3 aborted, option of owner `u64`; 4 ask again later |
+//! | a call | 0, lock, position as a string, operation, holder, steps |
+//! | (operation) | 0 check; 1 renew, TTL; 2 weaken, mode; 3 release; 4 the same after a panic; 5 close; 6 the same after a panic; 7 prepare; 8 commit; 9 abort, option of owner `u64`; 10 roll back, two `u64`; 11 detach |
+//! | (holder) | 0 a guard, its entry `u64` (all bits set for the whole lease); 1 an owner; 2 a session, id; 3 a transaction, id, TTL, option of age `u64` |
+//! | or an answer | 1 held, remaining `u64`; 2 over; 3 aborted, option of owner `u64`. Then an option of the next position |
+//! | or no answer yet | 4 |
 
 use super::ShardError;
 use super::bytes::{Reader, Writer};
@@ -39,23 +40,28 @@ pub(super) fn write_call(fingerprint: u128, call: &Call) -> Vec<u8> {
     out.string(&call.position);
     out.op(call.op);
     out.member(call.member);
+    out.steps(&call.steps);
     out.finish()
 }
 
 pub(super) fn write_answer(fingerprint: u128, call: &Call, verdict: &Verdict) -> Vec<u8> {
     let mut out = begin(fingerprint, call.origin, call.number);
     match verdict {
-        Verdict::Held { left, next } => {
-            out.put([1]);
-            out.number(*left);
+        Verdict::Done { left, next } => {
+            match left {
+                Ok(left) => {
+                    out.put([1]);
+                    out.number(*left);
+                }
+                Err(Failure::Over | Failure::Unanswered) => out.put([2]),
+                Err(Failure::Aborted(by)) => {
+                    out.put([3]);
+                    out.owner(*by);
+                }
+            }
             out.option(next.as_deref(), Writer::string);
         }
-        Verdict::Failed(Failure::Over) => out.put([2]),
-        Verdict::Failed(Failure::Aborted(by)) => {
-            out.put([3]);
-            out.owner(*by);
-        }
-        Verdict::Later | Verdict::Failed(Failure::Unanswered) => out.put([4]),
+        Verdict::Later => out.put([4]),
     }
     out.finish()
 }
@@ -90,6 +96,7 @@ impl Writer {
             }
             Op::Release { unclean } => self.put([3 + u8::from(unclean)]),
             Op::Close { unclean } => self.put([5 + u8::from(unclean)]),
+            Op::Detach => self.put([11]),
             Op::Prepare => self.put([7]),
             Op::Commit => self.put([8]),
             Op::Abort(by) => {
@@ -106,7 +113,10 @@ impl Writer {
 
     fn member(&mut self, member: Member) {
         match member {
-            Member::Guard => self.put([0]),
+            Member::Guard(entry) => {
+                self.put([0]);
+                self.number(entry);
+            }
             Member::Owner => self.put([1]),
             Member::Session(id) => {
                 self.put([2]);
@@ -125,7 +135,7 @@ impl Writer {
 impl Reader<'_> {
     fn message(&mut self) -> Option<Message> {
         let (origin, number) = (self.number()?, self.number()?);
-        let verdict = match self.take()? {
+        let left = match self.take()? {
             [0] => {
                 return Some(Message::Call(Call {
                     origin,
@@ -134,18 +144,21 @@ impl Reader<'_> {
                     position: self.string()?.to_vec(),
                     op: self.op()?,
                     member: self.member()?,
+                    steps: self.steps()?,
                 }));
             }
-            [1] => Verdict::Held {
-                left: self.number()?,
-                next: self.option(Self::string)?.map(<[u8]>::to_vec),
-            },
-            [2] => Verdict::Failed(Failure::Over),
-            [3] => Verdict::Failed(Failure::Aborted(self.owner()?)),
-            [4] => Verdict::Later,
+            [1] => Ok(self.number()?),
+            [2] => Err(Failure::Over),
+            [3] => Err(Failure::Aborted(self.owner()?)),
+            [4] => return Some(Message::Answer(origin, number, Verdict::Later)),
             _ => return None,
         };
-        Some(Message::Answer(origin, number, verdict))
+        let next = self.option(Self::string)?.map(<[u8]>::to_vec);
+        Some(Message::Answer(
+            origin,
+            number,
+            Verdict::Done { left, next },
+        ))
     }
 
     fn op(&mut self) -> Option<Op> {
@@ -155,6 +168,7 @@ impl Reader<'_> {
             [2] => Op::Weaken(self.mode()?),
             [code @ (3 | 4)] => Op::Release { unclean: code == 4 },
             [code @ (5 | 6)] => Op::Close { unclean: code == 6 },
+            [11] => Op::Detach,
             [7] => Op::Prepare,
             [8] => Op::Commit,
             [9] => Op::Abort(self.owner()?),
@@ -165,7 +179,7 @@ impl Reader<'_> {
 
     fn member(&mut self) -> Option<Member> {
         Some(match self.take()? {
-            [0] => Member::Guard,
+            [0] => Member::Guard(self.number()?),
             [1] => Member::Owner,
             [2] => Member::Session(self.id()?),
             [3] => Member::Transaction {

@@ -59,7 +59,7 @@ impl Node {
     /// let ttl = Duration::from_secs(30);
     /// node.open(0, 1)?;
     /// node.open(1, 1)?;
-    /// node.extend_shard_term(0, node.precise_now() + Duration::from_secs(9))?;
+    /// node.extend_shard_term(0, node.precise_now().saturating_add(Duration::from_secs(9)))?;
     /// assert!(node.shard(0).try_acquire("alice", 1, ttl).is_ok());
     /// assert!(matches!(node.shard(1).try_acquire("bob", 1, ttl), Err(AcquireError::AuthorityLost)));
     /// # Ok::<(), Box<dyn std::error::Error>>(())

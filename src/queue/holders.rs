@@ -1,9 +1,12 @@
 //! The leases that a key's queue holds.
 
+mod numbering;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Weak;
 use std::time::Duration;
 
+pub(crate) use self::numbering::{Numbered, Numbering};
 use super::entries::{Entries, Entry};
 use super::light::{self, Light, Lights};
 use super::waiter::Waiter;

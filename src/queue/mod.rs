@@ -58,7 +58,7 @@ use crossbeam_utils::CachePadded;
 use foldhash::fast::RandomState;
 
 pub(crate) use self::entries::{AutoRenewal, Entry};
-pub(crate) use self::holders::{Holder, Holders, LeaveOutcome, delayed};
+pub(crate) use self::holders::{Holder, Holders, LeaveOutcome, Numbered, Numbering, delayed};
 pub(crate) use self::light::Light;
 use self::line::{Class, Line};
 pub(crate) use self::part::{Part, Steps, fingerprint};

@@ -68,6 +68,13 @@ impl Drop for Postponed {
     }
 }
 
+/// Runs `task` now, or when the thread's [`Postponed`] is dropped.
+pub(crate) fn run_unless_postponed(task: impl FnOnce() + 'static) {
+    if let Some(task) = unless_postponed(task, |later, task| later.others.push(Box::new(task))) {
+        task();
+    }
+}
+
 /// Drops a waker now, or when the delay is over.
 pub(crate) fn drop_unless_postponed(waker: Waker) {
     let keep = |later: &mut Later, waker| later.others.push(Box::new(move || drop(waker)));

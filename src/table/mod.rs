@@ -255,7 +255,7 @@ impl Handle {
 pub(crate) const FIRST_ENTRY: u64 = 0;
 
 /// The numbers of entries are below this, so that no state of a cell reads as one of them.
-const MAX_ENTRIES: u64 = 1 << 36;
+pub(crate) const MAX_ENTRIES: u64 = 1 << 36;
 
 /// Stands for the number of an entry if the caller has the token but no guard.
 pub(crate) const BY_TOKEN: u64 = u64::MAX;

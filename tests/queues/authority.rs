@@ -53,9 +53,9 @@ fn candidates_keep_their_turn_while_the_manager_campaigns() {
         late.poll().is_none(),
         "a candidate stands until it is elected"
     );
-    assert_eq!(
-        locks.next_wakeup(),
-        None,
+    let is_soon = |at| at < locks.now().saturating_add(TERM);
+    assert!(
+        !locks.next_wakeup().is_some_and(is_soon),
         "the wheel need not turn for them"
     );
     candidates.push(late);

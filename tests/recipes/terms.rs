@@ -118,7 +118,7 @@ fn a_leader_is_extended_again_after_its_term_was_shortened() {
 }
 
 #[test]
-fn a_candidate_does_not_extend_a_lease_that_was_transferred_before_its_poll() {
+fn a_candidate_does_not_lead_by_a_lease_that_was_transferred_before_its_poll() {
     let ledger = Ledger::new();
     let locks = ledger.manager(Some(TERM), 1_000);
     let election = Election::new(&locks, "leader");
@@ -128,6 +128,5 @@ fn a_candidate_does_not_extend_a_lease_that_was_transferred_before_its_poll() {
     let token = election.leader().unwrap().token;
     locks.transfer(election.key(), token, 9).unwrap();
     assert!(!second.poll().unwrap().unwrap().is_leader());
-    ledger.pass(2 * TERM, &[&locks]);
-    assert_eq!(election.leader(), None);
+    assert_eq!(election.leader().unwrap().owner, 9.into());
 }

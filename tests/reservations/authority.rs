@@ -19,7 +19,7 @@ fn stop(ledger: &Ledger) {
 }
 
 #[test]
-fn no_lease_lasts_longer_than_the_authority() {
+fn no_holder_is_told_of_more_than_the_authority_covers() {
     let ledger = Ledger::new();
     let locks = ledger.manager(Some(TERM), 1_000);
     let limit = ledger.clock.now().saturating_add(LIMIT);
@@ -34,9 +34,9 @@ fn no_lease_lasts_longer_than_the_authority() {
     // It is kept alive meanwhile, and so can they be.
     ledger.pass(Duration::from_secs(8), &[&locks]);
     assert!(ledger.shard().keep_alives >= 3);
-    assert_eq!(lease.deadline(), limit);
-    let renewed = lease.renew(TTL).unwrap();
+    let renewed = lease.deadline();
     assert!(renewed > limit);
+    assert_eq!(lease.renew(TTL), Ok(renewed));
     assert_eq!(shared.renew(TTL), Ok(renewed));
     assert_eq!(session.keep_alive(), Ok(renewed));
     assert!(!short.is_live());
@@ -95,7 +95,7 @@ fn grants_stop_a_margin_before_the_authority_could_have_lapsed() {
         AcquireError::AuthorityLost
     );
     assert_eq!(lease.renew(TTL), Err(RenewError::AuthorityLost));
-    assert_eq!(session.keep_alive(), Err(SessionError::Over));
+    assert_eq!(session.keep_alive(), Err(SessionError::AuthorityLost));
     assert!(!lease.is_live());
     assert!(other.release().is_err());
     assert_eq!(locks.standing().unwrap().authority, Authority::Without);
@@ -293,15 +293,14 @@ fn a_term_that_leaves_no_time_to_grant_is_refused() {
 }
 
 #[test]
-fn what_many_keys_wait_for_is_told_of_without_an_authority_as_with_it() {
+fn what_many_keys_wait_for_is_told_of_only_with_an_authority() {
     let ledger = Ledger::new();
     let locks = ledger.manager(Some(TERM), 1_000);
     let _held = locks.try_acquire("b", 2, TTL).unwrap();
     let _all = Task::pending(locks.acquire_all(["a", "b"], 1, TTL));
     let told = || locks.holder("a").map(|holder| holder.remaining);
-    // No lease outlasts the authority, as things are.
     assert_eq!(told(), Some(LIMIT));
     // The term is over, and no thread has noticed it yet.
     ledger.clock.advance(TERM);
-    assert_eq!(told(), Some(TTL));
+    assert_eq!(told(), None);
 }

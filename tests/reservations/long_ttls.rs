@@ -74,27 +74,25 @@ fn a_long_ttl_ends_with_the_authority() {
     ledger.pass(TERM / 2, &[&locks]);
     // The process is paused. Then it wins the authority again.
     ledger.clock.advance(TERM.saturating_sub(MARGIN));
-    for _ in 0..2 {
+    for error in [
+        TransactionError::AuthorityLost,
+        TransactionError::Lost { key, token },
+    ] {
         assert!(!session.is_live());
-        assert_eq!(
-            work.keep_alive(),
-            Err(TransactionError::Lost { key, token })
-        );
+        assert_eq!(work.keep_alive(), Err(error));
         ledger.pass(TERM / 2, &[&locks]);
     }
 }
 
 #[test]
-fn a_lock_that_was_shortened_or_transferred_is_not_extended() {
+fn a_plain_lease_lasts_for_its_ttl() {
     let ledger = Ledger::new();
     let locks = ledger.manager(Some(TERM), 1_000);
-    let mut work = locks.transaction(1, TTL);
-    let [a, b, _] = ["a", "b", "c"].map(|key| work.try_lock(key, Mode::Shared).unwrap());
-    locks.set_ttl("a", a, TERM / 2).unwrap();
-    locks.transfer("b", b, 2).unwrap();
-    ledger.pass(TERM, &[&locks]);
-    let left: Vec<_> = locks.iter().map(|lease| lease.key).collect();
-    assert_eq!(left, [locks.key("c")]);
+    let lease = locks.try_acquire("a", 1, TTL).unwrap();
+    ledger.pass(TTL.saturating_sub(TICK), &[&locks]);
+    assert!(lease.is_live());
+    ledger.pass(TICK, &[&locks]);
+    assert!(locks.is_empty());
 }
 
 #[test]

@@ -50,7 +50,7 @@ fn a_transaction_is_told_which_lock_has_moved_and_goes_on_by_token() {
 
 /// The old node can't know what is done to the lock on the new one. Above 128 locks, a transaction validates by key.
 #[test]
-fn a_transaction_gets_no_further_lock_while_one_is_frozen() {
+fn a_transaction_gets_no_further_lock_while_one_is_exported() {
     for others in [0, 200] {
         let (here, clock) = two_shards();
         let (there, key) = (node(BY_CALLER, &clock), here.shard(0).key("row"));
@@ -61,12 +61,14 @@ fn a_transaction_gets_no_further_lock_while_one_is_frozen() {
             lock(row).unwrap();
         }
         here.freeze(0).unwrap();
+        lock(others + 2).unwrap();
+        here.export(0, 2).unwrap();
         assert_eq!(lock(others), Err(AcquireError::Moved { token }));
-        here.thaw(0, 1).unwrap();
+        here.thaw(0, 3).unwrap();
         lock(others).unwrap();
 
         here.freeze(0).unwrap();
-        there.import(&here.export(0, 2).unwrap(), 2).unwrap();
+        there.import(&here.export(0, 4).unwrap(), 4).unwrap();
         let _successor = there.replace(key, 2, TTL).unwrap();
         assert_eq!(lock(others + 1), Err(AcquireError::Moved { token }));
     }
@@ -175,28 +177,68 @@ fn a_session_reports_a_lease_that_has_moved_until_it_is_taken() {
 }
 
 #[test]
-fn an_acquire_all_is_not_renewed_once_a_shard_of_it_is_frozen() {
+fn an_acquire_all_is_not_renewed_once_a_shard_of_it_is_exported() {
     let (node, _) = two_shards();
     let keys = [0, 1].map(|slot| node.shard(slot).key("row"));
     let all = node.acquire_all(keys, 1, TTL).wait().unwrap();
     node.freeze(1).unwrap();
-    assert!(matches!(all.renew(TTL), Err(RenewError::NotServed { .. })));
+    all.renew(TTL).unwrap();
     assert_eq!(node.export(1, 2).unwrap().len(), 1);
+    assert!(matches!(all.renew(TTL), Err(RenewError::NotServed { .. })));
     node.close(1).unwrap();
     assert!(!all.is_live());
 }
 
 #[test]
-fn an_unfinished_acquire_all_exports_nothing_and_fails() {
+fn an_unfinished_acquire_all_exports_nothing_and_fails_when_the_shard_closes() {
     let (node, _) = two_shards();
     let keys = [0, 1].map(|slot| node.shard(slot).key("row"));
     let _held = node.try_acquire(keys[1], 2, TTL).unwrap();
     let mut all = Task::pending(node.acquire_all(keys, 1, TTL));
     node.freeze(0).unwrap();
     assert!(node.export(0, 2).unwrap().is_empty());
+    node.close(0).unwrap();
     assert_eq!((all.wakes(), node.waiting()), (1, 0));
     assert!(matches!(
         all.poll(),
         Some(Err(AcquireError::NotServed { .. }))
     ));
+}
+
+#[test]
+fn a_rollback_keeps_a_resumed_lock_and_a_second_resumption_is_refused() {
+    let (from, clock) = two_shards();
+    let (to, key) = (node(BY_CALLER, &clock), from.shard(0).key("row"));
+    let mut before = from.transaction(1, TTL);
+    let token = before.try_lock(key, Mode::Exclusive).unwrap();
+    move_shard(&from, &to, 0, 2);
+    let (moved, mut after) = (before.take_moved(), to.transaction(1, TTL));
+    let savepoint = after.savepoint();
+    after.resume(moved.clone()).unwrap();
+    after.rollback_to(savepoint);
+    assert!(to.try_acquire(key, 2, TTL).is_err());
+    assert_eq!(
+        to.transaction(1, TTL).resume(moved),
+        Err(TransactionError::Lost { key, token })
+    );
+    assert_eq!(after.commit(), Ok(()));
+}
+
+#[test]
+fn a_prepared_transaction_is_not_wounded_before_or_after_its_resumption() {
+    let net = Net::with(BY_CALLER, 0, |locks| {
+        locks.deadlock_prevention(tenure::Prevention::WoundWait)
+    });
+    let key = net[0].shard(0).key("row");
+    let mut young = net[0].transaction(1, TTL).with_age(9);
+    young.try_lock(key, Mode::Exclusive).unwrap();
+    young.prepare().unwrap();
+    net.hand_over(0, 0, 1);
+    let mut old = net[1].transaction(2, TTL).with_age(1);
+    let mut waiting = Task::pending(old.lock(key, Mode::Exclusive));
+    let mut after = net[1].transaction(1, TTL);
+    after.resume(young.take_moved()).unwrap();
+    assert!(waiting.poll().is_none());
+    assert_eq!(after.commit(), Ok(()));
+    assert!(matches!(waiting.poll(), Some(Ok(_))));
 }

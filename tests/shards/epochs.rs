@@ -159,103 +159,34 @@ fn a_shard_that_closes_answers_its_waiters_and_leaves_nothing() {
     let mut waiter = Task::pending(shard.acquire("a", 2, TTL));
     let mut lost = Task::pending(plain.lost());
     node.close(0).unwrap();
-    assert_eq!((waiter.wakes(), lost.poll()), (1, Some(Loss::Moved)));
+    assert_eq!((waiter.wakes(), lost.poll()), (1, Some(Loss::Revoked)));
     assert!(matches!(
         waiter.poll(),
         Some(Err(AcquireError::NotServed { epoch: 1, .. }))
     ));
     assert!(!delayed.is_live() && !quiet.is_live() && other.is_live());
-    assert!(matches!(
-        quiet.renew(TTL),
-        Err(RenewError::NotServed { .. })
-    ));
+    assert!(matches!(quiet.renew(TTL), Err(RenewError::Expired { .. })));
     assert_eq!((node.len(), node.waiting()), (1, 0));
     node.open(0, 2).unwrap();
     assert!(shard.try_acquire("b", 2, TTL).unwrap().token() > delayed.token());
 }
 
 #[test]
-fn no_lease_outlasts_the_term_and_an_imported_one_is_extended_with_it() {
-    let (source, clock) = two_shards();
-    let token = source.shard(0).try_acquire("a", 1, TTL).unwrap().detach();
-    source.freeze(0).unwrap();
-    let export = source.export(0, 2).unwrap();
-    let node = builder(BY_CALLER, &clock).with_term().build().unwrap();
-    assert_eq!(node.import(&export, 2), Err(ShardError::NoAuthority));
-    let remaining = || node.shard(0).validate("a", token).unwrap().remaining;
-    for (term, left) in [(10, 10), (5, 10), (20, 20), (60, 30)] {
-        node.extend_term(node.now().saturating_add(term * SECOND));
-        if term == 10 {
-            node.import(&export, 2).unwrap();
-        }
-        assert_eq!(remaining(), left * SECOND);
-    }
-    clock.advance(60 * SECOND);
-    let refused = node.shard(0).try_acquire("b", 1, TTL).map(drop);
-    assert_eq!(refused, Err(AcquireError::AuthorityLost));
-}
-
-#[test]
-fn a_thread_can_wait_for_the_next_term() {
-    let clock = ManualClock::new();
-    assert!(node(BY_CALLER, &clock).wait_for_authority(Duration::ZERO));
-    let node = builder(BY_CALLER, &clock).with_term().build().unwrap();
-    std::thread::scope(|scope| {
-        let waiter = scope.spawn(|| node.wait_for_authority(2 * TTL));
-        assert!(!node.wait_for_authority(SECOND / 50));
-        node.extend_term(node.now().saturating_add(TTL));
-        assert!(waiter.join().unwrap());
-    });
-    clock.advance(TTL);
-    assert!(!node.wait_for_authority(Duration::ZERO));
-}
-
-/// I3: under a term, the manager extends these locks up to their TTLs.
-#[test]
-fn what_the_term_has_cut_off_a_lock_survives_a_thaw_and_two_moves() {
-    let clock = ManualClock::new();
-    let nodes = [(); 2].map(|()| builder(BY_CALLER, &clock).with_term().build().unwrap());
-    let extend = |by: u32| {
-        for node in &nodes {
-            node.extend_term(node.now().saturating_add(by * SECOND));
-        }
-    };
-    let [a, b] = &nodes;
-    extend(10);
-    a.open(0, 1).unwrap();
-    let (mut transaction, session) = (
-        a.shard(0).transaction(1, TTL),
-        a.shard(0).session(2, TTL).unwrap(),
-    );
-    transaction.try_lock("t", Mode::Exclusive).unwrap();
-    session.try_acquire("s").unwrap().detach();
-    let left = || ["t", "s"].map(|key| a.shard(0).holder(key).unwrap().unwrap().remaining);
-    a.freeze(0).unwrap();
-    extend(15);
-    a.thaw(0, 1).unwrap();
-    assert_eq!(left(), [15 * SECOND; 2]);
-    move_shard(a, b, 0, 2);
-    move_shard(b, a, 0, 3);
-    extend(60);
-    assert_eq!(left(), [TTL; 2]);
-}
-
-#[test]
 fn a_waker_may_change_shards() {
-    struct Thaws(Node);
-    impl std::task::Wake for Thaws {
+    struct Opens(Node);
+    impl std::task::Wake for Opens {
         fn wake(self: std::sync::Arc<Self>) {
-            self.0.thaw(0, 1).unwrap();
+            self.0.open(0, 2).unwrap();
         }
     }
     let (node, _) = two_shards();
     let _held = node.shard(0).try_acquire("a", 1, TTL).unwrap();
-    let waker = std::task::Waker::from(std::sync::Arc::new(Thaws(node.clone())));
+    let waker = std::task::Waker::from(std::sync::Arc::new(Opens(node.clone())));
     let mut waiter = Box::pin(node.shard(0).acquire("a", 2, TTL));
     let polled = waiter
         .as_mut()
         .poll(&mut std::task::Context::from_waker(&waker));
     assert!(polled.is_pending());
-    node.freeze(0).unwrap();
+    node.close(0).unwrap();
     assert_eq!(node.shard(0).info().unwrap().state, ShardState::Open, "I10");
 }

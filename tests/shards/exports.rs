@@ -80,6 +80,7 @@ fn leases_keep_their_tokens_owners_modes_options_and_time() {
         all.sort();
         all
     };
+    from.thaw(0, 3).unwrap();
     assert_eq!(leases(&to), leases(&from));
     let granted = std::iter::from_fn(|| events.try_next()).flatten();
     assert_eq!(
@@ -172,7 +173,9 @@ fn every_flipped_bit_and_every_cut_is_refused() {
         let error = Export::from_bytes(&damaged).unwrap_err();
         match at {
             0..8 => assert_eq!(error, ShardError::NotAnExport),
-            8..12 => assert!(matches!(error, ShardError::Format { known: 2, .. })),
+            8..12 if damaged[8..12] != [3, 0, 0, 0] && damaged[8..12] != [2, 0, 0, 0] => {
+                assert!(matches!(error, ShardError::Format { known: 3, .. }))
+            }
             _ => assert_eq!(error, ShardError::Damaged),
         }
         assert!(Export::from_bytes(&bytes[..at]).is_err());

@@ -5,20 +5,18 @@ use tenure::{LiftError, RevokeError, ValidateError};
 use super::*;
 
 #[test]
-fn a_frozen_shard_refuses_every_change_and_thaws_as_it_was() {
+fn a_frozen_shard_refuses_grants_and_calls_by_token_and_thaws_as_it_was() {
     let (node, _) = two_shards();
     let shard = node.shard(0);
     let mut reader = shard.acquire("s", 1, TTL).shared().try_now().unwrap();
-    let mut lease = shard.try_acquire("a", 1, TTL).unwrap();
+    let lease = shard.try_acquire("a", 1, TTL).unwrap();
     drop(shard.acquire("kept", 1, TTL).min_hold(TTL).try_now());
     let (token, before) = (lease.token(), node.checkpoint());
     node.freeze(0).unwrap();
 
     let (state, epoch) = (ShardState::Frozen, 1);
     let unrenewed = Err(RenewError::NotServed { state, epoch });
-    assert_eq!(lease.renew(2 * TTL).map(drop), unrenewed);
-    assert_eq!(lease.downgrade(), unrenewed);
-    assert_eq!(shard.renew("a", token, 2 * TTL).map(drop), unrenewed);
+    assert_eq!(shard.renew("a", token, TTL).map(drop), unrenewed);
     assert_eq!(shard.set_ttl("a", token, SECOND).map(drop), unrenewed);
     assert_eq!(shard.transfer("a", token, 2), unrenewed);
     assert_eq!(
@@ -54,7 +52,7 @@ fn a_frozen_shard_refuses_every_change_and_thaws_as_it_was() {
 }
 
 #[test]
-fn an_entry_is_not_upgraded_by_another_one_and_batches_report_the_freeze() {
+fn an_entry_is_not_upgraded_by_another_one_and_batches_report_the_export() {
     let (node, _) = two_shards();
     let enter = |mode| {
         node.shard(0)
@@ -66,6 +64,7 @@ fn an_entry_is_not_upgraded_by_another_one_and_batches_report_the_freeze() {
     };
     let (outer, mut inner) = (enter(Mode::Exclusive), enter(Mode::Shared));
     node.freeze(0).unwrap();
+    node.export(0, 2).unwrap();
     assert_eq!(
         inner.upgrade(TTL).wait(),
         Err(not_served(ShardState::Frozen, 1))
@@ -81,29 +80,34 @@ fn an_entry_is_not_upgraded_by_another_one_and_batches_report_the_freeze() {
 }
 
 #[test]
-fn waiters_and_upgrades_are_answered_by_the_freeze() {
-    let (node, _) = two_shards();
-    let share = |owner: u64| {
-        node.shard(0)
-            .acquire("a", owner, TTL)
-            .shared()
-            .try_now()
-            .unwrap()
-    };
-    let (mut one, _two) = (share(1), share(2));
-    let mut upgrade = Task::pending(one.upgrade(TTL));
-    let mut waiter = Task::pending(node.shard(0).acquire("a", 3, TTL));
-    let _held = node.shard(1).try_acquire("a", 1, TTL).unwrap();
-    let mut elsewhere = Task::pending(node.shard(1).acquire("a", 3, TTL));
-    node.freeze(0).unwrap();
-    let refused = Some(Err(not_served(ShardState::Frozen, 1)));
-    assert_eq!(
-        (upgrade.wakes(), waiter.wakes(), elsewhere.wakes()),
-        (1, 1, 0)
-    );
-    assert_eq!(upgrade.poll(), refused);
-    assert_eq!(waiter.poll().map(|it| it.map(drop)), refused);
-    assert!(elsewhere.poll().is_none());
+fn waiters_and_upgrades_keep_their_places_until_the_shard_thaws_or_closes() {
+    for (thaws, is_exported) in [(true, false), (true, true), (false, false), (false, true)] {
+        let (node, _) = two_shards();
+        let ask = |owner: u64| node.shard(0).acquire("a", owner, TTL);
+        let [mut one, two] = [1, 2].map(|owner| ask(owner).shared().try_now().unwrap());
+        let mut upgrade = Task::pending(one.upgrade(TTL));
+        let [mut first, mut second] = [3, 4].map(|owner| Task::pending(ask(owner)));
+        node.freeze(0).unwrap();
+        drop(two);
+        if is_exported {
+            node.export(0, 2).unwrap();
+        }
+        assert_eq!((upgrade.wakes(), first.wakes(), node.waiting()), (0, 0, 3));
+        if thaws {
+            node.thaw(0, 3).unwrap();
+            assert!(matches!(upgrade.poll(), Some(Ok(_))));
+            drop(upgrade);
+            drop(one);
+            assert!(second.poll().is_none());
+            assert!(matches!(first.poll(), Some(Ok(_))));
+            assert!(matches!(second.poll(), Some(Ok(_))));
+        } else {
+            node.close(0).unwrap();
+            let refused = Some(Err(not_served(ShardState::Closed, 1)));
+            assert!(matches!(upgrade.poll(), Some(Err(_))));
+            assert_eq!(first.poll().map(|it| it.map(drop)), refused);
+        }
+    }
 }
 
 #[test]
@@ -120,56 +124,60 @@ fn a_guard_that_releases_in_a_frozen_shard_is_told_that_the_export_may_have_it()
     assert_eq!(node.shard(0).holder("a"), Ok(None));
 }
 
-/// I5: the holder must not be told a later deadline than the export has.
+/// I3. I5: after the export, no holder is told a later deadline than that has.
 #[test]
-fn nothing_prolongs_a_lease_of_a_frozen_shard() {
-    let (node, clock) = two_shards();
-    let renewed = node
-        .shard(0)
-        .acquire("a", 1, TTL)
-        .auto_renew(100 * TTL)
-        .try_now()
-        .unwrap();
-    let session = node.shard(0).session(1, TTL).unwrap();
-    let in_session = session.try_acquire("b").unwrap();
-    let beside = session.try_acquire(node.shard(1).key("b")).unwrap();
-    node.freeze(0).unwrap();
-    for _ in 0..30 {
-        assert!(renewed.is_live() && in_session.is_live());
-        clock.advance(SECOND);
-        node.advance();
-        assert!(session.keep_alive().is_err());
-    }
-    assert!(!renewed.is_live() && !in_session.is_live() && beside.is_live());
-    node.thaw(0, 1).unwrap();
-    assert!(session.keep_alive().is_err(), "it has lost a lease");
-    assert_eq!(
-        session.take_moved(),
-        [(in_session.key(), in_session.token())]
-    );
-}
-
-#[test]
-fn sessions_and_automatic_renewals_go_on_after_a_thaw() {
-    let (node, clock) = two_shards();
-    let renewed = node
-        .shard(0)
-        .acquire("a", 1, TTL)
-        .auto_renew(100 * TTL)
-        .try_now()
-        .unwrap();
-    let session = node.shard(0).session(1, TTL).unwrap();
-    let in_session = session.try_acquire("b").unwrap();
-    node.freeze(0).unwrap();
-    for second in 0..100 {
-        clock.advance(SECOND);
-        node.advance();
-        if second == 15 {
-            node.thaw(0, 1).unwrap();
+fn locks_that_are_renewed_come_out_of_any_freeze_alive() {
+    for is_exported in [false, true] {
+        let (node, clock) = two_shards();
+        let (shard, long) = (node.shard(0), 100 * TTL);
+        let automatic = shard
+            .acquire("a", 1, TTL)
+            .auto_renew(long)
+            .try_now()
+            .unwrap();
+        let (by_guard, lasting) = (
+            shard.try_acquire("b", 1, TTL).unwrap(),
+            shard.try_acquire("c", 1, long).unwrap(),
+        );
+        let by_token = shard.try_acquire("d", 1, TTL).unwrap().detach();
+        let session = shard.session(1, TTL).unwrap();
+        let in_session = session.try_acquire("e").unwrap();
+        let (mut renewed, mut beating) = (
+            shard.transaction(2, TTL).auto_renew(long),
+            shard.transaction(3, TTL),
+        );
+        renewed.try_lock("f", Mode::Exclusive).unwrap();
+        renewed
+            .try_lock_range(&shard.space("index"), 1..9, Mode::Shared)
+            .unwrap();
+        beating.try_lock("g", Mode::Exclusive).unwrap();
+        let left_alone = shard.try_acquire("h", 1, TTL).unwrap();
+        node.freeze(0).unwrap();
+        if is_exported {
+            node.export(0, 2).unwrap();
         }
-        assert_eq!(session.keep_alive().is_ok(), second >= 15);
+        for _ in 0..200 {
+            clock.advance(SECOND);
+            node.advance();
+            let confirmed = [
+                by_guard.renew(TTL).is_ok(),
+                session.keep_alive().is_ok(),
+                beating.keep_alive().is_ok(),
+                automatic.is_live(),
+            ];
+            assert_eq!(confirmed, [!is_exported; 4]);
+            assert!(shard.renew("d", by_token, TTL).is_err());
+        }
+        node.thaw(0, 3).unwrap();
+        assert!(
+            [automatic, by_guard, lasting, in_session]
+                .iter()
+                .all(tenure::Lease::is_live)
+        );
+        assert!(shard.validate("d", by_token).is_ok() && !left_alone.is_live());
+        assert!(session.keep_alive().is_ok());
+        assert_eq!((renewed.commit(), beating.commit()), (Ok(()), Ok(())));
     }
-    assert!(renewed.is_live() && in_session.is_live());
 }
 
 #[test]
@@ -225,4 +233,44 @@ fn no_leader_leads_while_its_shard_is_exported() {
     assert!(term.is_leader());
     node.export(0, 2).unwrap();
     assert!(!term.is_leader() && term.remaining().is_zero());
+}
+
+/// The old node does not answer from its copy.
+#[test]
+fn a_move_is_no_expiry_and_no_revocation() {
+    let (from, clock) = two_shards();
+    let (to, mut events) = (node(BY_CALLER, &clock), from.events(100));
+    let [short, long] = [("a", SECOND), ("b", TTL)]
+        .map(|(key, ttl)| from.shard(0).try_acquire(key, 1, ttl).unwrap());
+    let mut lost = Task::pending(long.lost());
+    from.freeze(0).unwrap();
+    to.import(&from.export(0, 2).unwrap(), 2).unwrap();
+    assert_eq!((lost.wakes(), lost.poll()), (1, Some(tenure::Loss::Moved)));
+    to.shard(0).renew("a", short.token(), TTL).unwrap();
+    clock.advance(2 * SECOND);
+    assert!(from.take_expired().is_empty());
+    assert_eq!(from.iter().count(), 0);
+    from.close(0).unwrap();
+    let kinds = std::iter::from_fn(|| events.try_next())
+        .flatten()
+        .map(|it| it.kind);
+    let ends: Vec<_> = kinds
+        .filter(|it| *it != tenure::EventKind::Granted)
+        .collect();
+    assert_eq!(
+        ends,
+        [tenure::EventKind::Moved, tenure::EventKind::Reclaimed].repeat(2)
+    );
+}
+
+#[test]
+fn a_waiter_that_was_granted_before_a_move_and_is_cancelled_after_it_leaves_nothing() {
+    let net = Net::new(BY_CALLER, 0);
+    let held = net[0].shard(0).try_acquire("a", 1, TTL);
+    let waiter = Task::pending(net[0].shard(0).acquire("a", 2, TTL).auto_renew(100 * TTL));
+    drop(held);
+    net.hand_over(0, 0, 1);
+    assert_eq!(net[1].len(), 1);
+    drop(waiter);
+    assert!(net[1].is_empty());
 }

@@ -1,22 +1,27 @@
 //! Nodes with shards, under an embedder's own consensus.
 
 mod across;
+mod by_id;
 mod epochs;
 mod exports;
+mod following;
 mod frozen;
 mod index;
 mod limits;
 mod names;
+mod net;
 mod routing;
 mod spaces;
 #[path = "../common/task.rs"]
 mod task;
+mod terms;
 
 use std::time::Duration;
 
 use tenure::node::{Export, Node, NodeBuilder, Routing, ShardError, Span};
 use tenure::{AcquireError, LockManager, ManualClock, Mode, ReleaseError, RenewError, ShardState};
 
+use self::net::Net;
 use self::task::Task;
 
 const SECOND: Duration = Duration::from_secs(1);

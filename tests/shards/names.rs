@@ -67,7 +67,7 @@ fn names_of_ended_leases_go_when_their_shard_closes() {
 }
 
 #[test]
-fn the_name_of_a_moved_lease_goes_at_its_deadline() {
+fn the_name_of_a_moved_lease_goes_a_minute_after_its_deadline() {
     let clock = ManualClock::new();
     let (from, to) = (roomy(&clock), node(Routing::Ranges, &clock));
     fill(&from).into_iter().for_each(|it| _ = it.detach());
@@ -76,7 +76,7 @@ fn the_name_of_a_moved_lease_goes_at_its_deadline() {
     from.trim();
     assert_eq!(from.stats().names, MANY + 1);
 
-    clock.advance(TTL + SECOND);
+    clock.advance(TTL + 61 * SECOND);
     drive(&from);
     assert_eq!(from.stats().names, 1);
     assert!(matches!(

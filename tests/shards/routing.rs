@@ -113,7 +113,10 @@ fn ranges_split_and_move_by_the_bytes_of_long_keys() {
         to.shard(&low).try_acquire(name(999), 1, TTL).map(drop),
         unrouted
     );
-    assert_eq!(to.try_acquire(("a", 1), 1, TTL).map(drop), unrouted);
+    assert_eq!(
+        to.try_acquire(("a", 1), 1, TTL).map(drop),
+        Err(AcquireError::Unroutable)
+    );
 }
 
 /// I3: the lease is live on another node.

@@ -70,7 +70,7 @@ fn a_space_moves_with_the_shard_of_its_name() {
 
     move_shard(&here, &there, &Span::from(0), 2);
     let refusal = AcquireError::NotServed {
-        state: ShardState::Frozen,
+        state: ShardState::Closed,
         epoch: 1,
     };
     assert_eq!(waits.poll(), Some(Err(refusal)));

@@ -12,7 +12,7 @@ use crate::engine::Engine;
 use crate::engine::observe::Surveyed;
 use crate::engine::queued::terms::over_and_kept;
 use crate::engine::ticks::{Timeline, nanos};
-use crate::queue::{Entry, Holder, delayed};
+use crate::queue::{Entry, Holder, Numbering, delayed};
 use crate::table::Layout;
 use crate::types::Key;
 
@@ -43,6 +43,8 @@ pub(in crate::engine) struct Saver<'e, L: Layout> {
     pub(in crate::engine) ranges: Vec<SavedRange>,
     /// The keys and tokens of the leases that were transferred. Only an export has them.
     pub(in crate::engine) transferred: Vec<(Key, u64)>,
+    /// Only for an export, too.
+    pub(in crate::engine) numberings: Vec<((Key, u64), Numbering)>,
 }
 
 impl<'e, L: Layout> Saver<'e, L> {
@@ -55,6 +57,7 @@ impl<'e, L: Layout> Saver<'e, L> {
             kept: vec![],
             ranges: vec![],
             transferred: vec![],
+            numberings: vec![],
         }
     }
 
@@ -131,6 +134,9 @@ impl<'e, L: Layout> Saver<'e, L> {
             }
         };
         self.leases.extend(lasting.map(save));
+        let numbering = is_export.then(|| holder.numbering(tick)).flatten();
+        self.numberings
+            .extend(numbering.map(|it| ((key, holder.token), it)));
     }
 
     /// The number of entries and kept keys so far.

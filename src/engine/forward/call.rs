@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::engine::ticks::ENDLESS;
 use crate::error::TransactionError;
-use crate::queue::LockName;
+use crate::queue::{LockName, Steps};
 use crate::sync::wake::wake_one;
 use crate::sync::{Arc, Mutex};
 use crate::types::{FencingToken, HolderId, Mode, OwnerId};
@@ -21,6 +21,8 @@ pub(crate) struct Call {
     pub(crate) position: Vec<u8>,
     pub(crate) op: Op,
     pub(crate) member: Member,
+    /// Those of a transaction's lock, for [`Op::Detach`].
+    pub(crate) steps: Steps,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +38,8 @@ pub(crate) enum Op {
     Close {
         unclean: bool,
     },
+    /// The guard is given up, and its lock stays.
+    Detach,
     Prepare,
     Commit,
     Abort(Option<OwnerId>),
@@ -46,8 +50,9 @@ pub(crate) enum Op {
 /// What the lock belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Member {
-    /// A guard, or a session without an id. It follows the lease through a transfer.
-    Guard,
+    /// A guard with the number of its entry, or a session without an id, with `BY_TOKEN`. It follows the lease through a
+    /// transfer.
+    Guard(u64),
     /// A holder without an id, which loses the lock by a transfer.
     Owner,
     Session(HolderId),
@@ -60,12 +65,11 @@ pub(crate) enum Member {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
-    /// The lock was in force, and is safe for `left` more nanoseconds. The shard that says so ends before `next`.
-    Held {
-        left: u64,
+    /// For how many more nanoseconds the lock is safe, or why it was not in force. The shard that says so ends before `next`.
+    Done {
+        left: Result<u64, Failure>,
         next: Option<Vec<u8>>,
     },
-    Failed(Failure),
     /// The receiver does not serve the position now. Nothing was changed.
     Later,
 }

@@ -29,12 +29,11 @@ use std::sync::Weak;
 use std::time::Duration;
 
 pub(crate) use self::call::{Answers, Call, Failure, Member, Op, Outcome, Verdict};
-pub(crate) use self::receive::Receipt;
 use self::receive::Receipts;
 use super::Engine;
-use crate::queue::LockName;
+use crate::queue::{LockName, Steps};
 use crate::routing::Span;
-use crate::sync::wake::{call_each, discard};
+use crate::sync::wake::{call_each, discard, run_unless_postponed};
 use crate::sync::{Arc, Mutex};
 use crate::table::Layout;
 
@@ -143,7 +142,7 @@ impl Calls {
     }
 }
 
-/// The operations on the outbox. The caller holds no lock.
+/// The operations on the outbox. The caller holds no lock, or has postponed its wakers.
 #[derive(Clone, Copy)]
 pub(crate) struct ForwardHandler<'e, L: Layout> {
     engine: &'e Engine<L>,
@@ -187,11 +186,20 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         op: Op,
         member: Member,
     ) -> Arc<Answers> {
+        self.ask_with_steps(locks.into_iter().map(|lock| (lock, vec![])), op, member)
+    }
+
+    pub(crate) fn ask_with_steps(
+        self,
+        locks: impl IntoIterator<Item = (LockName, Steps)>,
+        op: Op,
+        member: Member,
+    ) -> Arc<Answers> {
         let (engine, answers) = (self.engine, Answers::new());
         let now = engine.time.now();
         let tick = engine.time.tick_of(now);
         let (is_on, mut numbers) = (self.is_on(), vec![]);
-        for lock in locks {
+        for (lock, steps) in locks {
             let route = is_on.then(|| self.route_of(lock, op));
             let Some(Some((position, end))) = route else {
                 let failure = if is_on {
@@ -214,6 +222,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
                     position,
                     op,
                     member,
+                    steps,
                 },
                 end,
                 answers: Arc::downgrade(&answers),
@@ -223,7 +232,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
                 tries: 0,
             });
         }
-        self.send(&numbers);
+        self.send(numbers);
         answers.finish_one();
         answers
     }
@@ -240,12 +249,21 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         Some((node.routes.at(lock.0, None, <[u8]>::to_vec)?, None))
     }
 
-    /// Carries out or sends the calls with these numbers.
-    fn send(self, numbers: &[u64]) {
-        let (engine, time) = (self.engine, &self.engine.time);
+    /// Carries out or sends the calls with these numbers, once the thread holds no lock: a call may come back at once.
+    fn send(self, numbers: Vec<u64>) {
         if numbers.is_empty() {
             return;
         }
+        let engine = self.engine.weak_share();
+        run_unless_postponed(move || {
+            if let Some(engine) = engine.upgrade() {
+                engine.forward().send_now(&numbers);
+            }
+        });
+    }
+
+    fn send_now(self, numbers: &[u64]) {
+        let (engine, time) = (self.engine, &self.engine.time);
         let Some(courier) = self.courier() else {
             return engine.outbox.close();
         };
@@ -287,16 +305,31 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         drop(calls);
         self.engine.expiry().alarm(due, move |engine| {
             engine.outbox.calls.lock().alarm.take_if(|it| *it == due);
-            engine.forward().repeat(|pending, tick| pending.due <= tick);
+            let tick = engine.time.tick_of(engine.time.precise_now());
+            engine.forward().repeat(|calls| {
+                calls
+                    .due
+                    .range(..=(tick, u64::MAX))
+                    .map(|it| it.1)
+                    .collect()
+            });
         });
     }
 
     /// Tries the calls for a shard again that has just thawed, arrived or left.
     pub(in crate::engine) fn hurry(self, span: &Span) {
-        self.repeat(|pending, _| span.has(&pending.call.position));
+        self.repeat(|calls| {
+            let all = calls.by_number.iter();
+            all.filter(|it| {
+                span.has(&it.1.call.position)
+                    || it.1.end.as_ref().is_some_and(|end| end.overlaps(span))
+            })
+            .map(|it| *it.0)
+            .collect()
+        });
     }
 
-    fn repeat(self, is_due: impl Fn(&Pending, u64) -> bool) {
+    fn repeat(self, due: impl FnOnce(&Calls) -> Vec<u64>) {
         let time = &self.engine.time;
         let tick = time.tick_of(time.precise_now());
         let mut calls = self.engine.outbox.calls.lock();
@@ -306,15 +339,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
             Op::Renew(ttl) => time.after(time.tick_of(pending.asked), ttl) <= tick,
             _ => false,
         };
-        let (mut numbers, mut useless) = (vec![], vec![]);
-        for (&number, pending) in calls.by_number.iter().filter(|it| is_due(it.1, tick)) {
-            let list = if is_useless(pending) {
-                &mut useless
-            } else {
-                &mut numbers
-            };
-            list.push(number);
-        }
+        let is_useless = |number: &u64| calls.by_number.get(number).is_some_and(is_useless);
+        let (useless, numbers): (Vec<_>, Vec<_>) = due(&calls).into_iter().partition(is_useless);
         let useless: Vec<_> = useless
             .into_iter()
             .filter_map(|it| calls.remove(it))
@@ -323,7 +349,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         for pending in useless {
             pending.finish(Err(Failure::Unanswered));
         }
-        self.send(&numbers);
+        self.send(numbers);
         self.set_alarm();
     }
 
@@ -339,7 +365,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
             return;
         };
         let (left, next) = match verdict {
-            Verdict::Held { left, next } => (left, next),
+            Verdict::Done { left, next } => (left, next),
             Verdict::Later => {
                 let pause = FIRST_PAUSE * (1 << pending.tries.saturating_sub(1).min(7));
                 (pending.heard, pending.due) = (tick, time.after(tick, pause.min(LONGEST_PAUSE)));
@@ -347,20 +373,20 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
                 drop(calls);
                 return self.set_alarm();
             }
-            Verdict::Failed(failure) => {
-                drop(calls);
-                return pending.finish(Err(failure));
-            }
         };
-        let until = time
-            .tick_of(pending.asked.saturating_add(left))
-            .min(time.last_tick());
+        let until = left.map(|left| {
+            time.tick_of(pending.asked.saturating_add(left))
+                .min(time.last_tick())
+        });
+        // The other parts of a range are released, whatever has become of this one.
+        let next =
+            next.filter(|_| until.is_ok() || !matches!(pending.call.op, Op::Check | Op::Prepare));
         let is_rest = |next: &Vec<u8>| {
             *next > pending.call.position && pending.end.as_ref().is_some_and(|it| it.has(next))
         };
         let Some(next) = next.filter(is_rest) else {
             drop(calls);
-            return pending.finish(Ok(until));
+            return pending.finish(until);
         };
         let (answers, lock, number) = (
             pending.answers.upgrade(),
@@ -372,8 +398,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         calls.insert(pending);
         drop(calls);
         if let Some(answers) = answers {
-            answers.note(lock, Ok(until));
+            answers.note(lock, until);
         }
-        self.send(&[number]);
+        self.send(vec![number]);
     }
 }

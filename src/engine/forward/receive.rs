@@ -3,8 +3,8 @@
 //! A call runs between the check of its shard and the next export ([`ShardHandler::calling`]), so its effect moves on with
 //! the lock.
 //!
-//! Only a release does harm when it is repeated: it would leave a second entry of the lease. So the node keeps a *receipt*
-//! with its verdict, for longer than a sender repeats a call. The receipts of a lease that goes on move with it.
+//! A repeated call does no harm, since it names its entry. But a repeated release would find the entry gone. So the node keeps
+//! a *receipt* with the first verdict, for longer than a sender repeats a call.
 //!
 //! [`ShardHandler::calling`]: crate::engine::shards::ShardHandler::calling
 
@@ -16,13 +16,12 @@ use crate::engine::ticks::{ENDLESS, nanos};
 use crate::error::TransactionError;
 use crate::queue::LockName;
 use crate::routing::{Routing, ShardState};
-use crate::table::{Layout, Unrenewed};
-use crate::types::Key;
+use crate::table::{BY_TOKEN, Layout, Name, Unrenewed};
 
 const RECEIPT_LIFE: Duration = PATIENCE.saturating_mul(2);
 
-/// The key of a call that has released an entry, its sender, and its number.
-pub(crate) type Receipt = (Key, u64, u64);
+/// The sender of a call that has released an entry, and its number.
+type Receipt = (u64, u64);
 
 /// Its mutex is held throughout a release, and so comes before the locks of queues.
 #[derive(Default)]
@@ -55,14 +54,12 @@ impl<L: Layout> ForwardHandler<'_, L> {
             if engine.is_closed() || term <= time.tick_of(now) {
                 return Some(Verdict::Later);
             }
-            Some(match self.apply_once(call) {
-                None => Verdict::Later,
-                Some(Err(failure)) => Verdict::Failed(failure),
-                Some(Ok(until)) => Verdict::Held {
-                    left: time.nanos_until(until.min(term).min(time.last_tick()), now),
-                    next,
-                },
-            })
+            let left = |until: u64| time.nanos_until(until.min(term).min(time.last_tick()), now);
+            let done = |until: Result<u64, Failure>| Verdict::Done {
+                left: until.map(left),
+                next,
+            };
+            Some(self.apply_once(call).map_or(Verdict::Later, done))
         })
     }
 
@@ -71,7 +68,7 @@ impl<L: Layout> ForwardHandler<'_, L> {
         if !matches!(call.op, Op::Release { .. }) {
             return self.apply(call);
         }
-        let receipt = (call.lock.0, call.origin, call.number);
+        let receipt = (call.origin, call.number);
         let mut receipts = self.engine.outbox.receipts.lock();
         if let Some(verdict) = receipts.verdicts.get(&receipt) {
             return Some(*verdict);
@@ -108,28 +105,13 @@ impl<L: Layout> ForwardHandler<'_, L> {
         });
     }
 
-    /// The receipts for these keys, for an export.
-    pub(in crate::engine) fn receipts_of(self, keys: impl Iterator<Item = Key>) -> Vec<Receipt> {
-        let verdicts = &self.engine.outbox.receipts.lock().verdicts;
-        let of = |key| verdicts.range((key, 0, 0)..=(key, u64::MAX, u64::MAX));
-        let all = keys.take_while(|_| !verdicts.is_empty()).flat_map(of);
-        all.filter(|it| it.1.is_ok()).map(|it| *it.0).collect()
-    }
-
-    pub(in crate::engine) fn import_receipts(self, imported: &[Receipt]) {
-        let mut receipts = self.engine.outbox.receipts.lock();
-        for &receipt in imported {
-            self.keep_receipt(&mut receipts, receipt, Ok(ENDLESS));
-        }
-    }
-
     fn apply(self, call: &Call) -> Option<Result<u64, Failure>> {
         let (engine, lock, op) = (self.engine, call.lock, call.op);
         let transactions = engine.transactions().in_part();
         let result = match call.member {
-            Member::Guard => return self.apply_by_token(lock, op),
+            Member::Guard(entry) => return self.apply_to_lease(lock, entry, op),
             Member::Session(id) => {
-                let verdict = self.apply_by_token(lock, op);
+                let verdict = self.apply_to_lease(lock, BY_TOKEN, op);
                 engine.sessions().follow(id, op);
                 return verdict;
             }
@@ -141,7 +123,7 @@ impl<L: Layout> ForwardHandler<'_, L> {
                 return None;
             }
             Member::Transaction { id, ttl, age } => {
-                transactions.apply_to_part((id, ttl, age), lock, op)
+                transactions.apply_to_part((id, ttl, age), call)
             }
         };
         match result {
@@ -154,9 +136,20 @@ impl<L: Layout> ForwardHandler<'_, L> {
         }
     }
 
-    fn apply_by_token(self, (key, token): LockName, op: Op) -> Option<Result<u64, Failure>> {
+    fn apply_to_lease(
+        self,
+        (key, token): LockName,
+        entry: u64,
+        op: Op,
+    ) -> Option<Result<u64, Failure>> {
         let (engine, leases) = (self.engine, self.engine.leases());
-        let (name, now) = (engine.name(key, token), engine.time.now());
+        let (name, now) = (
+            Name {
+                entry,
+                ..engine.name(key, token)
+            },
+            engine.time.now(),
+        );
         let deadline = || {
             leases
                 .validate(&name, now)
@@ -181,8 +174,16 @@ impl<L: Layout> ForwardHandler<'_, L> {
             }
             Op::Release { unclean } => leases.release_remote(&name, unclean).map(|()| ENDLESS),
             Op::Close { unclean } => leases.release_all_entries(&name, unclean).map(|()| ENDLESS),
+            Op::Detach => {
+                engine.queues().unguard_entry(&name);
+                deadline()
+            }
             _ => deadline(),
         };
+        // An export that has just begun refuses the release of an entry.
+        if until.is_err() && engine.shards().is_exported(key) {
+            return None;
+        }
         Some(until.map_err(|_| Failure::Over))
     }
 }

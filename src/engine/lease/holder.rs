@@ -14,7 +14,7 @@
 
 use super::LeaseHandler;
 use crate::engine::forward::{Member, Op};
-use crate::table::{Ended, Handle, Layout, Name};
+use crate::table::{Ended, FIRST_ENTRY, Handle, Layout, Name};
 use crate::types::Key;
 
 /// Why a holder's release has not found its lease in force.
@@ -40,15 +40,15 @@ impl<L: Layout> LeaseHandler<'_, L> {
     #[inline(always)]
     pub(in crate::engine) fn released_in_table(self, key: Key, token: u64) {
         if self.engine.shards().is_exported(key) {
-            self.forward_release(key, token, false);
+            self.forward_release((key, token), FIRST_ENTRY, false);
         }
     }
 
     #[cold]
     #[inline(never)]
-    fn forward_release(self, key: Key, token: u64, unclean: bool) {
+    fn forward_release(self, lease: (Key, u64), entry: u64, unclean: bool) {
         let op = Op::Release { unclean };
-        self.engine.forward().ask([(key, token)], op, Member::Guard);
+        self.engine.forward().ask([lease], op, Member::Guard(entry));
     }
 
     /// Runs a holder's `release`, which changes nothing if it fails, unless the call has to be forwarded.
@@ -88,7 +88,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
         let release = || self.release_slow(handle, key, token, self.engine.time.now(), dropped);
         let released = self.release_here(key, release);
         if dropped && released == Err(Unreleased::Exported) {
-            self.forward_release(key, token, std::thread::panicking());
+            self.forward_release((key, token), handle.entry(), std::thread::panicking());
         }
         released
     }

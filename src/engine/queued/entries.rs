@@ -2,6 +2,7 @@
 //! `queue/entries.rs`.
 
 use super::{LockedQueue, QueueHandler, terms};
+use crate::engine::forward::{Member, Op};
 use crate::engine::grant::Denied;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, Holder, LeaveOutcome, Request};
@@ -27,12 +28,12 @@ impl<L: Layout> QueueHandler<'_, L> {
         cancelled == Some(true)
     }
 
-    /// Begins the lock-delay of the entry that a release by token would leave. Its holder has panicked on another node.
+    /// Begins the lock-delay of that entry. Its holder has panicked on another node.
     pub(in crate::engine) fn fail_entry(self, name: &Name) {
         let after = |tick, length| self.engine.time.after(tick, length);
         self.change_lease(name, |queued| {
             let tick = queued.thread.now;
-            let fail = |holder: &mut Holder| holder.fail(BY_TOKEN, tick, after);
+            let fail = |holder: &mut Holder| holder.fail(name.entry, tick, after);
             queued.queue.holders.change(name.token, fail);
         });
     }
@@ -51,6 +52,15 @@ impl<L: Layout> QueueHandler<'_, L> {
             entry: handle.entry(),
             ..self.engine.name(key, token)
         };
+        self.unguard_entry(name);
+        if self.engine.shards().is_exported(key) {
+            self.engine
+                .forward()
+                .ask([(key, token)], Op::Detach, Member::Guard(name.entry));
+        }
+    }
+
+    pub(in crate::engine) fn unguard_entry(self, name: &Name) {
         self.change_lease(name, |queued| {
             let unguard = |holder: &mut Holder| holder.unguard(name.entry);
             queued.queue.holders.change(name.token, unguard);

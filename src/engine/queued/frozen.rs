@@ -16,7 +16,7 @@
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::observe::Surveyed;
 use crate::error::AcquireError;
-use crate::queue::SessionCore;
+use crate::queue::{Numbering, SessionCore};
 use crate::routing::NotServed;
 use crate::sync::Arc;
 use crate::sync::wake::wake_all;
@@ -135,6 +135,18 @@ impl<L: Layout> LockedKey<'_, L> {
         if let Some(queued) = self.queue() {
             let holders = &mut queued.queue.holders;
             holders.change(token, |holder| holder.was_transferred = true);
+        }
+        is_taken
+    }
+
+    /// Gives the entries of an imported lease the numbers and tokens that their guards know. False if there is no memory.
+    pub(in crate::engine) fn number_entries(&mut self, token: u64, numbering: &Numbering) -> bool {
+        let is_taken = self.take_over(|lease| lease.token == token);
+        if let Some(queued) = self.queue()
+            && let Some(mut holder) = queued.queue.holders.remove(token)
+        {
+            holder.renumber(numbering, queued.thread.now);
+            queued.queue.holders.insert(holder);
         }
         is_taken
     }

@@ -1,6 +1,6 @@
 //! The sessions of a manager, by number.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Weak;
 use std::task::Waker;
 
@@ -24,6 +24,9 @@ pub(in crate::engine) struct Sessions {
     shards: [Mutex<Shard>; SHARDS],
     pub(super) deferred: Deferred,
     pub(super) by_id: ById<SessionCore>,
+    /// The owners and numbers of those of which a lease was exported.
+    exported: Mutex<BTreeSet<(u64, u64)>>,
+    has_exported: AtomicBool,
     next_id: AtomicU64,
     is_used: AtomicBool,
 }
@@ -34,6 +37,8 @@ impl Sessions {
             shards: std::array::from_fn(|_| Mutex::new(Shard::default())),
             deferred: Deferred::new(),
             by_id: ById::default(),
+            exported: Mutex::default(),
+            has_exported: AtomicBool::new(false),
             next_id: AtomicU64::new(LISTS as u64),
             is_used: AtomicBool::new(false),
         }
@@ -79,7 +84,32 @@ impl Sessions {
 
     pub(super) fn remove(&self, id: u64) {
         // Dropped when the lock is free again.
-        let _removed = self.shard(id).lock().remove(&id);
+        let removed = self.shard(id).lock().remove(&id);
+        if let Some(core) = removed
+            .as_ref()
+            .filter(|_| self.has_exported.load(Ordering::Relaxed))
+        {
+            self.exported.lock().remove(&(core.owner, id));
+        }
+    }
+
+    /// Under the lock of its shard, so that a session is either not noted, or its removal finds the note.
+    pub(super) fn note_exported(&self, core: &SessionCore) {
+        let shard = self.shard(core.id).lock();
+        if shard.contains_key(&core.id) {
+            self.has_exported.store(true, Ordering::Relaxed);
+            self.exported.lock().insert((core.owner, core.id));
+        }
+    }
+
+    pub(super) fn exported_of(&self, owner: u64) -> Vec<Arc<SessionCore>> {
+        let exported = self.exported.lock();
+        let ids: Vec<_> = exported
+            .range((owner, 0)..=(owner, u64::MAX))
+            .copied()
+            .collect();
+        drop(exported);
+        ids.into_iter().filter_map(|(_, id)| self.get(id)).collect()
     }
 
     /// All of them, one shard after the other.

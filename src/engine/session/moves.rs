@@ -17,7 +17,7 @@ use crate::queue::{Holder, LockName, SessionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::sync::wake::wake_all;
-use crate::table::{Ended, Layout, Unrenewed};
+use crate::table::{BY_TOKEN, Ended, Layout, Unrenewed};
 use crate::types::{HolderId, Key, Loss};
 
 /// A session with an id, in an export.
@@ -34,7 +34,7 @@ pub(crate) struct SavedSession {
 impl SessionCore {
     fn member(&self) -> Member {
         let number = self.book.lock().number;
-        number.map_or(Member::Guard, |it| {
+        number.map_or(Member::Guard(BY_TOKEN), |it| {
             Member::Session(HolderId::new(self.owner, it))
         })
     }
@@ -146,6 +146,12 @@ impl<L: Layout> SessionHandler<'_, L> {
         engine.forward().ask(away, op, core.member())
     }
 
+    /// Whether a session of that owner on this node has that lease, which has been exported.
+    pub(crate) fn has_moved(self, owner: u64, lease: LockName) -> bool {
+        let mut cores = self.engine.sessions.exported_of(owner).into_iter();
+        cores.any(|core| core.book.lock().moved.contains(&lease))
+    }
+
     /// Whether that lease is here, with a deadline of its own.
     pub(crate) fn is_imported(self, key: Key, token: u64) -> bool {
         let (engine, name) = (self.engine, self.engine.name(key, token));
@@ -205,6 +211,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         let (time, now) = (&self.engine.time, self.engine.time.now());
         let mut cores: BTreeMap<_, _> = self.engine.sessions.by_id.touching(span);
         for core in seen {
+            self.engine.sessions.note_exported(&core);
             if let Member::Session(id) = core.member() {
                 cores.insert(id, core);
             }

@@ -194,6 +194,21 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
             .unwrap_or(NotServed { state, epoch: 0 })
     }
 
+    /// The same for a lock at that position.
+    pub(crate) fn departure_at(self, position: Option<&[u8]>) -> NotServed {
+        let refusal = || {
+            self.node()?
+                .routes
+                .map()
+                .find(position?)?
+                .gate
+                .check()
+                .err()
+        };
+        let state = ShardState::Frozen;
+        refusal().unwrap_or(NotServed { state, epoch: 0 })
+    }
+
     /// A number that is the same only as long as no shard has changed.
     #[inline]
     pub(crate) fn openings(self) -> u64 {

@@ -14,7 +14,8 @@ use super::NodeHandler;
 use crate::checkpoint::Content;
 use crate::engine::checkpoint::{Saver, import};
 use crate::engine::observe::Surveyed;
-use crate::engine::{Receipt, SavedSession, SavedTransaction};
+use crate::engine::{SavedSession, SavedTransaction};
+use crate::queue::{LockName, Numbering};
 use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
 use crate::sync::Ordering;
 use crate::table::Layout;
@@ -52,7 +53,8 @@ pub(crate) struct Holders {
     pub(crate) labels: Vec<(Key, Arc<[u8]>)>,
     pub(crate) transactions: Vec<SavedTransaction>,
     pub(crate) sessions: Vec<SavedSession>,
-    pub(crate) receipts: Vec<Receipt>,
+    /// For the leases that were entered more than once.
+    pub(crate) entries: Vec<(LockName, Numbering)>,
 }
 
 impl Holders {
@@ -60,7 +62,7 @@ impl Holders {
         self.labels.is_sorted_by(|one, next| one.0 < next.0)
             && self.transactions.is_sorted_by(|one, next| one.id < next.id)
             && self.sessions.is_sorted_by(|one, next| one.id < next.id)
-            && self.receipts.is_sorted()
+            && self.entries.is_sorted_by(|one, next| one.0 < next.0)
             && self
                 .transactions
                 .iter()
@@ -141,7 +143,6 @@ impl<L: Layout> NodeHandler<'_, L> {
             } else {
                 self.put(span, [span], self.open_gate(epoch), 0);
             }
-            // First, since a release may be among these calls.
             self.engine.forward().hurry(span);
             for key in self.fetching(&frozen.keys) {
                 self.with_key(key, |locked| locked.thaw());
@@ -212,8 +213,8 @@ impl<L: Layout> NodeHandler<'_, L> {
         }
         saver.ranges = engine.spaces().export(span, saver.now);
         let transferred = std::mem::take(&mut saver.transferred);
+        let entries = std::mem::take(&mut saver.numberings);
         let content = saver.finish();
-        let keys = content.by_key().map(|leases| leases[0].key);
         Exported {
             span: span.clone(),
             epochs,
@@ -225,7 +226,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                 sessions: engine
                     .sessions()
                     .export(span, &content, sessions.into_values()),
-                receipts: engine.forward().receipts_of(keys),
+                entries,
             },
             content,
         }
@@ -273,6 +274,9 @@ impl<L: Layout> NodeHandler<'_, L> {
         for key in self.fetching(&frozen.keys) {
             self.evict(key, loss);
         }
+        if is_exported {
+            self.engine.transactions().forget_guarded(span);
+        }
         self.engine.forward().hurry(span);
     }
 
@@ -310,8 +314,14 @@ impl<L: Layout> NodeHandler<'_, L> {
             }
             let mark =
                 |&(key, token): &(Key, u64)| self.with_key(key, |it| it.mark_transferred(token));
+            let number = |((key, token), numbering): &(LockName, Numbering)| {
+                self.with_key(*key, |it| it.number_entries(*token, numbering))
+            };
             self.show_names(export);
-            if import(engine, content).is_err() || !export.transferred.iter().all(mark) {
+            if import(engine, content).is_err()
+                || !export.transferred.iter().all(mark)
+                || !export.holders.entries.iter().all(number)
+            {
                 engine.spaces().evict(span, closed.refusal(), Loss::Moved);
                 for key in export.keys() {
                     self.evict(key, Loss::Moved);
@@ -335,7 +345,6 @@ impl<L: Layout> NodeHandler<'_, L> {
         let parts: Vec<_> = export.holders.transactions.iter().map(join).collect();
         let join = |saved| Some((saved, sessions.import(saved, span)?));
         let joined: Vec<_> = export.holders.sessions.iter().filter_map(join).collect();
-        engine.forward().import_receipts(&export.holders.receipts);
         let open = self.open_gate(export.epochs.1);
         self.routes.change(span, |map| {
             map.update(span, |it| {
@@ -439,6 +448,21 @@ impl<L: Layout> NodeHandler<'_, L> {
         {
             return Err(ShardError::malformed(
                 "a transaction or a session has a lock that is not there",
+            ));
+        }
+        let is_numbered = |(lease, numbering): &(LockName, Numbering)| {
+            let first = leases.partition_point(|it| it.place() < *lease);
+            numbering.fits(
+                lease.1,
+                leases[first..]
+                    .iter()
+                    .take_while(|it| it.place() == *lease)
+                    .count(),
+            )
+        };
+        if !export.holders.entries.iter().all(is_numbered) {
+            return Err(ShardError::malformed(
+                "a lease has other entries than its numbers say",
             ));
         }
         let time = &self.engine.time;

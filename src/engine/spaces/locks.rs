@@ -247,6 +247,17 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
+    /// Whether this node has no part of the lock.
+    pub(in crate::engine) fn has_left(self, space: &SpaceCore, name: LockName) -> bool {
+        self.with(space, |locked| {
+            locked
+                .state
+                .table
+                .get(name)
+                .is_some_and(RangeLock::has_left)
+        })
+    }
+
     /// Drops the name of a lock that has left. A lock that is on its way back stays: an import adds it before the shard
     /// opens.
     pub(in crate::engine) fn forget_left(self, space: &SpaceCore, name: LockName) {

@@ -162,13 +162,13 @@ impl<L: Layout> TransactionHandler<'_, L> {
         self,
         locks: impl IntoIterator<Item = LockName>,
         ttl: Duration,
-        is_meant: impl Fn(LockName) -> bool,
+        is_meant: impl Fn(LockName, &TransactionError) -> bool,
     ) -> (Result<Option<u64>, TransactionError>, Vec<LockName>) {
         let (mut first, mut kept, mut away) = (None, Ok(()), vec![]);
         for (key, token) in locks {
             match self.renew(key, token, ttl) {
                 Ok(deadline) => first = first.into_iter().chain([deadline]).min(),
-                Err(_) if !is_meant((key, token)) => {}
+                Err(error) if !is_meant((key, token), &error) => {}
                 Err(TransactionError::Moved { .. }) => away.push((key, token)),
                 Err(_) if matches!(kept, Err(TransactionError::Lost { .. })) => {}
                 Err(error) => kept = Err(error),

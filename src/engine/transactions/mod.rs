@@ -169,12 +169,13 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         }
     }
 
-    /// Tells a lock in a space which transaction it belongs to. A part answers only for what this node has of it.
+    /// Tells a lock in a space which transaction it belongs to. Unless the node forwards, a part answers only for what is here.
     pub(crate) fn link(self, core: &TransactionCore, lock: LockName) {
         let spaces = self.engine.spaces();
         if let Some(space) = spaces.of(lock.0) {
             let is_part = core.state.lock().part.is_some();
-            spaces.set_transaction(&space, lock, core.id, is_part);
+            let in_part = is_part && !self.engine.forward().is_on();
+            spaces.set_transaction(&space, lock, core.id, in_part);
         }
     }
 

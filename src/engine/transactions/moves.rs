@@ -59,9 +59,10 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 cores.entry(id).or_insert_with(|| (Arc::clone(core), false));
             }
         }
+        let now = self.engine.time.now();
         let save = |(core, has_touched): (Arc<TransactionCore>, bool)| {
             let in_shard = by_owner.get(&core.owner).map_or(&[][..], |locks| locks);
-            Some(self.save(&core, in_shard, has_touched)?)
+            self.save(&core, (in_shard, has_touched), now)
         };
         let mut saved: Vec<_> = cores.into_values().filter_map(save).collect();
         saved.sort_by_key(|it| it.id);
@@ -72,11 +73,10 @@ impl<L: Layout> TransactionHandler<'_, L> {
     fn save(
         self,
         core: &TransactionCore,
-        in_shard: &[LockName],
-        has_touched: bool,
+        (in_shard, has_touched): (&[LockName], bool),
+        now: u64,
     ) -> Option<SavedTransaction> {
-        let time = &self.engine.time;
-        let (now, state) = (time.now(), core.state.lock());
+        let (time, state) = (&self.engine.time, core.state.lock());
         let mut locks: Vec<LockName> = if state.locks.len() < in_shard.len() {
             let own = state.locks.iter().map(|(&key, &token)| (key, token));
             own.filter(|it| in_shard.binary_search(it).is_ok())

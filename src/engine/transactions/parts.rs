@@ -20,10 +20,11 @@ use std::time::Duration;
 
 use super::TransactionHandler;
 use super::locks::{lost, moved};
-use crate::engine::forward::{Answers, Op};
+use crate::engine::forward::{Answers, Call, Op};
 use crate::engine::ticks::ENDLESS;
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{LockName, Phase, Published, TransactionCore, fingerprint};
+use crate::routing::{ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::{HolderId, Key, Mode};
@@ -48,6 +49,14 @@ fn check_not_aborted(state: &Published) -> Result<(), TransactionError> {
     match check_running(state) {
         Err(TransactionError::Ended) => Ok(()),
         checked => checked,
+    }
+}
+
+/// An abort does not care whether a lock was in force.
+fn unless_moved(error: TransactionError) -> Result<u64, TransactionError> {
+    match error {
+        TransactionError::Moved { .. } => Err(error),
+        _ => Ok(ENDLESS),
     }
 }
 
@@ -146,7 +155,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let needed_until = |state: &Published| {
             let part = state.part.as_ref();
             let is_busy = part.is_some_and(|it| it.asking.is_some())
-                || state.renew_until > tick && check_running(state).is_ok();
+                || state.renew_until > tick
+                    && !state.locks.is_empty()
+                    && check_running(state).is_ok();
             let busy = is_busy.then_some(tick).into_iter().chain(last);
             let kept = part.map_or(0, |it| it.kept_until);
             busy.map(|it| time.after(it + 1, core.ttl))
@@ -337,19 +348,24 @@ impl<L: Layout> TransactionHandler<'_, L> {
     pub(in crate::engine) fn apply_to_part(
         self,
         (id, ttl, age): (HolderId, Duration, Option<u64>),
-        lock: LockName,
-        op: Op,
+        call: &Call,
     ) -> Result<u64, TransactionError> {
+        let (lock, op) = (call.lock, call.op);
         if let Some(home) = self.with_guard(id) {
-            check_not_aborted(&home.state.lock())?;
-            return self.apply_to_lock(lock, op, Some(&home));
+            let applied = self.apply_to_lock(lock, op, Some(&home));
+            return match op {
+                Op::Abort(_) => applied.or_else(unless_moved),
+                _ => check_not_aborted(&home.state.lock()).and(applied),
+            };
         }
         let core = self.part(id, ttl);
         let _call = core.calls.lock();
+        self.touch(id, &call.position);
         self.adopt(&core, age, lock);
         match op {
             Op::Abort(by) => _ = self.abort_and_ask(&core, by),
-            Op::Commit => self.end_part(&core)?,
+            // The check below finds a wound.
+            Op::Commit => _ = self.end_part(&core),
             Op::Rollback(first, end) => self.undo(&core, first..end),
             _ => {}
         }
@@ -358,17 +374,58 @@ impl<L: Layout> TransactionHandler<'_, L> {
             state.phase = Phase::Prepared;
         }
         let is_listed = state.locks.get(&lock.0) == Some(&lock.1);
-        if !(is_listed && matches!(op, Op::Abort(_))) {
-            check_not_aborted(&state)?;
+        if let Some(part) = state
+            .part
+            .as_mut()
+            .filter(|_| is_listed && !call.steps.is_empty())
+        {
+            let own = part.steps.entry(lock.0).or_default();
+            let new: Vec<_> = call.steps.iter().filter(|it| !own.contains(it)).collect();
+            own.extend(new);
         }
-        if state.has_released(lock) {
-            return Ok(ENDLESS);
-        }
+        let (checked, has_released) = (check_not_aborted(&state), state.has_released(lock));
         drop(state);
-        if !is_listed {
-            return Err(lost(lock.0, lock.1));
+        match (op, checked) {
+            // What this node has of a range goes, too, if the abort has taken it off the list.
+            (Op::Abort(_), _) if !is_listed => self
+                .release(lock.0, lock.1)
+                .map(|()| ENDLESS)
+                .or_else(unless_moved),
+            (Op::Abort(_), _) => self.apply_to_listed(&core, lock, op),
+            (_, Err(aborted)) => Err(aborted),
+            // A rollback may have come before the steps.
+            (Op::Detach, _) if is_listed => self.apply_to_listed(&core, lock, Op::Rollback(0, 0)),
+            _ if is_listed => self.apply_to_listed(&core, lock, op),
+            _ if has_released => Ok(ENDLESS),
+            _ => Err(lost(lock.0, lock.1)),
         }
-        self.apply_to_listed(&core, lock, op)
+    }
+
+    /// Takes the locks that have left with the shard off the lists of parts, if a guard has them. It keeps track of them
+    /// itself, and may release them without a word to this node.
+    pub(in crate::engine) fn forget_guarded(self, span: &Span) {
+        for core in self.engine.transactions.parts.touching(span).into_values() {
+            let is_guarded = |state: &Published, key| {
+                state
+                    .part
+                    .as_ref()
+                    .is_some_and(|it| !it.steps.contains_key(&key))
+            };
+            let has_left = |&(key, token): &LockName| match self.engine.spaces().of(key) {
+                Some(space) => self.engine.spaces().has_left(&space, (key, token)),
+                None => self
+                    .engine
+                    .shards()
+                    .refusal(key)
+                    .is_some_and(|it| it.state == ShardState::Closed),
+            };
+            for (key, _) in core.locks().into_iter().filter(has_left) {
+                let mut state = core.state.lock();
+                if is_guarded(&state, key) {
+                    state.locks.remove(&key);
+                }
+            }
+        }
     }
 
     /// Lists a lock that has come without its transaction, because that had not published it.
@@ -395,6 +452,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         op: Op,
     ) -> Result<u64, TransactionError> {
         let undone = |key| core.state.lock().part.as_ref()?.mode_after_rollback(key);
+        let is_checked = matches!(op, Op::Release { .. });
         let op = match (op, undone(lock.0)) {
             (Op::Rollback(..), None) => return Ok(ENDLESS),
             (Op::Rollback(..), Some(None)) | (Op::Commit | Op::Abort(_), _) => {
@@ -417,8 +475,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let is_commit = state.phase == Phase::Ended;
         match (result, &mut state.part) {
             (Err(TransactionError::Moved { .. }), _) => return result,
-            (Err(_), Some(part)) if is_commit => {
-                part.lost.get_or_insert(lock);
+            (Err(_), Some(part)) if is_commit || is_checked => {
+                part.lost = part.lost.or(is_commit.then_some(lock));
                 state.locks.remove(&lock.0);
                 return result;
             }

@@ -69,9 +69,12 @@ impl<L: Layout> TransactionHandler<'_, L> {
             return Err(TransactionError::Closed);
         }
         // The transaction takes a lock out before it releases it, and says so before it upgrades one.
-        let is_meant = |(key, token)| {
-            let state = core.state.lock();
-            state.upgrading != Some(key) && state.locks.get(&key) == Some(&token)
+        let is_meant = |(key, token), error: &TransactionError| {
+            let (state, is_lost) = (
+                core.state.lock(),
+                matches!(error, TransactionError::Lost { .. }),
+            );
+            !(is_lost && state.upgrading == Some(key)) && state.locks.get(&key) == Some(&token)
         };
         // A grant that its task has not seen yet is not published. Read first, so that it is in one of the two.
         let newest = core.state.lock().waiter.upgrade();

@@ -3,7 +3,7 @@
 use std::{iter, mem, ptr};
 
 use super::{Lease, unreleased};
-use crate::engine::{CHUNK, Member};
+use crate::engine::CHUNK;
 use crate::error::ReleaseError;
 
 impl<'m> Lease<'m> {
@@ -151,6 +151,6 @@ impl<'m> Lease<'m> {
         let engine = self.engine.get();
         let released =
             engine.release_in_chunk(now, (handle, self.granted_in), deadline, self.key, token);
-        released.or_else(|why| unreleased(engine, (self.key, token), why, Member::Guard))
+        released.or_else(|why| unreleased(engine, (self.key, token), why, self.member()))
     }
 }

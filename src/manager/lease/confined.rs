@@ -15,6 +15,11 @@ impl Lease<'_> {
         (self.key, self.token)
     }
 
+    #[inline(always)]
+    pub(super) fn member(&self) -> Member {
+        Member::Guard(self.entry())
+    }
+
     /// Asks the node that has the lease now. Returns the tick until which it is safe there.
     pub(super) fn ask(&self, op: Op, member: Member) -> Result<u64, RenewError> {
         let engine = self.engine.get();
@@ -50,7 +55,7 @@ impl Lease<'_> {
             .unwrap_or_else(|| {
                 // The term of this node says nothing about the next one.
                 let now = || self.last_deadline().min(time.tick_of(time.now()));
-                self.ask(Op::Check, Member::Guard).unwrap_or_else(|_| now())
+                self.ask(Op::Check, self.member()).unwrap_or_else(|_| now())
             })
     }
 
@@ -84,12 +89,17 @@ impl Lease<'_> {
         let until = self.renew_here(ttl).unwrap_or_else(|| {
             time.renewal(time.now(), ttl)
                 .map_err(|bad| bad_ttl(ttl, bad))?;
-            if self.handle().is_in_session() {
+            if self
+                .engine
+                .get()
+                .sessions()
+                .has_moved(self.owner.0, self.lock_name())
+            {
                 return Err(RenewError::InSession {
                     token: self.token(),
                 });
             }
-            self.ask(Op::Renew(ttl), Member::Guard)
+            self.ask(Op::Renew(ttl), self.member())
         });
         Ok(time.start_of(until?))
     }

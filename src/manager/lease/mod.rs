@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use self::confined::unreleased;
 use crate::engine::ticks::{BadTtl, Renewal};
-use crate::engine::{Engine, Located, Member, Op, Unreleased};
+use crate::engine::{Engine, Located, Op, Unreleased};
 use crate::error::{ReleaseError, RenewError};
 use crate::manager::Lost;
 use crate::manager::Upgrade;
@@ -215,7 +215,7 @@ impl<'m> Lease<'m> {
     /// Returns the deadline of the lease if it is after `now` and the lease is in force.
     fn live_until(&self, now: u64) -> Option<u64> {
         if self.engine.get().time.is_confined() {
-            return self.safe_until(Member::Guard, || self.live_here(now));
+            return self.safe_until(self.member(), || self.live_here(now));
         }
         self.live_here(now)
     }
@@ -372,7 +372,7 @@ impl<'m> Lease<'m> {
             Err(ReleaseError::Closed)
         } else {
             this.end()
-                .or_else(|why| unreleased(this.engine.get(), (this.key, token), why, Member::Guard))
+                .or_else(|why| unreleased(this.engine.get(), (this.key, token), why, this.member()))
         };
         Self::discard(this);
         released
@@ -554,7 +554,9 @@ impl<'m> Lease<'m> {
         if self.handle().queued_code().is_none() {
             return true;
         }
-        let kept = self.engine.get().queues().keep_mode(&self.name(), mode);
+        let engine = self.engine.get();
+        let keep = || engine.queues().keep_mode(&self.name(), mode);
+        let kept = engine.shards().for_holder(self.key, keep).flatten();
         self.token = kept.unwrap_or(self.token);
         kept.is_some()
     }
@@ -569,7 +571,7 @@ impl<'m> Lease<'m> {
         let handle = match engine.shards().for_holder(self.key, weaken) {
             Some(weaker) => weaker.map_err(|unchanged| renew_error(unchanged, self.token()))?,
             None => {
-                self.ask(Op::Weaken(mode), Member::Guard)?;
+                self.ask(Op::Weaken(mode), self.member())?;
                 let old = self.handle().mode::<Wide>();
                 let mode = if old.covers(mode) { mode } else { old };
                 Handle::queued(mode.code(), self.handle().entry())

@@ -256,7 +256,9 @@ impl Transaction<'_> {
         let (engine, state) = (self.engine.get(), &self.state);
         state.check_running(engine)?;
         let locks = state.locks.from(0).map(Lock::name);
-        let (first, away) = engine.transactions().renew_all(locks, state.ttl, |_| true);
+        let (first, away) = engine
+            .transactions()
+            .renew_all(locks, state.ttl, |_, _| true);
         let elsewhere = (!away.is_empty())
             .then(|| away::ask(engine, &away, Op::Renew(state.ttl), state.member()));
         let first = first.and_then(|first| {

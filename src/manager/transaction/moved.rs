@@ -119,8 +119,9 @@ impl State {
     pub(super) fn detach(&mut self, engine: &Engine) -> HolderId {
         let core = self.share(engine);
         let in_spaces = self.locks.from(0).map(|lock| lock.key);
+        let mut steps = self.steps();
         let part = Part {
-            steps: self.steps(),
+            steps: steps.clone(),
             in_spaces: in_spaces
                 .filter(|key| key.space_of_lock().is_some())
                 .collect(),
@@ -143,13 +144,12 @@ impl State {
                     .at(lock.key, None, |at| transactions.touch(id, at));
             }
         }
-        // So that the next nodes list the locks that have left before they were published.
-        if self.check(engine).is_ok() {
-            let away = self.away();
-            engine
-                .forward()
-                .ask(away, Op::Renew(self.ttl), core.member());
-        }
+        let has_left = |lock: &LockName| transactions.is_exported(*lock);
+        let away = self.locks.from(0).map(Lock::name).filter(has_left);
+        let away = away.map(|lock| (lock, steps.remove(&lock.0).unwrap_or_default()));
+        engine
+            .forward()
+            .ask_with_steps(away, Op::Detach, core.member());
         self.leave_part(engine);
         id
     }

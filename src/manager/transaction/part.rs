@@ -128,8 +128,8 @@ impl<'n> TransactionPart<'n> {
                 key: raw,
                 mode,
                 target,
-                position,
             },
+            position,
         )
     }
 
@@ -151,15 +151,7 @@ impl<'n> TransactionPart<'n> {
                 .position_of(&asked.space, &asked.interval),
         );
         let target = Some(Target::InSpace(asked));
-        PartLock::new(
-            *self,
-            Wish {
-                key,
-                mode,
-                target,
-                position,
-            },
-        )
+        PartLock::new(*self, Wish { key, mode, target }, position)
     }
 
     /// Like [`lock`](Self::lock), for a range of a space; see [`Transaction::lock_range`]. The position 5 is `5..=5`.

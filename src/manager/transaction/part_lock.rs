@@ -31,8 +31,6 @@ pub(super) struct Wish {
     pub(super) key: Key,
     pub(super) mode: Mode,
     pub(super) target: Option<Target>,
-    /// Where it is among the spans.
-    pub(super) position: Option<Vec<u8>>,
 }
 
 /// A request that has the turn of its part.
@@ -53,6 +51,8 @@ struct Turn {
 pub struct PartLock<'n> {
     part: TransactionPart<'n>,
     mode: Mode,
+    /// Where the lock is among the spans.
+    position: Option<Vec<u8>>,
     /// Until it has the turn.
     wish: Option<Wish>,
     turn: Option<Box<Turn>>,
@@ -70,9 +70,10 @@ fn check(state: &Published, step: u64) -> Result<(), AcquireError> {
 }
 
 impl<'n> PartLock<'n> {
-    pub(super) fn new(part: TransactionPart<'n>, wish: Wish) -> Self {
+    pub(super) fn new(part: TransactionPart<'n>, wish: Wish, position: Option<Vec<u8>>) -> Self {
         Self {
             part,
+            position,
             mode: wish.mode,
             wish: Some(wish),
             turn: None,
@@ -144,9 +145,12 @@ impl<'n> PartLock<'n> {
             return Poll::Ready(Err(super::asking::refused(part.ttl, bad)));
         }
         let (core, waker) = (part.core(), waker.cloned());
-        if let Some(position) = &wish.position {
+        if let Some(position) = &self.position {
             transactions.touch(part.id, position);
         }
+        let held = core
+            .token_of(wish.key)
+            .and_then(|token| transactions.mode_of(wish.key, token));
         let mut published = core.state.lock();
         check(&published, part.step)?;
         published.age = published.age.or(part.age);
@@ -161,7 +165,7 @@ impl<'n> PartLock<'n> {
         let steps = own.steps.entry(wish.key).or_default();
         if token.is_some() && steps.is_empty() {
             // A guard has taken it, before all steps.
-            steps.push((0, Mode::IntentionShared));
+            steps.push((0, held.unwrap_or_default()));
         }
         let repeated = token.filter(|_| steps.contains(&(part.step, wish.mode)));
         if repeated.is_none() {
@@ -187,14 +191,19 @@ impl<'n> PartLock<'n> {
 
     fn repeat(&self, key: Key, token: u64) -> Answer {
         let owned = self.part.engine.transactions().owned_until(key, token);
-        owned.map_err(|error| self.explain(key, error.into()))?;
+        owned.map_err(|error| self.explain(error.into()))?;
         Ok(FencingToken::granted(token))
     }
 
     /// The part's only lock that a request looks at is that of its own key.
-    fn explain(&self, key: Key, error: AcquireError) -> AcquireError {
+    fn explain(&self, error: AcquireError) -> AcquireError {
         match error {
-            AcquireError::Moved { .. } => self.part.engine.shards().departure(key).into(),
+            AcquireError::Moved { .. } => self
+                .part
+                .engine
+                .shards()
+                .departure_at(self.position.as_deref())
+                .into(),
             other => other,
         }
     }
@@ -257,7 +266,7 @@ impl<'n> PartLock<'n> {
             engine.transactions().settle_part(&turn.core, Some(key));
         }
         wake_all(next);
-        checked.and(answer.map_err(|error| self.explain(key, error)))
+        checked.and(answer.map_err(|error| self.explain(error)))
     }
 }
 

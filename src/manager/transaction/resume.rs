@@ -138,7 +138,8 @@ impl State {
             new.push(lock);
         }
         self.check(engine)?;
-        let (first, away) = transactions.renew_all(new.iter().map(Lock::name), self.ttl, |_| true);
+        let (first, away) =
+            transactions.renew_all(new.iter().map(Lock::name), self.ttl, |_, _| true);
         let first = first?.unwrap_or(0);
         if let Some(&(key, token)) = away.first() {
             let token = FencingToken::granted(token);

@@ -612,7 +612,7 @@ impl State {
         }
         if let Some(&first) = moved.first() {
             let member = core.map_or(Member::Owner, |core| core.member());
-            let answers = engine.forward().ask(moved, RELEASE, member);
+            let answers = engine.forward().ask(moved, Op::Commit, member);
             if asks {
                 released = released.and(
                     away::wait(engine, &answers, Some(first))

@@ -1,0 +1,86 @@
+//! The numbers and tokens of a lease's entries, which move with it. So each guard finds its own entry on the next node.
+
+use super::Holder;
+use crate::queue::entries::{Entries, Entry};
+use crate::table::{FIRST_ENTRY, MAX_ENTRIES};
+use crate::types::Mode;
+
+/// What an export has of a lease's entries, beside those that last.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Numbering {
+    /// The number of the next entry.
+    pub(crate) next: u64,
+    /// In the order of their numbers.
+    pub(crate) entries: Vec<Numbered>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Numbered {
+    pub(crate) number: u64,
+    /// The token of its guard.
+    pub(crate) token: u64,
+    pub(crate) is_guarded: bool,
+    /// The mode of an entry that has lapsed, and whose guard is still good.
+    pub(crate) lapsed: Option<Mode>,
+}
+
+impl Numbering {
+    /// Whether a lease with that token, and so many entries that last, can have it.
+    pub(crate) fn fits(&self, token: u64, lasting: usize) -> bool {
+        let entries = || self.entries.iter();
+        self.next < MAX_ENTRIES
+            && self
+                .entries
+                .is_sorted_by(|one, next| one.number < next.number)
+            && entries().all(|it| it.number < self.next && (1..=token).contains(&it.token))
+            && lasting > 0
+            && entries().filter(|it| it.lapsed.is_none()).count() == lasting
+    }
+}
+
+impl Holder {
+    /// `None` if the lease was entered only once.
+    pub(crate) fn numbering(&self, now: u64) -> Option<Numbering> {
+        let describe = |(number, entry): (u64, &Entry)| {
+            let lapsed = (entry.deadline <= now).then_some(entry.mode);
+            let may_return = entry.cap > now && self.is_good(number, now);
+            (lapsed.is_none() || may_return).then(|| Numbered {
+                number,
+                token: *self.former.get(&number).unwrap_or(&self.token),
+                is_guarded: !entry.unguarded,
+                lapsed,
+            })
+        };
+        (self.next_number > FIRST_ENTRY + 1).then(|| Numbering {
+            next: self.next_number,
+            entries: self.entries.iter().filter_map(describe).collect(),
+        })
+    }
+
+    /// The lease has just been imported, with the entries that last.
+    pub(crate) fn renumber(&mut self, numbering: &Numbering, now: u64) {
+        let lasting: Vec<Entry> = self.entries().copied().collect();
+        let (mut lasting, mut entries) = (lasting.into_iter(), None::<Entries>);
+        for numbered in &numbering.entries {
+            let lapsed = numbered.lapsed.map(|mode| Entry {
+                mode,
+                ..Entry::plain(now)
+            });
+            let Some(mut entry) = lapsed.or_else(|| lasting.next()) else {
+                continue;
+            };
+            entry.unguarded = !numbered.is_guarded;
+            match &mut entries {
+                Some(entries) => entries.insert(numbered.number, entry),
+                None => entries = Some(Entries::One(numbered.number, entry)),
+            }
+            if numbered.token != self.token {
+                self.former.insert(numbered.number, numbered.token);
+            }
+        }
+        if let Some(entries) = entries {
+            (self.entries, self.next_number) = (entries, numbering.next);
+        }
+        self.update(now);
+    }
+}

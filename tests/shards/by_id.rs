@@ -1,0 +1,278 @@
+//! Transactions and sessions whose coordinator has only their id.
+
+use tenure::{FencingToken, HolderId, Prevention, SessionError, TransactionError, TransactionPart};
+
+use super::*;
+
+const ALL: std::ops::Range<u32> = 0..4;
+const HASHED: Routing = Routing::Hashed { slots: 4 };
+const NONE: [(&str, FencingToken); 0] = [];
+const ABORTED: Result<FencingToken, AcquireError> = Err(AcquireError::Aborted { by: None });
+
+fn part(node: &Node, owner: u64) -> TransactionPart<'_> {
+    node.transaction_by_id(HolderId::new(owner, 1), TTL)
+}
+
+#[test]
+fn each_call_may_be_repeated_on_the_old_node_and_on_the_new_one() {
+    for order in [[0, 1], [1, 0], [0, 0], [1, 1]] {
+        let net = Net::new(HASHED, ALL);
+        let lock = |at: usize, step, key, mode| part(&net[at], 1).at_step(step).try_lock(key, mode);
+        lock(0, 1, "a", Mode::Shared).unwrap();
+        let token = lock(0, 2, "a", Mode::Exclusive).unwrap();
+        lock(0, 3, "b", Mode::Exclusive).unwrap();
+        net.hand_over(ALL, 0, 1);
+        assert_eq!(lock(1, 2, "a", Mode::Exclusive), Ok(token));
+        let on_both = |call: &dyn Fn(TransactionPart<'_>) -> tenure::Confirmation| {
+            assert_eq!(
+                order.map(|at| call(part(&net[at], 1)).now()),
+                [Some(Ok(())); 2]
+            );
+        };
+        net.pass(100, || on_both(&|it| it.keep_alive()));
+        on_both(&|it| it.rollback(2..4));
+        assert_eq!(
+            (net.lens(), net[1].holder("a").unwrap().unwrap().mode),
+            ([0, 1, 0], Mode::Shared)
+        );
+        assert_eq!(lock(1, 3, "b", Mode::Exclusive), ABORTED, "it is late");
+        on_both(&|it| it.prepare([("a", token)]));
+        on_both(&|it| it.commit([("a", token)]));
+        assert_eq!(net.lens(), [0; 3]);
+    }
+}
+
+#[test]
+fn a_late_call_revives_nothing_on_any_later_node() {
+    for commits in [false, true] {
+        let net = Net::new(HASHED, ALL);
+        part(&net[0], 1).try_lock("a", Mode::Exclusive).unwrap();
+        let end = if commits {
+            part(&net[0], 1).commit(NONE)
+        } else {
+            part(&net[0], 1).abort()
+        };
+        end.wait().unwrap();
+        for (from, to) in [(0, 1), (1, 2)] {
+            assert_eq!(part(&net[from], 1).try_lock("a", Mode::Exclusive), ABORTED);
+            net.hand_over(ALL, from, to);
+        }
+        assert_eq!(part(&net[2], 1).try_lock("a", Mode::Exclusive), ABORTED);
+        assert!(part(&net[2], 1).keep_alive().wait().is_err());
+        assert_eq!(net.lens(), [0; 3]);
+        net.pass(100, || ());
+        assert_eq!(
+            part(&net[2], 1).keep_alive().wait(),
+            Err(TransactionError::Unknown)
+        );
+    }
+}
+
+/// I1.
+#[test]
+fn a_lock_that_a_crash_has_lost_fails_the_prepare() {
+    let net = Net::new(HASHED, ALL);
+    let token = part(&net[0], 1).try_lock("a", Mode::Exclusive).unwrap();
+    net[1].open(ALL, 2).unwrap();
+    let lost = Err(TransactionError::Lost {
+        key: net[1].key("a"),
+        token,
+    });
+    assert_eq!(part(&net[1], 1).prepare([("a", token)]).wait(), lost);
+    assert_eq!(part(&net[1], 1).commit([("a", token)]).wait(), lost);
+}
+
+#[test]
+fn the_detector_sees_moved_locks_at_once() {
+    let net = Net::new(HASHED, ALL);
+    part(&net[0], 1).try_lock("a", Mode::Exclusive).unwrap();
+    part(&net[0], 2).try_lock("b", Mode::Exclusive).unwrap();
+    net.hand_over(ALL, 0, 1);
+    let mut first = Task::pending(part(&net[1], 1).lock("b", Mode::Exclusive));
+    let second = part(&net[1], 2).lock("a", Mode::Exclusive).wait();
+    assert!(
+        matches!(second, Err(AcquireError::Deadlock { .. })),
+        "{second:?}"
+    );
+    part(&net[1], 2).abort().wait().unwrap();
+    assert!(matches!(first.poll(), Some(Ok(_))));
+}
+
+#[test]
+fn the_age_and_the_prepared_state_move() {
+    for is_prepared in [false, true] {
+        let net = Net::with(HASHED, ALL, |locks| {
+            locks.deadlock_prevention(Prevention::WoundWait)
+        });
+        let token = part(&net[0], 1)
+            .with_age(9)
+            .try_lock("a", Mode::Exclusive)
+            .unwrap();
+        if is_prepared {
+            part(&net[0], 1).prepare([("a", token)]).wait().unwrap();
+        }
+        net.hand_over(ALL, 0, 1);
+        let mut older = Task::new(part(&net[1], 2).with_age(1).lock("a", Mode::Exclusive));
+        assert_eq!(older.poll().is_none(), is_prepared);
+        let wounded = Err(TransactionError::Aborted { by: Some(2.into()) });
+        assert_eq!(
+            part(&net[0], 1).commit([("a", token)]).wait(),
+            if is_prepared { Ok(()) } else { wounded }
+        );
+    }
+}
+
+#[test]
+fn a_guard_that_is_detached_goes_on_by_id_with_its_savepoints_and_its_renewal() {
+    let net = Net::new(HASHED, ALL);
+    let mut transaction = net[0].transaction(1, TTL).auto_renew(100 * TTL);
+    let token = transaction.try_lock("a", Mode::Exclusive).unwrap();
+    let step = transaction.savepoint().step();
+    transaction
+        .try_lock_range(&net[0].space("index"), 1..9, Mode::Shared)
+        .unwrap();
+    let id = transaction.detach();
+    net.hand_over(ALL, 0, 1);
+    net.pass(100, || assert_eq!(net.lens(), [0, 2, 0]));
+    let part = net[1].transaction_by_id(id, TTL);
+    part.rollback(step..step + 1).wait().unwrap();
+    assert_eq!(net.lens(), [0, 1, 0]);
+    assert_eq!(
+        (part.commit([("a", token)]).wait(), net.lens()),
+        (Ok(()), [0; 3])
+    );
+}
+
+#[test]
+fn a_session_is_kept_and_closed_on_either_node_and_stays_closed() {
+    for at in [0, 1] {
+        let net = Net::new(HASHED, ALL);
+        let session = |at: usize| net[at].session_by_id(HolderId::new(1, 1), TTL).unwrap();
+        session(0).try_acquire("a").unwrap().detach();
+        net.hand_over(ALL, 0, 1);
+        net.pass(100, || _ = session(at).keep_alive().unwrap());
+        session(1).try_acquire("b").unwrap().detach();
+        assert_eq!(net.lens(), [0, 2, 0]);
+        assert_eq!((session(at).close(), net.lens()), (Ok(()), [0; 3]));
+        assert_eq!(session(1 - at).close(), Ok(()));
+        net.hand_over(ALL, 1, 2);
+        assert_eq!(session(2).keep_alive(), Err(SessionError::Over));
+        assert!(session(2).try_acquire("a").is_err());
+    }
+}
+
+/// Has each list of format 3.
+fn export_with_holders() -> Export {
+    let net = Net::with(HASHED, ALL, |locks| locks.introspection(true));
+    part(&net[0], 1)
+        .with_age(5)
+        .at_step(1)
+        .try_lock("a", Mode::Shared)
+        .unwrap();
+    part(&net[0], 1)
+        .at_step(2)
+        .try_lock("b", Mode::Shared)
+        .unwrap();
+    part(&net[0], 1)
+        .at_step(3)
+        .try_lock("c", Mode::Permit { of: 2 })
+        .unwrap();
+    part(&net[0], 1).rollback(2..3).wait().unwrap();
+    part(&net[0], 2).try_lock("d", Mode::Shared).unwrap();
+    part(&net[0], 2).abort().wait().unwrap();
+    let session = net[0].session_by_id(HolderId::new(3, 1), TTL).unwrap();
+    session.try_acquire("e").unwrap().detach();
+    let [outer, inner] = [(); 2].map(|()| {
+        net[0]
+            .acquire(LONG_NAME, 4, TTL)
+            .reentrant()
+            .try_now()
+            .unwrap()
+    });
+    net.hand_over(ALL, 0, 1);
+    drop((outer.detach(), inner));
+    net[1].freeze(ALL).unwrap();
+    net[1].export(ALL, 20).unwrap()
+}
+
+/// The file was written by `export_with_holders`.
+#[test]
+fn an_export_of_format_3_is_read() {
+    for bytes in [
+        &include_bytes!("format-3.export")[..],
+        &export_with_holders().to_bytes(),
+    ] {
+        let export = Export::from_bytes(bytes).unwrap();
+        assert_eq!(
+            (
+                export.to_bytes(),
+                bytes[8],
+                export.without_holders().to_bytes()[8]
+            ),
+            (bytes.to_vec(), 3, 1)
+        );
+        let net = Net::with(HASHED, ALL, |locks| locks.introspection(true));
+        net[1].import(&export, 20).unwrap();
+        assert!(format!("{:?}", net[1].snapshot()).contains(LONG_NAME));
+        assert_eq!(
+            part(&net[1], 1).at_step(2).try_lock("b", Mode::Shared),
+            ABORTED
+        );
+        assert_eq!(part(&net[1], 2).try_lock("d", Mode::Shared), ABORTED);
+        part(&net[1], 1).commit(NONE).wait().unwrap();
+        net[1]
+            .session_by_id(HolderId::new(3, 1), TTL)
+            .unwrap()
+            .close()
+            .unwrap();
+        assert_eq!(net.lens(), [0, 1, 0]);
+    }
+}
+
+#[test]
+fn a_part_with_a_range_on_two_nodes_ends_on_either() {
+    for (at, commits) in [(0, true), (1, true), (0, false), (1, false)] {
+        let (net, middle) = (
+            Net::new(Routing::Ranges, Span::keys("", "")),
+            50_u64.to_be_bytes(),
+        );
+        part(&net[0], 1)
+            .try_lock_range(&net[0].space("index"), 10..90, Mode::Shared)
+            .unwrap();
+        net[0]
+            .split(Span::keys("", middle), Span::keys(middle, ""), 2)
+            .unwrap();
+        net.hand_over(Span::keys(middle, ""), 0, 1);
+        part(&net[at], 1).prepare(NONE).wait().unwrap();
+        for part in [at, 1 - at].map(|at| part(&net[at], 1)) {
+            let end = if commits {
+                part.commit(NONE)
+            } else {
+                part.abort()
+            };
+            assert_eq!((end.wait(), net.lens()), (Ok(()), [0; 3]));
+        }
+    }
+}
+
+#[test]
+fn a_guard_that_is_detached_after_moves_takes_its_savepoints_along_and_not_what_it_has_unlocked() {
+    let net = Net::new(HASHED, ALL);
+    let mut transaction = net[0].transaction(1, TTL).auto_renew(TTL);
+    transaction.try_lock("unlocked", Mode::Shared).unwrap();
+    transaction.try_lock("a", Mode::Shared).unwrap();
+    let step = transaction.savepoint().step();
+    transaction.try_lock("a", Mode::Exclusive).unwrap();
+    transaction.try_lock("b", Mode::Exclusive).unwrap();
+    net.hand_over(ALL, 0, 1);
+    net.hand_over(ALL, 1, 0);
+    transaction.unlock("unlocked").unwrap();
+    net.hand_over(ALL, 0, 1);
+    let part = net[1].transaction_by_id(transaction.detach(), TTL);
+    part.keep_alive().wait().unwrap();
+    part.rollback(step..step + 1).wait().unwrap();
+    assert_eq!(
+        (net.lens(), net[1].holder("a").unwrap().unwrap().mode),
+        ([0, 1, 0], Mode::Shared)
+    );
+}

@@ -1,0 +1,287 @@
+//! Guards that follow their locks to other nodes.
+
+use tenure::{Remedy, TransactionError};
+
+use super::*;
+
+/// A shard for each routing that has all names.
+fn nets() -> [(Net, Span); 2] {
+    let shards = [
+        (Routing::Hashed { slots: 4 }, Span::from(0..4)),
+        (Routing::Ranges, Span::keys("", "")),
+    ];
+    shards.map(|(routing, shard)| (Net::new(routing, &shard), shard))
+}
+
+#[test]
+fn a_lease_is_renewed_weakened_and_released_after_two_moves() {
+    for (net, shard) in nets() {
+        let mut lease = net[0].try_acquire(LONG_NAME, 1, TTL).unwrap();
+        let dropped = net[0].try_acquire("dropped", 1, TTL).unwrap();
+        net.hand_over(&shard, 0, 1);
+        drop(dropped);
+        net.hand_over(&shard, 1, 2);
+        net.pass(200, || _ = lease.renew(TTL).unwrap());
+        assert_eq!(
+            (lease.is_live(), lease.remaining(), net.lens()),
+            (true, TTL, [0, 0, 1])
+        );
+        lease.downgrade().unwrap();
+        assert_eq!(
+            net[2].holder(LONG_NAME).unwrap().unwrap().mode,
+            Mode::Shared
+        );
+        assert_eq!((lease.release(), net.lens()), (Ok(()), [0; 3]));
+    }
+}
+
+/// I1.
+#[test]
+fn a_guard_learns_that_its_lease_has_ended_on_the_next_node() {
+    for (net, shard) in nets() {
+        let lease = net[0].try_acquire(LONG_NAME, 1, TTL).unwrap();
+        net.hand_over(&shard, 0, 1);
+        let successor = net[1].replace(LONG_NAME, 2, TTL).unwrap();
+        assert!(!lease.is_live());
+        assert_eq!(lease.renew(TTL).unwrap_err().remedy(), Remedy::Over);
+        assert_eq!(lease.release().unwrap_err().remedy(), Remedy::Over);
+        assert!(successor.is_live());
+    }
+}
+
+#[test]
+fn a_repeated_release_leaves_one_entry_also_after_the_next_move() {
+    for (net, shard) in nets() {
+        let [outer, inner] = [(); 2].map(|()| {
+            net[0]
+                .acquire(LONG_NAME, 1, TTL)
+                .reentrant()
+                .try_now()
+                .unwrap()
+        });
+        net.hand_over(&shard, 0, 1);
+        inner.release().unwrap();
+        net.hand_over(&shard, 1, 2);
+        net.replay();
+        assert!(outer.is_live());
+        assert_eq!((outer.release(), net.lens()), (Ok(()), [0; 3]));
+    }
+}
+
+#[test]
+fn a_call_that_is_lost_is_sent_again() {
+    for (net, shard) in nets() {
+        let [kept, dropped] =
+            ["kept", LONG_NAME].map(|key| net[0].try_acquire(key, 1, TTL).unwrap());
+        net.hand_over(&shard, 0, 1);
+        net.cut(true);
+        drop(dropped);
+        assert_eq!(kept.renew(TTL).unwrap_err().remedy(), Remedy::Elsewhere);
+        net.pass(3, || assert_eq!(net.lens(), [0, 2, 0]));
+        net.cut(false);
+        net.pass(2, || ());
+        assert_eq!(net.lens(), [0, 1, 0]);
+    }
+}
+
+#[test]
+fn a_transaction_rolls_back_to_its_savepoint_and_commits_after_a_move() {
+    for (net, shard) in nets() {
+        let (mut transaction, index) = (net[0].transaction(1, TTL), net[0].space("index"));
+        transaction.try_lock(LONG_NAME, Mode::Shared).unwrap();
+        transaction
+            .try_lock_range(&index, 1..9, Mode::Shared)
+            .unwrap();
+        let savepoint = transaction.savepoint();
+        transaction.try_lock(LONG_NAME, Mode::Exclusive).unwrap();
+        transaction.try_lock("later", Mode::Exclusive).unwrap();
+        net.hand_over(&shard, 0, 1);
+        transaction.rollback_to(savepoint);
+        net.pass(100, || _ = transaction.keep_alive().unwrap());
+        assert_eq!(net.lens(), [0, 2, 0]);
+        assert_eq!(
+            net[1].holder(LONG_NAME).unwrap().unwrap().mode,
+            Mode::Shared
+        );
+        transaction.prepare().unwrap();
+        assert_eq!((transaction.commit(), net.lens()), (Ok(()), [0; 3]));
+    }
+}
+
+#[test]
+fn automatic_renewal_moves_with_a_transaction_and_a_restart_frees_its_locks() {
+    for (net, shard) in nets() {
+        let mut transaction = net[0].transaction(1, TTL).auto_renew(100 * TTL);
+        transaction.try_lock(LONG_NAME, Mode::Exclusive).unwrap();
+        net.hand_over(&shard, 0, 1);
+        net.cut(true);
+        net.pass(200, || assert_eq!(net.lens(), [0, 1, 0]));
+        net.cut(false);
+        transaction.restart();
+        assert_eq!(net.lens(), [0; 3]);
+    }
+}
+
+/// I1: it could write, with a new token, what it has read under the lock that is lost.
+#[test]
+fn a_further_lock_checks_those_that_have_left() {
+    let net = Net::new(BY_CALLER, 0);
+    net[0].open(1, 1).unwrap();
+    let (mut transaction, key) = (net[0].transaction(1, TTL), net[0].shard(0).key("row"));
+    let token = transaction.try_lock(key, Mode::Exclusive).unwrap();
+    net.hand_over(0, 0, 1);
+    transaction
+        .try_lock(net[0].shard(1).key("a"), Mode::Shared)
+        .unwrap();
+    net[1].revoke(key).unwrap();
+    let refused = transaction
+        .try_lock(net[0].shard(1).key("b"), Mode::Shared)
+        .unwrap_err();
+    assert!(refused.needs_restart(), "{refused:?}");
+    assert_eq!(
+        transaction.commit(),
+        Err(TransactionError::Lost { key, token })
+    );
+}
+
+#[test]
+fn a_range_is_kept_and_released_in_all_parts_of_its_shard() {
+    let (net, middle) = (
+        Net::new(Routing::Ranges, Span::keys("", "")),
+        50_u64.to_be_bytes(),
+    );
+    let (low, high) = (Span::keys("", middle), Span::keys(middle, ""));
+    let mut transaction = net[0].transaction(1, TTL);
+    transaction
+        .try_lock_range(&net[0].space("index"), 10..90, Mode::Exclusive)
+        .unwrap();
+    net[0].split(&low, &high, 2).unwrap();
+    net.hand_over(&high, 0, 1);
+    net.pass(50, || _ = transaction.keep_alive().unwrap());
+    net.hand_over(&low, 0, 2);
+    net.pass(50, || _ = transaction.keep_alive().unwrap());
+    let is_free = |at: usize, position| {
+        let mut other = net[at].transaction(2, TTL);
+        other
+            .try_lock_at(&net[at].space("index"), position, Mode::Shared)
+            .is_ok()
+    };
+    assert!(!is_free(2, 20) && !is_free(1, 80));
+    transaction.commit().unwrap();
+    assert!(is_free(2, 20) && is_free(1, 80));
+}
+
+#[test]
+fn the_heartbeats_of_a_session_keep_its_leases_that_have_moved() {
+    for (net, shard) in nets() {
+        let session = net[0].session(1, TTL).unwrap();
+        let lease = session.try_acquire(LONG_NAME).unwrap();
+        session.try_acquire("detached").unwrap().detach();
+        let all = net[0].acquire_all(["a", "b"], 1, TTL).wait().unwrap();
+        net.hand_over(&shard, 0, 1);
+        net.pass(200, || {
+            session.keep_alive().unwrap();
+            all.renew(TTL).unwrap();
+        });
+        assert_eq!(
+            (lease.is_live(), all.is_live(), net.lens()),
+            (true, true, [0, 4, 0])
+        );
+        drop((lease, all));
+        assert_eq!(net.lens(), [0, 1, 0]);
+        assert_eq!((session.close(), net.lens()), (Ok(()), [0; 3]));
+    }
+}
+
+/// Takes real time: the commit blocks until the move has ended.
+#[test]
+fn a_commit_during_a_move_waits_for_the_next_node() {
+    let (from, clock) = two_shards();
+    let (to, (network, calls)) = (node(BY_CALLER, &clock), std::sync::mpsc::channel());
+    from.forward_with(10 * TTL, move |call| network.send(call).unwrap());
+    let mut transaction = from.shard(0).transaction(1, TTL);
+    transaction.try_lock("row", Mode::Exclusive).unwrap();
+    from.freeze(0).unwrap();
+    let export = from.export(0, 2).unwrap();
+    let deliver = || {
+        let call = calls.recv().unwrap();
+        assert_eq!(call.span(), &Span::from(0));
+        from.receive(&to.receive(call.bytes()).unwrap().unwrap())
+            .unwrap();
+    };
+    std::thread::scope(|scope| {
+        let commit = scope.spawn(|| transaction.commit());
+        deliver();
+        to.import(&export, 2).unwrap();
+        assert!(!commit.is_finished());
+        from.close(0).unwrap();
+        deliver();
+        assert_eq!(commit.join().unwrap(), Ok(()));
+    });
+    assert!(to.is_empty());
+}
+
+#[test]
+fn a_message_that_is_damaged_or_of_another_cluster_is_refused() {
+    let net = Net::new(BY_CALLER, 0);
+    let lease = net[0].shard(0).try_acquire("a", 1, TTL).unwrap();
+    net.hand_over(0, 0, 1);
+    net.cut(true);
+    drop(lease);
+    let bytes = net.sent().remove(0).into_bytes();
+    let is_refused = |node: &Node, bytes: &[u8]| {
+        matches!(node.receive(bytes), Err(ShardError::BadMessage { .. }))
+    };
+    for at in 0..bytes.len() {
+        let mut damaged = bytes.clone();
+        damaged[at] ^= 1 << (at % 8);
+        assert!(is_refused(&net[1], &damaged) && is_refused(&net[1], &bytes[..at]));
+    }
+    assert!(is_refused(&Node::new("other", BY_CALLER).unwrap(), &bytes));
+    assert_eq!(net.lens(), [0, 1, 0]);
+}
+
+#[test]
+fn each_guard_of_a_reentrant_lease_finds_its_own_entry() {
+    for (net, shard) in nets() {
+        let enter = |mode, ttl| {
+            net[0]
+                .acquire(LONG_NAME, 1, ttl)
+                .mode(mode)
+                .reentrant()
+                .try_now()
+                .unwrap()
+        };
+        let (reader, mut writer) = (enter(Mode::Shared, TTL), enter(Mode::Shared, SECOND));
+        writer.upgrade(SECOND).wait().unwrap();
+        let last = enter(Mode::Shared, 2 * SECOND);
+        net.hand_over(&shard, 0, 1);
+        net.hand_over(&shard, 1, 2);
+        assert_eq!((writer.release(), last.release()), (Ok(()), Ok(())));
+        let holder = net[2].holder(LONG_NAME).unwrap().unwrap();
+        assert_eq!(
+            (holder.mode, holder.remaining, reader.is_live()),
+            (Mode::Shared, TTL, true)
+        );
+        assert_eq!((reader.release(), net.lens()), (Ok(()), [0; 3]));
+    }
+}
+
+/// I1.
+#[test]
+fn a_commit_and_an_unlock_report_a_lock_that_was_lost_after_its_move() {
+    for (net, shard) in nets() {
+        let mut transaction = net[0].transaction(1, TTL).auto_renew(TTL);
+        let (key, token) = (
+            net[0].key(LONG_NAME),
+            transaction.try_lock(LONG_NAME, Mode::Exclusive).unwrap(),
+        );
+        net.hand_over(&shard, 0, 1);
+        net[1].revoke(LONG_NAME).unwrap();
+        assert!(transaction.unlock(LONG_NAME).is_err());
+        assert_eq!(
+            transaction.commit(),
+            Err(TransactionError::Lost { key, token })
+        );
+    }
+}
