@@ -181,6 +181,8 @@ impl<L: Layout> Table<L> {
         });
         sweep()?;
         let mut keys = vec![];
+        // Room that is never written takes no memory. A list that doubles would leave its old copies to the allocator.
+        _ = keys.try_reserve_exact(self.cells());
         self.slab.for_each(
             #[inline(always)]
             |cell| {

@@ -57,10 +57,16 @@ impl<L: Layout> NodeHandler<'_, L> {
         }?;
         keys.sort_unstable();
         keys.dedup();
+        // A key that has lost its name since has no lease any more.
+        let span_of = |key| routes.at(key, None, |position| index_of(spans, position))?;
+        if spans.len() == 1 {
+            // One shard may have all keys of the node. A copy would double the memory of its freeze.
+            keys.retain(|&key| span_of(key).is_some());
+            return Ok(vec![keys]);
+        }
         let mut by_span = vec![vec![]; spans.len()];
         for key in keys {
-            // A key that has lost its name since has no lease any more.
-            if let Some(Some(at)) = routes.at(key, None, |position| index_of(spans, position)) {
+            if let Some(at) = span_of(key) {
                 by_span[at].push(key);
             }
         }
@@ -74,12 +80,10 @@ impl<L: Layout> NodeHandler<'_, L> {
             // these spans has a mark, and so is in the index.
             engine.queues.synchronize();
         }
-        let mut keys = engine.with(engine.time.now(), |thread| {
+        let keys = engine.with(engine.time.now(), |thread| {
             engine.table.catch_up(thread);
             engine.table.indexed_keys(thread, spans)
         });
-        keys.sort_unstable();
-        keys.dedup();
         for keys in keys.chunks(STEP).filter(|_| stops) {
             let swept = engine.with(engine.time.now(), |thread| {
                 let mut keys = keys.iter();
