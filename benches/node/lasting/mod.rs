@@ -43,12 +43,16 @@ fn terms(plan: &Plan) {
     row("a term of the node", NodeBuilder::with_term, |node| {
         node.extend_term(node.precise_now().saturating_add(TERM));
     });
-    row("a term of each shard", NodeBuilder::with_shard_terms, |node| {
-        let until = node.precise_now().saturating_add(TERM);
-        for shard in 0..SHARDS {
-            node.extend_shard_term(shard, until).expect("open");
-        }
-    });
+    row(
+        "a term of each shard",
+        NodeBuilder::with_shard_terms,
+        |node| {
+            let until = node.precise_now().saturating_add(TERM);
+            for shard in 0..SHARDS {
+                node.extend_shard_term(shard, until).expect("open");
+            }
+        },
+    );
 }
 
 /// A transaction of 10 locks in a random shard.

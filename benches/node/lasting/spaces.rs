@@ -1,4 +1,4 @@
-//! A node hands over all its shards, 200 or 2,000. Each has a space with one lock.
+//! A node hands over all its shards, 200 or 2,000, and gets them back. Each has a space with one lock.
 
 use std::time::Instant;
 
@@ -53,7 +53,7 @@ pub(super) fn run(plan: &Plan) {
     }
 }
 
-/// The milliseconds, without those that the thread has waited for a processor. So many shards freeze and close `at_once`.
+/// The milliseconds of one way, without those that the thread has waited for a processor. So many shards freeze and close `at_once`.
 fn hand_over(builder: impl Fn() -> NodeBuilder, shards: u32, at_once: usize) -> f64 {
     let [from, to] = [(); 2].map(|()| builder().build().expect("valid settings"));
     let (mut spans, mut transactions) = (vec![], vec![]);
@@ -74,16 +74,18 @@ fn hand_over(builder: impl Fn() -> NodeBuilder, shards: u32, at_once: usize) -> 
         transactions.push(transaction);
     }
     let (start, waited_before) = (Instant::now(), waited());
-    for spans in spans.chunks(at_once) {
-        from.freeze_all(spans).expect("open");
-        for span in spans {
-            let export = from.export(span, 2).expect("frozen");
-            to.import(&export, 2).expect("a new epoch");
+    for (from, to, epoch) in [(&from, &to, 2), (&to, &from, 3)] {
+        for spans in spans.chunks(at_once) {
+            from.freeze_all(spans).expect("open");
+            for span in spans {
+                let export = from.export(span, epoch).expect("frozen");
+                to.import(&export, epoch).expect("a new epoch");
+            }
+            from.close_all(spans).expect("frozen");
         }
-        from.close_all(spans).expect("frozen");
     }
     let waited = waited().saturating_sub(waited_before);
     let time = start.elapsed().saturating_sub(waited);
-    assert_eq!(to.len(), spans.len());
-    time.as_secs_f64() * 1e3
+    assert_eq!(from.len(), spans.len());
+    time.as_secs_f64() * 1e3 / 2.0
 }

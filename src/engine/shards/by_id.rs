@@ -10,10 +10,11 @@ use std::hash::BuildHasher;
 
 use foldhash::fast::{FixedState, RandomState};
 
+use crate::queue::IntervalIndex;
 use crate::routing::Span;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
-use crate::types::HolderId;
+use crate::types::{HolderId, Mode};
 
 const STRIPES: usize = if MODELLED { 1 } else { 16 };
 
@@ -24,8 +25,49 @@ pub(in crate::engine) struct ById<T>([Mutex<Stripe<T>>; STRIPES]);
 #[derive(Debug)]
 struct Stripe<T> {
     holders: HashMap<HolderId, (Arc<T>, HashSet<Span, RandomState>), RandomState>,
-    /// By the span that a shard had when it was touched.
-    touched: BTreeMap<Span, HashSet<HolderId, RandomState>>,
+    touched: Touched,
+}
+
+/// The ids, by the span that a shard had when they touched it. Such spans may overlap.
+#[derive(Debug, Default)]
+struct Touched {
+    /// Each span has a number, which the index finds by its positions. The mode there means nothing.
+    numbers: BTreeMap<Span, u64>,
+    index: IntervalIndex<u64>,
+    ids: BTreeMap<u64, HashSet<HolderId, RandomState>>,
+}
+
+impl Touched {
+    fn insert(&mut self, span: &Span, id: HolderId) {
+        let number = *self.numbers.entry(span.clone()).or_insert_with(|| {
+            let number = self.ids.last_key_value().map_or(0, |it| it.0 + 1);
+            (self.index).insert(Mode::Exclusive, &span.positions(), number, number);
+            number
+        });
+        self.ids.entry(number).or_default().insert(id);
+    }
+
+    fn remove(&mut self, span: &Span, id: HolderId) {
+        if let Some(&number) = self.numbers.get(span)
+            && let Some(ids) = self.ids.get_mut(&number)
+            && ids.remove(&id)
+            && ids.is_empty()
+        {
+            self.numbers.remove(span);
+            self.ids.remove(&number);
+            (self.index).remove(Mode::Exclusive, &span.positions(), number);
+        }
+    }
+
+    /// An id may come several times.
+    fn overlapping(&self, span: &Span) -> Vec<HolderId> {
+        let mut found = vec![];
+        self.index.find(u64::MAX, &span.positions(), |number| {
+            found.extend(self.ids.get(&number).into_iter().flatten());
+            None::<()>
+        });
+        found
+    }
 }
 
 impl<T> Default for ById<T> {
@@ -33,7 +75,7 @@ impl<T> Default for ById<T> {
         Self(std::array::from_fn(|_| {
             Mutex::new(Stripe {
                 holders: HashMap::default(),
-                touched: BTreeMap::new(),
+                touched: Touched::default(),
             })
         }))
     }
@@ -70,18 +112,17 @@ impl<T> ById<T> {
             && !spans.contains(span)
         {
             spans.insert(span.clone());
-            stripe.touched.entry(span.clone()).or_default().insert(id);
+            stripe.touched.insert(span, id);
         }
     }
 
-    /// Those that have touched a part of the span. Takes time in their number, and in that of the shards in use.
+    /// Those that have touched a part of the span. Takes time in their number.
     pub(in crate::engine) fn touching(&self, span: &Span) -> BTreeMap<HolderId, Arc<T>> {
         let mut found = BTreeMap::new();
         for stripe in &self.0 {
             let stripe = stripe.lock();
-            let touched = stripe.touched.iter().filter(|it| it.0.overlaps(span));
-            for id in touched.flat_map(|(_, ids)| ids) {
-                found.extend(stripe.holders.get(id).map(|it| (*id, Arc::clone(&it.0))));
+            for id in stripe.touched.overlapping(span) {
+                found.extend(stripe.holders.get(&id).map(|it| (id, Arc::clone(&it.0))));
             }
         }
         found
@@ -98,12 +139,7 @@ impl<T> ById<T> {
             return false;
         }
         for span in stripe.holders.remove(&id).into_iter().flat_map(|it| it.1) {
-            if let Some(ids) = stripe.touched.get_mut(&span)
-                && ids.remove(&id)
-                && ids.is_empty()
-            {
-                stripe.touched.remove(&span);
-            }
+            stripe.touched.remove(&span, id);
         }
         shrink(&mut stripe.holders);
         true

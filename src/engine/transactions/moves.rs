@@ -46,18 +46,26 @@ impl<L: Layout> TransactionHandler<'_, L> {
     /// The records of the transactions with a lock in the content, and of the parts that have touched the shard.
     pub(in crate::engine) fn export(self, span: &Span, content: &Content) -> Vec<SavedTransaction> {
         let mut by_owner = BTreeMap::<u64, Vec<LockName>>::new();
-        let leases = content.by_lease().map(|it| (it[0].owner, it[0].place()));
-        for (owner, lock) in leases.chain(content.ranges.iter().map(|it| (it.owner, it.name()))) {
-            by_owner.entry(owner).or_default().push(lock);
+        for lease in content.by_lease().map(|it| &it[0]) {
+            by_owner.entry(lease.owner).or_default().push(lease.place());
         }
         let parts = self.engine.transactions.parts.touching(span).into_values();
         let mut cores: BTreeMap<u64, _> = parts.map(|core| (core.id, (core, true))).collect();
-        for (&owner, locks) in &mut by_owner {
-            locks.sort_unstable();
+        // A lease does not know its transaction, so all of its owner's are asked. The lock of a space does.
+        for &owner in by_owner.keys() {
             let stripe = self.engine.transactions.stripe(owner);
             for (&(_, id), core) in stripe.cores.range((owner, 0)..=(owner, u64::MAX)) {
                 cores.entry(id).or_insert_with(|| (Arc::clone(core), false));
             }
+        }
+        for range in &content.ranges {
+            by_owner.entry(range.owner).or_default().push(range.name());
+            if let Some(core) = self.publisher(range.owner, range.name()) {
+                cores.entry(core.id).or_insert((core, false));
+            }
+        }
+        for locks in by_owner.values_mut() {
+            locks.sort_unstable();
         }
         let save = |(core, has_touched): (Arc<TransactionCore>, bool)| {
             let in_shard = by_owner.get(&core.owner).map_or(&[][..], |locks| locks);
