@@ -68,7 +68,7 @@ fn a_freeze_leaves_the_buckets_of_other_shards_alone() {
             let lease = grant(&node, number).unwrap();
             (is_in(&node, &right, lease.key()), lease.token().get())
         };
-        let number = (0..).find(|&it| pair(it).0).unwrap();
+        let number = (0..100).find(|&it| pair(it).0).unwrap();
         let before = pair(number).1;
         node.freeze(&left).unwrap();
         node.close(&left).unwrap();

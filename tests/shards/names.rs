@@ -40,7 +40,9 @@ fn names_go_when_the_table_shrinks() {
     let node = ranged(LockManager::builder(), &clock);
     node.open(all_keys(), 1).unwrap();
     let stays = node.try_acquire(LONG_NAME, 1, 2 * TTL).unwrap();
-    fill(&node).into_iter().for_each(|it| _ = it.detach());
+    for lease in fill(&node) {
+        lease.detach();
+    }
     clock.advance(TTL + SECOND);
     drive(&node);
     assert_eq!(node.stats().names, 1);
@@ -70,7 +72,9 @@ fn names_of_ended_leases_go_when_their_shard_closes() {
 fn the_name_of_a_moved_lease_goes_at_its_deadline() {
     let clock = ManualClock::new();
     let (from, to) = (roomy(&clock), node(Routing::Ranges, &clock));
-    fill(&from).into_iter().for_each(|it| _ = it.detach());
+    for lease in fill(&from) {
+        lease.detach();
+    }
     let longer = from.try_acquire(LONG_NAME, 1, 2 * TTL).unwrap();
     move_shard(&from, &to, all_keys(), 2);
     from.trim();
