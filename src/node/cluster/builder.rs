@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
-use super::map::{are_in_order, bounds};
 use super::pending::channel;
+use super::record::{are_in_order, bounds};
 use super::shared::Shared;
 use super::worker::{Joining, Worker};
 use super::{Cluster, ClusterError, Handle, Pending, Store, term};

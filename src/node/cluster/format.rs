@@ -24,7 +24,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::SessionId;
-use super::map::{Bound, Map, Membership, Parcel, Phase, Record, Settings, are_in_order, bounds};
+use super::map::{Map, Membership, Settings};
+use super::record::{Bound, Parcel, Phase, Record, are_in_order, bounds};
 use crate::node::Span;
 
 const UNEVEN: u8 = 1;
@@ -55,15 +56,10 @@ pub(super) fn encode(base: &Map, next: &Map) -> Vec<u8> {
             put_bytes(&mut out, member.address.as_bytes());
         }
     }
-    let mut old = base.shards.iter().peekable();
     let mut before = None;
-    for record in &next.shards {
-        let start = bounds(&record.span).0;
-        while old.next_if(|it| bounds(&it.span).0 < start).is_some() {}
-        if old.peek() != Some(&record) {
-            put_record(&mut out, record, before);
-            before = Some(record);
-        }
+    for record in next.shards.missing_in(&base.shards) {
+        put_record(&mut out, record, before);
+        before = Some(record);
     }
     out
 }
@@ -86,19 +82,12 @@ pub(super) fn decode(base: &Map, bytes: &[u8]) -> Option<Map> {
     while !input.0.is_empty() {
         changed.push(input.record(changed.last())?);
     }
-    let mut shards = Vec::with_capacity(base.shards.len());
-    let mut old = base.shards.iter().peekable();
-    for record in changed {
-        let (start, end) = bounds(&record.span);
-        while let Some(it) = old.next_if(|it| bounds(&it.span).0 < end) {
-            if bounds(&it.span).1 <= start {
-                shards.push(it.clone());
-            }
-        }
-        shards.push(record);
+    if !are_in_order(changed.iter().map(|record| &record.span)) {
+        return None;
     }
-    shards.extend(old.cloned());
-    are_in_order(shards.iter().map(|it| &it.span)).then_some(Map {
+    let mut shards = base.shards.clone();
+    shards.extend(changed);
+    Some(Map {
         settings,
         is_uneven: flags & UNEVEN != 0,
         members,

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::map::{Map, Parcel, Phase, Record, bounds};
+use super::map::Map;
+use super::record::{Parcel, Phase, Record, bounds};
 use super::shared::Shared;
 use super::{ClusterError, SessionId, Store, parcel};
 use crate::Timestamp;
@@ -24,7 +25,9 @@ const DOUBLINGS: u32 = 8;
 pub(super) struct Holdings {
     shared: Arc<Shared>,
     pub(super) session: SessionId,
-    held: BTreeMap<Span, Held>,
+    /// The epoch of each shard that is open or frozen on the node.
+    held: BTreeMap<Span, u64>,
+    frozen: BTreeMap<Span, Stage>,
     /// Parcels that were read. Their shards that are still not open have lost their leases.
     received: BTreeSet<Parcel>,
     next_blob: u64,
@@ -33,19 +36,13 @@ pub(super) struct Holdings {
     resting_until: Timestamp,
 }
 
-#[derive(Clone, Copy)]
-struct Held {
-    epoch: u64,
-    stage: Stage,
-}
-
+/// How far the move of a frozen shard has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    Open,
     Frozen,
-    /// Frozen, and its export is in the store.
+    /// Its export is in the store.
     Sent(Parcel),
-    /// Frozen, and its export could not be stored.
+    /// Its export could not be stored.
     Stuck,
 }
 
@@ -55,6 +52,7 @@ impl Holdings {
             shared,
             session,
             held: BTreeMap::new(),
+            frozen: BTreeMap::new(),
             received: BTreeSet::new(),
             next_blob: 0,
             removed_below: 0,
@@ -82,39 +80,43 @@ impl Holdings {
         }
     }
 
-    fn owned<'m>(&self, map: &'m Map) -> impl Iterator<Item = &'m Record> + use<'m> {
+    /// The shards of this session that are not `Served`.
+    fn unsettled<'m>(&self, map: &'m Map) -> impl Iterator<Item = &'m Record> + use<'m> {
         let session = self.session;
-        map.shards.iter().filter(move |it| it.owner == session)
+        map.shards
+            .unsettled()
+            .filter(move |record| record.owner == session)
     }
 
     fn has(&self, record: &Record) -> bool {
-        self.held
-            .get(&record.span)
-            .is_some_and(|it| it.epoch == record.epoch)
+        self.held.get(&record.span) == Some(&record.epoch)
     }
 
     fn hold(&mut self, span: &Span, epoch: u64) {
-        let stage = Stage::Open;
-        self.held.insert(span.clone(), Held { epoch, stage });
+        self.held.insert(span.clone(), epoch);
+        self.frozen.remove(span);
     }
 
     fn close_departed(&mut self, map: &Map) -> Result<(), ShardError> {
         // A shard that has left and is on its way back has a later epoch, and is not `Changing`.
-        let stays = |span: &Span, held: &Held| {
-            let record = map.position_at(bounds(span).0).map(|it| &map.shards[it]);
-            record.is_some_and(|it| {
-                it.owner == self.session && (it.epoch == held.epoch || it.phase == Phase::Changing)
+        let stays = |span: &Span| {
+            map.shards.find(span).is_some_and(|record| {
+                record.owner == self.session
+                    && (record.epoch == self.held[span] || record.phase == Phase::Changing)
             })
         };
-        let departed: Vec<_> = (self.held.iter())
-            .filter(|(span, held)| held.stage != Stage::Open && !stays(span, held))
-            .map(|(span, _)| span.clone())
+        let departed: Vec<_> = self
+            .frozen
+            .keys()
+            .filter(|span| !stays(span))
+            .cloned()
             .collect();
         if !departed.is_empty() {
             self.shared.node.close_all(&departed)?;
         }
         for span in &departed {
             self.held.remove(span);
+            self.frozen.remove(span);
         }
         Ok(())
     }
@@ -122,15 +124,14 @@ impl Holdings {
     fn open_and_change(&mut self, map: &Map) -> Result<(), ShardError> {
         let shared = Arc::clone(&self.shared);
         let node = &shared.node;
-        for record in self.owned(map) {
+        for record in self.unsettled(map) {
             let (span, epoch) = (&record.span, record.epoch);
             match record.phase {
-                Phase::Opening if !self.has(record) => node.open(span, epoch)?,
-                Phase::Changing if !self.has(record) => match self.held.get(span) {
-                    Some(held) if held.stage == Stage::Open => node.raise_epoch(span, epoch)?,
-                    Some(_) => node.thaw(span, epoch)?,
-                    None => self.reshape(map, record)?,
-                },
+                Phase::Opening | Phase::Changing if self.has(record) => continue,
+                Phase::Opening => node.open(span, epoch)?,
+                Phase::Changing if self.frozen.contains_key(span) => node.thaw(span, epoch)?,
+                Phase::Changing if self.held.contains_key(span) => node.raise_epoch(span, epoch)?,
+                Phase::Changing => self.reshape(map, record)?,
                 _ => continue,
             }
             self.hold(span, epoch);
@@ -141,9 +142,7 @@ impl Holdings {
     /// Splits or merges, so that the node has that shard. Of a split, the left half comes first.
     fn reshape(&mut self, map: &Map, record: &Record) -> Result<(), ShardError> {
         let (span, epoch) = (&record.span, record.epoch);
-        let next = map
-            .position_at(bounds(span).1)
-            .map(|it| &map.shards[it].span);
+        let next = map.shards.at(bounds(span).1).map(|next| &next.span);
         if let Some(right) = next
             && let Some(whole) = span.join(right)
             && self.held.contains_key(&whole)
@@ -177,7 +176,7 @@ impl Holdings {
         is_over: impl Fn(Parcel) -> bool,
     ) -> Result<(), ShardError> {
         let mut parcels = BTreeMap::<_, Vec<_>>::new();
-        for record in self.owned(map) {
+        for record in self.unsettled(map) {
             if let Some(parcel) = record.parcel().filter(|_| !self.has(record)) {
                 parcels.entry(parcel).or_default().push(record);
             }
@@ -218,21 +217,16 @@ impl Holdings {
     fn export(&mut self, store: &dyn Store, map: &Map) -> Result<(), ShardError> {
         let now = self.shared.node.precise_now();
         let mut targets = BTreeMap::<_, Vec<_>>::new();
-        let mut frozen = self
-            .held
-            .values()
-            .filter(|it| it.stage != Stage::Open)
-            .count();
+        let room = map.batch().saturating_sub(self.frozen.len());
         let mut freezing = Vec::new();
-        for record in self.owned(map) {
+        for record in self.unsettled(map) {
             let Phase::Departing(target) = record.phase else {
                 continue;
             };
-            match self.held.get(&record.span).map(|it| it.stage) {
-                _ if !map.is_active(target) => continue,
+            match self.frozen.get(&record.span) {
+                _ if !map.is_active(target) || !self.has(record) => continue,
                 Some(Stage::Frozen) => {}
-                Some(Stage::Open) if frozen < map.batch() && now >= self.resting_until => {
-                    frozen += 1;
+                None if freezing.len() < room && now >= self.resting_until => {
                     freezing.push(record.span.clone());
                 }
                 _ => continue,
@@ -270,46 +264,41 @@ impl Holdings {
     }
 
     fn set_stage<'s>(&mut self, spans: impl IntoIterator<Item = &'s Span>, stage: Stage) {
-        for span in spans {
-            if let Some(held) = self.held.get_mut(span) {
-                held.stage = stage;
-            }
-        }
+        self.frozen
+            .extend(spans.into_iter().map(|span| (span.clone(), stage)));
     }
 
     /// Confirms the shards that the node serves now, and hands over or keeps those that are departing.
     pub(super) fn draft(&self, map: &mut Map) {
-        for position in 0..map.shards.len() {
-            let record = &map.shards[position];
-            let is_settled = matches!(record.phase, Phase::Served | Phase::Offered(_));
-            if record.owner != self.session || is_settled || !self.has(record) {
-                continue;
+        let step = |record: &Record| match (record.phase, self.frozen.get(&record.span)) {
+            _ if !self.has(record) => None,
+            (Phase::Departing(target), stage)
+                if stage == Some(&Stage::Stuck) || !map.is_active(target) =>
+            {
+                Some(record.advanced(self.session, 2, Phase::Changing))
             }
-            let (owner, epochs, phase) = match (record.phase, self.held[&record.span].stage) {
-                (Phase::Departing(target), stage)
-                    if stage == Stage::Stuck || !map.is_active(target) =>
-                {
-                    (self.session, 2, Phase::Changing)
-                }
-                (Phase::Departing(target), Stage::Sent(parcel)) => {
-                    (target, 1, Phase::Arriving(parcel))
-                }
-                (Phase::Departing(_), _) => continue,
-                _ => (self.session, 0, Phase::Served),
-            };
-            let record = &mut map.shards[position];
-            (record.owner, record.epoch, record.phase) = (owner, record.epoch + epochs, phase);
-        }
+            (Phase::Departing(target), Some(Stage::Sent(parcel))) => {
+                Some(record.advanced(target, 1, Phase::Arriving(*parcel)))
+            }
+            (Phase::Offered(_) | Phase::Departing(_), _) => None,
+            _ => Some(record.in_phase(Phase::Served)),
+        };
+        let steps: Vec<_> = self.unsettled(map).filter_map(step).collect();
+        map.shards.extend(steps);
     }
 
     /// Removes the blobs that no member will read. Returns whether none are left.
     pub(super) fn remove_blobs(&mut self, store: &dyn Store, map: &Map) -> bool {
         if self.removed_below < self.next_blob {
-            let sent = self.held.values().filter_map(|it| match it.stage {
-                Stage::Sent(parcel) => Some(parcel),
+            let sent = self.frozen.values().filter_map(|stage| match stage {
+                Stage::Sent(parcel) => Some(*parcel),
                 _ => None,
             });
-            let needed = map.shards.iter().filter_map(Record::parcel).chain(sent);
+            let needed = map
+                .shards
+                .unsettled()
+                .filter_map(Record::parcel)
+                .chain(sent);
             let first = needed
                 .filter(|it| it.sender == self.session)
                 .map(|it| it.first)

@@ -34,6 +34,8 @@ const PIECE: usize = MAX_VALUE - 26;
 
 /// A snapshot is due after so many entries, or after more bytes than `MIN_TAIL` and than the last snapshot.
 const MAX_ENTRIES: usize = 128;
+/// A large map waits for one entry for each so many shards. So an entry's share of a snapshot does not grow with the map.
+const SHARDS_PER_ENTRY: usize = 32;
 const MIN_TAIL: usize = 16 << 10;
 
 #[derive(Debug, Default)]
@@ -129,7 +131,7 @@ impl Log {
     /// Appends the change from the current map to `next`. The member learns the new map by reading, like all others.
     pub(super) fn propose(&self, store: &dyn Store, next: &Map) -> Result<(), StoreError> {
         let is_snapshot = !self.is_created()
-            || self.tail_entries >= MAX_ENTRIES
+            || self.tail_entries >= MAX_ENTRIES.max(self.map.shards.len() / SHARDS_PER_ENTRY)
             || self.tail_bytes > self.snapshot_bytes.max(MIN_TAIL);
         let empty = Map::default();
         let change = encode(if is_snapshot { &empty } else { &self.map }, next);

@@ -26,8 +26,8 @@
 //! # Costs
 //!
 //! At rest a member sends four keep-alives a term, and reads four times a second, or eight times a term if that is
-//! more. The number of shards does not matter. Each change of the cluster takes every member time in proportion to the
-//! number of shards. The store has no copy of the leases: when a member dies, its leases end with its term.
+//! more. The number of shards does not matter. A move, split or merge takes each member time for the shards that change,
+//! and little for the others. The store has no copy of the leases: when a member dies, its leases end with its term.
 
 mod builder;
 mod error;
@@ -45,12 +45,15 @@ mod parcel;
 mod pending;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod record;
+mod records;
 mod request;
 mod routes;
 mod shared;
 mod spread;
 mod store;
 mod term;
+mod tokens;
 mod worker;
 
 use std::fmt;

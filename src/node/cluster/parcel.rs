@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 
 use super::format::{Reader, put_bytes};
-use super::map::Parcel;
+use super::record::Parcel;
 use super::{MAX_VALUE, SessionId, Store, StoreError};
 use crate::node::{Export, Span};
 

@@ -4,11 +4,9 @@
 //! map shows its goal, and else writes its next step into the draft. Changes wait while the shards are being spread,
 //! since that would undo them.
 
-use std::collections::BTreeMap;
-use std::mem;
-
-use super::map::{Map, Phase, Record, are_in_order};
+use super::map::Map;
 use super::pending::Reply;
+use super::record::{Phase, Record, are_in_order};
 use super::{ClusterError, SessionId};
 use crate::node::Span;
 
@@ -44,26 +42,11 @@ enum Progress {
     Arrived(SessionId),
 }
 
-/// The records that take the place of those at some positions of a draft.
-type Replacements = BTreeMap<usize, Vec<Record>>;
-
 /// Writes the next step of each request into the draft, if its shards are ready for it.
 pub(super) fn draft(requests: &mut [Request], map: &mut Map, max_epoch: u64) {
-    // Applied in one pass. To shift the records for each split or merge would take quadratic time.
-    let mut replacements = Replacements::new();
     for request in requests {
-        if request.progress == Progress::New
-            && request.step(map, &mut replacements, max_epoch).is_some()
-        {
+        if request.progress == Progress::New && request.step(map, max_epoch).is_some() {
             request.progress = Progress::Drafted;
-        }
-    }
-    if !replacements.is_empty() {
-        for (position, record) in mem::take(&mut map.shards).into_iter().enumerate() {
-            match replacements.remove(&position) {
-                Some(records) => map.shards.extend(records),
-                None => map.shards.push(record),
-            }
         }
     }
 }
@@ -86,7 +69,7 @@ impl Request {
         }
     }
 
-    /// Whether it has a step to write.
+    /// Whether it has a step to write, and so goes on without its caller.
     pub(super) fn is_change(&self) -> bool {
         !matches!(self.goal, Goal::Served)
     }
@@ -104,7 +87,7 @@ impl Request {
 
     fn is_reached(&mut self, map: &Map, max_epoch: u64) -> Result<bool, ClusterError> {
         let is_asked = self.progress == Progress::Asked;
-        let needs = |span: &Span, epochs: u64| match map.shard(span) {
+        let needs = |span: &Span, epochs: u64| match map.shards.get(span) {
             None => Err(ClusterError::NoSuchShard { span: span.clone() }),
             Some(record) if record.epoch + epochs > max_epoch => {
                 Err(ClusterError::OutOfEpochs { span: span.clone() })
@@ -113,7 +96,7 @@ impl Request {
         };
         // A shard that is gone was served first, since only such a shard can be split or merged.
         let has_settled = |span: &Span| {
-            map.shard(span).is_none_or(|it| {
+            map.shards.get(span).is_none_or(|it| {
                 matches!(
                     it.phase,
                     Phase::Served | Phase::Offered(_) | Phase::Departing(_)
@@ -125,13 +108,12 @@ impl Request {
             Goal::Served | Goal::Rebalanced if map.is_uneven || !map.is_quiet(max_epoch) => {
                 Ok(false)
             }
-            Goal::Served | Goal::Rebalanced => match map.shards.iter().find(|it| map.is_orphan(it))
-            {
+            Goal::Served | Goal::Rebalanced => match map.orphans().next() {
                 Some(spent) => needs(&spent.span, 1),
                 None => Ok(true),
             },
             Goal::Moved { span, address } => {
-                let (record, target) = (map.shard(span), map.member_at(address));
+                let (record, target) = (map.shards.get(span), map.member_at(address));
                 if let Some(record) = record.filter(|it| Some(it.owner) == target) {
                     self.progress = Progress::Arrived(record.owner);
                 }
@@ -158,16 +140,16 @@ impl Request {
                 }
             }
             Goal::Split(Halves { left, right, whole }) => {
-                if is_asked || map.shard(left).and(map.shard(right)).is_some() {
+                if is_asked || map.shards.get(left).and(map.shards.get(right)).is_some() {
                     return Ok(has_settled(left) && has_settled(right));
                 }
                 needs(whole, 1)
             }
             Goal::Merged(Halves { left, right, whole }) => {
-                if is_asked || map.shard(whole).is_some() {
+                if is_asked || map.shards.get(whole).is_some() {
                     return Ok(has_settled(whole));
                 }
-                let owner = |span| map.shard(span).map(|it| it.owner);
+                let owner = |span| map.shards.get(span).map(|it| it.owner);
                 needs(left, 1)?;
                 needs(right, if owner(left) == owner(right) { 1 } else { 2 })
             }
@@ -186,13 +168,10 @@ impl Request {
     }
 
     /// `Some` if it has written the deciding step.
-    fn step(&self, map: &mut Map, replacements: &mut Replacements, max_epoch: u64) -> Option<()> {
+    fn step(&self, map: &mut Map, max_epoch: u64) -> Option<()> {
         let ready = |map: &Map, span| {
-            let position = map
-                .position(span)
-                .filter(|it| !map.is_uneven && !replacements.contains_key(it))?;
-            let record = &map.shards[position];
-            (map.is_served(record) && record.epoch < max_epoch).then(|| (position, record.clone()))
+            let record = map.shards.get(span).filter(|_| !map.is_uneven)?;
+            (map.is_served(record) && record.epoch < max_epoch).then(|| record.clone())
         };
         let changed = |span: &Span, from: &Record, epoch: u64| Record {
             span: span.clone(),
@@ -204,28 +183,28 @@ impl Request {
             Goal::Served => return None,
             Goal::Rebalanced => map.is_uneven = true,
             Goal::Moved { span, address } => {
-                let (position, record) = ready(map, span)?;
+                let record = ready(map, span)?;
                 let target = map.member_at(address)?;
                 if target == record.owner || !record.can_move(max_epoch) {
                     return None;
                 }
-                map.shards[position].phase = Phase::Offered(target);
+                map.shards.put(record.in_phase(Phase::Offered(target)));
             }
             Goal::Split(Halves { left, right, whole }) => {
-                let (position, record) = ready(map, whole)?;
+                let record = ready(map, whole)?;
                 let halves = [left, right].map(|span| changed(span, &record, record.epoch));
-                replacements.insert(position, halves.into());
+                map.shards.extend(halves);
             }
             Goal::Merged(Halves { left, right, whole }) => {
-                let ((first, left), (second, right)) = (ready(map, left)?, ready(map, right)?);
+                let (left, right) = (ready(map, left)?, ready(map, right)?);
                 if left.owner != right.owner {
                     if right.can_move(max_epoch) && map.is_active(left.owner) {
-                        map.shards[second].phase = Phase::Offered(left.owner);
+                        map.shards.put(right.in_phase(Phase::Offered(left.owner)));
                     }
                     return None;
                 }
                 let merged = changed(whole, &left, left.epoch.max(right.epoch));
-                replacements.extend([(first, vec![merged]), (second, Vec::new())]);
+                map.shards.put(merged);
             }
         }
         Some(())

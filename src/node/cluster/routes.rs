@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use super::map::{Map, Phase, Record, bounds};
+use super::map::Map;
+use super::record::{Phase, Record};
 use crate::node::Span;
 
 /// The members and shards of a cluster, as one member last read them. Cheap to clone; it never changes.
@@ -64,13 +65,14 @@ impl Routes {
     /// All shards, in the order of their spans.
     #[must_use]
     pub fn shards(&self) -> impl ExactSizeIterator<Item = Route> {
-        self.map.shards.iter().map(|it| self.route(it))
+        let mut records = self.map.shards.iter();
+        // The range gives the iterator its exact size.
+        (0..self.map.shards.len()).map(move |_| self.route(records.next().expect("it was counted")))
     }
 
     /// The shard that has the first slot or key of the span. It takes a binary search.
     pub fn find(&self, span: impl Into<Span>) -> Option<Route> {
-        let position = self.map.position_at(bounds(&span.into()).0)?;
-        Some(self.route(&self.map.shards[position]))
+        Some(self.route(self.map.shards.find(&span.into())?))
     }
 
     fn route(&self, record: &Record) -> Route {

@@ -14,6 +14,8 @@ use super::term::Term;
 use super::{ClusterError, Routes, StoreError};
 use crate::node::Node;
 
+const IDLE_POLL: Duration = Duration::from_millis(250);
+
 pub(super) struct Shared {
     pub(super) node: Node,
     pub(super) address: String,
@@ -45,6 +47,11 @@ pub(super) struct State {
 }
 
 impl Shared {
+    /// The pause between rounds at rest.
+    pub(super) fn idle_poll(&self) -> Duration {
+        IDLE_POLL.min(self.term / 8)
+    }
+
     /// Changes the state, and wakes both threads.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();

@@ -4,21 +4,24 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use super::SessionId;
-use super::map::{Map, Phase, Record};
+use super::map::Map;
+use super::record::{Phase, Record};
 
 /// The number of shards that each active member has once all moves have ended.
 fn loads(map: &Map) -> BTreeMap<SessionId, usize> {
-    let active = map.members.keys().filter(|it| map.is_active(**it));
-    let mut loads: BTreeMap<_, _> = active.map(|it| (*it, 0)).collect();
-    for record in &map.shards {
-        let destination = match record.phase {
-            _ if map.is_orphan(record) => continue,
-            Phase::Offered(target) | Phase::Departing(target) if loads.contains_key(&target) => {
-                target
-            }
-            _ => record.owner,
-        };
-        loads.entry(destination).and_modify(|load| *load += 1);
+    let active = map.members.keys().filter(|member| map.is_active(**member));
+    let mut loads: BTreeMap<_, _> = active.map(|member| (*member, 0)).collect();
+    for (owner, count) in map.shards.owners() {
+        loads.entry(owner).and_modify(|load| *load = count);
+    }
+    for record in map.shards.unsettled() {
+        if let Phase::Offered(target) | Phase::Departing(target) = record.phase
+            && !map.is_orphan(record)
+            && let Some(load) = loads.get_mut(&target)
+        {
+            *load += 1;
+            loads.entry(record.owner).and_modify(|load| *load -= 1);
+        }
     }
     loads
 }
@@ -26,48 +29,44 @@ fn loads(map: &Map) -> BTreeMap<SessionId, usize> {
 /// Gives each shard whose owner is gone to the member with the fewest shards, unless `must_wait` holds it back.
 pub(super) fn take_over(map: &mut Map, max_epoch: u64, must_wait: impl Fn(&Record) -> bool) {
     let mut loads = loads(map);
-    for record in &mut map.shards {
-        if map.members.contains_key(&record.owner) || record.epoch >= max_epoch || must_wait(record)
-        {
-            continue;
-        }
-        let Some((member, load)) = loads.iter_mut().min_by_key(|(_, load)| **load) else {
-            return;
-        };
+    let give = |record: &Record| {
+        let (member, load) = loads.iter_mut().min_by_key(|(_, load)| **load)?;
         *load += 1;
-        record.owner = *member;
-        record.epoch += 1;
-        record.phase = Phase::Opening;
-    }
+        Some(record.advanced(*member, 1, Phase::Opening))
+    };
+    let ready = map
+        .orphans()
+        .filter(|record| record.epoch < max_epoch && !must_wait(record));
+    let taken: Vec<_> = ready.map_while(give).collect();
+    map.shards.extend(taken);
 }
 
 /// Takes back the offers to members that have gone, or are leaving.
 pub(super) fn withdraw_offers(map: &mut Map) {
-    for position in 0..map.shards.len() {
-        if matches!(map.shards[position].phase, Phase::Offered(target) if !map.is_active(target)) {
-            map.shards[position].phase = Phase::Served;
-        }
-    }
+    let is_void =
+        |record: &&Record| matches!(record.phase, Phase::Offered(target) if !map.is_active(target));
+    let void = map.shards.unsettled().filter(is_void);
+    let withdrawn: Vec<_> = void.map(|record| record.in_phase(Phase::Served)).collect();
+    map.shards.extend(withdrawn);
 }
 
 /// Accepts the offers to this member, up to a batch from each owner. If the member dies, no more are handed to it.
 pub(super) fn accept_offers(map: &mut Map, session: SessionId) {
     let batch = map.batch();
     let mut accepted = BTreeMap::<_, usize>::new();
-    for record in &map.shards {
+    for record in map.shards.unsettled() {
         if record.phase == Phase::Departing(session) {
             *accepted.entry(record.owner).or_default() += 1;
         }
     }
-    for record in &mut map.shards {
-        if record.phase == Phase::Offered(session) {
-            let count = accepted.entry(record.owner).or_default();
-            if *count < batch {
-                *count += 1;
-                record.phase = Phase::Departing(session);
-            }
+    map.shards.change_unsettled(|record| {
+        if record.phase != Phase::Offered(session) {
+            return None;
         }
-    }
+        let count = accepted.entry(record.owner).or_default();
+        *count += 1;
+        (*count <= batch).then(|| record.in_phase(Phase::Departing(session)))
+    });
 }
 
 /// Asks for the fewest moves after which leaving members have no shard, and the others differ by one at most.
@@ -80,11 +79,10 @@ pub(super) fn rebalance(map: &mut Map, max_epoch: u64) {
     }
     // The members with the most shards keep the remainder of the division.
     loads.sort_by_key(|(_, load)| Reverse(*load));
-    let total = map
-        .shards
-        .iter()
-        .filter(|it| !map.is_spent(it, max_epoch))
-        .count();
+    let spent = map
+        .orphans()
+        .filter(|record| map.is_spent(record, max_epoch));
+    let total = map.shards.len() - spent.count();
     let (share, remainder) = (total / loads.len(), total % loads.len());
     let mut surplus = BTreeMap::new();
     let mut vacancies = Vec::new();
@@ -93,7 +91,11 @@ pub(super) fn rebalance(map: &mut Map, max_epoch: u64) {
         surplus.insert(member, load.saturating_sub(quota));
         vacancies.extend((load..quota).map(|_| member));
     }
-    for record in map.shards.iter_mut().rev() {
+    let mut offers = Vec::new();
+    for record in map.shards.iter().rev() {
+        let Some(&target) = vacancies.last() else {
+            break;
+        };
         let is_movable = record.phase == Phase::Served
             && record.can_move(max_epoch)
             && map.members.contains_key(&record.owner);
@@ -102,12 +104,13 @@ pub(super) fn rebalance(map: &mut Map, max_epoch: u64) {
         if !is_movable || surplus.as_deref() == Some(&0) {
             continue;
         }
-        let Some(target) = vacancies.pop() else { break };
-        record.phase = Phase::Offered(target);
+        vacancies.pop();
+        offers.push(record.in_phase(Phase::Offered(target)));
         if let Some(surplus) = surplus {
             *surplus -= 1;
         }
     }
+    map.shards.extend(offers);
     map.is_uneven = !map.is_quiet(max_epoch);
 }
 

@@ -20,17 +20,18 @@ use std::time::{Duration, Instant};
 
 use super::holdings::Holdings;
 use super::log::Log;
-use super::map::{Map, Membership, Parcel, Phase, Record, Settings};
+use super::map::{Map, Membership, Settings};
 use super::pending::Reply;
+use super::record::{Parcel, Phase, Record};
 use super::request::{self, Request};
 use super::shared::Shared;
 use super::term::Term;
-use super::{Cluster, ClusterError, Routes, SessionId, Store, StoreError, spread};
+use super::tokens::TokenWatch;
+use super::{Cluster, ClusterError, Routes, SessionId, Store, StoreError, spread, tokens};
 use crate::Timestamp;
 use crate::node::Span;
 
-/// The pause between rounds at rest, unless the term is short; and while shards are changing.
-const IDLE_POLL: Duration = Duration::from_millis(250);
+/// The pause between rounds while shards are changing.
 const BUSY_POLL: Duration = Duration::from_millis(20);
 
 /// How long a member holds back its change for the next piece of another member's long change.
@@ -58,12 +59,10 @@ pub(super) struct Worker {
     leavers: Vec<Reply<()>>,
     /// When this member first saw each parcel that is in the map.
     parcels: BTreeMap<Parcel, Timestamp>,
-    /// The last index of a round that has left nothing to do.
-    rests_at: Option<u64>,
     /// The count of failures at the last read.
     failures: u64,
     last_news: Instant,
-    next_token_check: Instant,
+    tokens: TokenWatch,
 }
 
 /// When the next round begins, unless the thread is woken.
@@ -87,15 +86,14 @@ impl Worker {
             requests: Vec::new(),
             leavers: Vec::new(),
             parcels: BTreeMap::new(),
-            rests_at: None,
             failures: 0,
             last_news: Instant::now(),
-            next_token_check: Instant::now(),
+            tokens: TokenWatch::default(),
         }
     }
 
     pub(super) fn run(mut self) {
-        let idle = self.idle_poll();
+        let idle = self.shared.idle_poll();
         let mut backoff = Duration::ZERO;
         loop {
             let next = self.round();
@@ -128,10 +126,6 @@ impl Worker {
         }
     }
 
-    fn idle_poll(&self) -> Duration {
-        IDLE_POLL.min(self.shared.term / 8)
-    }
-
     fn round(&mut self) -> Result<Next, ClusterError> {
         let is_suspect = self.take_calls()?;
         self.check_term()?;
@@ -153,7 +147,6 @@ impl Worker {
             }
             let term = self.shared.current_term();
             self.holdings = term.map(|it| Holdings::new(Arc::clone(&self.shared), it.session));
-            self.rests_at = None;
             return Ok(Next::Now);
         };
         if !changes.sessions.contains(&session) {
@@ -239,7 +232,7 @@ impl Worker {
             }
         }
         let now = shared.node.precise_now();
-        let parcels = map.shards.iter().filter_map(Record::parcel);
+        let parcels = map.shards.unsettled().filter_map(Record::parcel);
         self.parcels = parcels
             .map(|it| (it, *self.parcels.get(&it).unwrap_or(&now)))
             .collect();
@@ -266,12 +259,7 @@ impl Worker {
         let map = Arc::clone(&self.log.map);
         let max_epoch = self.shared.node.max_epoch();
         let is_complete = map.members.keys().all(|it| sessions.contains(it));
-        let low = self.low_on_tokens();
-        let rests = self.rests_at.take() == Some(self.log.last)
-            && is_complete
-            && low.is_empty()
-            && self.leavers.is_empty()
-            && !self.requests.iter().any(Request::is_change);
+        let low = self.tokens.low_shards(&self.shared);
         let now = self.shared.node.precise_now();
         let (parcels, longest) = (&self.parcels, self.shared.term + self.shared.margin);
         let is_over = |parcel| {
@@ -282,18 +270,12 @@ impl Worker {
         let Some(holdings) = &mut self.holdings else {
             return Ok(Next::Now);
         };
-        if !rests {
-            holdings.follow(&*self.store, &map, is_over)?;
-        }
+        holdings.follow(&*self.store, &map, is_over)?;
         if map.members.contains_key(&session) && is_complete {
             if let Some(Joining { cluster, reply, .. }) = self.joining.take() {
                 reply.send(Ok(cluster));
             }
             self.requests.retain_mut(|it| it.goes_on(&map, max_epoch));
-        }
-        if rests {
-            self.rests_at = Some(self.log.last);
-            return Ok(Next::Later);
         }
 
         let mut draft = Map::clone(&map);
@@ -310,7 +292,7 @@ impl Worker {
         draft.is_uneven |= draft.members != map.members;
         holdings.draft(&mut draft);
         spread::withdraw_offers(&mut draft);
-        raise_epochs(&mut draft, &low, max_epoch);
+        tokens::raise_epochs(&mut draft, &low);
         spread::take_over(&mut draft, max_epoch, |it| {
             it.parcel().is_some_and(|it| !is_over(it))
         });
@@ -330,7 +312,6 @@ impl Worker {
             return Ok(self.leave(session));
         }
         if has_no_blobs && !map.is_uneven && map.is_quiet(max_epoch) {
-            self.rests_at = Some(self.log.last);
             return Ok(Next::Later);
         }
         Ok(Next::Soon)
@@ -350,19 +331,6 @@ impl Worker {
         }
     }
 
-    /// The open shards that need a new epoch soon. It looks only once in each idle pause.
-    fn low_on_tokens(&mut self) -> Vec<(Span, u64)> {
-        if Instant::now() < self.next_token_check {
-            return Vec::new();
-        }
-        self.next_token_check = Instant::now() + self.idle_poll();
-        let max_epoch = self.shared.node.max_epoch();
-        let reserve = self.shared.token_reserve;
-        let shards = self.shared.node.shards().into_iter();
-        let low = shards.filter(|it| it.tokens_left < reserve && it.epoch < max_epoch);
-        low.map(|it| (it.span, it.epoch)).collect()
-    }
-
     /// The log shows that this member is leaving. Ends its work once no shard can be handed over any more.
     fn leave(&mut self, session: SessionId) -> Next {
         let map = &self.log.map;
@@ -372,11 +340,17 @@ impl Worker {
             let can_go = it.phase != Phase::Served || it.can_move(max_epoch);
             (it.owner == session && can_go) || it.parcel().is_some_and(|it| it.sender == session)
         };
-        if has_heirs && map.shards.iter().any(is_under_way) {
+        if has_heirs
+            && map
+                .shards
+                .unsettled()
+                .chain(map.shards.iter())
+                .any(is_under_way)
+        {
             return Next::Soon;
         }
         // With a shard left, the session has to run out: holders count on their leases until then.
-        if !map.shards.iter().any(|it| it.owner == session)
+        if map.shards.owners().all(|(owner, _)| owner != session)
             && let Err(error) = self.store.close_session(session)
         {
             self.shared.report(error);
@@ -401,17 +375,6 @@ impl Joining {
             },
             shards: self.spans.iter().map(record).collect(),
             ..Map::default()
-        }
-    }
-}
-
-fn raise_epochs(draft: &mut Map, low: &[(Span, u64)], max_epoch: u64) {
-    for (span, epoch) in low {
-        if let Some(record) = draft.position(span).map(|it| &mut draft.shards[it])
-            && (record.epoch, record.phase) == (*epoch, Phase::Served)
-            && record.epoch < max_epoch
-        {
-            (record.epoch, record.phase) = (epoch + 1, Phase::Changing);
         }
     }
 }

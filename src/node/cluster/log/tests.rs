@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use super::*;
 use crate::node::Span;
-use crate::node::cluster::map::{Membership, Parcel, Phase, Record, Settings};
+use crate::node::cluster::map::{Membership, Settings};
+use crate::node::cluster::record::{Parcel, Phase, Record};
 use crate::node::cluster::{Memory, SessionId};
 
 fn session(number: u64) -> SessionId {
@@ -56,6 +57,16 @@ fn slots() -> Map {
     map_of([0..1, 1..2, 2..3, 3..4, 6..300].map(Span::slots))
 }
 
+fn change_shard(map: &mut Map, position: usize, change: impl FnOnce(&mut Record)) {
+    let mut record = map.shards.iter().nth(position).unwrap().clone();
+    change(&mut record);
+    map.shards.put(record);
+}
+
+fn raise_epoch(map: &mut Map, position: usize) {
+    change_shard(map, position, |record| record.epoch += 1);
+}
+
 fn follow(log: &mut Log, store: &Memory) -> Result<(), ClusterError> {
     log.follow(&store.read(log.last).unwrap())
 }
@@ -96,7 +107,9 @@ fn format_1_stays() {
 #[test]
 fn an_offer_is_stored_as_phase_5_with_its_target() {
     let mut next = slots();
-    next.shards[0].phase = Phase::Offered(session(9));
+    change_shard(&mut next, 0, |record| {
+        record.phase = Phase::Offered(session(9))
+    });
     let bytes = encode(&slots(), &next);
     assert!(bytes.ends_with(&[5, 9]));
     assert_eq!(decode(&slots(), &bytes), Some(next));
@@ -162,7 +175,7 @@ fn the_log_stays_short_and_a_member_that_is_far_behind_catches_up() {
     let mut late = Log::default();
     follow(&mut late, &store).unwrap();
     for step in 0..3 * MAX_ENTRIES {
-        commit(&mut log, &store, |it| it.shards[step % 5].epoch += 1);
+        commit(&mut log, &store, |map| raise_epoch(map, step % 5));
         assert!(store.read(0).unwrap().entries.len() <= MAX_ENTRIES + 1);
     }
     follow(&mut late, &store).unwrap();
@@ -188,10 +201,10 @@ fn a_long_change_takes_several_entries_and_is_void_without_its_end() {
 fn a_log_that_was_rolled_back_is_refused_even_if_it_has_grown_again() {
     for grown in [0, 1, 2, 2 * MAX_ENTRIES] {
         let (mut log, store) = created(slots());
-        commit(&mut log, &store, |it| it.shards[0].epoch += 1);
+        commit(&mut log, &store, |map| raise_epoch(map, 0));
         let (mut other, restored) = created(slots());
         for _ in 0..grown {
-            commit(&mut other, &restored, |it| it.shards[1].epoch += 1);
+            commit(&mut other, &restored, |map| raise_epoch(map, 1));
         }
         let answer = log.follow(&restored.read(log.last - 1).unwrap());
         let is_refused = matches!(answer, Err(ClusterError::RolledBack { highest_epoch: 201 }));

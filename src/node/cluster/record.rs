@@ -1,0 +1,102 @@
+//! One shard in the map: its span, owner, epoch and phase. `map.rs` says how these change.
+
+use super::SessionId;
+use crate::node::Span;
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Record {
+    pub(super) span: Span,
+    /// No longer a member, if the shard waits to be taken over.
+    pub(super) owner: SessionId,
+    pub(super) epoch: u64,
+    pub(super) phase: Phase,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Phase {
+    Served,
+    /// The owner has to open it, empty.
+    Opening,
+    /// The owner has to split, merge or thaw what it has, or raise its epoch.
+    Changing,
+    /// The owner serves it. That member has to accept it.
+    Offered(SessionId),
+    /// The owner has to hand it to that member.
+    Departing(SessionId),
+    /// The owner has to import it.
+    Arriving(Parcel),
+}
+
+/// The blobs that hold the exports of some shards.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Parcel {
+    pub(super) sender: SessionId,
+    pub(super) first: u64,
+    pub(super) end: u64,
+}
+
+/// A place among slots or keys.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Bound<'a> {
+    Slot(u32),
+    Key(&'a [u8]),
+    Unbounded,
+}
+
+/// The first place of a span, and the first place after it.
+pub(super) fn bounds(span: &Span) -> (Bound<'_>, Bound<'_>) {
+    match (span.as_slots(), span.as_keys()) {
+        (Some(slots), _) => (Bound::Slot(slots.start), Bound::Slot(slots.end)),
+        (_, Some((start, []))) => (Bound::Key(start), Bound::Unbounded),
+        (_, Some((start, end))) => (Bound::Key(start), Bound::Key(end)),
+        (None, None) => (Bound::Unbounded, Bound::Unbounded),
+    }
+}
+
+/// Whether no span is empty, and each lies before the next.
+pub(super) fn are_in_order<'a>(spans: impl IntoIterator<Item = &'a Span>) -> bool {
+    let mut reached = Bound::Slot(0);
+    spans.into_iter().map(bounds).all(|(start, end)| {
+        let fits = reached <= start && start < end;
+        reached = end;
+        fits
+    })
+}
+
+impl Record {
+    /// A move needs two epochs, in case it is called off.
+    pub(super) fn can_move(&self, max_epoch: u64) -> bool {
+        self.epoch + 2 <= max_epoch
+    }
+
+    /// The same shard in another phase.
+    pub(super) fn in_phase(&self, phase: Phase) -> Self {
+        Self {
+            phase,
+            ..self.clone()
+        }
+    }
+
+    /// The same shard with that owner, so many epochs later.
+    pub(super) fn advanced(&self, owner: SessionId, epochs: u64, phase: Phase) -> Self {
+        Self {
+            span: self.span.clone(),
+            owner,
+            epoch: self.epoch + epochs,
+            phase,
+        }
+    }
+
+    /// Whether this can be a later record for a place of `earlier`.
+    pub(super) fn follows(&self, earlier: &Self) -> bool {
+        self.epoch > earlier.epoch
+            || (self.epoch, self.owner, &self.span) == (earlier.epoch, earlier.owner, &earlier.span)
+    }
+
+    pub(super) fn parcel(&self) -> Option<Parcel> {
+        match self.phase {
+            Phase::Arriving(parcel) => Some(parcel),
+            _ => None,
+        }
+    }
+}

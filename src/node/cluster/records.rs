@@ -1,0 +1,242 @@
+//! The records of all shards, in chunks that copies share.
+//!
+//! A member keeps several maps at once: the last one that it has read, a draft, and those in its callers' `Routes`. A copy
+//! shares all chunks, and a change copies only its own chunk and the list of chunks. A comparison skips shared chunks. So
+//! a change of one shard reads a few hundred records, and one pointer for each few hundred others.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::slice;
+use std::sync::Arc;
+
+use super::SessionId;
+use super::record::{Bound, Phase, Record, bounds};
+use crate::node::Span;
+
+/// A chunk with more records is cut in half.
+const LONGEST_CHUNK: usize = 512;
+
+/// Sorted, and without overlaps.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Records {
+    chunks: Arc<Vec<Chunk>>,
+    /// The number of shards of each owner that has any.
+    owners: BTreeMap<SessionId, usize>,
+}
+
+#[derive(Clone, Debug, Default)]
+struct Chunk {
+    /// Never empty.
+    records: Arc<Vec<Record>>,
+    /// The number of records that are not `Served`.
+    unsettled: usize,
+}
+
+fn is_unsettled(record: &Record) -> bool {
+    record.phase != Phase::Served
+}
+
+impl Chunk {
+    fn new(records: &[Record]) -> Self {
+        Self {
+            records: Arc::new(records.to_vec()),
+            unsettled: records.iter().filter(|record| is_unsettled(record)).count(),
+        }
+    }
+
+    fn start(&self) -> Bound<'_> {
+        bounds(&self.records[0].span).0
+    }
+
+    /// The positions of the records that overlap the span.
+    fn overlapping(&self, span: &Span) -> Range<usize> {
+        let (start, end) = bounds(span);
+        let first = self
+            .records
+            .partition_point(|record| bounds(&record.span).1 <= start);
+        let rest = self.records[first..].iter();
+        first
+            ..first
+                + rest
+                    .take_while(|record| bounds(&record.span).0 < end)
+                    .count()
+    }
+
+    /// Replaces the records that overlap the span, and takes them off the counts of their owners.
+    fn replace(
+        &mut self,
+        span: &Span,
+        by: Option<Record>,
+        owners: &mut BTreeMap<SessionId, usize>,
+    ) {
+        let positions = self.overlapping(span);
+        self.unsettled += usize::from(by.as_ref().is_some_and(is_unsettled));
+        for old in Arc::make_mut(&mut self.records).splice(positions, by) {
+            self.unsettled -= usize::from(is_unsettled(&old));
+            match owners.get_mut(&old.owner) {
+                Some(count) if *count > 1 => *count -= 1,
+                _ => drop(owners.remove(&old.owner)),
+            }
+        }
+    }
+}
+
+impl Records {
+    pub(super) fn len(&self) -> usize {
+        self.owners.values().sum()
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.chunks.is_empty()
+    }
+
+    /// Each owner, with the number of its shards.
+    pub(super) fn owners(&self) -> impl Iterator<Item = (SessionId, usize)> {
+        self.owners.iter().map(|(owner, count)| (*owner, *count))
+    }
+
+    pub(super) fn iter(&self) -> impl DoubleEndedIterator<Item = &Record> {
+        self.chunks.iter().flat_map(|chunk| chunk.records.iter())
+    }
+
+    /// The records that are not `Served`, in their order.
+    pub(super) fn unsettled(&self) -> impl Iterator<Item = &Record> {
+        let chunks = self.chunks.iter().filter(|chunk| chunk.unsettled > 0);
+        chunks.flat_map(|chunk| {
+            let unsettled = chunk.records.iter().filter(|record| is_unsettled(record));
+            unsettled.take(chunk.unsettled)
+        })
+    }
+
+    /// The position of the last chunk that starts at or before this place, or of the first chunk.
+    fn chunk_at(&self, place: Bound<'_>) -> usize {
+        let after = self.chunks.partition_point(|chunk| chunk.start() <= place);
+        after.saturating_sub(1)
+    }
+
+    /// The shard that has this place.
+    pub(super) fn at(&self, place: Bound<'_>) -> Option<&Record> {
+        let records = &self.chunks.get(self.chunk_at(place))?.records;
+        let position = records.partition_point(|record| bounds(&record.span).1 <= place);
+        records
+            .get(position)
+            .filter(|record| bounds(&record.span).0 <= place)
+    }
+
+    /// The shard that has the first slot or key of the span.
+    pub(super) fn find(&self, span: &Span) -> Option<&Record> {
+        self.at(bounds(span).0)
+    }
+
+    /// The shard with exactly this span.
+    pub(super) fn get(&self, span: &Span) -> Option<&Record> {
+        self.find(span).filter(|record| record.span == *span)
+    }
+
+    /// Adds a record in place of all that it overlaps. Its span must not be empty.
+    pub(super) fn put(&mut self, record: Record) {
+        let span = record.span.clone();
+        let (start, end) = bounds(&span);
+        let position = self.chunk_at(start);
+        *self.owners.entry(record.owner).or_default() += 1;
+        let chunks = Arc::make_mut(&mut self.chunks);
+        if chunks.is_empty() {
+            chunks.push(Chunk::default());
+        }
+        while let Some(next) = chunks
+            .get_mut(position + 1)
+            .filter(|next| next.start() < end)
+        {
+            next.replace(&span, None, &mut self.owners);
+            if next.records.is_empty() {
+                chunks.remove(position + 1);
+            }
+        }
+        let chunk = &mut chunks[position];
+        chunk.replace(&span, Some(record), &mut self.owners);
+        if chunk.records.len() > LONGEST_CHUNK {
+            let (left, right) = chunk.records.split_at(LONGEST_CHUNK / 2);
+            let halves = [Chunk::new(left), Chunk::new(right)];
+            chunks.splice(position..=position, halves);
+        }
+    }
+
+    /// Replaces each record that is not `Served` by what `change` returns for it, if anything.
+    pub(super) fn change_unsettled(&mut self, change: impl FnMut(&Record) -> Option<Record>) {
+        let changed: Vec<_> = self.unsettled().filter_map(change).collect();
+        self.extend(changed);
+    }
+
+    /// The records that `other` lacks or has in another state, in their order.
+    pub(super) fn missing_in<'r>(&'r self, other: &'r Self) -> impl Iterator<Item = &'r Record> {
+        let is_same = Arc::ptr_eq(&self.chunks, &other.chunks);
+        let chunks = if is_same { &[][..] } else { &self.chunks };
+        // Shared chunks mostly follow each other in both lists, so only a change takes a search.
+        let mut next = 0;
+        let changed = chunks.iter().filter_map(move |chunk| {
+            let is_at = |position: usize| {
+                let theirs = other.chunks.get(position);
+                theirs.is_some_and(|theirs| Arc::ptr_eq(&theirs.records, &chunk.records))
+            };
+            let position = if is_at(next) {
+                next
+            } else {
+                other.chunk_at(chunk.start())
+            };
+            next = position + 1;
+            (!is_at(position)).then(|| (chunk.records.iter(), &other.chunks[position..]))
+        });
+        changed.flat_map(|(ours, theirs)| difference(ours, theirs))
+    }
+}
+
+fn difference<'r>(
+    ours: slice::Iter<'r, Record>,
+    theirs: &'r [Chunk],
+) -> impl Iterator<Item = &'r Record> {
+    let mut theirs = theirs
+        .iter()
+        .flat_map(|chunk| chunk.records.iter())
+        .peekable();
+    ours.filter(move |record| {
+        loop {
+            if theirs.next_if_eq(record).is_some() {
+                return false;
+            }
+            let start = bounds(&record.span).0;
+            if theirs
+                .next_if(|other| bounds(&other.span).0 <= start)
+                .is_none()
+            {
+                return true;
+            }
+        }
+    })
+}
+
+impl PartialEq for Records {
+    fn eq(&self, other: &Self) -> bool {
+        self.owners == other.owners && self.missing_in(other).next().is_none()
+    }
+}
+
+impl Eq for Records {}
+
+impl Extend<Record> for Records {
+    fn extend<I: IntoIterator<Item = Record>>(&mut self, records: I) {
+        for record in records {
+            self.put(record);
+        }
+    }
+}
+
+impl FromIterator<Record> for Records {
+    fn from_iter<I: IntoIterator<Item = Record>>(records: I) -> Self {
+        let mut all = Self::default();
+        all.extend(records);
+        all
+    }
+}
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests;

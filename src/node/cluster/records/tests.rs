@@ -1,0 +1,86 @@
+use super::*;
+
+const SLOTS: u32 = 6_000;
+
+fn record(random: &mut fastrand::Rng, slots: Range<u32>) -> Record {
+    Record {
+        span: slots.into(),
+        owner: SessionId::new(random.u64(1..4)).unwrap(),
+        epoch: random.u64(1..3),
+        phase: if random.u8(..50) == 0 {
+            Phase::Opening
+        } else {
+            Phase::Served
+        },
+    }
+}
+
+fn missing<'r>(ours: &'r [Record], theirs: &[Record]) -> impl Iterator<Item = &'r Record> {
+    ours.iter().filter(|record| {
+        let position = theirs.binary_search_by(|other| other.span.cmp(&record.span));
+        !position.is_ok_and(|position| theirs[position] == **record)
+    })
+}
+
+#[test]
+fn records_in_chunks_behave_like_one_sorted_list_and_copies_stay_as_they_were() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let (mut records, mut list) = (Records::default(), Vec::<Record>::new());
+    for round in 0..60 {
+        let (old_records, old_list) = (records.clone(), list.clone());
+        // Now and then a span covers several chunks.
+        let (count, longest) = [(600, 2), (600, 2), (1, 3), (2, 3), (1, SLOTS / 2)][round % 5];
+        for _ in 0..count {
+            let start = random.u32(..SLOTS);
+            let end = start + random.u32(1..longest);
+            let new = record(&mut random, start..end);
+            let (start, end) = bounds(&new.span);
+            let first = list.partition_point(|old| bounds(&old.span).1 <= start);
+            let after = list.partition_point(|old| bounds(&old.span).0 < end);
+            list.splice(first..after, [new.clone()]);
+            records.put(new);
+        }
+        assert!(records.iter().eq(&list) && old_records.iter().eq(&old_list));
+        assert_eq!(records.len(), list.len());
+        assert!(
+            records
+                .unsettled()
+                .eq(list.iter().filter(|record| is_unsettled(record)))
+        );
+        assert!(
+            records
+                .missing_in(&old_records)
+                .eq(missing(&list, &old_list))
+        );
+        assert!(
+            old_records
+                .missing_in(&records)
+                .eq(missing(&old_list, &list))
+        );
+        assert_eq!(records, list.iter().cloned().collect());
+        for slot in (0..20).map(|_| Span::from(random.u32(..SLOTS))) {
+            assert_eq!(
+                records.find(&slot),
+                list.iter().find(|record| record.span.contains(&slot))
+            );
+        }
+    }
+    assert!(records.chunks.len() > 2);
+}
+
+#[test]
+fn a_change_of_a_copy_shares_all_other_chunks() {
+    let mut random = fastrand::Rng::with_seed(1);
+    let old: Records = (0..SLOTS)
+        .map(|slot| record(&mut random, slot..slot + 1))
+        .collect();
+    let mut new = old.clone();
+    new.put(record(&mut random, 1_000..1_002));
+    let pairs = old.chunks.iter().zip(new.chunks.iter());
+    assert_eq!(
+        pairs
+            .filter(|(old, new)| !Arc::ptr_eq(&old.records, &new.records))
+            .count(),
+        1
+    );
+}
