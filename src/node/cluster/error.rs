@@ -51,11 +51,13 @@ pub enum ClusterError {
     },
     /// The node refused a change that the cluster had decided, and the member has stopped.
     Node(Arc<ShardError>),
-    /// No shard has exactly this span.
+    /// No shard has exactly this span. For a key: it lies in a gap between the shards.
     NoSuchShard {
         /// The span of the call.
         span: Span,
     },
+    /// The key has no slot, or no place among the ranges of keys.
+    Unroutable,
     /// The two spans are not neighbors, left and right, or one of them is empty.
     NotAdjacent,
     /// No member has this address, or that member is leaving.
@@ -70,7 +72,7 @@ pub enum ClusterError {
     },
     /// The move was called off, or another change of the shard overtook it. The target does not have the shard.
     CalledOff,
-    /// The member lost its term before it had left. The leases of any shards that it still had have ended.
+    /// The member lost its session before it had left. The leases of any shards that it still had have ended.
     TermLost,
     /// The member has left, or was dropped.
     Stopped,
@@ -112,6 +114,7 @@ impl fmt::Display for ClusterError {
             Self::NoSuchShard { span } => {
                 write!(f, "no shard has the span {span}: take one from `routes`")
             }
+            Self::Unroutable => f.write_str("no shard can have this key: see `Routing` for the keys that a node takes"),
             Self::NotAdjacent => {
                 f.write_str("the left span must end where the right one begins, and neither may be empty")
             }

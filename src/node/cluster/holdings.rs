@@ -3,8 +3,12 @@
 //! The node changes only after the member has *read* the step in the log. Freezing is the exception, and comes before
 //! the step. A frozen shard thaws only when the log has it at a later epoch with the same owner. An earlier entry that
 //! hands it over, and whose outcome was unknown, can then no longer be appended: its index is taken.
+//!
+//! While the term has lapsed, shards are still closed and exported: the log decides whether a hand-over counts. No shard
+//! opens, changes or is imported then. A node that has no term takes a jump of the epoch for a sign of another owner, and
+//! would end the locks of a merged or thawed shard.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -13,7 +17,7 @@ use super::record::{Parcel, Phase, Record, bounds};
 use super::shared::Shared;
 use super::{ClusterError, SessionId, Store, parcel};
 use crate::Timestamp;
-use crate::node::{ShardError, Span};
+use crate::node::{Node, ShardError, Span};
 
 /// After so many failures in a row to store exports, their moves are called off.
 const UPLOAD_TRIES: u32 = 3;
@@ -61,7 +65,7 @@ impl Holdings {
         }
     }
 
-    /// Makes the node follow the map. `is_over` tells whether all leases in a parcel have surely ended.
+    /// Makes the node follow the map. `is_over` tells whether no holder counts on the leases in a parcel any more.
     pub(super) fn follow(
         &mut self,
         store: &dyn Store,
@@ -74,7 +78,7 @@ impl Holdings {
             self.export(store, map)
         });
         match result {
-            // The term has just lapsed. The next round closes all shards.
+            // The term has just lapsed. A later round goes on, or closes all shards.
             Ok(()) | Err(ShardError::NoAuthority) => Ok(()),
             Err(error) => Err(error.into()),
         }
@@ -128,6 +132,8 @@ impl Holdings {
             let (span, epoch) = (&record.span, record.epoch);
             match record.phase {
                 Phase::Opening | Phase::Changing if self.has(record) => continue,
+                // With some time left, so that the term outlasts the call.
+                Phase::Opening | Phase::Changing if !shared.has_term_for(shared.term / 16) => break,
                 Phase::Opening => node.open(span, epoch)?,
                 Phase::Changing if self.frozen.contains_key(span) => node.thaw(span, epoch)?,
                 Phase::Changing if self.held.contains_key(span) => node.raise_epoch(span, epoch)?,
@@ -183,32 +189,29 @@ impl Holdings {
         }
         self.received.retain(|it| parcels.contains_key(it));
         // The term is renewed after the exports were made, so it outlasts every deadline that their holders know.
-        let is_renewed =
-            parcels.len() > self.received.len() && self.shared.renew(store, self.session);
+        if parcels.len() > self.received.len() && !self.shared.renew(store, self.session) {
+            return Ok(());
+        }
         for (parcel, records) in parcels {
-            let mut exports = HashMap::new();
-            if is_renewed && !self.received.contains(&parcel) {
-                match parcel::receive(store, parcel) {
-                    Ok(received) => {
-                        exports = received;
-                        self.received.insert(parcel);
-                    }
-                    Err(error) => self.shared.report(error),
-                }
+            let mut exports = None;
+            if !self.received.contains(&parcel) {
+                exports = parcel::receive(store, parcel)
+                    .map_err(|error| self.shared.report(error))
+                    .ok();
             }
             for Record { span, epoch, .. } in records {
                 let node = &self.shared.node;
-                if exports
-                    .get(span)
-                    .is_none_or(|it| node.import(it, *epoch).is_err())
-                {
-                    if !is_over(parcel) {
-                        continue;
-                    }
-                    node.open(span, *epoch)?;
+                let export = exports.as_ref().and_then(|exports| exports.get(span));
+                match export.map(|export| node.import(export, *epoch)) {
+                    Some(Ok(())) => {}
+                    // The parcel is read again after the next keep-alive.
+                    Some(Err(ShardError::NoAuthority)) => return Ok(()),
+                    _ if is_over(parcel) => node.open(span, *epoch)?,
+                    _ => continue,
                 }
                 self.hold(span, *epoch);
             }
+            self.received.extend(exports.map(|_| parcel));
         }
         Ok(())
     }
@@ -316,11 +319,14 @@ impl Holdings {
 }
 
 /// Closes all shards of the node, also those that the node's user has opened against the rules.
+pub(super) fn close_all(node: &Node) -> Result<(), ShardError> {
+    let spans: Vec<_> = node.shards().into_iter().map(|shard| shard.span).collect();
+    node.close_all(&spans)
+}
+
 impl Drop for Holdings {
     fn drop(&mut self) {
-        let node = &self.shared.node;
-        let spans: Vec<_> = node.shards().into_iter().map(|it| it.span).collect();
-        // It fails only if the user changes shards at this moment.
-        let _ = node.close_all(&spans);
+        // It fails if the user changes shards at this moment, or without memory. It is repeated before the next term.
+        let _ = close_all(&self.shared.node);
     }
 }

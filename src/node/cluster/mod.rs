@@ -39,6 +39,7 @@ mod holdings;
 #[cfg(any(feature = "etcd", feature = "postgres"))]
 mod lanes;
 mod log;
+mod lookup;
 mod map;
 mod memory;
 mod parcel;
@@ -58,12 +59,14 @@ mod worker;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use self::builder::ClusterBuilder;
 pub use self::error::ClusterError;
 #[cfg(feature = "etcd")]
 pub use self::etcd::Etcd;
 pub use self::file::File;
+use self::lookup::Lookup;
 pub use self::memory::Memory;
 pub use self::pending::Pending;
 use self::pending::{Reply, channel};
@@ -81,7 +84,8 @@ use crate::node::{Node, NodeBuilder, Span};
 /// No call blocks. A call that needs the store returns a [`Pending`] answer, and waits for as long as the store is
 /// unavailable. Any member can change any shard. If the member stops, all such calls fail with the reason.
 ///
-/// A member that can't reach the store for a term closes its shards, and joins again by itself.
+/// A member that can't reach the store for a term stops granting. If the store still has its session after that, the member
+/// goes on with its shards, locks and waiters. Otherwise, or after three terms, it closes its shards and joins again.
 ///
 /// Dropping the last handle is like a crash: the member's thread closes the shards, and the others take them over after
 /// a term. The drop does not wait for that. To keep the leases, [`leave`](Self::leave) first.
@@ -103,7 +107,7 @@ impl Drop for Handle {
 pub enum Status {
     /// It has a term.
     Joined,
-    /// It has lost its term, serves no shard, and tries to join again.
+    /// It has no term, and serves no shard. It tries to renew its session, or else to join again.
     Rejoining,
     /// It has stopped for ever, for this reason.
     Stopped(ClusterError),
@@ -141,10 +145,10 @@ impl Cluster {
     /// Whether the member has a term, or why it has stopped.
     #[must_use]
     pub fn status(&self) -> Status {
-        let term = self.shared().current_term();
+        let has_term = self.shared().has_term_for(Duration::ZERO);
         match self.shared().state.lock().stopped.clone() {
             Some(reason) => Status::Stopped(reason),
-            None if term.is_some_and(|it| !it.is_lost) => Status::Joined,
+            None if has_term => Status::Joined,
             None => Status::Rejoining,
         }
     }
@@ -196,6 +200,32 @@ impl Cluster {
     /// [`ClusterError::OutOfEpochs`] if a shard can never be served again.
     pub fn served(&self) -> Pending<()> {
         self.request(Goal::Served)
+    }
+
+    /// Waits until a member serves the key, and returns its route. It reads the store at least once.
+    ///
+    /// Call it after a `NotServed` error, instead of polling [`owner_of`](Self::owner_of). A member that has just died
+    /// counts as serving until its term has passed. If the caller routes the keys, pass `node.shard(slot).key(…)`.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::Unroutable`], [`ClusterError::NoSuchShard`] or [`ClusterError::OutOfEpochs`] if no member will ever
+    /// serve the key.
+    ///
+    /// ```
+    /// use tenure::node::cluster::{Cluster, Memory};
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let node = Node::builder("bank", Routing::Ranges);
+    /// let member = Cluster::builder(node, Memory::new(), "a").join().wait()?;
+    /// assert_eq!(member.serving("alice").wait()?.address.as_deref(), Some("a"));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn serving(&self, key: impl ToKey) -> Pending<Route> {
+        match self.node().span_of(key) {
+            Some(span) => self.submit(|state, reply| state.lookups.push(Lookup { span, reply })),
+            None => Pending::ready(Err(ClusterError::Unroutable)),
+        }
     }
 
     /// Moves a shard with its leases to the member at that address. The answer comes when it is served there.
@@ -270,7 +300,7 @@ impl Cluster {
         self.submit(|state, reply| state.requests.push(Request::new(goal, reply)))
     }
 
-    fn submit(&self, queue: impl FnOnce(&mut State, Reply<()>)) -> Pending<()> {
+    fn submit<T>(&self, queue: impl FnOnce(&mut State, Reply<T>)) -> Pending<T> {
         self.shared().update(|state| {
             if let Some(reason) = &state.stopped {
                 return Pending::ready(Err(reason.clone()));

@@ -44,6 +44,10 @@ impl Routes {
         Self { map, version }
     }
 
+    pub(super) fn map(&self) -> &Map {
+        &self.map
+    }
+
     /// A number that rises with each change of the cluster. Equal numbers mean equal routes, on all members.
     #[must_use]
     pub fn version(&self) -> u64 {
@@ -75,7 +79,7 @@ impl Routes {
         Some(self.route(self.map.shards.find(&span.into())?))
     }
 
-    fn route(&self, record: &Record) -> Route {
+    pub(super) fn route(&self, record: &Record) -> Route {
         let owner = self.map.members.get(&record.owner);
         Route {
             span: record.span.clone(),

@@ -8,6 +8,7 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::{Condvar, Mutex};
 
+use super::lookup::Lookup;
 use super::pending::Reply;
 use super::request::Request;
 use super::term::Term;
@@ -34,6 +35,7 @@ pub(super) struct State {
     pub(super) term: Option<Term>,
     /// Calls that the worker has yet to take.
     pub(super) requests: Vec<Request>,
+    pub(super) lookups: Vec<Lookup>,
     pub(super) leavers: Vec<Reply<()>>,
     /// Callers that wait for routes above a version.
     pub(super) watchers: Vec<(u64, Reply<()>)>,

@@ -1,12 +1,23 @@
 //! A member's term, and the thread that keeps it alive.
 //!
+//! | state | the node | next |
+//! |---|---|---|
+//! | running | grants | lapsed, a margin before the store may end the session |
+//! | lapsed | grants and confirms nothing, and keeps its shards, locks and waiters | running, if the store confirms a keep-alive |
+//! | lost | closes all shards | running, with a new session |
+//!
+//! A term is lost when the store says that the session has ended, or when keep-alives have failed for three terms.
+//!
 //! 1. The clock is read *before* each call that opens the session or keeps it alive. The store keeps the session for a
-//!    term from that call, and the node's term ends a margin earlier. So the node has stopped granting, and all its
-//!    leases have ended, before another member can miss the session. A pause at any point only shortens the node's term.
-//! 2. A term that has lapsed is lost, even if the store still has the session. The worker closes all shards before it
+//!    term from that call, and the node's term ends a margin earlier. A lock may have a longer TTL, but no holder is told a
+//!    deadline beyond the term. So the node has stopped granting, and no holder counts on its locks, before another member
+//!    can miss the session. A pause at any point only shortens the node's term.
+//! 2. A keep-alive succeeds only if no read has missed the session. So no shard was taken over during a lapse that ends
+//!    this way, and the locks are still the only ones on their keys.
+//! 3. A lost term never runs again. The next term would make its locks live, so the worker closes all shards before it
 //!    opens the next session. A late answer for the old session can't extend the node's term beyond the new one, since
 //!    its clock reading is older.
-//! 3. The thread does no work on shards, so a long export can't starve the keep-alive.
+//! 4. The thread does no work on shards, so a long export can't starve the keep-alive.
 
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
@@ -17,6 +28,10 @@ use crate::Timestamp;
 
 /// The thread notices within this time that the member has stopped.
 const LONGEST_WAIT: Duration = Duration::from_secs(1);
+
+/// A store that restarts may keep a session for longer than its term. But a member that is cut off must send its waiters
+/// elsewhere in the end. So it gives up so many terms after its last renewal.
+const TERMS_TO_TRY: u32 = 3;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Term {
@@ -31,13 +46,15 @@ impl Shared {
         renewed.saturating_add(self.term.saturating_sub(self.margin))
     }
 
-    /// The current term, with `is_lost` brought up to date.
     pub(super) fn current_term(&self) -> Option<Term> {
-        let now = self.node.precise_now();
-        let mut state = self.state.lock();
-        let term = state.term.as_mut()?;
-        term.is_lost |= now >= self.end_of_term(term.renewed);
-        Some(*term)
+        self.state.lock().term
+    }
+
+    /// Whether the node's term is running, and lasts for at least that long.
+    pub(super) fn has_term_for(&self, time: Duration) -> bool {
+        let then = self.node.precise_now().saturating_add(time);
+        self.current_term()
+            .is_some_and(|term| !term.is_lost && then < self.end_of_term(term.renewed))
     }
 
     pub(super) fn begin_term(&self, store: &dyn Store) -> Result<(), StoreError> {
@@ -62,13 +79,15 @@ impl Shared {
     pub(super) fn renew(&self, store: &dyn Store, session: SessionId) -> bool {
         let started = self.node.precise_now();
         let answer = store.keep_alive(session, self.term);
-        let now = self.node.precise_now();
         let mut state = self.state.lock();
         let Some(term) = state.term.as_mut().filter(|it| it.session == session) else {
             return false;
         };
-        term.is_lost |= now >= self.end_of_term(term.renewed)
-            || matches!(answer, Err(StoreError::SessionEnded));
+        term.is_lost |= match answer {
+            Ok(()) => false,
+            Err(StoreError::SessionEnded) => true,
+            Err(_) => started >= term.renewed.saturating_add(TERMS_TO_TRY * self.term),
+        };
         let is_renewed = answer.is_ok() && !term.is_lost;
         if is_renewed {
             term.renewed = term.renewed.max(started);

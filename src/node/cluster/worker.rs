@@ -8,9 +8,11 @@
 //!
 //! 1. A node serves a shard only while the log names its session as the owner, and only within its term (`term.rs`).
 //! 2. A living owner changes only by its own entry, and has frozen the shard before it (`holdings.rs`).
-//! 3. Any other change of the owner needs a read that misses the owner's session. Its leases have ended by then.
-//! 4. The leases in a parcel were granted in the sender's term, which may outlast the target's. So a shard that is
-//!    `Arriving` opens without them only a whole term after this member first saw the parcel.
+//! 3. Any other change of the owner needs a read that misses the owner's session. Its term is over for good by then, and
+//!    no holder was told a deadline beyond that term.
+//! 4. The holders of the leases in a parcel know deadlines within the term that the sender had at the export. That term
+//!    may outlast the target's. So the target renews its session before it imports, and rule 3 then covers these deadlines.
+//!    A shard that is `Arriving` opens without its leases only a whole term after this member first saw the parcel.
 //! 5. A member closes its session early only if it has handed over all shards, or after its term.
 
 use std::collections::BTreeMap;
@@ -18,8 +20,9 @@ use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::holdings::Holdings;
+use super::holdings::{self, Holdings};
 use super::log::Log;
+use super::lookup::Lookup;
 use super::map::{Map, Membership, Settings};
 use super::pending::Reply;
 use super::record::{Parcel, Phase, Record};
@@ -56,6 +59,7 @@ pub(super) struct Worker {
     /// A lost term whose session the store may still have.
     former: Option<Term>,
     requests: Vec<Request>,
+    lookups: Vec<Lookup>,
     leavers: Vec<Reply<()>>,
     /// When this member first saw each parcel that is in the map.
     parcels: BTreeMap<Parcel, Timestamp>,
@@ -84,6 +88,7 @@ impl Worker {
             holdings: None,
             former: None,
             requests: Vec::new(),
+            lookups: Vec::new(),
             leavers: Vec::new(),
             parcels: BTreeMap::new(),
             failures: 0,
@@ -142,6 +147,7 @@ impl Worker {
         }
         self.close_former_session();
         let Some(session) = self.holdings.as_ref().map(|it| it.session) else {
+            holdings::close_all(&self.shared.node)?;
             if let Err(error) = self.shared.begin_term(&*self.store) {
                 return self.failed(error);
             }
@@ -164,7 +170,9 @@ impl Worker {
             return Err(reason.clone());
         }
         self.requests.append(&mut state.requests);
+        self.lookups.append(&mut state.lookups);
         self.leavers.append(&mut state.leavers);
+        self.lookups.retain(|lookup| !lookup.reply.is_abandoned());
         self.requests
             .retain(|it| it.is_change() || !it.reply.is_abandoned());
         if let Some(joining) = &self.joining
@@ -277,6 +285,13 @@ impl Worker {
             }
             self.requests.retain_mut(|it| it.goes_on(&map, max_epoch));
         }
+        let (routes, has_term) = (
+            self.shared.routes.load_full(),
+            self.shared.has_term_for(Duration::ZERO),
+        );
+        let can_serve = |owner| sessions.contains(&owner) && (owner != session || has_term);
+        self.lookups
+            .retain(|lookup| lookup.goes_on(&routes, max_epoch, can_serve));
 
         let mut draft = Map::clone(&map);
         if let Some(joining) = self.joining.as_ref().filter(|_| !self.log.is_created()) {
@@ -300,7 +315,10 @@ impl Worker {
             spread::rebalance(&mut draft, max_epoch);
         }
         request::draft(&mut self.requests, &mut draft, max_epoch);
-        spread::accept_offers(&mut draft, session);
+        // Without a term the session may be about to end, and the leases would end with it.
+        if has_term {
+            spread::accept_offers(&mut draft, session);
+        }
         if draft != *map {
             return self.propose(&draft);
         }
@@ -349,7 +367,7 @@ impl Worker {
         {
             return Next::Soon;
         }
-        // With a shard left, the session has to run out: holders count on their leases until then.
+        // With a shard left, the session has to run out: holders count on their leases until the term ends.
         if map.shards.owners().all(|(owner, _)| owner != session)
             && let Err(error) = self.store.close_session(session)
         {
@@ -387,6 +405,7 @@ impl Drop for Worker {
         self.shared.update(|state| {
             state.term = None;
             self.requests.append(&mut state.requests);
+            self.lookups.append(&mut state.lookups);
             self.leavers.append(&mut state.leavers);
             self.leavers
                 .extend(state.watchers.drain(..).map(|(_, reply)| reply));
@@ -398,6 +417,9 @@ impl Drop for Worker {
             .chain(&self.leavers)
         {
             reply.send(Err(reason.clone()));
+        }
+        for lookup in &self.lookups {
+            lookup.reply.send(Err(reason.clone()));
         }
         if let Some(joining) = &self.joining {
             joining.reply.send(Err(reason));
