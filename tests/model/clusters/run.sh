@@ -131,6 +131,7 @@ model=shard_move
 check holds member_moves
 check fails M_member_thaws_before_it_reads_its_entry -DEARLY_THAW
 check fails M_member_opens_without_export_or_wait -DNO_WAIT
+check fails M_member_renews_an_ended_session -DRENEW_ENDED
 check fails M_member_appends_without_a_compare -DNO_COMPARE
 
 wait

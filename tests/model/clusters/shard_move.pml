@@ -10,11 +10,11 @@
  *  - A pause: a member whose steps aren't taken. It goes on later with what it had read. A crash is a pause for ever.
  *  - An append: it stays on its way, and arrives at any later time or never. Its member never learns the outcome. A
  *    member has one append on its way; a new one replaces it.
- *  - Time: a member's term ends at any moment, and its session after that. A member does not join again: with a new
- *    session it is another member.
- *  - A lease: it ends with the term in which it was granted, or earlier. A member can wait for that end, as it does by
- *    waiting a whole term. After an import, the lease ends with the importer's term at the latest, since that was renewed
- *    after the export.
+ *  - Time: a member's term lapses at any moment. Its session may end after that; until then, a keep-alive may bring the term
+ *    back. A member does not join again: with a new session it is another member.
+ *  - A lease: it outlasts any term. Its holder counts on it until the end of the term in which a node last confirmed it. A
+ *    member can wait for that end, as it does by waiting a whole term. After an import, the importer's term is the bound,
+ *    since that was renewed after the export.
  *  - An export: it may be lost at any time.
  *
  * Ghosts: `is_promised`, a holder counts on the lease; `promiser`, whose term bounds that; `highest`.
@@ -63,6 +63,12 @@ byte highest = 1;
 #define IS_OVER (!is_promised)
 #endif
 
+#ifdef RENEW_ENDED           /* mutation: a term comes back although its session has ended */
+#define MAY_RENEW true
+#else
+#define MAY_RENEW has_session[me]
+#endif
+
 inline serve(at) {
     if
     :: has_term[me] ->
@@ -88,21 +94,21 @@ end:
         owner_is_gone = !has_session[log.owner];
         target_is_gone = (log.phase == Offered || log.phase == Departing) && !has_session[log.target]
     }
-    :: d_step { SERVES(me) && !has_lease[me] -> has_lease[me] = 1; is_promised = 1; promiser = me }
+    :: d_step { SERVES(me) -> has_lease[me] = 1; is_promised = 1; promiser = me }  /* a grant, or a confirmation */
 
     /* The node follows the map (holdings.rs). */
     :: d_step {
         state[me] == Frozen && !(seen.owner == me && (seen.epoch == epoch[me] || seen.phase == Changing)) ->
         state[me] = Closed; has_lease[me] = 0
     }
-    :: d_step { IS_MINE(Opening) && state[me] == Closed -> serve(seen.epoch) }
-    :: d_step { IS_MINE(Changing) && state[me] == Frozen && !HAS_IT -> serve(seen.epoch) }
+    :: d_step { IS_MINE(Opening) && state[me] == Closed && has_term[me] -> serve(seen.epoch) }
+    :: d_step { IS_MINE(Changing) && state[me] == Frozen && !HAS_IT && has_term[me] -> serve(seen.epoch) }
     :: d_step { IS_MINE(Departing) && state[me] == Open -> state[me] = Frozen }
     :: d_step {
         IS_MINE(Arriving) && state[me] == Closed && has_term[me] ->
         has_lease[me] = seen.parcel; promiser = me; serve(seen.epoch)
     }
-    :: d_step { IS_MINE(Arriving) && state[me] == Closed && IS_OVER -> serve(seen.epoch) }
+    :: d_step { IS_MINE(Arriving) && state[me] == Closed && IS_OVER && has_term[me] -> serve(seen.epoch) }
 
     /* Its entries (map.rs). */
     :: d_step {
@@ -138,8 +144,14 @@ end:
         fi;
         SET(sent[me], 0, 0, 0, 0, 0, 0)
     }
-    :: d_step { has_term[me] -> has_term[me] = 0; has_lease[me] = 0; is_promised = is_promised && promiser != me }
+    :: d_step { has_term[me] -> has_term[me] = 0; is_promised = is_promised && promiser != me }
     :: d_step { !has_term[me] -> has_session[me] = 0 }
+    :: d_step {              /* a late keep-alive */
+        !has_term[me] && MAY_RENEW -> has_term[me] = 1;
+        for (other : 0 .. N - 1) { assert(other == me || !SERVES(me) || !SERVES(other)) }
+        other = 0;
+        assert(!SERVES(me) || epoch[me] == highest)
+    }
     :: d_step { is_promised && promiser == me -> is_promised = 0 }
     od
 }
