@@ -3,6 +3,7 @@
 mod chaos;
 mod failures;
 mod file;
+mod forwarding;
 mod members;
 mod relay;
 mod suite;

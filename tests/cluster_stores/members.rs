@@ -176,6 +176,24 @@ fn calls_that_name_no_shard_or_member_are_refused() {
 }
 
 #[test]
+fn waiting_for_a_key_that_no_member_can_serve_fails() {
+    let node = Node::builder("test", Routing::Ranges);
+    let a = Cluster::builder(node, Memory::new(), "a").term(LONG);
+    let a = done(a.spans([Span::keys("b", "m")]).join());
+    assert_eq!(done(a.serving("c")).span, Span::keys("b", "m"));
+    assert!(matches!(
+        refusal(a.serving("z")),
+        ClusterError::NoSuchShard { .. }
+    ));
+    assert!(matches!(
+        refusal(a.serving((1, 2))),
+        ClusterError::Unroutable
+    ));
+    done(a.leave());
+    assert!(matches!(refusal(a.serving("c")), ClusterError::Stopped));
+}
+
+#[test]
 fn bad_options_are_refused_before_the_store_is_asked() {
     let relay = Relay::new(&Memory::new());
     let good = || member(relay.clone(), "a");

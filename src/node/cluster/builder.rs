@@ -9,6 +9,7 @@ use super::record::{are_in_order, bounds};
 use super::shared::Shared;
 use super::worker::{Joining, Worker};
 use super::{Cluster, ClusterError, Handle, Pending, Store, term};
+use crate::manager::away::never_wait_on_this_thread;
 use crate::node::{NodeBuilder, Routing, Span};
 
 const DEFAULT_SHARDS: u32 = 64;
@@ -144,9 +145,11 @@ impl ClusterBuilder {
             term: self.term,
             margin,
             routes: arc_swap::ArcSwap::default(),
+            outbox: Arc::default(),
             state: parking_lot::Mutex::default(),
             changed: parking_lot::Condvar::new(),
         });
+        shared.start_forwarding();
         let (reply, pending) = channel();
         let joining = Joining {
             cluster: Cluster(Arc::new(Handle(Arc::clone(&shared)))),
@@ -214,6 +217,11 @@ fn require(holds: bool, reason: &'static str) -> Result<(), ClusterError> {
 }
 
 fn spawn(name: &str, body: impl FnOnce() + Send + 'static) -> Result<(), ClusterError> {
+    let body = || {
+        // The thread runs wakers. If one waited for a forwarded call, it would hold up the answer or the keep-alive.
+        never_wait_on_this_thread();
+        body();
+    };
     match thread::Builder::new().name(name.to_owned()).spawn(body) {
         Ok(_) => Ok(()),
         Err(error) => Err(ClusterError::Thread(Arc::new(error))),

@@ -19,12 +19,24 @@
 //! | 4 | the owner | as before |
 //! | 8 | the epoch | as before |
 //! | 16 | the phase: 0 served, 1 opening, 2 changing, 3 departing and the target, 4 arriving and the parcel, 5 offered and the target | as before |
+//!
+//! # The annex
+//!
+//! Members of earlier versions stop at any other format or flag. But if a session is listed twice, they keep its last
+//! listing. So a change with letters lists its first member twice, and the first address is the *annex*: the word `mail`,
+//! and decimal numbers after spaces. An annex that can't be parsed is ignored.
+//!
+//! | numbers | content |
+//! |---|---|
+//! | 1 | the version of the routes if the change leaves them as they are, else 0 |
+//! | 4 for each letter that changes | its recipient, its sender, its first blob, and the end of its blobs; 0 and 0 remove it |
 
 use std::collections::BTreeMap;
+use std::fmt::Write;
 use std::time::Duration;
 
 use super::SessionId;
-use super::map::{Map, Membership, Settings};
+use super::map::{Envelope, Map, Membership, Settings};
 use super::record::{Bound, Parcel, Phase, Record, are_in_order, bounds};
 use crate::node::Span;
 
@@ -37,19 +49,33 @@ const OWNER: u8 = 4;
 const EPOCH: u8 = 8;
 const PHASE: u8 = 16;
 
+const ANNEX: &str = "mail";
+
+/// The version of the routes that a change leaves as they are. `None` if it may change them.
+pub(super) type KeptVersion = Option<u64>;
+
 /// The change from one map to the next. From an empty map, it is a snapshot.
-pub(super) fn encode(base: &Map, next: &Map) -> Vec<u8> {
+pub(super) fn encode(base: &Map, next: &Map, kept: KeptVersion) -> Vec<u8> {
     let mut out = Vec::new();
     let settings = next.settings;
     put_number(&mut out, settings.founder);
     put_number(&mut out, settings.fingerprint as u64);
     put_number(&mut out, (settings.fingerprint >> 64) as u64);
     put_number(&mut out, settings.term.as_nanos() as u64);
-    let has_members = next.members != base.members;
+    let annex = (kept.is_some() || next.letters != base.letters).then(|| Membership {
+        address: write_annex(base, next, kept),
+        joined: 0,
+        is_leaving: false,
+    });
+    let annex = next.members.keys().next().zip(annex.as_ref());
+    let has_members = annex.is_some() || next.members != base.members;
     out.push(flag(UNEVEN, next.is_uneven) | flag(MEMBERS, has_members));
     if has_members {
-        put_number(&mut out, next.members.len() as u64);
-        for (session, member) in &next.members {
+        put_number(
+            &mut out,
+            next.members.len() as u64 + u64::from(annex.is_some()),
+        );
+        for (session, member) in annex.into_iter().chain(&next.members) {
             put_number(&mut out, session.get());
             put_number(&mut out, member.joined);
             out.push(member.is_leaving.into());
@@ -65,7 +91,7 @@ pub(super) fn encode(base: &Map, next: &Map) -> Vec<u8> {
 }
 
 /// The map after that change, or `None` if the bytes are no change.
-pub(super) fn decode(base: &Map, bytes: &[u8]) -> Option<Map> {
+pub(super) fn decode(base: &Map, bytes: &[u8]) -> Option<(Map, KeptVersion)> {
     let mut input = Reader(bytes);
     let settings = Settings {
         founder: input.number()?,
@@ -73,8 +99,8 @@ pub(super) fn decode(base: &Map, bytes: &[u8]) -> Option<Map> {
         term: Duration::from_nanos(input.number()?),
     };
     let flags = input.flags(UNEVEN | MEMBERS)?;
-    let members = if flags & MEMBERS == 0 {
-        base.members.clone()
+    let (members, annex) = if flags & MEMBERS == 0 {
+        (base.members.clone(), None)
     } else {
         input.members()?
     };
@@ -87,12 +113,55 @@ pub(super) fn decode(base: &Map, bytes: &[u8]) -> Option<Map> {
     }
     let mut shards = base.shards.clone();
     shards.extend(changed);
-    Some(Map {
+    let annex = annex.and_then(|annex| read_annex(base, &annex));
+    let (letters, kept) = annex.unwrap_or_else(|| (base.letters.clone(), None));
+    let map = Map {
         settings,
         is_uneven: flags & UNEVEN != 0,
         members,
         shards,
-    })
+        letters,
+    };
+    Some((map, kept))
+}
+
+fn write_annex(base: &Map, next: &Map, kept: KeptVersion) -> String {
+    let removed = base
+        .letters
+        .keys()
+        .filter(|envelope| !next.letters.contains_key(envelope));
+    let added = next
+        .letters
+        .iter()
+        .filter(|(envelope, parcel)| base.letters.get(envelope) != Some(parcel));
+    let added = added.map(|(envelope, parcel)| (envelope, parcel.first, parcel.end));
+    let mut annex = format!("{ANNEX} {}", kept.unwrap_or(0));
+    for (Envelope { to, from }, first, end) in removed.map(|envelope| (envelope, 0, 0)).chain(added)
+    {
+        // Writing to a string can't fail.
+        let _ = write!(annex, " {} {} {first} {end}", to.get(), from.get());
+    }
+    annex
+}
+
+fn read_annex(base: &Map, annex: &str) -> Option<(BTreeMap<Envelope, Parcel>, KeptVersion)> {
+    let words = annex.strip_prefix(ANNEX)?.split_whitespace();
+    let numbers: Vec<u64> = words.map(|word| word.parse().ok()).collect::<Option<_>>()?;
+    let (&version, changes) = numbers.split_first()?;
+    let (changes, []) = changes.as_chunks() else {
+        return None;
+    };
+    let mut letters = base.letters.clone();
+    for &[to, from, first, end] in changes {
+        let (to, sender) = (SessionId::new(to)?, SessionId::new(from)?);
+        let envelope = Envelope { to, from: sender };
+        if first < end {
+            letters.insert(envelope, Parcel { sender, first, end });
+        } else {
+            letters.remove(&envelope);
+        }
+    }
+    Some((letters, (version > 0).then_some(version)))
 }
 
 pub(super) fn flag(bit: u8, is_set: bool) -> u8 {
@@ -183,8 +252,9 @@ impl<'a> Reader<'a> {
         SessionId::new(self.number()?)
     }
 
-    fn members(&mut self) -> Option<BTreeMap<SessionId, Membership>> {
-        let mut members = BTreeMap::new();
+    /// The members, and the annex if there is one.
+    fn members(&mut self) -> Option<(BTreeMap<SessionId, Membership>, Option<String>)> {
+        let (mut members, mut annex) = (BTreeMap::new(), None);
         for _ in 0..self.number()? {
             let session = self.session()?;
             let member = Membership {
@@ -192,9 +262,11 @@ impl<'a> Reader<'a> {
                 is_leaving: self.flags(1)? == 1,
                 address: str::from_utf8(self.bytes()?).ok()?.to_owned(),
             };
-            members.insert(session, member);
+            annex = annex.or(members
+                .insert(session, member)
+                .map(|earlier| earlier.address));
         }
-        Some(members)
+        Some((members, annex))
     }
 
     fn bound(&mut self, flags: u8) -> Option<Bound<'a>> {

@@ -13,9 +13,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::map::Map;
+use super::parcel::{self, Blobs};
 use super::record::{Parcel, Phase, Record, bounds};
 use super::shared::Shared;
-use super::{ClusterError, SessionId, Store, parcel};
+use super::{ClusterError, SessionId, Store};
 use crate::Timestamp;
 use crate::node::{Node, ShardError, Span};
 
@@ -28,14 +29,12 @@ const DOUBLINGS: u32 = 8;
 
 pub(super) struct Holdings {
     shared: Arc<Shared>,
-    pub(super) session: SessionId,
+    session: SessionId,
     /// The epoch of each shard that is open or frozen on the node.
     held: BTreeMap<Span, u64>,
     frozen: BTreeMap<Span, Stage>,
     /// Parcels that were read. Their shards that are still not open have lost their leases.
     received: BTreeSet<Parcel>,
-    next_blob: u64,
-    removed_below: u64,
     failed_uploads: u32,
     resting_until: Timestamp,
 }
@@ -58,8 +57,6 @@ impl Holdings {
             held: BTreeMap::new(),
             frozen: BTreeMap::new(),
             received: BTreeSet::new(),
-            next_blob: 0,
-            removed_below: 0,
             failed_uploads: 0,
             resting_until: Timestamp::ZERO,
         }
@@ -69,13 +66,14 @@ impl Holdings {
     pub(super) fn follow(
         &mut self,
         store: &dyn Store,
+        blobs: &mut Blobs,
         map: &Map,
         is_over: impl Fn(Parcel) -> bool,
     ) -> Result<(), ClusterError> {
         let result = self.close_departed(map).and_then(|()| {
             self.open_and_change(map)?;
             self.import(store, map, is_over)?;
-            self.export(store, map)
+            self.export(store, blobs, map)
         });
         match result {
             // The term has just lapsed. A later round goes on, or closes all shards.
@@ -195,7 +193,7 @@ impl Holdings {
         for (parcel, records) in parcels {
             let mut exports = None;
             if !self.received.contains(&parcel) {
-                exports = parcel::receive(store, parcel)
+                exports = parcel::fetch_exports(store, parcel)
                     .map_err(|error| self.shared.report(error))
                     .ok();
             }
@@ -206,7 +204,9 @@ impl Holdings {
                     Some(Ok(())) => {}
                     // The parcel is read again after the next keep-alive.
                     Some(Err(ShardError::NoAuthority)) => return Ok(()),
-                    _ if is_over(parcel) => node.open(span, *epoch)?,
+                    _ if is_over(parcel) && self.shared.has_term_for(Duration::ZERO) => {
+                        node.open(span, *epoch)?
+                    }
                     _ => continue,
                 }
                 self.hold(span, *epoch);
@@ -217,7 +217,12 @@ impl Holdings {
     }
 
     /// Freezes a batch of departing shards, and stores their exports: one parcel for each target.
-    fn export(&mut self, store: &dyn Store, map: &Map) -> Result<(), ShardError> {
+    fn export(
+        &mut self,
+        store: &dyn Store,
+        blobs: &mut Blobs,
+        map: &Map,
+    ) -> Result<(), ShardError> {
         let now = self.shared.node.precise_now();
         let mut targets = BTreeMap::<_, Vec<_>>::new();
         let room = map.batch().saturating_sub(self.frozen.len());
@@ -245,7 +250,7 @@ impl Holdings {
                 .iter()
                 .map(|it| self.shared.node.export(&it.span, it.epoch + 1));
             let exports = exports.collect::<Result<Vec<_>, _>>()?;
-            let stage = match parcel::send(store, self.session, &mut self.next_blob, &exports) {
+            let stage = match blobs.send_exports(store, &exports) {
                 Ok(parcel) => {
                     self.failed_uploads = 0;
                     Stage::Sent(parcel)
@@ -290,31 +295,12 @@ impl Holdings {
         map.shards.extend(steps);
     }
 
-    /// Removes the blobs that no member will read. Returns whether none are left.
-    pub(super) fn remove_blobs(&mut self, store: &dyn Store, map: &Map) -> bool {
-        if self.removed_below < self.next_blob {
-            let sent = self.frozen.values().filter_map(|stage| match stage {
-                Stage::Sent(parcel) => Some(*parcel),
-                _ => None,
-            });
-            let needed = map
-                .shards
-                .unsettled()
-                .filter_map(Record::parcel)
-                .chain(sent);
-            let first = needed
-                .filter(|it| it.sender == self.session)
-                .map(|it| it.first)
-                .min();
-            let below = first.unwrap_or(self.next_blob);
-            if below > self.removed_below {
-                match store.remove_blobs(self.session, below) {
-                    Ok(()) => self.removed_below = below,
-                    Err(error) => self.shared.report(error),
-                }
-            }
-        }
-        self.removed_below == self.next_blob
+    /// The parcels that were stored for shards that are still frozen here.
+    pub(super) fn parcels(&self) -> impl Iterator<Item = Parcel> {
+        self.frozen.values().filter_map(|stage| match stage {
+            Stage::Sent(parcel) => Some(*parcel),
+            _ => None,
+        })
     }
 }
 

@@ -42,6 +42,8 @@ const MIN_TAIL: usize = 16 << 10;
 pub(super) struct Log {
     /// Empty until the cluster has been created.
     pub(super) map: Arc<Map>,
+    /// The index of the last entry that may have changed more than letters.
+    pub(super) version: u64,
     /// The index of the last entry that was read, and its checksum.
     pub(super) last: u64,
     checksum: u64,
@@ -112,11 +114,14 @@ impl Log {
                 (self.snapshot_bytes, self.tail_bytes, self.tail_entries) = (change.len(), 0, 0);
                 decode(&Map::default(), &change)
             };
-            let map = map.filter(|it| !it.shards.is_empty()).ok_or(damaged)?;
+            let (map, kept) = map
+                .filter(|(map, _)| !map.shards.is_empty())
+                .ok_or(damaged)?;
             if self.is_created() && !map.follows(&self.map) {
                 return Err(self.rolled_back());
             }
             self.map = Arc::new(map);
+            self.version = kept.unwrap_or(index).clamp(self.version, index);
         }
         (self.last, self.checksum) = (index, entry.checksum);
         Ok(())
@@ -134,7 +139,8 @@ impl Log {
             || self.tail_entries >= MAX_ENTRIES.max(self.map.shards.len() / SHARDS_PER_ENTRY)
             || self.tail_bytes > self.snapshot_bytes.max(MIN_TAIL);
         let empty = Map::default();
-        let change = encode(if is_snapshot { &empty } else { &self.map }, next);
+        let kept = next.has_routes_of(&self.map).then_some(self.version);
+        let change = encode(if is_snapshot { &empty } else { &self.map }, next, kept);
         let first = self.last.saturating_add(1);
         let (mut index, mut previous) = (first, self.checksum);
         let mut pieces = change.chunks(PIECE).peekable();

@@ -1,7 +1,6 @@
 //! A caller that waits until a key is served.
 
 use super::pending::Reply;
-use super::record::Phase;
 use super::{ClusterError, Route, Routes, SessionId};
 use crate::node::Span;
 
@@ -27,10 +26,7 @@ impl Lookup {
             Some(record) if map.is_spent(record, max_epoch) => Err(ClusterError::OutOfEpochs {
                 span: record.span.clone(),
             }),
-            Some(record)
-                if matches!(record.phase, Phase::Served | Phase::Offered(_))
-                    && can_serve(record.owner) =>
-            {
+            Some(record) if map.is_open(record) && can_serve(record.owner) => {
                 Ok(routes.route(record))
             }
             Some(_) => return true,

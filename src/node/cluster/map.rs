@@ -23,7 +23,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::SessionId;
-use super::record::{Phase, Record, bounds};
+use super::record::{Parcel, Phase, Record, bounds};
 use super::records::Records;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -33,6 +33,14 @@ pub(super) struct Map {
     pub(super) is_uneven: bool,
     pub(super) members: BTreeMap<SessionId, Membership>,
     pub(super) shards: Records,
+    /// The letters that have yet to be read (`mail.rs`).
+    pub(super) letters: BTreeMap<Envelope, Parcel>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Envelope {
+    pub(super) to: SessionId,
+    pub(super) from: SessionId,
 }
 
 /// What the first member decides for ever.
@@ -72,6 +80,18 @@ impl Map {
 
     pub(super) fn is_served(&self, record: &Record) -> bool {
         record.phase == Phase::Served && !self.is_orphan(record)
+    }
+
+    /// Whether its owner serves it, and is not about to freeze it.
+    pub(super) fn is_open(&self, record: &Record) -> bool {
+        matches!(record.phase, Phase::Served | Phase::Offered(_)) && !self.is_orphan(record)
+    }
+
+    /// Whether the maps differ in their letters at most.
+    pub(super) fn has_routes_of(&self, other: &Self) -> bool {
+        (self.settings, self.is_uneven) == (other.settings, other.is_uneven)
+            && self.members == other.members
+            && self.shards == other.shards
     }
 
     /// Whether the shard can never be served again: its owner is gone, and there is no epoch for the next one.

@@ -1,7 +1,8 @@
 //! Nodes that share their shards through a store.
 //!
 //! Each [`Cluster`] is one member: a [`Node`], and two threads that talk to the [`Store`]. The members spread the shards
-//! evenly, and take over those of a member that has died. A shard that moves, splits or merges keeps its leases.
+//! evenly, and take over those of a member that has died. A shard that moves, splits or merges keeps its leases, and
+//! their guards go on working: the members carry their calls through the store.
 //!
 //! ```
 //! use std::time::Duration;
@@ -15,11 +16,12 @@
 //! };
 //! let a = join("a").wait()?; // or `.await`
 //! a.served().wait()?;
-//! let token = a.node().try_acquire("alice", 1, Duration::from_secs(60))?.detach();
+//! let lease = a.node().try_acquire("alice", 1, Duration::from_secs(60))?;
 //!
 //! let b = join("b").wait()?;
 //! a.leave().wait()?;
-//! b.node().validate("alice", token)?; // the lease has moved with its shard
+//! b.node().validate("alice", lease.token())?; // the lease has moved with its shard
+//! lease.release()?; // and its guard has followed it
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
@@ -27,7 +29,9 @@
 //!
 //! At rest a member sends four keep-alives a term, and reads four times a second, or eight times a term if that is
 //! more. The number of shards does not matter. A move, split or merge takes each member time for the shards that change,
-//! and little for the others. The store has no copy of the leases: when a member dies, its leases end with its term.
+//! and little for the others. The store has no copy of the leases: when a member dies, they are lost.
+//!
+//! A call of a guard whose lock has moved takes two blobs and three entries of the log. Calls at the same time share them.
 
 mod builder;
 mod error;
@@ -40,8 +44,10 @@ mod holdings;
 mod lanes;
 mod log;
 mod lookup;
+mod mail;
 mod map;
 mod memory;
+mod outbox;
 mod parcel;
 mod pending;
 #[cfg(feature = "postgres")]
@@ -50,6 +56,7 @@ mod record;
 mod records;
 mod request;
 mod routes;
+mod session;
 mod shared;
 mod spread;
 mod store;
@@ -130,7 +137,7 @@ impl Cluster {
         &self.0.0
     }
 
-    /// The node, for all calls about locks. Leave its shards and its term to the cluster.
+    /// The node, for all calls about locks. Leave its shards, its term and its forwarding to the cluster.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.shared().node
@@ -278,7 +285,8 @@ impl Cluster {
 
     /// Hands all shards with their leases to the other members, and stops this one.
     ///
-    /// If another member has just died, this takes up to a term.
+    /// If another member has just died, this takes up to a term. Before the answer, the member delivers the calls that its
+    /// guards have made so far. Its threads carry later ones until the last handle is dropped.
     ///
     /// The last member closes its shards, and their leases end. A new member can serve them after a term.
     ///

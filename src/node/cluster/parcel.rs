@@ -1,4 +1,4 @@
-//! Carries exports through the store. A parcel is some exports, each after its length, cut into blobs.
+//! Carries exports and letters through the store. A parcel is some items, each after its length, cut into blobs.
 
 use std::collections::HashMap;
 
@@ -7,34 +7,81 @@ use super::record::Parcel;
 use super::{MAX_VALUE, SessionId, Store, StoreError};
 use crate::node::{Export, Span};
 
-/// Stores the exports in blobs with numbers from `next` on. It uses up the numbers even if it fails.
-pub(super) fn send(
-    store: &dyn Store,
-    sender: SessionId,
-    next: &mut u64,
-    exports: &[Export],
-) -> Result<Parcel, StoreError> {
-    let mut bytes = Vec::new();
-    for export in exports {
-        put_bytes(&mut bytes, &export.to_bytes());
-    }
-    let first = *next;
-    for blob in bytes.chunks(MAX_VALUE) {
-        *next += 1;
-        store.put_blob(sender, *next - 1, blob)?;
-    }
-    Ok(Parcel {
-        sender,
-        first,
-        end: *next,
-    })
+/// The blobs of one session. Their numbers rise, and the oldest are removed first.
+pub(super) struct Blobs {
+    session: SessionId,
+    next: u64,
+    removed_below: u64,
 }
 
-/// The exports of a parcel. Those that are lost or damaged are missing.
-pub(super) fn receive(
-    store: &dyn Store,
-    parcel: Parcel,
-) -> Result<HashMap<Span, Export>, StoreError> {
+impl Blobs {
+    pub(super) fn new(session: SessionId) -> Self {
+        Self {
+            session,
+            next: 0,
+            removed_below: 0,
+        }
+    }
+
+    /// Stores the items as a parcel. It uses up the numbers even if it fails.
+    pub(super) fn send(
+        &mut self,
+        store: &dyn Store,
+        items: impl IntoIterator<Item = impl AsRef<[u8]>>,
+    ) -> Result<Parcel, StoreError> {
+        let mut bytes = Vec::new();
+        for item in items {
+            put_bytes(&mut bytes, item.as_ref());
+        }
+        let first = self.next;
+        for blob in bytes.chunks(MAX_VALUE) {
+            self.next += 1;
+            store.put_blob(self.session, self.next - 1, blob)?;
+        }
+        Ok(Parcel {
+            sender: self.session,
+            first,
+            end: self.next,
+        })
+    }
+
+    /// Members of earlier versions skip an export with transactions or sessions. So it follows a copy without them.
+    pub(super) fn send_exports(
+        &mut self,
+        store: &dyn Store,
+        exports: &[Export],
+    ) -> Result<Parcel, StoreError> {
+        let forms = |export: &Export| {
+            let plain = Some(export.without_holders()).filter(|plain| plain != export);
+            plain
+                .map(|plain| plain.to_bytes())
+                .into_iter()
+                .chain([export.to_bytes()])
+        };
+        self.send(store, exports.iter().flat_map(forms))
+    }
+
+    /// Removes the blobs before the first one that is needed, if there are at least so many.
+    pub(super) fn remove(
+        &mut self,
+        store: &dyn Store,
+        needed: impl Iterator<Item = Parcel>,
+        at_least: u64,
+    ) -> Result<(), StoreError> {
+        if self.next >= self.removed_below + at_least {
+            let own = needed.filter(|parcel| parcel.sender == self.session);
+            let below = own.map(|parcel| parcel.first).min().unwrap_or(self.next);
+            if below >= self.removed_below + at_least {
+                store.remove_blobs(self.session, below)?;
+                self.removed_below = below;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The bytes of a parcel, up to the first blob that is lost.
+pub(super) fn fetch(store: &dyn Store, parcel: Parcel) -> Result<Vec<u8>, StoreError> {
     let mut bytes = Vec::new();
     for number in parcel.first..parcel.end {
         match store.blob(parcel.sender, number)? {
@@ -42,8 +89,23 @@ pub(super) fn receive(
             None => break,
         }
     }
-    let mut reader = Reader(&bytes);
-    let exports =
-        std::iter::from_fn(|| reader.bytes()).filter_map(|it| Export::from_bytes(it).ok());
-    Ok(exports.map(|it| (it.span().clone(), it)).collect())
+    Ok(bytes)
+}
+
+/// The whole items in the bytes of a parcel.
+pub(super) fn items(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    let mut reader = Reader(bytes);
+    std::iter::from_fn(move || reader.bytes())
+}
+
+/// The exports of a parcel. Those that are lost or damaged are missing. Of two for one shard, the later one counts.
+pub(super) fn fetch_exports(
+    store: &dyn Store,
+    parcel: Parcel,
+) -> Result<HashMap<Span, Export>, StoreError> {
+    let bytes = fetch(store, parcel)?;
+    let exports = items(&bytes).filter_map(|item| Export::from_bytes(item).ok());
+    Ok(exports
+        .map(|export| (export.span().clone(), export))
+        .collect())
 }

@@ -27,7 +27,7 @@ pub(super) enum Phase {
     Arriving(Parcel),
 }
 
-/// The blobs that hold the exports of some shards.
+/// The blobs that hold the exports of some shards, or a letter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Parcel {
     pub(super) sender: SessionId,

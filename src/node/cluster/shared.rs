@@ -9,6 +9,7 @@ use arc_swap::ArcSwap;
 use parking_lot::{Condvar, Mutex};
 
 use super::lookup::Lookup;
+use super::outbox::Outbox;
 use super::pending::Reply;
 use super::request::Request;
 use super::term::Term;
@@ -25,6 +26,7 @@ pub(super) struct Shared {
     /// A shard with fewer tokens left gets a new epoch.
     pub(super) token_reserve: u64,
     pub(super) routes: ArcSwap<Routes>,
+    pub(super) outbox: Arc<Outbox>,
     pub(super) state: Mutex<State>,
     /// Both threads wait here for a change of `state`.
     pub(super) changed: Condvar,
@@ -41,8 +43,12 @@ pub(super) struct State {
     pub(super) watchers: Vec<(u64, Reply<()>)>,
     /// The worker has a reason to begin a round now.
     pub(super) is_woken: bool,
-    /// Why the threads have to end. It is never taken back.
+    /// The index of the last entry that the worker has read.
+    pub(super) last_read: u64,
+    /// Why the member takes no more calls. It is never taken back.
     pub(super) stopped: Option<ClusterError>,
+    /// The threads have to end. After `leave` they stay, to carry the requests of guards.
+    pub(super) is_ended: bool,
     /// Counts failed calls of the store, and has the last error.
     pub(super) failures: u64,
     pub(super) last_error: Option<Arc<StoreError>>,
@@ -62,9 +68,27 @@ impl Shared {
         change(&mut state)
     }
 
-    /// Returns the first reason that was given.
+    /// Makes the node put the calls of its guards into the outbox. They wait long enough for a take-over.
+    pub(super) fn start_forwarding(self: &Arc<Self>) {
+        // The node must not own itself.
+        let shared = Arc::downgrade(self);
+        self.node.forward_with(2 * self.term, move |call| {
+            if let Some(shared) = shared.upgrade()
+                && shared.outbox.push(call.span().clone(), call.into_bytes())
+            {
+                shared.update(|_| ());
+            }
+        });
+    }
+
+    /// Ends the threads and the forwarding. Returns the first reason that was given.
     pub(super) fn stop(&self, reason: ClusterError) -> ClusterError {
-        self.update(|state| state.stopped.get_or_insert(reason).clone())
+        let reason = self.update(|state| {
+            state.is_ended = true;
+            state.stopped.get_or_insert(reason).clone()
+        });
+        self.node.stop_forwarding();
+        reason
     }
 
     /// Takes note of a failed call of the store.

@@ -15,7 +15,8 @@ pub const MAX_VALUE: usize = 1 << 20;
 /// - **Sessions.** Each member has one. It ends when it is not kept alive for a term.
 /// - **A log** of entries with the indexes 1, 2, 3, and so on. It has the members, the shards, their owners and their
 ///   epochs. One entry can change any number of shards. Members remove old entries, so the log stays short.
-/// - **Blobs**, which carry the leases of a shard from one member to the next. They end with their session.
+/// - **Blobs**, which carry the leases of a shard from one member to the next, and the calls of guards whose locks
+///   have moved. They end with their session.
 ///
 /// # Rules for an implementation
 ///
@@ -108,8 +109,8 @@ pub trait Store: Send + Sync + 'static {
     /// Blocks until the log may have an entry above `after`, and returns `true`; or until the timeout, and returns
     /// `false`.
     ///
-    /// It is only a hint, which shortens the time for which a moving shard is frozen: members also poll. The thread that
-    /// keeps the session alive spends its idle time here, so this call must not overrun the timeout. The default sleeps.
+    /// It is only a hint, which shortens the time for which a moving shard is frozen or a guard waits: members also poll.
+    /// The thread that keeps the session alive spends its idle time here, so this call must not overrun the timeout. The default sleeps.
     fn wait(&self, after: u64, timeout: Duration) -> bool {
         let _ = after;
         thread::sleep(timeout);

@@ -111,11 +111,11 @@ pub(super) fn keep(shared: &Shared, store: &dyn Store) {
     // If the store panics, the worker has to stop too.
     scopeguard::defer! { shared.stop(ClusterError::Stopped); }
     let mut next_try = Timestamp::ZERO;
-    // The worker was woken at this version. The store would report the same news until the worker has read them.
+    // The worker was woken for the entries after this one. The store would report the same news until the worker has read them.
     let mut announced = None;
     loop {
         let mut state = shared.state.lock();
-        if state.stopped.is_some() {
+        if state.is_ended {
             return;
         }
         let Some(term) = state.term.filter(|it| !it.is_lost) else {
@@ -126,8 +126,8 @@ pub(super) fn keep(shared: &Shared, store: &dyn Store) {
         let idle = due
             .saturating_duration_since(shared.node.precise_now())
             .min(LONGEST_WAIT);
-        let version = shared.routes.load().version();
-        if !idle.is_zero() && announced == Some(version) {
+        let last_read = state.last_read;
+        if !idle.is_zero() && announced == Some(last_read) {
             shared.changed.wait_until(&mut state, Instant::now() + idle);
             continue;
         }
@@ -136,8 +136,8 @@ pub(super) fn keep(shared: &Shared, store: &dyn Store) {
             shared.renew(store, term.session);
             next_try = shared.node.precise_now().saturating_add(shared.term / 32);
             announced = None;
-        } else if store.wait(version, idle) {
-            announced = Some(version);
+        } else if store.wait(last_read, idle) {
+            announced = Some(last_read);
             shared.update(|_| ());
         }
     }

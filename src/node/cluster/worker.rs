@@ -4,6 +4,12 @@
 //! the difference at the next index. Of members that try at once, one wins, and the others begin a new round. A member
 //! treats an unknown outcome like a lost race: it acts only on what it reads, which is durable (rule 5 of [`Store`]).
 //!
+//! | role | the member | next |
+//! |---|---|---|
+//! | `Member` | serves shards. After a call of `leave`, it hands them over | `Flushing`, when it has none; it stops if no member can take them |
+//! | `Flushing` | delivers the requests that its node has forwarded so far, for a term at most | `Guest` |
+//! | `Guest` | has left. It opens a session only to carry the requests of its guards, and changes only letters | it stops when it is dropped |
+//!
 //! # Why a key never has two servers
 //!
 //! 1. A node serves a shard only while the log names its session as the owner, and only within its term (`term.rs`).
@@ -20,13 +26,15 @@ use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::holdings::{self, Holdings};
+use super::holdings;
 use super::log::Log;
 use super::lookup::Lookup;
+use super::mail::View;
 use super::map::{Map, Membership, Settings};
 use super::pending::Reply;
 use super::record::{Parcel, Phase, Record};
 use super::request::{self, Request};
+use super::session::Session;
 use super::shared::Shared;
 use super::term::Term;
 use super::tokens::TokenWatch;
@@ -55,7 +63,8 @@ pub(super) struct Worker {
     store: Arc<dyn Store>,
     log: Log,
     joining: Option<Joining>,
-    holdings: Option<Holdings>,
+    role: Role,
+    session: Option<Session>,
     /// A lost term whose session the store may still have.
     former: Option<Term>,
     requests: Vec<Request>,
@@ -69,12 +78,25 @@ pub(super) struct Worker {
     tokens: TokenWatch,
 }
 
+#[derive(Clone, Copy)]
+enum Role {
+    Member,
+    /// Waits for the requests with numbers below this one.
+    Flushing {
+        below: u64,
+        since: Instant,
+    },
+    Guest {
+        last_busy: Instant,
+    },
+}
+
 /// When the next round begins, unless the thread is woken.
 enum Next {
     Now,
     Soon,
     Later,
-    /// The member has left.
+    /// Only when the thread is woken.
     Never,
 }
 
@@ -85,7 +107,8 @@ impl Worker {
             store,
             log: Log::default(),
             joining: Some(joining),
-            holdings: None,
+            role: Role::Member,
+            session: None,
             former: None,
             requests: Vec::new(),
             lookups: Vec::new(),
@@ -113,12 +136,7 @@ impl Worker {
                 Ok(Next::Now) => backoff,
                 Ok(Next::Soon) => backoff.max(BUSY_POLL).min(idle),
                 Ok(Next::Later) => idle,
-                Ok(Next::Never) => {
-                    self.shared.stop(ClusterError::Stopped);
-                    self.holdings = None;
-                    self.leavers.iter().for_each(|it| it.send(Ok(())));
-                    return;
-                }
+                Ok(Next::Never) => Duration::MAX,
                 Err(error) => {
                     self.shared.stop(error);
                     return;
@@ -134,6 +152,12 @@ impl Worker {
     fn round(&mut self) -> Result<Next, ClusterError> {
         let is_suspect = self.take_calls()?;
         self.check_term()?;
+        if matches!(self.role, Role::Guest { .. })
+            && self.session.is_none()
+            && !self.shared.outbox.has_fresh()
+        {
+            return Ok(Next::Never);
+        }
         // A store that has failed may come back with another log, so the last entry is read again and compared.
         let after = self.log.last.saturating_sub(is_suspect.into());
         let changes = match self.store.read(after) {
@@ -146,27 +170,27 @@ impl Worker {
             self.take_news()?;
         }
         self.close_former_session();
-        let Some(session) = self.holdings.as_ref().map(|it| it.session) else {
+        let Some(session) = self.session.as_ref().map(|session| session.id) else {
             holdings::close_all(&self.shared.node)?;
             if let Err(error) = self.shared.begin_term(&*self.store) {
                 return self.failed(error);
             }
             let term = self.shared.current_term();
-            self.holdings = term.map(|it| Holdings::new(Arc::clone(&self.shared), it.session));
+            self.session = term.map(|term| Session::new(&self.shared, term.session));
             return Ok(Next::Now);
         };
         if !changes.sessions.contains(&session) {
             self.give_up_term()?;
             return self.failed(StoreError::SessionEnded);
         }
-        self.work(session, &changes.sessions)
+        self.work(&changes.sessions)
     }
 
     /// Takes the new calls. Returns whether a call of the store has failed since the last round began.
     fn take_calls(&mut self) -> Result<bool, ClusterError> {
         let mut state = self.shared.state.lock();
         state.is_woken = false;
-        if let Some(reason) = &state.stopped {
+        if let Some(reason) = state.stopped.as_ref().filter(|_| state.is_ended) {
             return Err(reason.clone());
         }
         self.requests.append(&mut state.requests);
@@ -204,7 +228,7 @@ impl Worker {
 
     /// Closes all shards, if there is a term. A member that was leaving stops.
     fn give_up_term(&mut self) -> Result<(), ClusterError> {
-        self.holdings = None;
+        self.session = None;
         let term = self.shared.state.lock().term.take();
         self.former = term.or(self.former);
         if self.leavers.is_empty() {
@@ -247,13 +271,13 @@ impl Worker {
         self.last_news = Instant::now();
         shared
             .routes
-            .store(Arc::new(Routes::new(Arc::clone(map), self.log.last)));
-        // Under the lock, so that the other thread is not between its look at the version and its wait.
+            .store(Arc::new(Routes::new(Arc::clone(map), self.log.version)));
         let mut state = shared.state.lock();
+        state.last_read = self.log.last;
         shared.changed.notify_all();
         let watchers = state
             .watchers
-            .extract_if(.., |(version, _)| *version < self.log.last);
+            .extract_if(.., |(version, _)| *version < self.log.version);
         let watchers: Vec<_> = watchers.collect();
         drop(state);
         for (_, reply) in watchers {
@@ -263,85 +287,125 @@ impl Worker {
     }
 
     /// The part of a round that needs a living session.
-    fn work(&mut self, session: SessionId, sessions: &[SessionId]) -> Result<Next, ClusterError> {
-        let map = Arc::clone(&self.log.map);
-        let max_epoch = self.shared.node.max_epoch();
-        let is_complete = map.members.keys().all(|it| sessions.contains(it));
-        let low = self.tokens.low_shards(&self.shared);
-        let now = self.shared.node.precise_now();
-        let (parcels, longest) = (&self.parcels, self.shared.term + self.shared.margin);
-        let is_over = |parcel| {
-            parcels
-                .get(&parcel)
-                .is_some_and(|it| now >= it.saturating_add(longest))
-        };
-        let Some(holdings) = &mut self.holdings else {
+    fn work(&mut self, sessions: &[SessionId]) -> Result<Next, ClusterError> {
+        let Some(mut session) = self.session.take() else {
             return Ok(Next::Now);
         };
-        holdings.follow(&*self.store, &map, is_over)?;
+        let (map, store) = (Arc::clone(&self.log.map), Arc::clone(&self.store));
+        let mut draft = if matches!(self.role, Role::Guest { .. }) {
+            Map::clone(&map)
+        } else {
+            let is_over = |parcel| self.is_over(parcel);
+            session
+                .holdings
+                .follow(&*store, &mut session.blobs, &map, is_over)?;
+            self.answer_calls(session.id, sessions);
+            self.draft(&session, sessions)
+        };
+        let is_settled = draft.has_routes_of(&map);
+        if is_settled {
+            // A step that changes nothing is in the log already.
+            self.requests
+                .iter_mut()
+                .for_each(|request| request.conclude(true));
+        }
+        let version = self.log.version;
+        session.exchange_mail(
+            &*store,
+            View {
+                map: &map,
+                version,
+                sessions,
+            },
+        );
+        session.mail.draft(&mut draft, sessions);
+
+        let has_change = !is_settled || draft.letters != map.letters;
+        let is_quiet = || !map.is_uneven && map.is_quiet(self.shared.node.max_epoch());
+        let next = if has_change {
+            self.propose(&mut session, &draft)?
+        } else if is_quiet() && !session.mail.is_busy() && self.leavers.is_empty() {
+            Next::Later
+        } else {
+            Next::Soon
+        };
+        session.remove_blobs(&*store, &map, has_change);
+        self.session = Some(session);
+        if is_settled {
+            self.advance_role()?;
+        }
+        Ok(next)
+    }
+
+    /// Whether no holder counts on the leases in a parcel any more (rule 4).
+    fn is_over(&self, parcel: Parcel) -> bool {
+        let longest = self.shared.term + self.shared.margin;
+        let seen = self.parcels.get(&parcel);
+        seen.is_some_and(|seen| self.shared.node.precise_now() >= seen.saturating_add(longest))
+    }
+
+    fn answer_calls(&mut self, session: SessionId, sessions: &[SessionId]) {
+        let (map, max_epoch) = (&self.log.map, self.shared.node.max_epoch());
+        let is_complete = map.members.keys().all(|member| sessions.contains(member));
         if map.members.contains_key(&session) && is_complete {
             if let Some(Joining { cluster, reply, .. }) = self.joining.take() {
                 reply.send(Ok(cluster));
             }
-            self.requests.retain_mut(|it| it.goes_on(&map, max_epoch));
+            self.requests
+                .retain_mut(|request| request.goes_on(map, max_epoch));
         }
-        let (routes, has_term) = (
-            self.shared.routes.load_full(),
-            self.shared.has_term_for(Duration::ZERO),
-        );
+        let routes = self.shared.routes.load_full();
+        let has_term = self.shared.has_term_for(Duration::ZERO);
         let can_serve = |owner| sessions.contains(&owner) && (owner != session || has_term);
         self.lookups
             .retain(|lookup| lookup.goes_on(&routes, max_epoch, can_serve));
+    }
 
-        let mut draft = Map::clone(&map);
-        if let Some(joining) = self.joining.as_ref().filter(|_| !self.log.is_created()) {
-            draft = joining.first_map(&self.shared, session);
-        }
-        draft.members.retain(|it, _| sessions.contains(it));
-        let member = draft.members.entry(session).or_insert_with(|| Membership {
-            address: self.shared.address.clone(),
-            joined: self.log.last,
-            is_leaving: false,
-        });
+    /// The map with the next steps of this member, and of its callers.
+    fn draft(&mut self, session: &Session, sessions: &[SessionId]) -> Map {
+        let max_epoch = self.shared.node.max_epoch();
+        let mut draft = match &self.joining {
+            Some(joining) if !self.log.is_created() => joining.first_map(&self.shared, session.id),
+            _ => Map::clone(&self.log.map),
+        };
+        draft.members.retain(|member, _| sessions.contains(member));
+        let member = draft
+            .members
+            .entry(session.id)
+            .or_insert_with(|| Membership {
+                address: self.shared.address.clone(),
+                joined: self.log.last,
+                is_leaving: false,
+            });
         member.is_leaving = !self.leavers.is_empty();
-        draft.is_uneven |= draft.members != map.members;
-        holdings.draft(&mut draft);
+        draft.is_uneven |= draft.members != self.log.map.members;
+        session.holdings.draft(&mut draft);
         spread::withdraw_offers(&mut draft);
-        tokens::raise_epochs(&mut draft, &low);
-        spread::take_over(&mut draft, max_epoch, |it| {
-            it.parcel().is_some_and(|it| !is_over(it))
+        tokens::raise_epochs(&mut draft, &self.tokens.low_shards(&self.shared));
+        spread::take_over(&mut draft, max_epoch, |record| {
+            record.parcel().is_some_and(|parcel| !self.is_over(parcel))
         });
         if draft.is_uneven {
             spread::rebalance(&mut draft, max_epoch);
         }
         request::draft(&mut self.requests, &mut draft, max_epoch);
         // Without a term the session may be about to end, and the leases would end with it.
-        if has_term {
-            spread::accept_offers(&mut draft, session);
+        if self.shared.has_term_for(Duration::ZERO) {
+            spread::accept_offers(&mut draft, session.id);
         }
-        if draft != *map {
-            return self.propose(&draft);
-        }
-        // A step that changes nothing is in the log already.
-        self.requests.iter_mut().for_each(|it| it.conclude(true));
-
-        let has_no_blobs = holdings.remove_blobs(&*self.store, &map);
-        if !self.leavers.is_empty() {
-            return Ok(self.leave(session));
-        }
-        if has_no_blobs && !map.is_uneven && map.is_quiet(max_epoch) {
-            return Ok(Next::Later);
-        }
-        Ok(Next::Soon)
+        draft
     }
 
-    fn propose(&mut self, draft: &Map) -> Result<Next, ClusterError> {
+    fn propose(&mut self, session: &mut Session, draft: &Map) -> Result<Next, ClusterError> {
         let yields = self.log.is_unfinished() && self.last_news.elapsed() < PIECE_TIMEOUT;
         let outcome = (!yields).then(|| self.log.propose(&*self.store, draft));
         let is_appended = matches!(outcome, Some(Ok(())));
         self.requests
             .iter_mut()
-            .for_each(|it| it.conclude(is_appended));
+            .for_each(|request| request.conclude(is_appended));
+        if is_appended {
+            session.mail.conclude();
+        }
         match outcome {
             None => Ok(Next::Soon),
             Some(Ok(()) | Err(StoreError::Conflict)) => Ok(Next::Now),
@@ -349,31 +413,108 @@ impl Worker {
         }
     }
 
-    /// The log shows that this member is leaving. Ends its work once no shard can be handed over any more.
-    fn leave(&mut self, session: SessionId) -> Next {
-        let map = &self.log.map;
-        let max_epoch = self.shared.node.max_epoch();
-        let has_heirs = map.members.keys().any(|it| map.is_active(*it));
-        let is_under_way = |it: &Record| {
-            let can_go = it.phase != Phase::Served || it.can_move(max_epoch);
-            (it.owner == session && can_go) || it.parcel().is_some_and(|it| it.sender == session)
+    /// Takes the steps of leaving. The log shows whether this member is leaving.
+    fn advance_role(&mut self) -> Result<(), ClusterError> {
+        let Some(session) = &self.session else {
+            return Ok(());
         };
-        if has_heirs
-            && map
-                .shards
-                .unsettled()
-                .chain(map.shards.iter())
-                .any(is_under_way)
-        {
-            return Next::Soon;
+        let (map, term) = (&self.log.map, self.shared.term);
+        let has_heirs = map.members.keys().any(|member| map.is_active(*member));
+        match self.role {
+            Role::Member | Role::Flushing { .. } if self.leavers.is_empty() => {}
+            Role::Member | Role::Flushing { .. } if !has_heirs => {
+                self.leave();
+                return Err(ClusterError::Stopped);
+            }
+            Role::Member if self.is_handing_over(session.id) => {}
+            Role::Member => {
+                let below = self.shared.outbox.next_number();
+                self.role = Role::Flushing {
+                    below,
+                    since: Instant::now(),
+                };
+                // The next round takes these requests from the outbox.
+                self.shared.update(|_| ());
+            }
+            Role::Flushing { below, since } => {
+                if !session.mail.has_requests_below(below) || since.elapsed() > term {
+                    self.leave();
+                }
+            }
+            Role::Guest { .. } if session.mail.is_busy() => {
+                self.role = Role::Guest {
+                    last_busy: Instant::now(),
+                }
+            }
+            Role::Guest { last_busy } => {
+                if last_busy.elapsed() > term {
+                    self.end_session();
+                }
+            }
         }
+        Ok(())
+    }
+
+    /// Whether a shard of this session can still go to another member, or is on its way there.
+    fn is_handing_over(&self, session: SessionId) -> bool {
+        let (shards, max_epoch) = (&self.log.map.shards, self.shared.node.max_epoch());
+        let is_under_way = |record: &Record| {
+            record.owner == session
+                || record
+                    .parcel()
+                    .is_some_and(|parcel| parcel.sender == session)
+        };
+        let can_go = |record: &Record| record.owner == session && record.can_move(max_epoch);
+        shards.unsettled().any(is_under_way) || shards.iter().any(can_go)
+    }
+
+    fn leave(&mut self) {
+        self.role = Role::Guest {
+            last_busy: Instant::now(),
+        };
+        self.shared.update(|state| {
+            state.stopped.get_or_insert(ClusterError::Stopped);
+        });
+        self.end_session();
+        for leaver in self.leavers.drain(..) {
+            leaver.send(Ok(()));
+        }
+        self.refuse_calls(&ClusterError::Stopped);
+    }
+
+    fn end_session(&mut self) {
+        self.session = None;
+        let term = self.shared.update(|state| state.term.take());
         // With a shard left, the session has to run out: holders count on their leases until the term ends.
-        if map.shards.owners().all(|(owner, _)| owner != session)
+        if let Some(Term { session, .. }) = term
+            && self
+                .log
+                .map
+                .shards
+                .owners()
+                .all(|(owner, _)| owner != session)
             && let Err(error) = self.store.close_session(session)
         {
             self.shared.report(error);
         }
-        Next::Never
+    }
+
+    /// Answers all calls that are waiting. The member has stopped, so no more come.
+    fn refuse_calls(&mut self, reason: &ClusterError) {
+        let mut state = self.shared.state.lock();
+        self.requests.append(&mut state.requests);
+        self.lookups.append(&mut state.lookups);
+        self.leavers.append(&mut state.leavers);
+        self.leavers
+            .extend(state.watchers.drain(..).map(|(_, reply)| reply));
+        drop(state);
+        let requests = self.requests.drain(..).map(|request| request.reply);
+        for reply in requests.chain(self.leavers.drain(..)) {
+            reply.send(Err(reason.clone()));
+        }
+        for lookup in self.lookups.drain(..) {
+            lookup.reply.send(Err(reason.clone()));
+        }
     }
 }
 
@@ -401,26 +542,9 @@ impl Joining {
 impl Drop for Worker {
     fn drop(&mut self) {
         let reason = self.shared.stop(ClusterError::Stopped);
-        self.holdings = None;
-        self.shared.update(|state| {
-            state.term = None;
-            self.requests.append(&mut state.requests);
-            self.lookups.append(&mut state.lookups);
-            self.leavers.append(&mut state.leavers);
-            self.leavers
-                .extend(state.watchers.drain(..).map(|(_, reply)| reply));
-        });
-        for reply in self
-            .requests
-            .iter()
-            .map(|it| &it.reply)
-            .chain(&self.leavers)
-        {
-            reply.send(Err(reason.clone()));
-        }
-        for lookup in &self.lookups {
-            lookup.reply.send(Err(reason.clone()));
-        }
+        self.session = None;
+        self.shared.update(|state| state.term = None);
+        self.refuse_calls(&reason);
         if let Some(joining) = &self.joining {
             joining.reply.send(Err(reason));
         }

@@ -2,7 +2,10 @@
 //! [`Fixture`], and calls `store_tests!` in a module of its own.
 
 pub(crate) mod contract;
+pub(crate) mod guards;
+mod lenient;
 pub(crate) mod scenarios;
+pub(crate) mod terms;
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -48,6 +51,19 @@ macro_rules! store_tests {
             leases_keep_their_tokens_over_moves_splits_and_merges
             tokens_rise_when_the_shards_of_a_dead_member_are_taken_over
             a_member_that_does_not_fit_is_refused
+            a_caller_waits_until_a_living_member_serves_its_key
+        );
+        $crate::suite::store_tests!($fixture, terms:
+            a_lock_of_30_s_outlives_several_terms
+            a_member_goes_on_with_its_locks_and_waiters_after_a_late_renewal
+            shards_that_merge_or_arrive_during_a_lapse_keep_their_leases
+        );
+        $crate::suite::store_tests!($fixture, guards:
+            a_commit_after_a_rebalance_frees_all_keys
+            a_guard_renews_releases_and_drops_its_lease_after_a_rebalance
+            a_heartbeat_prolongs_the_leases_of_a_session_that_have_moved
+            guards_work_on_a_member_that_has_left
+            a_member_of_an_earlier_version_can_read_the_log_and_gets_all_locks
         );
     };
     ($fixture:ty, $module:ident: $($test:ident)*) => {$(

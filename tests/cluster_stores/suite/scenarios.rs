@@ -92,7 +92,7 @@ pub(crate) fn tokens_rise_when_the_shards_of_a_dead_member_are_taken_over<F: Fix
     let tokens = take(&[&dead], 50);
     drop(dead);
     let heir = join("heir");
-    // The leases were asked for longer than the test may take, so they have ended with the term.
+    // The leases were asked for longer than the test may take, so they were lost with their member.
     let later = take(&[&heir], 50);
     assert!(
         later
@@ -127,4 +127,28 @@ pub(crate) fn a_member_that_does_not_fit_is_refused(fixture: &impl Fixture) {
     ));
     assert_eq!(loads(&first), [64]);
     assert_eq!(fixture.store().read(0).unwrap().sessions.len(), 1);
+}
+
+pub(crate) fn a_caller_waits_until_a_living_member_serves_its_key(fixture: &impl Fixture) {
+    let store = fixture.store();
+    let a = done(member(fixture.store(), "a").shards(1).join());
+    let session_of_a = store.read(0).unwrap().sessions[0];
+    let b = done(member(fixture.store(), "b").join());
+    assert_eq!(done(b.serving("key")).address.unwrap(), "a");
+    a.node()
+        .try_acquire("key", 1, LONG)
+        .unwrap()
+        .release()
+        .unwrap();
+
+    drop(a);
+    // As if its term had passed.
+    store.close_session(session_of_a).unwrap();
+    let route = done(b.serving("key"));
+    assert_eq!((route.address.as_deref(), route.epoch), (Some("b"), 2));
+    b.node()
+        .try_acquire("key", 1, LONG)
+        .unwrap()
+        .release()
+        .unwrap();
 }

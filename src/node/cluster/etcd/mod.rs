@@ -19,8 +19,8 @@ use crate::reservation::remote::etcd::Servers;
 /// # Costs
 ///
 /// A member has two connections, one lease and one watch, however many shards there are. At rest it only reads and renews
-/// its lease, which makes no revision. The leases of moving shards pass through etcd and stay in its history, so let etcd
-/// compact it: `--auto-compaction-retention=1h`.
+/// its lease, which makes no revision. The leases of moving shards, and later the calls of their guards, pass through etcd
+/// and stay in its history. So let etcd compact it: `--auto-compaction-retention=1h`.
 ///
 /// # Requirements
 ///

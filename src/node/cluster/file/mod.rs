@@ -23,7 +23,7 @@ const WAIT_POLL: Duration = Duration::from_millis(25);
 /// - `log`: the entries. Each change replaces the file atomically and durably, under the lock of `log.lock`. This is
 ///   format 1, which all later versions open. **Never remove these two**: tokens would begin anew.
 /// - `sessions`: a directory for each member, with one empty file that each keep-alive renames.
-/// - `blobs`: the exports of shards that are moving.
+/// - `blobs`: the exports of shards that are moving, and the calls of guards whose locks have moved.
 ///
 /// A process that is paused in the middle of a change holds the lock. The others go on serving their shards, but no
 /// shard changes its owner until that process goes on or ends.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::*;
 use crate::node::Span;
-use crate::node::cluster::map::{Membership, Settings};
+use crate::node::cluster::map::{Envelope, Membership, Settings};
 use crate::node::cluster::record::{Parcel, Phase, Record};
 use crate::node::cluster::{Memory, SessionId};
 
@@ -50,6 +50,7 @@ fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
             .zip(phases.into_iter().cycle())
             .map(record)
             .collect(),
+        letters: [].into(),
     }
 }
 
@@ -65,6 +66,16 @@ fn change_shard(map: &mut Map, position: usize, change: impl FnOnce(&mut Record)
 
 fn raise_epoch(map: &mut Map, position: usize) {
     change_shard(map, position, |record| record.epoch += 1);
+}
+
+fn post(map: &mut Map, first: u64) {
+    let (to, from) = (session(7), session(9));
+    let parcel = Parcel {
+        sender: from,
+        first,
+        end: first + 1,
+    };
+    map.letters.insert(Envelope { to, from }, parcel);
 }
 
 fn follow(log: &mut Log, store: &Memory) -> Result<(), ClusterError> {
@@ -110,9 +121,39 @@ fn an_offer_is_stored_as_phase_5_with_its_target() {
     change_shard(&mut next, 0, |record| {
         record.phase = Phase::Offered(session(9))
     });
-    let bytes = encode(&slots(), &next);
+    let bytes = encode(&slots(), &next, None);
     assert!(bytes.ends_with(&[5, 9]));
-    assert_eq!(decode(&slots(), &bytes), Some(next));
+    assert_eq!(decode(&slots(), &bytes), Some((next, None)));
+}
+
+/// Members of earlier versions keep the last listing of a session, and so see a change that changes nothing.
+#[test]
+fn a_letter_is_stored_as_an_earlier_listing_of_the_first_member() {
+    let mut next = slots();
+    post(&mut next, 5);
+    let parts: [&[u8]; 4] = [
+        &[7, 2, 1, 100, 3], // settings and flags
+        &[2, 7, 0, 0, 14],  // two listings; the first up to its address
+        b"mail 3 7 9 5 6",
+        &[7, 4, 1, 1, b'a'], // the member
+    ];
+    assert_eq!(encode(&slots(), &next, Some(3)), parts.concat());
+    assert_eq!(decode(&slots(), &parts.concat()), Some((next, Some(3))));
+}
+
+#[test]
+fn letters_outlast_snapshots_and_leave_the_version_as_it_is() {
+    let (mut log, store) = created(slots());
+    for first in 0..2 * MAX_ENTRIES as u64 {
+        commit(&mut log, &store, |map| post(map, first));
+    }
+    let mut late = Log::default();
+    follow(&mut late, &store).unwrap();
+    assert_eq!((&late.map, late.version, log.version), (&log.map, 1, 1));
+    commit(&mut log, &store, |map| map.letters.clear());
+    assert_eq!(log.version, 1);
+    commit(&mut log, &store, |map| raise_epoch(map, 0));
+    assert_eq!(log.version, log.last);
 }
 
 #[test]
@@ -145,8 +186,10 @@ fn any_bytes_are_refused_or_give_a_map_that_can_be_stored_again() {
         map_of([("", "b"), ("b", "c"), ("x", "")].map(|(start, end)| Span::keys(start, end)));
     let mut random = fastrand::Rng::with_seed(1);
     let mut accepted = 0;
-    for base in [slots(), keys] {
-        let good = encode(&Map::default(), &base);
+    let mut with_letter = slots();
+    post(&mut with_letter, 1);
+    for base in [slots(), keys, with_letter] {
+        let good = encode(&Map::default(), &base, None);
         for _ in 0..5_000 {
             let mut bytes = good.clone();
             for _ in 0..random.usize(1..4) {
@@ -157,11 +200,11 @@ fn any_bytes_are_refused_or_give_a_map_that_can_be_stored_again() {
                     _ => drop(bytes.remove(place)),
                 }
             }
-            if let Some(map) = decode(&base, &bytes) {
+            if let Some((map, _)) = decode(&base, &bytes) {
                 accepted += usize::from(map.follows(&base));
                 assert_eq!(
-                    decode(&Map::default(), &encode(&Map::default(), &map)),
-                    Some(map)
+                    decode(&Map::default(), &encode(&Map::default(), &map, None)),
+                    Some((map, None))
                 );
             }
         }

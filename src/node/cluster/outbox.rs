@@ -1,0 +1,103 @@
+//! The requests that a member's node has forwarded, until they are delivered.
+//!
+//! The node repeats a request until it is answered. So the outbox may drop any request, and drops those that it has
+//! already. It also counts the requests that the worker has taken, until the worker forgets them.
+
+use std::collections::HashSet;
+use std::hash::{BuildHasher, RandomState};
+use std::mem;
+
+use parking_lot::Mutex;
+
+use crate::node::Span;
+
+/// The most memory for requests: enough for some 600,000.
+const CAPACITY: usize = 128 << 20;
+/// The memory of a request besides its bytes.
+const OVERHEAD: usize = 112;
+
+#[derive(Default)]
+pub(super) struct Outbox {
+    /// No other lock is taken under this one.
+    queue: Mutex<Queue>,
+    hasher: RandomState,
+}
+
+#[derive(Default)]
+struct Queue {
+    fresh: Vec<Message>,
+    digests: HashSet<u64, foldhash::fast::FixedState>,
+    size: usize,
+    next_number: u64,
+}
+
+pub(super) struct Message {
+    /// The smallest span with the key.
+    pub(super) span: Span,
+    pub(super) bytes: Vec<u8>,
+    /// Rises from one request to the next.
+    pub(super) number: u64,
+    /// `None` for a copy.
+    digest: Option<u64>,
+}
+
+impl Message {
+    /// A copy that the outbox does not count.
+    pub(super) fn copy(&self) -> Self {
+        Self {
+            span: self.span.clone(),
+            bytes: self.bytes.clone(),
+            number: self.number,
+            digest: None,
+        }
+    }
+}
+
+impl Outbox {
+    /// Returns whether the worker has to be woken.
+    pub(super) fn push(&self, span: Span, bytes: Vec<u8>) -> bool {
+        let digest = self.hasher.hash_one(&bytes);
+        let mut queue = self.queue.lock();
+        if queue.size >= CAPACITY || !queue.digests.insert(digest) {
+            return false;
+        }
+        queue.size += bytes.len() + OVERHEAD;
+        let number = queue.next_number;
+        queue.next_number += 1;
+        queue.fresh.push(Message {
+            span,
+            bytes,
+            number,
+            digest: Some(digest),
+        });
+        queue.fresh.len() == 1
+    }
+
+    pub(super) fn has_fresh(&self) -> bool {
+        !self.queue.lock().fresh.is_empty()
+    }
+
+    /// The number of the next request.
+    pub(super) fn next_number(&self) -> u64 {
+        self.queue.lock().next_number
+    }
+
+    pub(super) fn take(&self) -> Vec<Message> {
+        mem::take(&mut self.queue.lock().fresh)
+    }
+
+    /// Lets these requests in again. They were delivered, or are dropped.
+    pub(super) fn forget(&self, messages: impl IntoIterator<Item = Message>) {
+        for message in messages {
+            let Some(digest) = message.digest else {
+                continue;
+            };
+            let mut queue = self.queue.lock();
+            queue.digests.remove(&digest);
+            queue.size -= message.bytes.len() + OVERHEAD;
+            if queue.size == 0 {
+                queue.digests.shrink_to(64);
+            }
+        }
+    }
+}
