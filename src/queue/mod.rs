@@ -62,7 +62,7 @@ pub(crate) use self::holders::{Holder, Holders, LeaveOutcome, delayed};
 pub(crate) use self::light::Light;
 use self::line::{Class, Line};
 pub(crate) use self::part::{Part, Steps, fingerprint};
-pub(crate) use self::ranges::{LockName, RangeAsk, RangeLock, RangeTable};
+pub(crate) use self::ranges::{IntervalIndex, LockName, RangeAsk, RangeLock, RangeTable};
 pub(crate) use self::request::{Acquired, PlainRequest, Request, Terms, WaitPolicy};
 pub(crate) use self::session_state::SessionCore;
 pub(crate) use self::signal::Signal;

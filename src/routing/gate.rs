@@ -23,6 +23,7 @@
 //! rounded down to half of an epoch's tokens. So nearly half of them or more are left, and a token equals its counter in all
 //! lower bits. A release finds the bucket's version from those (rule G).
 
+use crate::types::Key;
 use std::ops::RangeInclusive;
 
 use super::{NotServed, ShardState};
@@ -98,6 +99,15 @@ impl Gate {
             Self((self.0 | NOT_OPEN) & !NOT_STOPPED)
         } else {
             self
+        }
+    }
+
+    /// The gate of a key whose bytes are not known.
+    pub(crate) fn without_name(key: Key) -> Self {
+        if key == Key::UNROUTED {
+            Self::UNROUTED
+        } else {
+            Self::NAMELESS
         }
     }
 
