@@ -4,6 +4,9 @@
 //! A transfer locks its accounts in any order, also on two nodes. No node could see such a deadlock, so wait-die
 //! prevents it: a transfer waits only for younger ones, and otherwise begins again.
 //!
+//! A teller coordinates its transfer by an id. It ends the transfer on the nodes that have granted its locks, and does not
+//! care whether they are still there. The takeover from the dead node takes a term, 10 s.
+//!
 //! The nodes run in one process, so a call of another node stands for a request over the network. For several
 //! machines, replace the `Memory` store by `Etcd` or `Postgres`.
 
@@ -19,22 +22,21 @@ use tenure::node::cluster::{Cluster, Memory};
 use tenure::node::{Node, Routing, Span};
 use tenure::resources::{ResourceError, sqlite};
 use tenure::{
-    AcquireError, FencingToken, Key, LockManager, Mode, Prevention, ReleaseError, ToKey,
-    Transaction, TransactionError,
+    AcquireError, FencingToken, HolderId, LockManager, Mode, Prevention, Remedy, TransactionError,
 };
 use tokio::task::{JoinSet, block_in_place};
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 type Failure = Box<dyn Error + Send + Sync>;
 
-const ACCOUNTS: u32 = 30;
+const ACCOUNTS: u32 = 3_000;
 const BALANCE: i64 = 1_000;
-const TERM: Duration = Duration::from_secs(2);
 const TTL: Duration = Duration::from_secs(30);
 const STEP: Duration = Duration::from_millis(5);
 
+/// A name of 40 bytes.
 fn account(number: u32) -> String {
-    format!("accounts/{number:02}")
+    format!("bank/europe/retail/accounts/{number:012}")
 }
 
 struct Bank {
@@ -43,140 +45,103 @@ struct Bank {
     database: Mutex<Connection>,
     is_open: AtomicBool,
     transfers: AtomicU64,
-    /// Gives each transfer its age. On several machines, take the time of day.
+    /// Gives each transfer its age and its ids. On several machines, take the time of day.
     begun: AtomicU64,
     restarts: AtomicU64,
-    /// Locks that were granted by one node, and released on another.
-    moved_locks: AtomicU64,
 }
 
 /// An account, and the token of its lock.
 type Lock = (String, FencingToken);
 
-/// The locks of one transfer: a transaction on each node that has some, all with one owner and age.
+/// The locks of one transfer.
 struct Locks<'b> {
     bank: &'b Bank,
-    teller: u64,
+    id: HolderId,
     age: u64,
-    parts: BTreeMap<String, Transaction<'static>>,
-    /// Locks that have left their node, and are not resumed on the next one yet.
-    moved: Vec<(Key, FencingToken)>,
+    /// By address: each node that was asked, and the locks that it has granted.
+    parts: BTreeMap<String, (Node, Vec<Lock>)>,
 }
 
 impl Locks<'_> {
-    async fn part_for(&mut self, account: impl ToKey) -> &mut Transaction<'static> {
-        let (address, node) = self.bank.node_of(account).await;
-        let begin = || {
-            node.transaction(self.teller, TTL)
-                .with_age(self.age)
-                .into_owned()
-        };
-        self.parts.entry(address).or_insert_with(begin)
-    }
-
-    /// Locks both accounts. Each retry keeps the age, so the transfer is the oldest one in the end.
-    async fn lock_both(&mut self, from: u32, to: u32) -> Result<[Lock; 2], AcquireError> {
+    /// Locks and prepares both accounts. Each retry keeps the age, so the transfer is the oldest one in the end.
+    async fn lock_both(&mut self, from: u32, to: u32) -> Result<[Lock; 2], Failure> {
         loop {
-            match async { Ok::<_, AcquireError>([self.lock(from).await?, self.lock(to).await?]) }
-                .await
-            {
-                Err(error) if error.needs_restart() => {
+            let attempt = async {
+                let both = [self.lock(from).await?, self.lock(to).await?];
+                self.prepare().await?;
+                Ok::<_, AcquireError>(both)
+            };
+            match attempt.await {
+                Err(error) if error.remedy() != Remedy::Fix => {
                     self.bank.restarts.fetch_add(1, Relaxed);
-                    self.release().await;
+                    self.abort();
                     sleep(STEP).await;
                 }
-                locked => return locked,
+                locked => return Ok(locked?),
             }
         }
     }
 
     async fn lock(&mut self, number: u32) -> Result<Lock, AcquireError> {
         let account = account(number);
-        loop {
-            self.follow_moves().await?;
-            let part = self.part_for(&account).await;
-            // A wait in slices keeps its place.
-            match timeout(10 * STEP, part.lock(&account, Mode::Exclusive)).await {
-                Err(_) => {}
-                Ok(Err(
-                    AcquireError::NotServed { .. }
-                    | AcquireError::Moved { .. }
-                    | AcquireError::AuthorityLost,
-                )) => {
-                    sleep(STEP).await;
-                }
-                Ok(locked) => return Ok((account, locked?)),
-            }
+        let (address, node) = self.bank.node_of(&account).await;
+        let (node, locks) = self.parts.entry(address).or_insert((node, vec![]));
+        let part = node.transaction_by_id(self.id, TTL).with_age(self.age);
+        let token = part.lock(&account, Mode::Exclusive).await?;
+        locks.push((account.clone(), token));
+        Ok((account, token))
+    }
+
+    async fn prepare(&self) -> Result<(), TransactionError> {
+        for (node, locks) in self.parts.values() {
+            node.transaction_by_id(self.id, TTL)
+                .prepare(locks.clone())
+                .await?;
+        }
+        Ok(())
+    }
+
+    async fn commit(self) {
+        for (node, locks) in self.parts.into_values() {
+            // An error says that a lock was lost with its node. The database has checked the tokens.
+            let _ = node.transaction_by_id(self.id, TTL).commit(locks).await;
         }
     }
 
-    /// Resumes the locks whose shards have moved. Only then does their new node know their age.
-    async fn follow_moves(&mut self) -> Result<(), TransactionError> {
-        loop {
-            self.moved
-                .extend(self.parts.values_mut().flat_map(Transaction::take_moved));
-            let Some(&lock) = self.moved.last() else {
-                return Ok(());
-            };
-            match self.part_for(lock.0).await.resume([lock]) {
-                Ok(()) => _ = self.moved.pop(),
-                Err(TransactionError::Moved { .. } | TransactionError::AuthorityLost) => {
-                    sleep(STEP).await;
-                }
-                Err(lost) => return Err(lost),
-            }
+    /// Frees all locks, and goes on under a new id.
+    fn abort(&mut self) {
+        while let Some((_, (node, _))) = self.parts.pop_first() {
+            // The call goes on without its answer.
+            drop(node.transaction_by_id(self.id, TTL).abort());
         }
-    }
-
-    /// Commits each part. What that can't reach is released by its token, wherever it is by now.
-    async fn release(&mut self) {
-        while let Some((_, part)) = self.parts.pop_first() {
-            let locks: Vec<_> = part.tokens().collect();
-            if part.commit().is_err() {
-                self.moved.extend(locks);
-            }
-        }
-        while let Some(&(key, token)) = self.moved.last() {
-            match self.bank.node_of(key).await.1.release(key, token) {
-                Err(ReleaseError::NotServed { .. }) => sleep(STEP).await,
-                // An error says that it was released before, or lost with its node.
-                released => {
-                    self.bank
-                        .moved_locks
-                        .fetch_add(released.is_ok().into(), Relaxed);
-                    self.moved.pop();
-                }
-            }
-        }
+        self.id = HolderId::new(self.id.owner(), self.bank.begun.fetch_add(1, Relaxed));
     }
 }
 
 impl Bank {
     fn begin(&self, teller: u64) -> Locks<'_> {
+        let age = self.begun.fetch_add(1, Relaxed);
         Locks {
             bank: self,
-            teller,
-            age: self.begun.fetch_add(1, Relaxed),
+            id: HolderId::new(teller, age),
+            age,
             parts: BTreeMap::new(),
-            moved: vec![],
         }
     }
 
     /// The address and the node that serve the account, as soon as there are any.
-    async fn node_of(&self, account: impl ToKey) -> (String, Node) {
+    async fn node_of(&self, account: &str) -> (String, Node) {
+        let member = self.members.lock()["a"].clone();
         loop {
-            if let Some(found) = self.route(&account) {
-                return found;
+            let version = member.routes().version();
+            let route = member.owner_of(account).filter(|route| route.is_settled);
+            if let Some(address) = route.and_then(|route| route.address)
+                && let Some(owner) = self.members.lock().get(&address)
+            {
+                return (address, owner.node().clone());
             }
-            sleep(STEP).await;
+            member.changed(version).await.expect("node a stays up");
         }
-    }
-
-    fn route(&self, account: impl ToKey) -> Option<(String, Node)> {
-        let members = self.members.lock();
-        let address = members.values().next()?.owner_of(account)?.address?;
-        let node = members.get(&address)?.node().clone();
-        Some((address, node))
     }
 
     /// Reads both balances, waits for `work`, and writes both. False if the database has refused a stale token.
@@ -194,7 +159,7 @@ impl Bank {
             self.write([(&from, balances.0 - 10), (&to, balances.1 + 10)])
         }
         .await;
-        locks.release().await;
+        locks.commit().await;
         match written {
             Err(error) if error.stale().is_none() => Err(error.into()),
             written => Ok(written.is_ok()),
@@ -249,33 +214,36 @@ async fn operate(bank: Arc<Bank>, store_of_c: Memory) -> Result<(), Failure> {
     let a = bank.members.lock()["a"].clone();
     bank.report("one shard", &a).await;
 
-    let (low, rest) = (Span::keys("", account(10)), Span::keys(account(10), ""));
+    let (low, rest) = (
+        Span::keys("", account(1_000)),
+        Span::keys(account(1_000), ""),
+    );
     let (middle, high) = (
-        Span::keys(account(10), account(20)),
-        Span::keys(account(20), ""),
+        Span::keys(account(1_000), account(2_000)),
+        Span::keys(account(2_000), ""),
     );
     a.split(&low, &rest).await?;
     a.split(&middle, &high).await?;
     bank.report("split in three", &a).await;
 
-    // The shard of account 20 moves twice in the middle of a transfer, which goes through.
+    // The shard of account 2,000 moves twice in the middle of a transfer, which goes through.
     let journey = async {
         for (span, address) in [(&low, "a"), (&middle, "b"), (&high, "b"), (&high, "c")] {
             a.move_shard(span, address).await.expect("all nodes are up");
         }
     };
-    let moved = bank.transfer(100, (20, 21), journey).await?;
+    let moved = bank.transfer(100, (2_000, 2_001), journey).await?;
     bank.report("moved with their locks", &a).await;
 
     // Node c dies in the middle of a transfer, whose teller is paused until another one has the accounts.
     let pause = async {
         store_of_c.cut_off();
         bank.members.lock().remove("c");
-        bank.transfer(102, (21, 20), sleep(STEP))
+        bank.transfer(102, (2_001, 2_000), sleep(STEP))
             .await
             .expect("another node takes over");
     };
-    let late = bank.transfer(101, (20, 21), pause).await?;
+    let late = bank.transfer(101, (2_000, 2_001), pause).await?;
     bank.report("node c has died", &a).await;
     println!("transfer during a move: written = {moved}; after the pause: written = {late}");
     if late {
@@ -291,9 +259,7 @@ async fn run() -> Result<(), Failure> {
     for (address, store) in ["a", "b", "c"].into_iter().zip(&stores) {
         let locks = LockManager::builder().deadlock_prevention(Prevention::WaitDie);
         let node = Node::builder("bank", Routing::Ranges).locks(locks);
-        let member = Cluster::builder(node, store.clone(), address)
-            .term(TERM)
-            .join();
+        let member = Cluster::builder(node, store.clone(), address).join();
         members.insert(address.to_owned(), member.await?);
     }
     let database = Connection::open_in_memory()?;
@@ -305,7 +271,6 @@ async fn run() -> Result<(), Failure> {
         transfers: AtomicU64::new(0),
         begun: AtomicU64::new(0),
         restarts: AtomicU64::new(0),
-        moved_locks: AtomicU64::new(0),
     });
 
     let mut tasks: JoinSet<_> = (0..8)
@@ -322,16 +287,9 @@ async fn run() -> Result<(), Failure> {
     for number in 0..ACCOUNTS {
         total += bank.read(&audit.lock(number).await?)?;
     }
-    audit.release().await;
-    println!(
-        "{} transfers gave way to older ones, and began again",
-        bank.restarts.load(Relaxed)
-    );
-    let (expected, moved) = (
-        i64::from(ACCOUNTS) * BALANCE,
-        bank.moved_locks.load(Relaxed),
-    );
-    println!("{moved} locks were released on another node than had granted them");
+    audit.commit().await;
+    println!("{} transfers began again", bank.restarts.load(Relaxed));
+    let expected = i64::from(ACCOUNTS) * BALANCE;
     println!("total: {total}, expected: {expected}");
     (total == expected)
         .then_some(())
