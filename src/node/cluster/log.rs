@@ -34,12 +34,16 @@ const PIECE: usize = MAX_VALUE - 26;
 
 /// A snapshot is due after so many entries, or after more bytes than `MIN_TAIL` and than the last snapshot.
 const MAX_ENTRIES: usize = 128;
+/// A large map waits for one entry for each so many shards. So an entry's share of a snapshot does not grow with the map.
+const SHARDS_PER_ENTRY: usize = 32;
 const MIN_TAIL: usize = 16 << 10;
 
 #[derive(Debug, Default)]
 pub(super) struct Log {
     /// Empty until the cluster has been created.
     pub(super) map: Arc<Map>,
+    /// The index of the last entry that may have changed more than letters.
+    pub(super) version: u64,
     /// The index of the last entry that was read, and its checksum.
     pub(super) last: u64,
     checksum: u64,
@@ -110,11 +114,14 @@ impl Log {
                 (self.snapshot_bytes, self.tail_bytes, self.tail_entries) = (change.len(), 0, 0);
                 decode(&Map::default(), &change)
             };
-            let map = map.filter(|it| !it.shards.is_empty()).ok_or(damaged)?;
+            let (map, kept) = map
+                .filter(|(map, _)| !map.shards.is_empty())
+                .ok_or(damaged)?;
             if self.is_created() && !map.follows(&self.map) {
                 return Err(self.rolled_back());
             }
             self.map = Arc::new(map);
+            self.version = kept.unwrap_or(index).clamp(self.version, index);
         }
         (self.last, self.checksum) = (index, entry.checksum);
         Ok(())
@@ -129,10 +136,11 @@ impl Log {
     /// Appends the change from the current map to `next`. The member learns the new map by reading, like all others.
     pub(super) fn propose(&self, store: &dyn Store, next: &Map) -> Result<(), StoreError> {
         let is_snapshot = !self.is_created()
-            || self.tail_entries >= MAX_ENTRIES
+            || self.tail_entries >= MAX_ENTRIES.max(self.map.shards.len() / SHARDS_PER_ENTRY)
             || self.tail_bytes > self.snapshot_bytes.max(MIN_TAIL);
         let empty = Map::default();
-        let change = encode(if is_snapshot { &empty } else { &self.map }, next);
+        let kept = next.has_routes_of(&self.map).then_some(self.version);
+        let change = encode(if is_snapshot { &empty } else { &self.map }, next, kept);
         let first = self.last.saturating_add(1);
         let (mut index, mut previous) = (first, self.checksum);
         let mut pieces = change.chunks(PIECE).peekable();
