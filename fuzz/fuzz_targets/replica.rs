@@ -1,6 +1,5 @@
 //! Any log: what is read as a command or an outcome is written as it was; and replicas with different pasts
-//! that apply the same commands at the same times give the same outcomes and checkpoints, which are those of
-//! the oracle of the tests as long as the times are any that it knows of.
+//! that apply the same commands at the same times give the same outcomes and checkpoints.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run replica -- -max_total_time=60`
 
@@ -15,11 +14,6 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tenure::replica::{Command, Outcome, Replica, ReplicaError, ReplicaOptions};
 use tenure::{Checkpoint, FencingToken, HashSeed, Key, Mode, OwnerId, Timestamp};
-
-use self::oracle::Oracle;
-
-#[path = "../../tests/replica/oracle.rs"]
-mod oracle;
 
 const SEED: HashSeed = HashSeed::new(0x5eed);
 
@@ -94,8 +88,6 @@ impl Length {
 
 /// Replicas with different pasts.
 struct Pair {
-    /// Until the times are out of its range.
-    oracle: Option<Oracle>,
     lives: Replica,
     anew: Replica,
     index: u64,
@@ -103,16 +95,12 @@ struct Pair {
     granted: Vec<(Key, FencingToken)>,
 }
 
-/// Beyond, leases may end after the last time that a replica counts.
-const KNOWN: u64 = 1 << 60;
-
 impl Pair {
     fn new(most: u8) -> Self {
         let most = usize::from(most) % 12 + 1;
         let options = ReplicaOptions::new().max_leases(most);
         let replica = || Replica::with_options(SEED, options).expect("in range");
         Self {
-            oracle: Some(Oracle::new(most)),
             lives: replica(),
             anew: replica(),
             index: 0,
@@ -129,21 +117,6 @@ impl Pair {
         assert_eq!(told, self.anew.apply(command, now, self.index), "{command:?}");
         let told = told.expect("there is memory, and the index is the next");
         written_as_read(&told);
-        if self.time > KNOWN {
-            self.oracle = None;
-        }
-        if let Some(oracle) = &mut self.oracle {
-            assert_eq!(told, oracle.apply(command, self.time, self.index), "{command:?}");
-            oracle.assert_exclusion();
-            assert_eq!(oracle.len(), self.lives.len());
-            assert_eq!(oracle.now(), self.lives.now().as_nanos());
-            for number in 0..4 {
-                let key = Key::from_raw(number);
-                let real = self.lives.holders(key).into_iter();
-                let real: Vec<_> = real.map(|it| (it.owner, it.token.get())).collect();
-                assert_eq!(real, oracle.held(key));
-            }
-        }
         if let Outcome::Granted { token, .. } = told {
             assert_eq!(token.get(), self.index, "the token is the log index");
             if let Command::Acquire { key, .. } | Command::Upgrade { key, .. } = *command {

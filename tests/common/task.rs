@@ -31,7 +31,6 @@ impl<F: Future> Task<F> {
     }
 
     /// The same, polled once, when it must not be ready.
-    #[cfg_attr(fuzzing, expect(dead_code, reason = "not every target needs it"))]
     pub(crate) fn pending(future: F) -> Self {
         let mut task = Self::new(future);
         assert!(task.poll().is_none(), "ready at once");

@@ -302,7 +302,7 @@ const REENTRANT_FENCED: Workload = Workload {
 
 /// Two processes are one owner, and so hold the same leases.
 /// None of them waits: the specification does not follow a lease that its waiter loses after another process of its owner
-/// has entered it. The reference model of `tests/modes` does.
+/// has entered it.
 const OWNERS: Workload = Workload {
     name: "owners with two processes",
     menu: Menu {

@@ -1,16 +1,14 @@
 //! Replicas: the same log gives the same answers, tokens and checkpoints, whatever a replica has been
-//! through.
+//! through. `tests/simulation` checks that the answers are right.
 
 #![cfg(feature = "serde")]
 
 mod edges;
 mod failover;
-mod oracle;
 
 use std::collections::HashMap;
 use std::time::Duration;
 
-use oracle::{MAX_TTL, Oracle, TICK};
 use proptest::collection::vec;
 use proptest::prelude::*;
 use proptest::test_runner::Config;
@@ -18,6 +16,8 @@ use tenure::replica::{Command, Outcome, Replica, ReplicaOptions};
 use tenure::{Checkpoint, FencingToken, HashSeed, Key, Mode, OwnerId, Timestamp};
 
 const SEED: HashSeed = HashSeed::new(0x5eed);
+const TICK: u64 = 1_000_000;
+const MAX_TTL: Duration = Duration::from_secs(366 * 24 * 3600);
 
 /// What happens to all replicas, or to one.
 #[derive(Clone, Debug)]
@@ -59,7 +59,6 @@ enum Asked {
 
 /// Replicas with different pasts.
 struct Cluster {
-    oracle: Oracle,
     /// 0 lives through all of it. 1 crashes. 2 gets snapshots. 3 works on a new thread each time.
     replicas: Vec<Replica>,
     index: u64,
@@ -74,7 +73,6 @@ impl Cluster {
         let options = ReplicaOptions::new().max_leases(max_leases);
         let replica = |_| Replica::with_options(SEED, options).unwrap();
         Self {
-            oracle: Oracle::new(max_leases),
             replicas: (0..4).map(replica).collect(),
             index: 0,
             granted: vec![],
@@ -86,8 +84,8 @@ impl Cluster {
     fn apply(&mut self, command: &Command) -> Outcome {
         self.index += 1;
         let (now, index) = (Timestamp::from_nanos(self.time), self.index);
-        let expected = self.oracle.apply(command, self.time, index);
-        for (number, replica) in self.replicas.iter_mut().enumerate() {
+        let expected = self.replicas[0].apply(command, now, index).unwrap();
+        for (number, replica) in self.replicas.iter_mut().enumerate().skip(1) {
             let outcome = if number == 3 {
                 std::thread::scope(|scope| {
                     let applied = scope.spawn(|| replica.apply(command, now, index));
@@ -119,8 +117,8 @@ impl Cluster {
         let bytes = self.replicas[0].checkpoint().to_bytes();
         for (number, replica) in self.replicas.iter().enumerate() {
             assert_eq!(replica.last_applied(), self.index);
-            assert_eq!(replica.now().as_nanos(), self.oracle.now());
-            assert_eq!(replica.len(), self.oracle.len());
+            assert_eq!(replica.now(), self.replicas[0].now());
+            assert_eq!(replica.len(), self.replicas[0].len());
             assert!(
                 replica.checkpoint().to_bytes() == bytes,
                 "replica {number} at {}: {:#?} and not {:#?}",
@@ -129,7 +127,6 @@ impl Cluster {
                 self.replicas[0].checkpoint().leases().collect::<Vec<_>>()
             );
         }
-        self.oracle.assert_exclusion();
     }
 
     fn pick(&self, at: u8) -> (Key, FencingToken) {
@@ -219,8 +216,7 @@ impl Cluster {
             Step::Look(number) => {
                 let key = key(u64::from(number));
                 let held = self.replicas[3].holders(key);
-                let held: Vec<_> = held.iter().map(|it| (it.owner, it.token.get())).collect();
-                assert_eq!(held, self.oracle.held(key));
+                assert_eq!(held, self.replicas[1].holders(key));
                 assert_eq!(self.replicas[3].holder(key).is_some(), !held.is_empty());
             }
             Step::Skip(entries) => self.index += u64::from(entries),

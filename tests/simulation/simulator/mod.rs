@@ -1,0 +1,117 @@
+//! Runs one script on every subject, beside one specification. The fuzz target `simulation` runs the same.
+//!
+//! | file | job |
+//! |---|---|
+//! | `script.rs`, `layout.rs` | the steps of a run; its keys and spans |
+//! | `spec.rs`, `waits.rs` | the specification of locks, and of requests |
+//! | `cluster.rs`, `shards.rs` | the nodes, their terms and their network; what the consensus does with them |
+//! | `world.rs`, `compare.rs` | time and waiters; the comparison of a subject with the specification |
+//! | `leases.rs`, `groups.rs`, `transactions.rs` | the callers |
+//! | `replica.rs` | the steps that a `Replica` has commands for |
+//!
+//! # What a move excuses
+//!
+//! [`Subject::Moves`] and [`Subject::Still`] have to give the same answers, with tokens compared by their order. The
+//! moves of that run take no time, and these are the only excuses:
+//!
+//! - A guard gets new locks, upgrades and downgrades only on its own node. A range is asked for within one shard, and
+//!   `acquire_all` on one node. Other such calls are left out of both runs, and such waits are cancelled before the move.
+//! - A waiter is told `NotServed` when the old node closes the shard. It asks the new node, in the old order.
+//! - No node sees a cycle that spans several, and without ages the victim of a cycle is not specified. A lock that
+//!   would close such a cycle is left out. If one forms in another way, the comparison ends there.
+//!
+//! # What a fault excuses
+//!
+//! - The time between export and import is added to each lock. The locks of a transaction or session that has moved
+//!   may last for up to a TTL from any later moment.
+//! - A call is unconfirmed only if a shard that it touches is frozen, a term has lapsed, or messages are lost. It may
+//!   then take effect at any later time, and a forwarded release has to.
+//! - A crash or a takeover ends the locks and delays of its shards.
+
+mod cluster;
+mod compare;
+mod groups;
+mod layout;
+mod leases;
+#[path = "../../common/lock_modes.rs"]
+mod lock_modes;
+mod replica;
+pub(crate) mod script;
+mod shards;
+mod spec;
+#[allow(dead_code, reason = "other tests use more of it")]
+#[path = "../../common/task.rs"]
+mod task;
+mod transactions;
+mod waits;
+mod world;
+
+use std::collections::BTreeSet;
+
+use self::script::{Script, Setting, Terms};
+use self::world::World;
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Subject {
+    /// A plain manager.
+    Manager,
+    Replica,
+    /// Three nodes with slow moves, lapsing terms, crashes and lost messages.
+    Faults,
+    /// Three healthy nodes whose shards move, split and merge.
+    Moves,
+    /// One healthy node with one shard. It runs the steps that `Moves` has run.
+    Still,
+}
+
+pub(crate) const SUBJECTS: [Subject; 4] = [
+    Subject::Manager,
+    Subject::Replica,
+    Subject::Moves,
+    Subject::Faults,
+];
+
+/// The kinds of events that have happened in a run.
+pub(crate) type Notes = BTreeSet<&'static str>;
+
+impl Subject {
+    fn has_moves(self) -> bool {
+        matches!(self, Self::Faults | Self::Moves)
+    }
+}
+
+/// Panics if the subject does what the specification does not allow.
+pub(crate) fn run(script: &Script, subject: Subject) -> Notes {
+    let Script { setting, ref steps } = *script;
+    match subject {
+        Subject::Replica => replica::run(setting, steps),
+        Subject::Manager => {
+            World::run(
+                Setting {
+                    terms: Terms::None,
+                    ..setting
+                },
+                subject,
+                steps,
+            )
+            .notes
+        }
+        Subject::Faults => World::run(setting, subject, steps).notes,
+        Subject::Moves | Subject::Still => {
+            // The limit of a shard depends on its span.
+            let setting = Setting {
+                forwards: true,
+                max_leases: None,
+                ..setting
+            };
+            let moved = World::run(setting, Subject::Moves, steps);
+            let steps: Vec<_> = moved.history.iter().map(|record| record.step).collect();
+            let still = World::run(setting, Subject::Still, &steps);
+            for (moved, still) in moved.history.iter().zip(&still.history) {
+                assert_eq!(moved, still, "the answers differ with moves and without");
+            }
+            assert_eq!(moved.history.len(), still.history.len());
+            moved.notes
+        }
+    }
+}

@@ -1,0 +1,437 @@
+//! A script: the options of a run and its steps, decoded from bytes. All lengths are in ticks of 1 ms.
+//!
+//! A step names slots, not earlier steps, and is skipped where it does not apply. So any part of a script is a script.
+
+use std::ops::Range;
+
+use tenure::node::Routing;
+use tenure::{Mode, Prevention, Victim};
+
+use super::layout::{KEYS, NODES, POSITIONS, Target, UNITS};
+
+/// The slots of leases.
+pub(crate) const LEASES: usize = 6;
+/// The slots of groups: transactions, sessions, and one result of `acquire_all`.
+pub(crate) const TRANSACTIONS: Range<usize> = 0..4;
+pub(crate) const SESSIONS: Range<usize> = 4..6;
+pub(crate) const SET: usize = 6;
+/// A TTL that outlasts the run.
+pub(crate) const LONG: u64 = 60_000;
+
+#[derive(Clone, Debug)]
+pub(crate) struct Script {
+    pub(crate) setting: Setting,
+    pub(crate) steps: Vec<Step>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Terms {
+    None,
+    OfNodes,
+    OfShards,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Setting {
+    pub(crate) routing: Routing,
+    pub(crate) terms: Terms,
+    pub(crate) forwards: bool,
+    pub(crate) prevention: Option<Prevention>,
+    pub(crate) victim: Victim,
+    pub(crate) has_ages: bool,
+    /// Of a shard, a plain manager or a replica.
+    pub(crate) max_leases: Option<usize>,
+    pub(crate) max_waiters_per_key: Option<usize>,
+    /// A subscriber keeps all calls off the fast path.
+    pub(crate) has_subscriber: bool,
+    pub(crate) hash_seed: u8,
+}
+
+/// The options of an acquisition. Zero turns one off.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(crate) struct Options {
+    pub(crate) lock_delay: u64,
+    pub(crate) min_hold: u64,
+    pub(crate) max_hold: u64,
+    pub(crate) is_reentrant: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Style {
+    Try,
+
+    Wait,
+    /// Waits, but is never polled after its grant. It can only be cancelled.
+    Abandon,
+    Replace,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Acquisition {
+    pub(crate) key: usize,
+    pub(crate) owner: u64,
+    pub(crate) ttl: u64,
+    pub(crate) mode: Mode,
+    pub(crate) style: Style,
+    pub(crate) options: Options,
+    pub(crate) session: Option<usize>,
+}
+
+/// How a transaction or a session begins, if its slot is empty.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Begin {
+    pub(crate) ttl: u64,
+    pub(crate) age: u64,
+    pub(crate) max_hold: u64,
+    pub(crate) by_id: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum GuardCall {
+    Release,
+    Drop,
+    Renew(u64),
+    Upgrade(Mode, u64),
+    Downgrade,
+    Watch,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum TokenCall {
+    Release,
+    Renew(u64),
+    SetTtl(u64),
+    Transfer(u64),
+    Validate,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum GroupCall {
+    KeepAlive,
+    /// Commits, closes or releases.
+    Finish,
+    /// Drops or aborts.
+    Abort,
+    Prepare,
+    Restart,
+    Save,
+    RollBack(usize),
+    Unlock(usize),
+    Detach,
+    Resume,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Change {
+    /// So many of the four stages of a move: freeze, export, import, close.
+    Move {
+        to: usize,
+        stages: usize,
+    },
+    CallOff {
+        exports: bool,
+    },
+    Split,
+    Merge,
+    RaiseEpoch,
+    /// Stops the renewals of the term, or starts them again.
+    ToggleTerm,
+    TakeOver {
+        to: usize,
+    },
+    Crash,
+}
+
+/// What the network does with forwarded messages.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Link {
+    Up,
+    Repeats,
+    Misroutes,
+    LosesRequests,
+    LosesAnswers,
+}
+
+/// A slot whose call may wait.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Caller {
+    Lease(usize),
+    Group(usize),
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Step {
+    Acquire(usize, Acquisition),
+    Guard(usize, GuardCall),
+    Token(usize, TokenCall),
+    Revoke(usize),
+    LiftDelay(usize),
+    Cancel(Caller),
+    OpenSession(usize, usize, Begin),
+    AcquireAll([usize; 2], u64),
+    /// The last field says whether the call may wait.
+    Lock(usize, Begin, Target, Mode, bool),
+    Group(usize, GroupCall),
+    /// Repeats a lock by id after its rollback, commit or abort.
+    LateLock,
+    /// Asks all guards whether they are live.
+    Look,
+    Pass(u64),
+    /// Moves the clocks without a call of `advance`.
+    Leap(u64),
+    Shard(usize, Change),
+    Link(Link),
+    /// Delivers an earlier message again.
+    Replay(usize),
+    BadTtl(usize),
+    /// Makes the table grow and shrink.
+    Crowd,
+    /// Compares all that the nodes list, and restores a checkpoint.
+    Snapshot,
+}
+
+/// Reads choices from bytes, and zeros after their end.
+struct Decoder<'b> {
+    bytes: &'b [u8],
+    /// Few keys make for many conflicts.
+    keys: Vec<usize>,
+}
+
+impl Script {
+    pub(crate) fn from_bytes(bytes: &[u8]) -> Self {
+        let mut decoder = Decoder {
+            bytes,
+            keys: vec![],
+        };
+        let setting = decoder.setting();
+        decoder.keys = (0..2 + decoder.below(5))
+            .map(|_| decoder.below(KEYS))
+            .collect();
+        // Each script has a mix of its own: of leases, transactions, shards and time.
+        let weights = [0; 4].map(|_| decoder.pick(&[1, 2, 4]));
+        let kinds: Vec<_> = (0..4)
+            .flat_map(|kind| vec![kind; weights[kind] * [3, 3, 1, 1][kind]])
+            .collect();
+        let mut steps = vec![];
+        while !decoder.bytes.is_empty() {
+            steps.push(match decoder.pick(&kinds) {
+                0 => decoder.lease_step(),
+                1 => decoder.transaction_step(),
+                2 => decoder.shard_step(),
+                _ => decoder.time_step(),
+            });
+        }
+        Self { setting, steps }
+    }
+}
+
+impl Decoder<'_> {
+    fn below(&mut self, end: usize) -> usize {
+        self.bytes
+            .split_off_first()
+            .map_or(0, |&byte| usize::from(byte) % end)
+    }
+
+    fn pick<T: Copy>(&mut self, choices: &[T]) -> T {
+        choices[self.below(choices.len())]
+    }
+
+    fn one_in(&mut self, count: usize) -> bool {
+        self.below(count) == count - 1
+    }
+
+    fn key(&mut self) -> usize {
+        let at = self.below(self.keys.len());
+        self.keys[at]
+    }
+
+    fn ttl(&mut self) -> u64 {
+        self.pick(&[LONG, LONG, 30, 30, 20, 12, 7, 4])
+    }
+
+    fn option(&mut self) -> u64 {
+        self.pick(&[0, 0, 0, 0, 0, 0, 0, 0, 0, 5, 14, 40])
+    }
+
+    fn mode(&mut self) -> Mode {
+        use Mode::{
+            Exclusive, IntentionExclusive, IntentionShared, Shared, SharedIntentionExclusive,
+        };
+        let rare = self.pick(&[
+            IntentionShared,
+            IntentionExclusive,
+            SharedIntentionExclusive,
+        ]);
+        self.pick(&[Exclusive, Exclusive, Shared, Shared, rare])
+    }
+
+    fn setting(&mut self) -> Setting {
+        let slots = UNITS as u32;
+        let prevention = self.pick(&[None, Some(Prevention::WaitDie), Some(Prevention::WoundWait)]);
+        Setting {
+            routing: self.pick(&[
+                Routing::Hashed { slots },
+                Routing::Caller { slots },
+                Routing::Ranges,
+            ]),
+            terms: self.pick(&[Terms::None, Terms::OfNodes, Terms::OfShards]),
+            forwards: !self.one_in(5),
+            prevention,
+            victim: self.pick(&[Victim::Requester, Victim::Youngest, Victim::FewestLocks]),
+            has_ages: !self.one_in(3) || prevention.is_some(),
+            max_leases: self.one_in(5).then_some(4),
+            max_waiters_per_key: self.one_in(6).then_some(2),
+            has_subscriber: self.one_in(4),
+            hash_seed: self.below(256) as u8,
+        }
+    }
+
+    fn begin(&mut self) -> Begin {
+        Begin {
+            ttl: self.ttl(),
+            age: self.below(8) as u64,
+            max_hold: self.option(),
+            by_id: self.one_in(2),
+        }
+    }
+
+    fn acquisition(&mut self) -> Acquisition {
+        use Style::{Abandon, Replace, Try, Wait};
+        let (mode, permit) = (
+            self.mode(),
+            Mode::Permit {
+                of: self.pick(&[2, 2, 3]),
+            },
+        );
+        let rare = self.pick(&[Abandon, Abandon, Replace]);
+        Acquisition {
+            key: self.key(),
+            owner: self.pick(&[1, 2]),
+            ttl: self.ttl(),
+            mode: if self.one_in(8) { permit } else { mode },
+            style: self.pick(&[Try, Try, Wait, Wait, Wait, Wait, Try, rare]),
+            options: Options {
+                lock_delay: self.option(),
+                min_hold: self.option(),
+                max_hold: self.option(),
+                is_reentrant: self.one_in(3),
+            },
+            session: self
+                .one_in(4)
+                .then(|| SESSIONS.start + self.below(SESSIONS.len())),
+        }
+    }
+
+    fn lease_step(&mut self) -> Step {
+        let slot = self.below(LEASES);
+        let group = SESSIONS.start + slot % 3;
+        match self.below(40) {
+            0..11 => Step::Acquire(slot, self.acquisition()),
+            11..15 => Step::Guard(slot, GuardCall::Release),
+            15..18 => Step::Guard(slot, GuardCall::Drop),
+            18..20 => Step::Guard(slot, GuardCall::Renew(self.ttl())),
+            20..22 => Step::Guard(slot, GuardCall::Upgrade(self.mode(), self.ttl())),
+            22 => Step::Guard(slot, GuardCall::Downgrade),
+            23 => Step::Guard(slot, GuardCall::Watch),
+            24..28 => {
+                use TokenCall::{Release, Renew, SetTtl, Transfer, Validate};
+                let ttl = self.ttl();
+                Step::Token(
+                    slot,
+                    self.pick(&[
+                        Release,
+                        Release,
+                        Renew(ttl),
+                        Renew(ttl),
+                        SetTtl(ttl),
+                        Transfer(3),
+                        Validate,
+                    ]),
+                )
+            }
+            28 => Step::Revoke(self.key()),
+            29 => Step::LiftDelay(self.key()),
+            30..32 => Step::Cancel(Caller::Lease(slot)),
+            32..34 => Step::OpenSession(SESSIONS.start + slot % 2, self.key(), self.begin()),
+            34 => Step::AcquireAll([self.key(), self.key()], self.ttl()),
+            35..37 => Step::Group(group, GroupCall::KeepAlive),
+            37 => Step::Group(group, self.pick(&[GroupCall::Finish, GroupCall::Abort])),
+            _ => Step::Look,
+        }
+    }
+
+    fn transaction_step(&mut self) -> Step {
+        use GroupCall::{
+            Abort, Detach, Finish, KeepAlive, Prepare, Restart, Resume, RollBack, Save, Unlock,
+        };
+        let slot = self.below(TRANSACTIONS.len());
+        let target = match self.below(20) {
+            0..7 => Target::Key(self.key()),
+            7..11 => {
+                let first = self.below(POSITIONS);
+                Target::Range(
+                    first,
+                    (first + self.pick(&[0, 0, 1, 1, 2, 4])).min(POSITIONS - 1),
+                )
+            }
+            11 => return self.pick(&[Step::Cancel(Caller::Group(slot)), Step::LateLock]),
+            12..17 => {
+                let at = self.below(3);
+                return Step::Group(
+                    slot,
+                    self.pick(&[KeepAlive, Finish, Finish, Save, RollBack(at)]),
+                );
+            }
+            _ => {
+                let at = self.below(3);
+                return Step::Group(
+                    slot,
+                    self.pick(&[Save, Abort, Prepare, Restart, Unlock(at), Detach, Resume]),
+                );
+            }
+        };
+        Step::Lock(slot, self.begin(), target, self.mode(), !self.one_in(4))
+    }
+
+    fn shard_step(&mut self) -> Step {
+        let (unit, to) = (self.below(UNITS), self.below(NODES));
+        let change = match self.below(32) {
+            0..12 => Change::Move {
+                to,
+                stages: self.pick(&[4, 4, 4, 1, 2, 3]),
+            },
+            12..15 => Change::CallOff {
+                exports: self.one_in(2),
+            },
+            15..18 => Change::Split,
+            18..21 => Change::Merge,
+            21 => Change::RaiseEpoch,
+            22..24 => Change::ToggleTerm,
+            24 => Change::TakeOver { to },
+            25 => self.pick(&[Change::TakeOver { to }, Change::Crash]),
+            26..30 => {
+                use Link::{LosesAnswers, LosesRequests, Misroutes, Repeats, Up};
+                return Step::Link(self.pick(&[
+                    Up,
+                    Up,
+                    Repeats,
+                    Misroutes,
+                    LosesRequests,
+                    LosesAnswers,
+                ]));
+            }
+            _ => return Step::Replay(self.below(16)),
+        };
+        Step::Shard(unit, change)
+    }
+
+    fn time_step(&mut self) -> Step {
+        match self.below(64) {
+            0..48 => Step::Pass(self.pick(&[1, 1, 2, 3, 5, 11])),
+            48..57 => Step::Leap(self.pick(&[1, 4, 7])),
+            57..61 => Step::Snapshot,
+            61..63 => Step::BadTtl(self.key()),
+            _ => self.pick(&[Step::Crowd, Step::Look]),
+        }
+    }
+}
