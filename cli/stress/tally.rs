@@ -111,9 +111,9 @@ pub(super) struct Counts {
     pub(super) aborts_by_handle: u64,
     /// Transactions that began again with their age.
     pub(super) restarts: u64,
-    /// Locks that a transaction resumed after a move of their shard.
+    /// Locks that a transaction kept alive after a move of their shard.
     #[serde(skip)]
-    pub(super) resumed_locks: u64,
+    pub(super) followed_locks: u64,
     /// The most leases that may have been granted and ended unseen, because their worker gave up at that moment.
     #[serde(skip)]
     pub(super) unseen: u64,
@@ -173,7 +173,7 @@ impl Counts {
             early_unlocks,
             aborts_by_handle,
             restarts,
-            resumed_locks,
+            followed_locks,
             unseen,
             closed,
         } = other;
@@ -211,7 +211,7 @@ impl Counts {
         self.early_unlocks += early_unlocks;
         self.aborts_by_handle += aborts_by_handle;
         self.restarts += restarts;
-        self.resumed_locks += resumed_locks;
+        self.followed_locks += followed_locks;
         self.unseen += unseen;
         self.closed += closed;
     }

@@ -39,7 +39,7 @@ use super::key::KeyCheck;
 use super::latencies::Latencies;
 use super::memory::Memory;
 use super::progress::{progress_bar, rate};
-use super::ranges::Table;
+use super::ranges::{Guard, Table};
 use super::report::{Measured, Report};
 use super::resource;
 use super::run::{judge_keys, settle, watch};
@@ -212,8 +212,9 @@ fn run_workers(
             scope.spawn(move || load(state, &latencies, seed))
         });
         let ranges = (args.mode == Some(Scenario::Transactions)).then(|| {
-            scope
-                .spawn(|| Table::new(args, &state.setup.manager).run(seed, &|| state.is_stopping()))
+            let guard = |owner| Guard::new(&state.setup.manager, owner, args.ttl);
+            let is_over = || state.is_stopping();
+            scope.spawn(move || Table::new(args).run(seed, guard, &is_over))
         });
         let (setup, time) = (&state.setup, Duration::from_secs(args.seconds()));
         let sample = || {

@@ -1,16 +1,18 @@
 //! One worker: its calls, and the checks of their answers.
 //!
-//! A worker holds several leases at once. It uses a lease's guard until the shard has left that node, and then its token,
-//! wherever the directory points. These claims hold however late a thread reads an answer:
+//! A worker holds several leases at once. It uses half of them by their guards, which follow them, and the others by their
+//! tokens, wherever the directory points. These claims hold however late a thread reads an answer:
 //!
 //! - *Exclusion* (I1): see `occupancy.rs`. A lease is confirmed by whichever node serves its key.
 //! - *Tokens rise* (I2): a token is above each one that was recorded for the key before the call began.
 //! - *Never early* (I3, I5): a grant or a renewal returns a deadline. No node reports an earlier one, or calls the
-//!   lease expired before that time, unless the worker has begun to release it.
+//!   lease expired before that time, unless the worker has begun to release it. Nor is a lease expired before its TTL,
+//!   unless its node has crashed.
 //! - *Never live again* (I4): no node confirms a lease after a release that returned `Ok`.
 //! - *By token* (I6): a node confirms a token with the owner and the mode of its grant. The release of an old token ends
 //!   no other lease, or the holder of that one would see an early end.
 
+use std::sync::Arc;
 use std::sync::atomic::Ordering::SeqCst;
 use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::thread;
@@ -50,9 +52,12 @@ struct Held {
     mode: Mode,
     /// The number of the node that has granted it.
     granter: usize,
-    guard: Option<Lease<'static>>,
+    /// With its node, whose clock its deadlines are on.
+    guard: Option<(Lease<'static>, Arc<Node>)>,
     /// The lease lasts at least until then.
     promised: Instant,
+    /// It lasts until then unless its node crashes, and the count of its crashes before the grant.
+    expected: (Instant, usize),
     interval: OpenInterval,
 }
 
@@ -63,6 +68,8 @@ struct Request {
     mode: Mode,
     node: usize,
     highest_token: u64,
+    begun: Instant,
+    crashes: usize,
 }
 
 #[derive(Debug)]
@@ -145,6 +152,8 @@ impl<'r> Client<'r> {
             },
             node: self.node_for(key),
             highest_token: self.keys[key as usize].highest_token.load(SeqCst),
+            begun: Instant::now(),
+            crashes: self.cluster.crashes_of(key..key + 1),
         }
     }
 
@@ -177,7 +186,7 @@ impl<'r> Client<'r> {
                 let promised = promise(&node, lease.deadline());
                 let mut held = self.granted(request, lease.token(), promised);
                 if self.rng.random() {
-                    held.guard = Some(lease.into_owned());
+                    held.guard = Some((lease.into_owned(), Arc::clone(&node)));
                 } else {
                     let _ = lease.detach();
                 }
@@ -261,6 +270,7 @@ impl<'r> Client<'r> {
             granter: request.node,
             guard: None,
             promised,
+            expected: (request.begun + self.args.ttl, request.crashes),
             interval: checks.occupancy.enter(mode, token),
         }
     }
@@ -291,7 +301,7 @@ impl<'r> Client<'r> {
         match self.rng.random_range(0..4096) {
             // The lease is left to expire.
             0 => {
-                let _ = held.guard.take().map(Lease::detach);
+                let _ = held.guard.take().map(|(guard, _)| guard.detach());
                 self.leave(held);
             }
             1..2048 => self.release(held),
@@ -325,9 +335,9 @@ impl<'r> Client<'r> {
                     });
                 }
             }
-            Some(Err(ValidateError::NotServed { .. })) | None => {}
+            Some(Err(ValidateError::NotServed { .. } | ValidateError::AuthorityLost)) | None => {}
             Some(Err(ValidateError::Expired { .. })) => {
-                self.ends_by(held, Instant::now());
+                self.has_expired(held);
                 return false;
             }
             Some(Err(error)) => self.tally.unexpected(key, &error),
@@ -340,52 +350,62 @@ impl<'r> Client<'r> {
             Some(_) => held.granter,
             None => self.node_for(held.key),
         };
-        // If this node has replaced that of the guard, the guard has no authority and gets no deadline.
-        let node = self.cluster.node(number);
+        let (node, begun) = (self.cluster.node(number), Instant::now());
         let answer = match &held.guard {
-            Some(guard) => guard.renew(self.args.ttl),
+            Some((guard, _)) => guard.renew(self.args.ttl),
             None => node.renew(held.key, held.token, self.args.ttl),
         };
         match answer {
             Ok(deadline) => {
                 self.tally.counts.renewals += 1;
-                held.promised = held.promised.max(promise(&node, deadline));
+                let clock = held.guard.as_ref().map_or(&node, |(_, granter)| granter);
+                held.promised = held.promised.max(promise(clock, deadline));
+                held.expected.0 = begun + self.args.ttl;
             }
-            // The shard may have left and come back. The lease then goes on without its guard.
-            Err(RenewError::NotServed { .. } | RenewError::Expired { .. } | RenewError::Closed)
-                if held.guard.is_some() =>
-            {
-                let _ = held.guard.take().map(Lease::detach);
-            }
+            // A guard gives up after the TTL, if no node serves its shard for so long.
             Err(RenewError::NotServed { .. } | RenewError::AuthorityLost) => {}
-            Err(RenewError::Expired { .. }) => self.ends_by(held, Instant::now()),
+            Err(RenewError::Expired { .. }) => self.has_expired(held),
             Err(error) => self.tally.unexpected(held.key, &error),
         }
     }
 
     fn release(&mut self, mut held: Held) {
-        let mut answer = held.guard.take().map(Lease::release);
-        if answer != Some(Ok(())) {
-            if answer.is_some() {
-                // The guard may have ended the lease in a frozen shard, before the export.
-                held.promised = Instant::now();
-            }
-            let node = self.cluster.node(self.cluster.home_of(held.key));
-            answer = Some(node.release(held.key, held.token));
-        }
+        let has_guard = held.guard.is_some();
+        let answer = match held.guard.take() {
+            Some((guard, _)) => guard.release(),
+            None => self
+                .cluster
+                .node(self.cluster.home_of(held.key))
+                .release(held.key, held.token),
+        };
         match answer {
-            Some(Ok(())) => {
+            Ok(()) => {
                 self.tally.counts.releases += 1;
                 self.remember(&held);
             }
-            Some(Err(ReleaseError::NotServed { .. })) | None => return self.held.push(held),
-            Some(Err(ReleaseError::Expired { .. })) => {
+            Err(ReleaseError::NotServed { .. }) if !has_guard => return self.held.push(held),
+            // It has freed the key.
+            Err(ReleaseError::AuthorityLost) => self.tally.counts.late_releases += 1,
+            Err(ReleaseError::Expired { .. }) => {
                 self.tally.counts.late_releases += 1;
-                self.ends_by(&mut held, Instant::now());
+                self.has_expired(&mut held);
             }
-            Some(Err(error)) => self.tally.unexpected(held.key, &error),
+            Err(error) => self.tally.unexpected(held.key, &error),
         }
         self.leave(held);
+    }
+
+    /// A node has said that the lease is over.
+    fn has_expired(&mut self, held: &mut Held) {
+        let (expected, crashes) = held.expected;
+        if self.cluster.crashes_of(held.key..held.key + 1) == crashes {
+            // Each node rounds a deadline to its own ticks.
+            held.promised = held
+                .promised
+                .max(expected.checked_sub(2 * TICK).unwrap_or(held.promised));
+        }
+        self.ends_by(held, Instant::now());
+        held.expected.0 = held.promised;
     }
 
     /// A node has said that the lease ends at that time or before.

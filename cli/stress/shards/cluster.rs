@@ -6,11 +6,11 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
 
 use arc_swap::ArcSwap;
-use tenure::node::{Routing, Span};
+use tenure::node::{Forwarded, Routing, Span};
 use tenure::{BuildError, LockManager, Node, Prevention};
 
 use crate::stress::args::{Args, TICK};
-use crate::stress::ranges::Managers;
+use crate::stress::ranges::STUCK;
 
 pub(super) const NODES: usize = 3;
 /// The slots of a shard at the start.
@@ -22,21 +22,22 @@ const EPOCH_BITS: u32 = 24;
 #[derive(Debug)]
 pub(super) struct Cluster {
     nodes: Vec<ArcSwap<Node>>,
-    /// For each slot, the number of its node, plus a multiple of [`NODES`] that rises with each move.
+    /// For each slot, the number of its node.
     directory: Vec<AtomicUsize>,
+    /// For each slot, how often it has lost its leases with its node.
+    crashes: Vec<AtomicUsize>,
     /// With transactions, shards are ranges of keys, and a slot stands for so many keys.
     width: Option<u32>,
     prevention: Prevention,
-    restarts: AtomicUsize,
 }
 
 impl Cluster {
     /// Nodes that have no shards yet.
-    pub(super) fn new(args: &Args, shards: u32, seed: u64) -> Result<Self, BuildError> {
+    pub(super) fn new(args: &Args, shards: u32, seed: u64) -> Result<Arc<Self>, BuildError> {
         let slots = shards * SLOTS_PER_SHARD;
         let mut cluster = Self {
             nodes: vec![],
-            restarts: AtomicUsize::new(0),
+            crashes: (0..slots).map(|_| AtomicUsize::new(0)).collect(),
             directory: (0..slots).map(|_| AtomicUsize::new(0)).collect(),
             width: args.mode.map(|_| args.keys().div_ceil(slots).max(2)),
             prevention: [Prevention::WaitDie, Prevention::WoundWait][(seed % 2) as usize],
@@ -44,7 +45,34 @@ impl Cluster {
         for _ in 0..NODES {
             cluster.nodes.push(ArcSwap::from_pointee(cluster.start()?));
         }
+        let cluster = Arc::new(cluster);
+        (0..NODES).for_each(|number| cluster.connect(&cluster.node(number)));
         Ok(cluster)
+    }
+
+    /// Makes a node forward its calls to the node in the directory, on the caller's thread.
+    fn connect(self: &Arc<Self>, node: &Arc<Node>) {
+        let (cluster, sender) = (Arc::downgrade(self), Arc::downgrade(node));
+        let deliver = move |call: Forwarded| {
+            let cluster = cluster.upgrade()?;
+            let slot = cluster
+                .directory
+                .get(cluster.first_slot(call.span())? as usize)?;
+            let answer = cluster
+                .node(slot.load(SeqCst))
+                .receive(call.bytes())
+                .ok()??;
+            sender.upgrade()?.receive(&answer).ok()
+        };
+        // The node repeats a call that is lost.
+        node.forward_with(STUCK, move |call| drop(deliver(call)));
+    }
+
+    fn first_slot(&self, span: &Span) -> Option<u32> {
+        let Some((start, _)) = span.as_keys() else {
+            return span.as_slots().map(|slots| slots.start);
+        };
+        Some(self.slot_of(u64::from_be_bytes(*start.first_chunk()?).try_into().ok()?))
     }
 
     fn start(&self) -> Result<Node, BuildError> {
@@ -81,36 +109,32 @@ impl Cluster {
 
     /// The number of the node that the directory has for a key.
     pub(super) fn home_of(&self, key: u32) -> usize {
-        self.route(key).0
+        self.directory[self.slot_of(key) as usize].load(SeqCst)
     }
 
     pub(super) fn publish(&self, slots: Range<u32>, node: usize) {
         for slot in slots {
-            let entry = &self.directory[slot as usize];
-            let old = entry.load(SeqCst);
-            entry.store(old + (NODES + node - old % NODES) % NODES, SeqCst);
+            self.directory[slot as usize].store(node, SeqCst);
+        }
+    }
+
+    /// A number that rises before one of these keys loses its leases in a crash.
+    pub(super) fn crashes_of(&self, keys: Range<u32>) -> usize {
+        keys.map(|key| self.crashes[self.slot_of(key) as usize].load(SeqCst))
+            .sum()
+    }
+
+    pub(super) fn note_crash(&self, slots: Range<u32>) {
+        for slot in slots {
+            self.crashes[slot as usize].fetch_add(1, SeqCst);
         }
     }
 
     /// Replaces a node by one that knows nothing. Workers may still be calling the old one.
-    pub(super) fn restart(&self, number: usize) -> Result<(), BuildError> {
-        self.nodes[number].store(Arc::new(self.start()?));
-        self.restarts.fetch_add(1, SeqCst);
+    pub(super) fn restart(self: &Arc<Self>, number: usize) -> Result<(), BuildError> {
+        let node = Arc::new(self.start()?);
+        self.connect(&node);
+        self.nodes[number].store(node);
         Ok(())
-    }
-}
-
-impl Managers for Cluster {
-    fn route(&self, row: u32) -> (usize, usize) {
-        let entry = self.directory[self.slot_of(row) as usize].load(SeqCst);
-        (entry % NODES, entry)
-    }
-
-    fn restarts(&self) -> usize {
-        self.restarts.load(SeqCst)
-    }
-
-    fn manager(&self, number: usize) -> LockManager {
-        LockManager::clone(&self.node(number))
     }
 }

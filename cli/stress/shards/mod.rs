@@ -1,30 +1,33 @@
 //! `--shards`: workers use leases on several nodes, while shards move, split and merge, and nodes crash.
 //!
 //! ```text
-//! cluster.rs   the nodes, and the directory by which workers find them
-//! placer.rs    the one thread that changes shards, in the role of a consensus
-//! client.rs    one worker: its calls, and the checks of their answers
-//! report.rs    the figures at the end
+//! cluster.rs      the nodes, and the directory by which workers and forwarded calls find them
+//! placer.rs       the one thread that changes shards, in the role of a consensus
+//! client.rs       one worker: its calls, and the checks of their answers
+//! coordinator.rs  the calls of a worker of `--mode transactions`
+//! report.rs       the figures at the end
 //! ```
 //!
 //! With `--mode transactions`, the workers are those of `../ranges.rs`, and shards are ranges of keys.
 //!
-//! Each node has a term of authority, and the shards of a crashed node are opened again only after its term. No deadline
-//! is beyond the term, so a crash excuses nothing: every check holds across it.
+//! Each node has a term of authority, and the shards of a crashed node are opened again only after its term. A crash ends
+//! the locks in those shards before their TTL. Every other check holds across it, and a move or a term excuses nothing.
 
 mod client;
 mod cluster;
+mod coordinator;
 mod placer;
 mod report;
 
 use std::io::{self, Write};
 use std::sync::atomic::AtomicBool;
 use std::sync::atomic::Ordering::SeqCst;
-use std::thread;
+use std::thread::{self, ScopedJoinHandle};
 use std::time::{Duration, Instant};
 
 use self::client::{Client, KeyChecks};
 use self::cluster::Cluster;
+use self::coordinator::Coordinator;
 use self::placer::Placer;
 use self::report::Report;
 use super::args::Args;
@@ -52,8 +55,9 @@ pub(super) fn run(args: &Args, shards: u32, out: &mut impl Write) -> io::Result<
             scope.spawn(|| client.work(&stop))
         };
         let transactions = || {
+            let coordinator = |owner| Coordinator::new(&cluster, owner, args.ttl);
             (
-                Table::new(args, &cluster).run(seed, &|| stop.load(SeqCst)),
+                Table::new(args).run(seed, coordinator, &|| stop.load(SeqCst)),
                 0,
             )
         };
@@ -66,6 +70,8 @@ pub(super) fn run(args: &Args, shards: u32, out: &mut impl Write) -> io::Result<
             let _stop = scopeguard::guard((), |()| stop.store(true, SeqCst));
             placer.run(Duration::from_secs(args.seconds()), &bar)
         };
+        let have_ended = || workers.iter().all(ScopedJoinHandle::is_finished);
+        let outcome = outcome.and_then(|()| placer.serve_until(have_ended));
         for worker in workers {
             let (own, moved) = worker.join().unwrap_or_else(|_| (Tally::panicked(), 0));
             tally.merge(own);
@@ -75,7 +81,7 @@ pub(super) fn run(args: &Args, shards: u32, out: &mut impl Write) -> io::Result<
     });
     bar.finish_and_clear();
     let seconds = begun.elapsed().as_secs_f64();
-    let changes = placer.finish(outcome, &mut tally);
+    let changes = placer.finish(outcome, args.ttl, &mut tally);
     let report = Report::new(args, seed, seconds, changes, carried, tally);
     if args.json {
         serde_json::to_writer(&mut *out, &report)?;

@@ -6,11 +6,14 @@
 //! - An export is imported on one node at most, and not after its move was called off.
 //! - The term of the importing node is extended between the export and the import.
 //! - A crashed node gets no more terms. Its shards are opened elsewhere once its own clock has passed its term. Until
-//!   then workers go on calling it, as they would call a node that is only cut off from the consensus.
+//!   then workers go on calling it, as they would call a node that is only cut off from the consensus. After
+//!   that it closes its shards, which sends its waiters elsewhere.
+//! - A merge needs a term, since its epoch may jump.
 
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::ops::Range;
+use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -30,7 +33,7 @@ const HEARTBEAT: Duration = Duration::from_millis(30);
 const UPTIME: Duration = Duration::from_millis(500);
 /// Between two changes, so that the workers get a CPU.
 const REST: Duration = Duration::from_micros(200);
-/// The time that the nodes may take to reclaim their leases after their last term.
+/// The time that the nodes may take to reclaim their leases after the last TTL.
 const DRAIN: Duration = Duration::from_secs(30);
 
 /// An answer of a node that the rules above don't explain.
@@ -68,7 +71,7 @@ struct Placed {
 
 #[derive(Debug)]
 pub(super) struct Placer<'c> {
-    cluster: &'c Cluster,
+    cluster: &'c Arc<Cluster>,
     keys: u32,
     rng: SmallRng,
     /// By their first slot.
@@ -81,7 +84,7 @@ pub(super) struct Placer<'c> {
 }
 
 impl<'c> Placer<'c> {
-    pub(super) fn new(cluster: &'c Cluster, keys: u32, seed: u64) -> Self {
+    pub(super) fn new(cluster: &'c Arc<Cluster>, keys: u32, seed: u64) -> Self {
         Self {
             cluster,
             keys,
@@ -107,13 +110,13 @@ impl<'c> Placer<'c> {
             let now = Instant::now();
             if now >= heartbeat {
                 heartbeat = now + HEARTBEAT;
-                (0..NODES).for_each(|node| self.extend_term(node));
+                self.extend_terms();
                 bar.set_position(begun.elapsed().as_millis() as u64);
                 bar.set_message(format!("{} moves", self.changes.moves));
             }
             match self.crashed {
                 None if now >= crash => self.crashed = Some(self.rng.random_range(0..NODES)),
-                Some(node) if self.cluster.node(node).now() > self.terms[node] => {
+                Some(node) if self.has_run_out(node) => {
                     self.take_over(node)?;
                     crash = Instant::now() + UPTIME;
                 }
@@ -124,15 +127,27 @@ impl<'c> Placer<'c> {
         Ok(())
     }
 
-    /// Checks that nothing is left on the nodes after their last terms. The workers have ended.
-    pub(super) fn finish(self, outcome: Outcome, tally: &mut Tally) -> Changes {
+    /// Keeps all shards served until the workers have ended their last calls.
+    pub(super) fn serve_until(&mut self, have_ended: impl Fn() -> bool) -> Outcome {
+        while self.crashed.is_some() || !have_ended() {
+            self.extend_terms();
+            if let Some(node) = self.crashed.filter(|node| self.has_run_out(*node)) {
+                self.take_over(node)?;
+            }
+            thread::sleep(REST);
+        }
+        Ok(())
+    }
+
+    /// Checks that nothing is left on the nodes after the last TTL. The workers have ended.
+    pub(super) fn finish(self, outcome: Outcome, ttl: Duration, tally: &mut Tally) -> Changes {
         if let Err(error) = outcome {
             tally.violate(Violation::UnexpectedError, || error.to_string());
         }
         let begun = Instant::now();
         for number in 0..NODES {
             let node = self.cluster.node(number);
-            while !node.is_empty() && begun.elapsed() < DRAIN {
+            while !node.is_empty() && begun.elapsed() < ttl + DRAIN {
                 thread::sleep(HEARTBEAT);
             }
             let (leases, waiters) = (node.len(), node.waiting());
@@ -147,6 +162,10 @@ impl<'c> Placer<'c> {
 
     fn span(&self, shard: &Placed) -> Span {
         self.cluster.span(&shard.slots)
+    }
+
+    fn extend_terms(&mut self) {
+        (0..NODES).for_each(|node| self.extend_term(node));
     }
 
     fn extend_term(&mut self, number: usize) {
@@ -172,6 +191,10 @@ impl<'c> Placer<'c> {
         }
     }
 
+    fn has_run_out(&self, node: usize) -> bool {
+        self.cluster.node(node).now() > self.terms[node]
+    }
+
     fn term_has_ended(&self, node: usize) -> bool {
         let soon = self.cluster.node(node).precise_now();
         soon.saturating_add(HEARTBEAT) > self.terms[node]
@@ -190,14 +213,26 @@ impl<'c> Placer<'c> {
     }
 
     fn take_over(&mut self, crashed: usize) -> Outcome {
+        let old = self.cluster.node(crashed);
+        let lost = self.shards.values().filter(|shard| shard.node == crashed);
+        let lost: Vec<_> = lost.cloned().collect();
+        for shard in &lost {
+            self.cluster.note_crash(shard.slots.clone());
+        }
         self.cluster.restart(crashed)?;
         self.crashed = None;
-        self.extend_term(crashed);
-        let lost = self.shards.values().filter(|shard| shard.node == crashed);
-        for shard in lost.cloned().collect::<Vec<_>>() {
+        for shard in &lost {
+            // Thousands of shards take long.
+            self.extend_terms();
             let node = self.rng.random_range(0..NODES);
-            self.open(shard.slots, shard.epoch + 1, node)?;
+            self.open(shard.slots.clone(), shard.epoch + 1, node)?;
         }
+        old.close_all(
+            &lost
+                .iter()
+                .map(|shard| self.span(shard))
+                .collect::<Vec<_>>(),
+        )?;
         self.changes.crashes += 1;
         Ok(())
     }
@@ -319,6 +354,7 @@ impl<'c> Placer<'c> {
         let right = self.move_to(right, left.node)?;
         let epoch = left.epoch.max(right.epoch) + 1;
         let node = self.cluster.node(left.node);
+        self.extend_term(left.node);
         node.merge(self.span(left), self.span(&right), epoch)?;
         self.shards.remove(&right.slots.start);
         self.record(Placed {

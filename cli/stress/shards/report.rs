@@ -67,7 +67,7 @@ impl Report {
             violations,
             details: tally.details,
             changes,
-            confirmed_after_a_move: confirmed_after_a_move + counts.resumed_locks,
+            confirmed_after_a_move: confirmed_after_a_move + counts.followed_locks,
             grants: counts.grants,
             refusals: counts.refusals,
             renewals: counts.renewals,

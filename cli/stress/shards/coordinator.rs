@@ -1,0 +1,333 @@
+//! A worker's transactions across the nodes, by their ids.
+//!
+//! The coordinator asks the directory only for a new lock. It makes all other calls on the nodes that have granted its
+//! locks, and these forward them. Half of the commits go to the nodes that have the keys now.
+//!
+//! A lock has to last for its TTL from the last call that has confirmed it, unless its slot was opened empty after a crash.
+//! A move, a freeze or a lapse of a term only delays a call.
+//!
+//! A node forgets a transaction that has been idle for a TTL, and a later call or import begins it anew. A keep-alive then
+//! no longer covers the earlier locks. So after such a pause only `prepare`, which names the locks, confirms them.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::SeqCst;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tenure::{
+    AcquireError, Confirmation, FencingToken, HolderId, Key, Node, Remedy, TransactionError,
+    TransactionPart,
+};
+
+use super::cluster::{Cluster, NODES};
+use crate::stress::args::TICK;
+use crate::stress::ranges::{
+    BACKOFF, Grant, Handle, Locks, MAX_HOLD, Outcome, Request, STUCK, Shape,
+};
+use crate::stress::tally::{Tally, Violation};
+
+pub(super) struct Coordinator<'c> {
+    cluster: &'c Cluster,
+    id: HolderId,
+    ttl: Duration,
+    age: u64,
+    is_renewed: bool,
+    is_prepared: bool,
+    /// One for each request. Its position is its step.
+    steps: Vec<Step>,
+    /// A commit has begun, so another worker's abort may find the id forgotten.
+    is_ending: Arc<AtomicBool>,
+}
+
+struct Step {
+    node: Arc<Node>,
+    key: Key,
+    numbers: Range<u32>,
+    token: Option<FencingToken>,
+    is_rolled_back: bool,
+    /// When the last call began that has granted or renewed its lock.
+    renewed: Instant,
+    /// Those of its slots before the request.
+    crashes: usize,
+    /// Its lock was confirmed while another node had it.
+    is_counted: bool,
+}
+
+impl Step {
+    fn lock(&self) -> Option<Grant> {
+        Some((self.key, self.token?))
+    }
+
+    /// Whether its TTL may be over. Each node rounds a deadline to its own ticks.
+    fn is_due(&self, ttl: Duration) -> bool {
+        self.renewed.elapsed() + 2 * TICK >= ttl
+    }
+
+    fn is_held(&self) -> bool {
+        self.token.is_some() && !self.is_rolled_back
+    }
+}
+
+impl<'c> Coordinator<'c> {
+    pub(super) fn new(cluster: &'c Cluster, owner: u64, ttl: Duration) -> Self {
+        let (id, is_ending) = (HolderId::new(owner, 0), Arc::default());
+        Self {
+            cluster,
+            id,
+            ttl,
+            age: 0,
+            is_renewed: false,
+            is_prepared: false,
+            steps: vec![],
+            is_ending,
+        }
+    }
+
+    /// The nodes of these steps, each once.
+    fn nodes(&self, is_meant: impl Fn(&Step) -> bool) -> Vec<Arc<Node>> {
+        distinct(
+            self.steps
+                .iter()
+                .filter(|step| is_meant(step))
+                .map(|step| Arc::clone(&step.node)),
+        )
+    }
+
+    /// The locks that this node has granted.
+    fn granted_by(&self, node: &Arc<Node>, is_meant: impl Fn(&Step) -> bool) -> Vec<Grant> {
+        let steps = self
+            .steps
+            .iter()
+            .filter(|step| Arc::ptr_eq(&step.node, node) && is_meant(step));
+        steps.filter_map(Step::lock).collect()
+    }
+
+    /// Makes a call until its answer is final.
+    fn call(&self, node: &Node, call: impl Fn(TransactionPart<'_>) -> Confirmation) -> Outcome {
+        let begun = Instant::now();
+        loop {
+            match call(node.transaction_by_id(self.id, self.ttl)).wait_timeout(STUCK) {
+                Some(Ok(())) => return Ok(()),
+                Some(Err(error)) if error.remedy() != Remedy::Over && begun.elapsed() < STUCK => {
+                    thread::sleep(BACKOFF)
+                }
+                // The node has forgotten the transaction, as it does after its last lock.
+                Some(Err(TransactionError::Unknown)) => {
+                    let token = self.steps.iter().find_map(|step| step.token);
+                    return Err(
+                        token.map_or(AcquireError::Closed, |token| AcquireError::Lapsed { token })
+                    );
+                }
+                Some(Err(error)) => return Err(error.into()),
+                None => return Err(AcquireError::TimedOut),
+            }
+        }
+    }
+
+    fn next_id(&mut self) {
+        self.id = HolderId::new(self.id.owner(), self.id.number() + 1);
+        self.steps.clear();
+        self.is_prepared = false;
+        self.is_ending = Arc::default();
+    }
+}
+
+fn distinct(nodes: impl Iterator<Item = Arc<Node>>) -> Vec<Arc<Node>> {
+    let mut nodes: Vec<_> = nodes.collect();
+    nodes.sort_by_key(Arc::as_ptr);
+    nodes.dedup_by(|one, other| Arc::ptr_eq(one, other));
+    nodes
+}
+
+impl Locks for Coordinator<'_> {
+    /// A cycle may span nodes.
+    const NEEDS_AGE: bool = true;
+
+    fn begin(&mut self, age: Option<u64>, is_renewed: bool) {
+        (self.age, self.is_renewed) = (age.unwrap_or_default(), is_renewed);
+    }
+
+    fn handle(&mut self) -> Option<Box<dyn Handle>> {
+        let node = Arc::clone(&self.steps.iter().find(|step| step.is_held())?.node);
+        let is_ending = Arc::clone(&self.is_ending);
+        Some(Box::new(Remote {
+            node,
+            id: self.id,
+            ttl: self.ttl,
+            is_ending,
+        }))
+    }
+
+    fn ask(&mut self, request: &Request, _: &mut Tally) -> Outcome<Option<Grant>> {
+        let (renewed, crashes) = (
+            Instant::now(),
+            self.cluster.crashes_of(request.numbers.clone()),
+        );
+        let node = self
+            .cluster
+            .node(self.cluster.home_of(request.numbers.start));
+        let part = node
+            .transaction_by_id(self.id, self.ttl)
+            .with_age(self.age)
+            .at_step(self.steps.len() as u64);
+        let part = if self.is_renewed {
+            part.auto_renew(MAX_HOLD)
+        } else {
+            part
+        };
+        let (space, range, mode) = (node.space("rows"), request.range(), request.mode);
+        let (key, lock) = if request.shape == Shape::Key {
+            (node.key(range.start), part.lock(range.start, mode))
+        } else {
+            (
+                space.key(range.clone()),
+                part.lock_range(&space, range, mode),
+            )
+        };
+        let answer = lock.wait_timeout(request.slice.unwrap_or_default());
+        let is_repeat = |step: &Step| {
+            step.is_held() && step.key == key && step.token == answer.as_ref().ok().copied()
+        };
+        let is_new = !self.steps.iter().any(is_repeat);
+        let (numbers, token) = (request.numbers.clone(), answer.as_ref().ok().copied());
+        self.steps.push(Step {
+            node: Arc::clone(&node),
+            key,
+            numbers,
+            token,
+            is_rolled_back: false,
+            renewed,
+            crashes,
+            is_counted: false,
+        });
+        Ok(Some((key, answer?)).filter(|_| is_new))
+    }
+
+    fn keep_alive(&mut self, tally: &mut Tally) -> Outcome<bool> {
+        let begun = Instant::now();
+        for node in self.nodes(Step::is_held) {
+            self.call(&node, |part| part.keep_alive())?;
+        }
+        if self.is_prepared {
+            self.prepare()?;
+        } else if self
+            .steps
+            .iter()
+            .any(|step| step.is_held() && step.is_due(self.ttl))
+        {
+            return Ok(false);
+        }
+        for step in self.steps.iter_mut().filter(|step| step.is_held()) {
+            step.renewed = begun;
+            let home = self.cluster.node(self.cluster.home_of(step.numbers.start));
+            if !Arc::ptr_eq(&home, &step.node) && !std::mem::replace(&mut step.is_counted, true) {
+                tally.counts.followed_locks += 1;
+            }
+        }
+        Ok(true)
+    }
+
+    fn prepare(&mut self) -> Outcome {
+        self.is_prepared = true;
+        for node in self.nodes(Step::is_held) {
+            self.call(&node, |part| {
+                part.prepare(self.granted_by(&node, Step::is_held))
+            })?;
+        }
+        Ok(())
+    }
+
+    fn unlock(&mut self, key: Key) -> Outcome {
+        let is_meant = |step: &Step| step.key == key && !step.is_rolled_back;
+        for node in self.nodes(is_meant) {
+            for (number, _) in (0..).zip(&self.steps).filter(|(_, step)| is_meant(step)) {
+                self.call(&node, |part| part.rollback(number..number + 1))?;
+            }
+        }
+        for step in self.steps.iter_mut().filter(|step| step.key == key) {
+            step.is_rolled_back = true;
+        }
+        Ok(())
+    }
+
+    fn commit(&mut self, tally: &mut Tally) -> bool {
+        self.is_ending.store(true, SeqCst);
+        let mut has_committed = true;
+        if self.id.number().is_multiple_of(2) {
+            let rows = self
+                .steps
+                .iter()
+                .filter(|step| step.is_held())
+                .flat_map(|step| step.numbers.clone());
+            for node in distinct(rows.map(|row| self.cluster.node(self.cluster.home_of(row)))) {
+                has_committed &= self.call(&node, |part| part.commit::<Key>([])).is_ok();
+            }
+        }
+        for node in self.nodes(|_| true) {
+            // Also with the locks that were rolled back: a node that has forgotten an abort must not say `Ok`.
+            let answer = self.call(&node, |part| part.commit(self.granted_by(&node, |_| true)));
+            has_committed &= answer.is_ok();
+            match answer {
+                Ok(()) | Err(AcquireError::Aborted { .. }) => {}
+                Err(_) if self.granted_by(&node, Step::is_held).is_empty() => {}
+                Err(AcquireError::Lapsed { .. }) if self.may_have_lost_a_lock() => {}
+                Err(error) => tally.violate(Violation::EarlyExpiry, || {
+                    format!("the commit of {}: {error}", self.id)
+                }),
+            }
+        }
+        if has_committed {
+            let is_live = |&(key, token): &Grant| {
+                (0..NODES).any(|node| self.cluster.node(node).validate(key, token).is_ok())
+            };
+            if let Some((key, token)) = self.steps.iter().filter_map(Step::lock).find(is_live) {
+                tally.violate(Violation::Ghost, || {
+                    format!("{key:?}: {token} is live after its commit")
+                });
+            }
+            self.next_id();
+        }
+        has_committed
+    }
+
+    fn restart(&mut self) {
+        self.end();
+    }
+
+    fn end(&mut self) {
+        for node in self.nodes(|_| true) {
+            // A lock that stays behind makes another worker stuck, or is found at the end.
+            let _ = self.call(&node, |part| part.abort());
+        }
+        self.next_id();
+    }
+
+    fn may_have_lost_a_lock(&self) -> bool {
+        // Also those that have failed: they may have been granted unseen.
+        let mut steps = self.steps.iter().filter(|step| !step.is_rolled_back);
+        steps.any(|step| {
+            step.is_due(self.ttl) || self.cluster.crashes_of(step.numbers.clone()) != step.crashes
+        })
+    }
+}
+
+/// What another worker knows of a transaction: its id, and one of its nodes.
+struct Remote {
+    node: Arc<Node>,
+    id: HolderId,
+    ttl: Duration,
+    is_ending: Arc<AtomicBool>,
+}
+
+impl Handle for Remote {
+    fn keep_alive(&self) {
+        drop(self.node.transaction_by_id(self.id, self.ttl).keep_alive());
+    }
+
+    fn abort(&self) -> bool {
+        let answer = self.node.transaction_by_id(self.id, self.ttl).abort().now();
+        answer != Some(Err(TransactionError::Ended)) && !self.is_ending.load(SeqCst)
+    }
+}
