@@ -51,6 +51,7 @@ const MIN_BUCKETS: usize = 1024;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[must_use = "a builder does nothing until `build`"]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct Builder {
     initial_capacity: usize,
     max_keys: Option<usize>,

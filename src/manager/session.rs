@@ -280,7 +280,7 @@ impl<'m> Session<'m> {
             if failure == Failure::Unanswered {
                 unanswered = Some(engine.shards().departure(lease.0));
             } else if notes_losses {
-                engine.sessions().lose_moved(&self.core, lease);
+                self.core.lose_moved(lease);
             }
         }
         unanswered.map_or(Ok(outcome.until), |refusal| Err(refusal.into()))

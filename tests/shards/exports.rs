@@ -174,7 +174,7 @@ fn every_flipped_bit_and_every_cut_is_refused() {
         match at {
             0..8 => assert_eq!(error, ShardError::NotAnExport),
             8..12 if damaged[8..12] != [3, 0, 0, 0] && damaged[8..12] != [2, 0, 0, 0] => {
-                assert!(matches!(error, ShardError::Format { known: 3, .. }))
+                assert!(matches!(error, ShardError::Format { known: 3, .. }));
             }
             _ => assert_eq!(error, ShardError::Damaged),
         }

@@ -95,7 +95,7 @@ fn waiters_and_upgrades_keep_their_places_until_the_shard_thaws_or_closes() {
         assert_eq!((upgrade.wakes(), first.wakes(), node.waiting()), (0, 0, 3));
         if thaws {
             node.thaw(0, 3).unwrap();
-            assert!(matches!(upgrade.poll(), Some(Ok(_))));
+            assert!(matches!(upgrade.poll(), Some(Ok(()))));
             drop(upgrade);
             drop(one);
             assert!(second.poll().is_none());

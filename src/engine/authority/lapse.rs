@@ -136,7 +136,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
         engine.spaces().signal_lapsed(is_over);
         for session in engine.sessions.all() {
             if !session.book.lock().watches.is_empty() && is_over(self.term_end_of(&session)) {
-                engine.sessions().signal(&session, Loss::SessionOver);
+                session.signal(Loss::SessionOver);
             }
         }
     }

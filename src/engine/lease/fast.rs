@@ -108,7 +108,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Releases if that is simple, at a time that is not after `now`. If this returns false, the lease is as it
-    /// was. Like any release, it may serve the queue of the key, and so run wakers. The term of the
+    /// was, or is exported. Like any release, it may serve the queue of the key, and so run wakers. The term of the
     /// lease lasts until `deadline`, too.
     #[inline(always)]
     pub(crate) fn release_fast(
@@ -222,8 +222,8 @@ impl<L: Layout> Engine<L> {
     ) -> Result<(), Unreleased> {
         if (dropped || self.leases().is_sure(key, now)) && self.release_in_place(handle, token, now)
         {
-            self.leases().released_in_table(key, token);
-            return Ok(());
+            let is_released = self.leases().released_in_table(key, token);
+            return is_released.then_some(()).ok_or(Unreleased::Exported);
         }
         self.release_slow(handle, key, token, now, dropped)
     }
@@ -251,11 +251,10 @@ impl<L: Layout> Engine<L> {
     #[cold]
     #[inline(never)]
     fn release_in_place_only(&self, handle: Handle, key: Key, token: u64, now: u64) -> bool {
-        let released = self.leases().is_sure(key, now) && self.release_in_place(handle, token, now);
-        if released {
-            self.leases().released_in_table(key, token);
-        }
-        released
+        let leases = self.leases();
+        leases.is_sure(key, now)
+            && self.release_in_place(handle, token, now)
+            && leases.released_in_table(key, token)
     }
 
     /// Releases a live lease whose cell is as the handle saw it, anywhere in its bucket.

@@ -36,12 +36,15 @@ impl<L: Layout> LeaseHandler<'_, L> {
             && !engine.shards().is_exported(key)
     }
 
-    /// Called after a holder has ended a lease in the table. An export may have read it just before.
+    /// Called after a holder has ended a lease in the table. An export may have read it just before. False if no courier
+    /// takes the release there: then it counts as failed.
     #[inline(always)]
-    pub(in crate::engine) fn released_in_table(self, key: Key, token: u64) {
-        if self.engine.shards().is_exported(key) {
-            self.forward_release((key, token), FIRST_ENTRY, false);
+    pub(in crate::engine) fn released_in_table(self, key: Key, token: u64) -> bool {
+        if !self.engine.shards().is_exported(key) {
+            return true;
         }
+        self.forward_release((key, token), FIRST_ENTRY, false);
+        self.engine.forward().is_on()
     }
 
     #[cold]

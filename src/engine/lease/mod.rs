@@ -77,9 +77,13 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         } else {
             now
         };
+        let in_table = || {
+            self.released_in_table(key, token)
+                .then_some(())
+                .ok_or(Ended::Expired)
+        };
         if handle.is_in_session() && self.engine.sessions().release(handle, (key, token), now) {
-            self.released_in_table(key, token);
-            return Ok(());
+            return in_table();
         }
         let mut state = thread_state::take(self.engine);
         if self.engine.observers.is_on()
@@ -89,8 +93,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
                 .release_observed(&mut state, handle, (key, token))
         {
             after_op::put(state);
-            self.released_in_table(key, token);
-            return Ok(());
+            return in_table();
         }
         let name = Name {
             entry: handle.entry(),
@@ -107,10 +110,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             was_in_table = released.is_ok();
             self.or_queued(thread, &name, released, dropped)
         });
-        if was_in_table {
-            self.released_in_table(key, token);
-        }
-        released
+        if was_in_table { in_table() } else { released }
     }
 
     pub(crate) fn release_by_key(self, name: &Name, now: u64) -> Result<(), Ended> {
@@ -269,10 +269,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             }
             self.engine.queues().release_if_owned(thread, name, dropped)
         });
-        if was_in_table {
-            self.released_in_table(name.key, name.token);
-        }
-        released
+        released && (!was_in_table || self.released_in_table(name.key, name.token))
     }
 
     /// Whether the request would enter a live lease of its owner if it were reentrant.

@@ -94,10 +94,12 @@ impl<L: Layout> QueueHandler<'_, L> {
         let left = self.with_holder(thread, name, |queued| {
             let holder = queued.queue.holders.get(name.token);
             let is_exported = self.engine.shards().is_exported(name.key);
-            holder.is_some_and(|it| !it.was_transferred)
-                && !(is_exported && self.engine.forward().is_on())
-                && queued.leave_entry(name, dropped) != LeaveOutcome::Lapsed
-                && !is_exported
+            // As in `release`, an exported entry ends here only without a courier.
+            let stays = is_exported && self.engine.forward().is_on();
+            if stays || holder.is_none_or(|it| it.was_transferred) {
+                return false;
+            }
+            queued.leave_entry(name, dropped) != LeaveOutcome::Lapsed && !is_exported
         });
         left == Some(true)
     }

@@ -21,7 +21,6 @@ use crate::error::AcquireError;
 use crate::queue::{PlainRequest, SessionCore};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
-use crate::sync::wake::wake_all;
 use crate::table::{Due, Layout};
 use crate::types::{Loss, OwnerId};
 
@@ -144,17 +143,6 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
         for core in self.engine.sessions.all().iter().filter(|it| !it.gathers()) {
             self.end(core, true);
         }
-    }
-
-    /// Sets the signals of a session that goes on.
-    pub(super) fn signal(self, core: &SessionCore, loss: Loss) {
-        let watches = std::mem::take(&mut core.book.lock().watches);
-        wake_all(
-            watches
-                .iter()
-                .filter_map(|it| it.upgrade()?.set(loss))
-                .collect(),
-        );
     }
 
     /// Called when the future of an `acquire_all` is polled: it keeps its keys for another TTL. False if it

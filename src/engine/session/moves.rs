@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::SessionHandler;
-use crate::checkpoint::Content;
+use crate::checkpoint::{Content, Saved};
 use crate::engine::Engine;
 use crate::engine::forward::{Answers, Member, Op};
 use crate::engine::ticks::nanos;
@@ -37,6 +37,31 @@ impl SessionCore {
         number.map_or(Member::Guard(BY_TOKEN), |it| {
             Member::Session(HolderId::new(self.owner, it))
         })
+    }
+
+    /// Sets the signals of a session that goes on.
+    pub(in crate::engine) fn signal(&self, loss: Loss) {
+        let watches = std::mem::take(&mut self.book.lock().watches);
+        wake_all(
+            watches
+                .iter()
+                .filter_map(|it| it.upgrade()?.set(loss))
+                .collect(),
+        );
+    }
+
+    /// Takes out a lease that has moved, and is over.
+    pub(crate) fn lose_moved(&self, (key, token): LockName) {
+        let mut book = self.book.lock();
+        book.moved.remove(&(key, token));
+        let watches = book.lose_lease(key, token, Loss::Revoked);
+        drop(book);
+        wake_all(
+            watches
+                .iter()
+                .filter_map(|it| it.upgrade()?.set(Loss::Revoked))
+                .collect(),
+        );
     }
 
     pub(crate) fn moved(&self) -> Vec<LockName> {
@@ -139,7 +164,7 @@ impl<L: Layout> SessionHandler<'_, L> {
                 None => away.push(lease),
                 // The shard has thawed, and the session holds the lease again.
                 Some(Err(Unrenewed::InSession)) => _ = core.book.lock().moved.remove(&lease),
-                Some(Err(Unrenewed::Ended(_))) => self.lose_moved(core, lease),
+                Some(Err(Unrenewed::Ended(_))) => core.lose_moved(lease),
                 Some(_) => {}
             }
         }
@@ -159,20 +184,6 @@ impl<L: Layout> SessionHandler<'_, L> {
         !engine.shards().is_exported(key)
             && engine.leases().owned_until(&name).is_some()
             && engine.queues().read_holder(&name, in_session).is_none()
-    }
-
-    /// Takes out a lease that has moved, and is over.
-    pub(crate) fn lose_moved(self, core: &SessionCore, (key, token): LockName) {
-        let mut book = core.book.lock();
-        book.moved.remove(&(key, token));
-        let watches = book.lose_lease(key, token, Loss::Revoked);
-        drop(book);
-        wake_all(
-            watches
-                .iter()
-                .filter_map(|it| it.upgrade()?.set(Loss::Revoked))
-                .collect(),
-        );
     }
 
     /// Lets this node's part of a session follow a call that another node has forwarded for one of its leases.
@@ -217,7 +228,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             }
         }
         let is_exported = |lease: &LockName| {
-            let found = content.leases.binary_search_by_key(lease, |it| it.place());
+            let found = content.leases.binary_search_by_key(lease, Saved::place);
             found.is_ok()
         };
         let save = |(id, core): (HolderId, Arc<SessionCore>)| {
@@ -249,15 +260,10 @@ impl<L: Layout> SessionHandler<'_, L> {
         let stays =
             |core: &SessionCore| core.was_closed() || core.keep_alive(tick, deadline).is_some();
         let known = self.engine.sessions.by_id.get(saved.id);
-        let core = match known.filter(|core| stays(core)) {
-            Some(core) => core,
-            None => {
-                let new = self
-                    .open_until(saved.id.owner(), saved.ttl, deadline, false)
-                    .ok()?;
-                self.give_id(saved.id, &new, stays)
-            }
-        };
+        let core = known.filter(|core| stays(core)).or_else(|| {
+            let new = self.open_until(saved.id.owner(), saved.ttl, deadline, false);
+            Some(self.give_id(saved.id, &new.ok()?, stays))
+        })?;
         self.engine.sessions.by_id.touch(saved.id, span);
         core.book.lock().moved.extend(&saved.leases);
         Some(core)

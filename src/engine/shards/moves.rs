@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::NodeHandler;
-use crate::checkpoint::Content;
+use crate::checkpoint::{Content, Saved, SavedRange};
 use crate::engine::checkpoint::{Saver, import};
 use crate::engine::observe::Surveyed;
 use crate::engine::{SavedSession, SavedTransaction};
@@ -144,6 +144,10 @@ impl<L: Layout> NodeHandler<'_, L> {
                 self.put(span, [span], self.open_gate(epoch), 0);
             }
             self.engine.forward().hurry(span);
+            #[expect(
+                clippy::redundant_closure_for_method_calls,
+                reason = "the path has one lifetime only"
+            )]
             for key in self.fetching(&frozen.keys) {
                 self.with_key(key, |locked| locked.thaw());
             }
@@ -348,7 +352,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         let open = self.open_gate(export.epochs.1);
         self.routes.change(span, |map| {
             map.update(span, |it| {
-                (it.gate, it.is_imported, it.exported_for) = (open, true, 0)
+                (it.gate, it.is_imported, it.exported_for) = (open, true, 0);
             });
         });
         for (saved, core) in parts {
@@ -426,18 +430,18 @@ impl<L: Layout> NodeHandler<'_, L> {
         }
         let has = |owner: u64, lock: &(Key, u64)| {
             let lease = leases
-                .binary_search_by_key(lock, |it| it.place())
+                .binary_search_by_key(lock, Saved::place)
                 .map(|at| leases[at].owner);
             let range = || {
                 ranges
-                    .binary_search_by_key(lock, |it| it.name())
+                    .binary_search_by_key(lock, SavedRange::name)
                     .map(|at| ranges[at].owner)
             };
             lease.or_else(|_| range()) == Ok(owner)
         };
         let is_held =
             |it: &SavedTransaction| it.locks.iter().all(|(lock, _)| has(it.id.owner().0, lock));
-        let is_leased = |lease| leases.binary_search_by_key(lease, |it| it.place()).is_ok();
+        let is_leased = |lease| leases.binary_search_by_key(lease, Saved::place).is_ok();
         if !export.holders.transactions.iter().all(is_held)
             || !export
                 .holders

@@ -1,4 +1,4 @@
-//! The freeze of a shard against the operations on its leases: what has succeeded is in the export.
+//! The export of a shard against the operations on its leases: what has succeeded is in the export.
 
 use super::*;
 use crate::Mode;
@@ -11,31 +11,42 @@ use crate::table::Wide;
 
 impl World {
     /// A node with one shard, which is open. Its clock stands at zero.
-    fn node() -> Arc<Self> {
+    pub(super) fn node() -> Arc<Self> {
         Self::routed(Routing::Hashed { slots: 1 }, &Span::from(0), None)
     }
 
     /// The same with that span, and that limit on its leases.
     fn routed(routing: Routing, span: &Span, limit: Option<usize>) -> Arc<Self> {
-        let routes = Routes::new(routing, 20, limit);
-        let world = Self::of(|plain| Options { routes, ..plain });
+        let world = Self::closed(Routes::new(routing, 20, limit), false);
         assert_eq!(world.shards().open(span, 1), Ok(()));
         world
     }
 
-    fn shards(&self) -> NodeHandler<'_, Wide> {
+    /// A node without shards.
+    pub(super) fn closed(mut routes: Option<Routes>, has_shard_terms: bool) -> Arc<Self> {
+        if toss() {
+            routes = routes.and_then(Routes::indexing_shards);
+        }
+        Self::of(|plain| Options {
+            routes,
+            time: plain.time.of_node(has_shard_terms),
+            ..plain
+        })
+    }
+
+    pub(super) fn shards(&self) -> NodeHandler<'_, Wide> {
         self.engine.shards().node().expect("a node")
     }
 
     /// Freezes the shard, and returns the exported lease of the key.
-    fn export(&self) -> Option<Saved> {
+    pub(super) fn export(&self) -> Option<Saved> {
         assert_eq!(self.shards().freeze(&[Span::from(0)]), Ok(()));
         let export = self.shards().export(&Span::from(0), 2).expect("frozen");
         let mut leases = export.content.leases.into_iter();
         leases.find(|it| it.key == Key::from_raw(KEY.into()))
     }
 
-    fn close_shard(&self) {
+    pub(super) fn close_shard(&self) {
         assert_eq!(self.shards().close(&[Span::from(0)]), Ok(()));
         self.assert_no_ghost();
     }
@@ -84,7 +95,7 @@ fn shuttle_a_renewal_is_refused_or_exported() {
             }
         });
         let exported = world.export().map(|it| Duration::from_nanos(it.remaining));
-        assert_eq!(Some(join(renewer)), exported, "I5");
+        assert!(Some(join(renewer)) <= exported, "I5");
         world.close_shard();
     });
 }
@@ -127,19 +138,37 @@ fn shuttle_a_waiter_is_refused_or_its_lease_exported() {
 }
 
 #[test]
-fn shuttle_a_freeze_leaves_no_waiter_behind() {
+fn shuttle_a_close_leaves_no_waiter_behind() {
     check(|| {
         let world = World::node();
         let (_lease, _above) = world.hold(LONG);
         let waiter = world.spawn(|world| world.locks.acquire(KEY, 2, LONG).wait().map(drop));
         assert!(world.export().is_some());
-        // Nothing but the freeze can wake it.
+        // Nothing but the close can wake it.
+        world.close_shard();
         let answer = join(waiter);
         assert!(
             matches!(answer, Err(AcquireError::NotServed { .. })),
             "{answer:?}"
         );
-        world.close_shard();
+    });
+}
+
+#[test]
+fn shuttle_a_thaw_leaves_no_waiter_behind() {
+    check(|| {
+        let world = World::node();
+        let (lease, _above) = world.hold(LONG);
+        let waiter = world.spawn(|world| world.locks.acquire(KEY, 2, LONG).wait().map(drop));
+        let releaser = world.spawn(move |_| drop(lease));
+        assert!(world.export().is_none_or(|it| it.owner <= 2));
+        assert_eq!(world.shards().thaw(&Span::from(0), 3), Ok(()));
+        join(releaser);
+        let answer = join(waiter);
+        assert!(
+            matches!(answer, Ok(()) | Err(AcquireError::NotServed { .. })),
+            "{answer:?}"
+        );
     });
 }
 

@@ -92,6 +92,7 @@
 mod blocks;
 mod deferred;
 mod endings;
+mod following;
 mod freezes;
 mod handing;
 mod indexed;
@@ -102,6 +103,7 @@ mod places;
 mod ranges;
 mod resizes;
 mod telling;
+mod terms;
 mod together;
 mod transactions;
 

@@ -233,27 +233,3 @@ fn shuttle_a_transferred_lease_lives() {
         world.settle();
     });
 }
-
-/// A grant against a renewal of the authority (`engine/authority/extensions.rs`).
-#[test]
-fn shuttle_a_long_ttl_reaches_the_new_limit() {
-    check(|| {
-        let world = World::new();
-        let limit = at(LONG / 2);
-        world.engine.time.set_limit(at(LONG / 4).as_nanos());
-        let keeper =
-            world.spawn(move |world| world.engine.authority().extend_limit(limit.as_nanos()));
-        let mut work = world.locks.transaction(1, LONG);
-        if toss() {
-            work.try_lock(KEY, Mode::Exclusive).expect("free");
-            join(keeper);
-            assert_eq!(work.deadline(), Some(limit));
-        } else {
-            let session = world.locks.session(1, LONG).expect("in range");
-            join(keeper);
-            assert_eq!(session.deadline(), limit);
-        }
-        drop(work);
-        world.settle();
-    });
-}

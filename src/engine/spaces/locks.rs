@@ -131,7 +131,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
             };
             match (loss, locked.state.table.get_mut(name)) {
                 (None, Some(lock)) => {
-                    add_watch(&mut lock.watches, Arc::downgrade(&signal), |it| it)
+                    add_watch(&mut lock.watches, Arc::downgrade(&signal), |it| it);
                 }
                 (loss, _) => _ = signal.set(loss.unwrap_or(Loss::Revoked)),
             }

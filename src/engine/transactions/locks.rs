@@ -234,11 +234,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
             return Ok(Handle::queued(mode.code(), FIRST_ENTRY));
         }
         let name = self.name(key, token);
-        let weaken = || {
+        let change = || {
             engine.leases().owned_until(&name)?;
             engine.leases().weaken(&name, mode).ok()
         };
-        let weaker = engine.shards().for_holder(key, weaken);
+        let weaker = engine.shards().for_holder(key, change);
         weaker.ok_or(moved(key, token))?.ok_or(lost(key, token))
     }
 

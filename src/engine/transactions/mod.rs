@@ -173,8 +173,7 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
     pub(crate) fn link(self, core: &TransactionCore, lock: LockName) {
         let spaces = self.engine.spaces();
         if let Some(space) = spaces.of(lock.0) {
-            let is_part = core.state.lock().part.is_some();
-            let in_part = is_part && !self.engine.forward().is_on();
+            let in_part = !self.engine.forward().is_on() && core.state.lock().part.is_some();
             spaces.set_transaction(&space, lock, core.id, in_part);
         }
     }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::TransactionHandler;
-use crate::checkpoint::Content;
+use crate::checkpoint::{Content, Saved};
 use crate::engine::ticks::nanos;
 use crate::queue::{LockName, Phase, Published, Steps, TransactionCore};
 use crate::routing::Span;
@@ -148,7 +148,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
         for (lock, steps) in &saved.locks {
             state.list(*lock);
-            let lease = content.leases.binary_search_by_key(lock, |it| it.place());
+            let lease = content.leases.binary_search_by_key(lock, Saved::place);
             let is_permit = |at: usize| matches!(content.leases[at].mode, Mode::Permit { .. });
             state.has_permit |= lease.is_ok_and(is_permit);
             if let Some(part) = state.part.as_mut().filter(|_| !steps.is_empty()) {

@@ -45,18 +45,21 @@ impl Lease<'_> {
     #[cold]
     pub(super) fn safe_deadline(&self) -> u64 {
         let (engine, time) = (self.engine.get(), &self.engine.get().time);
+        // The deadline of a lease that has ended early promises nothing.
+        let over = || self.known_deadline().min(time.tick_of(time.now()));
         let here = || {
-            self.last_deadline()
-                .min(engine.authority().term_end(self.key, self.token))
+            let term = engine.authority().term_end(self.key, self.token);
+            self.current_deadline().unwrap_or_else(over).min(term)
+        };
+        // The term of this node says nothing about the next one.
+        let elsewhere = || {
+            self.ask(Op::Check, self.member())
+                .unwrap_or_else(|_| over())
         };
         engine
             .shards()
             .for_holder(self.key, here)
-            .unwrap_or_else(|| {
-                // The term of this node says nothing about the next one.
-                let now = || self.last_deadline().min(time.tick_of(time.now()));
-                self.ask(Op::Check, self.member()).unwrap_or_else(|_| now())
-            })
+            .unwrap_or_else(elsewhere)
     }
 
     /// Renews the lease on this node. `None` if it is exported: then only its copy is prolonged, for the case of a thaw.

@@ -567,15 +567,14 @@ impl<'m> Lease<'m> {
             return Err(RenewError::Closed);
         }
         let engine = self.engine.get();
-        let weaken = || engine.leases().weaken(&self.name(), mode);
-        let handle = match engine.shards().for_holder(self.key, weaken) {
-            Some(weaker) => weaker.map_err(|unchanged| renew_error(unchanged, self.token()))?,
-            None => {
-                self.ask(Op::Weaken(mode), self.member())?;
-                let old = self.handle().mode::<Wide>();
-                let mode = if old.covers(mode) { mode } else { old };
-                Handle::queued(mode.code(), self.handle().entry())
-            }
+        let change = || engine.leases().weaken(&self.name(), mode);
+        let handle = if let Some(weaker) = engine.shards().for_holder(self.key, change) {
+            weaker.map_err(|unchanged| renew_error(unchanged, self.token()))?
+        } else {
+            self.ask(Op::Weaken(mode), self.member())?;
+            let old = self.handle().mode::<Wide>();
+            let mode = if old.covers(mode) { mode } else { old };
+            Handle::queued(mode.code(), self.handle().entry())
         };
         let deadline = *self.deadline.get_mut();
         self.note((deadline, handle));

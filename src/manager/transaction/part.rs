@@ -165,6 +165,7 @@ impl<'n> TransactionPart<'n> {
     }
 
     /// Like [`lock_range`](Self::lock_range), for byte strings.
+    #[expect(clippy::needless_pass_by_value, reason = "a range is written in place")]
     pub fn lock_byte_range(
         &self,
         space: &Space,
@@ -214,6 +215,9 @@ impl<'n> TransactionPart<'n> {
     }
 
     /// Makes each lock of the part last for the TTL from now. Call it about three times in a TTL.
+    ///
+    /// It knows nothing of locks that a crash has lost, or that had ended a TTL before the part's latest lock. Only
+    /// [`prepare`](Self::prepare) and [`commit`](Self::commit) find those.
     ///
     /// # Errors
     ///

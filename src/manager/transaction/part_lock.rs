@@ -113,6 +113,10 @@ impl<'n> PartLock<'n> {
             Poll::Pending => Err(AcquireError::TimedOut),
             Poll::Ready(Some(token)) => Ok(token),
             Poll::Ready(None) => {
+                #[expect(
+                    clippy::redundant_closure_for_method_calls,
+                    reason = "the path has one lifetime only"
+                )]
                 let answer = self.ask(|asking| asking.answer_now_slow());
                 self.finish(answer.unwrap_or(Err(AcquireError::TimedOut)))
             }

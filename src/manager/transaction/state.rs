@@ -298,7 +298,7 @@ impl State {
         for lock in self.locks.from(trusted) {
             match engine.transactions().owned_until(lock.key, lock.token) {
                 Err(TransactionError::Moved { .. }) if forwards => away.push(lock.name()),
-                owned => until = until.min(owned?),
+                safe => until = until.min(safe?),
             }
         }
         (self.validated, self.valid_until) = (version, until);
@@ -563,7 +563,7 @@ impl State {
                 Err(TransactionError::Moved { .. }) => moved.push(lock.name()),
                 // A loss says more than a lapse.
                 Err(lost) if released == Err(TransactionError::AuthorityLost) => {
-                    released = Err(lost)
+                    released = Err(lost);
                 }
                 Err(lost) => released = released.and(Err(lost)),
             }

@@ -205,7 +205,7 @@ impl Holdings {
                     // The parcel is read again after the next keep-alive.
                     Some(Err(ShardError::NoAuthority)) => return Ok(()),
                     _ if is_over(parcel) && self.shared.has_term_for(Duration::ZERO) => {
-                        node.open(span, *epoch)?
+                        node.open(span, *epoch)?;
                     }
                     _ => continue,
                 }

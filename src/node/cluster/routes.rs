@@ -69,9 +69,9 @@ impl Routes {
     /// All shards, in the order of their spans.
     #[must_use]
     pub fn shards(&self) -> impl ExactSizeIterator<Item = Route> {
-        let mut records = self.map.shards.iter();
-        // The range gives the iterator its exact size.
-        (0..self.map.shards.len()).map(move |_| self.route(records.next().expect("it was counted")))
+        // The list gives the iterator its exact size.
+        let records: Vec<_> = self.map.shards.iter().collect();
+        records.into_iter().map(|record| self.route(record))
     }
 
     /// The shard that has the first slot or key of the span. It takes a binary search.

@@ -1,0 +1,133 @@
+//! Forwarded calls and calls by id, against moves and against each other (`engine/forward`, `engine/transactions/parts.rs`).
+
+use super::*;
+use crate::engine::{Call, Courier};
+use crate::routing::{Routes, Routing, Span};
+use crate::{FencingToken, HolderId, Mode, TransactionPart};
+
+impl World {
+    fn without_shards() -> Arc<Self> {
+        Self::closed(Routes::new(Routing::Hashed { slots: 1 }, 20, None), false)
+    }
+
+    fn hand_over(&self, to: &Self, epoch: u64) {
+        let (shards, span) = (self.shards(), [Span::from(0)]);
+        assert_eq!(shards.freeze(&span), Ok(()));
+        let export = shards.export(&span[0], epoch).expect("frozen");
+        assert_eq!(to.shards().import(&export), Ok(()));
+        assert_eq!(shards.close(&span), Ok(()));
+    }
+
+    /// Takes each call to all of these nodes at once.
+    fn forward_to(self: &Arc<Self>, others: [&Arc<Self>; 2]) {
+        let (sender, others) = (Arc::downgrade(self), others.map(Arc::clone));
+        let send = Box::new(move |call: Call| {
+            for (other, sender) in others.iter().zip(std::iter::from_fn(|| sender.upgrade())) {
+                let verdict = other.engine.forward().receive(&call);
+                sender
+                    .engine
+                    .forward()
+                    .answer(call.origin, call.number, verdict);
+            }
+        });
+        let patience = Duration::ZERO;
+        self.engine
+            .forward()
+            .set_courier(Some(Courier { patience, send }));
+    }
+
+    /// Sends the calls again that have had no verdict.
+    fn repeat_calls(&self) {
+        self.engine.forward().hurry(&Span::from(0));
+    }
+
+    fn part(&self) -> TransactionPart<'_> {
+        TransactionPart::new(&self.engine, HolderId::new(1, 1), LONG, None)
+    }
+}
+
+/// The release meets the first export on its own node, or the second one on the next.
+#[test]
+fn shuttle_a_dropped_guard_frees_its_entry_through_two_moves() {
+    check(|| {
+        let (a, b, c) = (
+            World::node(),
+            World::without_shards(),
+            World::without_shards(),
+        );
+        a.forward_to([&b, &c]);
+        let enter = || {
+            a.locks
+                .acquire(KEY, 1, LONG)
+                .reentrant()
+                .try_now()
+                .expect("its own")
+        };
+        let outer = toss().then(|| enter().into_owned());
+        let lease = match outer {
+            Some(_) => enter().into_owned(),
+            None => a.hold(LONG).0,
+        };
+        let holder = thread::spawn(move || drop(lease));
+        a.hand_over(&b, 2);
+        b.hand_over(&c, 3);
+        join(holder);
+        a.repeat_calls();
+        assert_eq!(c.locks.len(), usize::from(outer.is_some()));
+        drop(outer);
+        assert!(c.locks.is_empty());
+    });
+}
+
+/// I5.
+#[test]
+fn shuttle_a_forwarded_renewal_is_refused_or_moves_on() {
+    check(|| {
+        let (a, b, c) = (
+            World::node(),
+            World::without_shards(),
+            World::without_shards(),
+        );
+        a.forward_to([&b, &b]);
+        let lease = a.hold(TICK).0;
+        a.hand_over(&b, 2);
+        let holder = thread::spawn(move || (lease.renew(LONG).is_ok(), lease.detach()));
+        b.hand_over(&c, 3);
+        let (is_renewed, token) = join(holder);
+        let remaining = c
+            .locks
+            .validate(KEY, token)
+            .expect("it has moved")
+            .remaining;
+        assert!(!is_renewed || remaining == LONG);
+    });
+}
+
+/// A late request against the end of its transaction or of its step, with a move beside both.
+#[test]
+fn shuttle_a_lock_by_id_does_not_outlive_an_abort_or_a_rollback() {
+    check(|| {
+        let (a, b, aborts) = (World::node(), World::without_shards(), toss());
+        a.forward_to([&b, &b]);
+        let late = a.spawn(|a| {
+            a.part()
+                .at_step(1)
+                .try_lock(KEY, Mode::Exclusive)
+                .map(FencingToken::get)
+        });
+        let coordinator = a.spawn(move |a| {
+            drop(if aborts {
+                a.part().abort()
+            } else {
+                a.part().rollback(1..2)
+            })
+        });
+        if toss() {
+            a.hand_over(&b, 2);
+        }
+        let _answer = join(late);
+        join(coordinator);
+        a.repeat_calls();
+        assert!(a.locks.is_empty() && b.locks.is_empty());
+    });
+}
