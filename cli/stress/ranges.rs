@@ -71,6 +71,11 @@ pub(super) trait Locks {
 
     /// Whether the loss of a lock would have a cause.
     fn may_have_lost_a_lock(&self) -> bool;
+
+    /// Whether it may have been idle for so long that a node has ended it.
+    fn may_be_forgotten(&self) -> bool {
+        false
+    }
 }
 
 /// The calls of other workers for a transaction.
@@ -447,6 +452,10 @@ impl<'r, L: Locks> Worker<'r, L> {
                 None
             }
             AcquireError::Aborted { by: None } if self.handle().lock().1 => None,
+            AcquireError::Aborted { by: None } if self.locks.may_be_forgotten() => {
+                self.tally.counts.lost_locks += 1;
+                None
+            }
             AcquireError::TimedOut => Some(Violation::LostWakeup),
             _ => Some(Violation::UnexpectedError),
         };

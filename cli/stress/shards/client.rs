@@ -152,7 +152,7 @@ impl<'r> Client<'r> {
             },
             node: self.node_for(key),
             highest_token: self.keys[key as usize].highest_token.load(SeqCst),
-            begun: Instant::now(),
+            begun: self.cluster.now(),
             crashes: self.cluster.crashes_of(key..key + 1),
         }
     }
@@ -350,7 +350,7 @@ impl<'r> Client<'r> {
             Some(_) => held.granter,
             None => self.node_for(held.key),
         };
-        let (node, begun) = (self.cluster.node(number), Instant::now());
+        let (node, begun) = (self.cluster.node(number), self.cluster.now());
         let answer = match &held.guard {
             Some((guard, _)) => guard.renew(self.args.ttl),
             None => node.renew(held.key, held.token, self.args.ttl),

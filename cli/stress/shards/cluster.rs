@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::sync::atomic::Ordering::SeqCst;
+use std::time::Instant;
 
 use arc_swap::ArcSwap;
 use tenure::node::{Forwarded, Routing, Span};
@@ -116,6 +117,18 @@ impl Cluster {
         for slot in slots {
             self.directory[slot as usize].store(node, SeqCst);
         }
+    }
+
+    /// The time by the clock that lags most. A TTL that is asked for from now on counts from this time or later.
+    pub(super) fn now(&self) -> Instant {
+        let now = Instant::now();
+        let lag = |node: &ArcSwap<Node>| {
+            let node = node.load();
+            let lagging = node.now();
+            node.precise_now().saturating_duration_since(lagging)
+        };
+        let lag = self.nodes.iter().map(lag).max();
+        lag.and_then(|lag| now.checked_sub(lag)).unwrap_or(now)
     }
 
     /// A number that rises before one of these keys loses its leases in a crash.

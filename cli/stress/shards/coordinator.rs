@@ -113,13 +113,6 @@ impl<'c> Coordinator<'c> {
                 Some(Err(error)) if error.remedy() != Remedy::Over && begun.elapsed() < STUCK => {
                     thread::sleep(BACKOFF)
                 }
-                // The node has forgotten the transaction, as it does after its last lock.
-                Some(Err(TransactionError::Unknown)) => {
-                    let token = self.steps.iter().find_map(|step| step.token);
-                    return Err(
-                        token.map_or(AcquireError::Closed, |token| AcquireError::Lapsed { token })
-                    );
-                }
                 Some(Err(error)) => return Err(error.into()),
                 None => return Err(AcquireError::TimedOut),
             }
@@ -162,7 +155,7 @@ impl Locks for Coordinator<'_> {
 
     fn ask(&mut self, request: &Request, _: &mut Tally) -> Outcome<Option<Grant>> {
         let (renewed, crashes) = (
-            Instant::now(),
+            self.cluster.now(),
             self.cluster.crashes_of(request.numbers.clone()),
         );
         let node = self
@@ -206,7 +199,7 @@ impl Locks for Coordinator<'_> {
     }
 
     fn keep_alive(&mut self, tally: &mut Tally) -> Outcome<bool> {
-        let begun = Instant::now();
+        let begun = self.cluster.now();
         for node in self.nodes(Step::is_held) {
             self.call(&node, |part| part.keep_alive())?;
         }
@@ -266,12 +259,18 @@ impl Locks for Coordinator<'_> {
             }
         }
         for node in self.nodes(|_| true) {
-            // Also with the locks that were rolled back: a node that has forgotten an abort must not say `Ok`.
-            let answer = self.call(&node, |part| part.commit(self.granted_by(&node, |_| true)));
+            // A node that has forgotten an abort says `Ok`, unless it is told of a lock. One that was rolled back will do.
+            let held = self.granted_by(&node, Step::is_held);
+            let locks = if held.is_empty() {
+                self.granted_by(&node, |_| true)
+            } else {
+                held.clone()
+            };
+            let answer = self.call(&node, |part| part.commit(locks.clone()));
             has_committed &= answer.is_ok();
             match answer {
                 Ok(()) | Err(AcquireError::Aborted { .. }) => {}
-                Err(_) if self.granted_by(&node, Step::is_held).is_empty() => {}
+                Err(_) if held.is_empty() => {}
                 Err(AcquireError::Lapsed { .. }) if self.may_have_lost_a_lock() => {}
                 Err(error) => tally.violate(Violation::EarlyExpiry, || {
                     format!("the commit of {}: {error}", self.id)
@@ -310,6 +309,10 @@ impl Locks for Coordinator<'_> {
         steps.any(|step| {
             step.is_due(self.ttl) || self.cluster.crashes_of(step.numbers.clone()) != step.crashes
         })
+    }
+
+    fn may_be_forgotten(&self) -> bool {
+        self.steps.iter().any(|step| step.is_due(self.ttl))
     }
 }
 
