@@ -111,8 +111,8 @@ pub(crate) fn guards_work_on_a_member_that_has_left(fixture: &impl Fixture) {
 }
 
 /// The items of a parcel that a member of 475c954 uses: exports of the formats 1 and 2.
-fn as_an_earlier_version(blob: Vec<u8>) -> Vec<u8> {
-    let (mut rest, mut kept) = (&blob[..], Vec::new());
+fn as_an_earlier_version(blob: &[u8]) -> Vec<u8> {
+    let (mut rest, mut kept) = (blob, Vec::new());
     while let Some(last) = rest.iter().position(|byte| *byte < 0x80) {
         let digits = rest[..=last].iter().rev();
         let length = digits.fold(0, |length, byte| length << 7 | usize::from(byte & 0x7f));

@@ -8,7 +8,7 @@ use tenure::node::cluster::{Changes, SessionId, Store, StoreError};
 
 use super::LONG;
 
-type Filter = fn(Vec<u8>) -> Vec<u8>;
+type Filter = fn(&[u8]) -> Vec<u8>;
 
 pub(crate) struct Lenient<S> {
     store: S,
@@ -32,7 +32,7 @@ impl<S> Lenient<S> {
         Self {
             store,
             keep_alives: Brake::default(),
-            filter: |blob| blob,
+            filter: <[u8]>::to_vec,
         }
     }
 
@@ -73,7 +73,11 @@ impl<S: Store> Store for Lenient<S> {
     }
 
     fn blob(&self, session: SessionId, number: u64) -> Result<Option<Vec<u8>>, StoreError> {
-        Ok(self.store.blob(session, number)?.map(self.filter))
+        Ok(self
+            .store
+            .blob(session, number)?
+            .as_deref()
+            .map(self.filter))
     }
 
     fn remove_blobs(&self, session: SessionId, below: u64) -> Result<(), StoreError> {

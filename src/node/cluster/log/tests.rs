@@ -119,7 +119,7 @@ fn format_1_stays() {
 fn an_offer_is_stored_as_phase_5_with_its_target() {
     let mut next = slots();
     change_shard(&mut next, 0, |record| {
-        record.phase = Phase::Offered(session(9))
+        record.phase = Phase::Offered(session(9));
     });
     let bytes = encode(&slots(), &next, None);
     assert!(bytes.ends_with(&[5, 9]));
