@@ -276,3 +276,33 @@ fn a_guard_that_is_detached_after_moves_takes_its_savepoints_along_and_not_what_
         ([0, 1, 0], Mode::Shared)
     );
 }
+
+#[test]
+fn a_commit_succeeds_if_its_shard_comes_back_after_the_release() {
+    let net = Net::new(HASHED, ALL);
+    let token = part(&net[0], 1).try_lock("a", Mode::Exclusive).unwrap();
+    net.hand_over(ALL, 0, 1);
+    net.cut(true);
+    let commits = [1, 0].map(|at| part(&net[at], 1).commit([("a", token)]));
+    net.hand_over(ALL, 1, 0);
+    assert_eq!(commits.map(|commit| commit.now()), [Some(Ok(())); 2]);
+    assert_eq!(net.lens(), [0; 3]);
+}
+
+#[test]
+fn a_commit_of_a_divided_range_succeeds_if_its_parts_meet_meanwhile() {
+    let (net, middle) = (
+        Net::new(Routing::Ranges, Span::keys("", "")),
+        50_u64.to_be_bytes(),
+    );
+    let (left, right) = (Span::keys("", middle), Span::keys(middle, ""));
+    part(&net[0], 1)
+        .try_lock_range(&net[0].space("index"), 10..90, Mode::Shared)
+        .unwrap();
+    net[0].split(&left, &right, 2).unwrap();
+    net.hand_over(&left, 0, 1);
+    net.cut(true);
+    let commit = part(&net[1], 1).commit(NONE);
+    net.hand_over(&right, 0, 1);
+    assert_eq!((commit.now(), net.lens()), (Some(Ok(())), [0; 3]));
+}

@@ -475,7 +475,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let is_commit = state.phase == Phase::Ended;
         match (result, &mut state.part) {
             (Err(TransactionError::Moved { .. }), _) => return result,
-            (Err(_), Some(part)) if is_commit || is_checked => {
+            // Another node may have released it, or a part of its range, before that shard came here.
+            (Err(_), Some(part)) if (is_commit || is_checked) && !part.has_released(lock) => {
                 part.lost = part.lost.or(is_commit.then_some(lock));
                 state.locks.remove(&lock.0);
                 return result;
