@@ -293,7 +293,7 @@ impl<'r, L: Locks> Worker<'r, L> {
         loop {
             match self.ask(&request) {
                 Err(AcquireError::AcrossShards) if request.numbers.len() > 1 => {
-                    request.numbers.end -= 1
+                    request.numbers.end -= 1;
                 }
                 Err(AcquireError::Held { .. } | AcquireError::TimedOut) if slice.is_none() => {
                     self.tally.counts.refusals += 1;

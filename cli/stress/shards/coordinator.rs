@@ -108,10 +108,15 @@ impl<'c> Coordinator<'c> {
     fn call(&self, node: &Node, call: impl Fn(TransactionPart<'_>) -> Confirmation) -> Outcome {
         let begun = Instant::now();
         loop {
-            match call(node.transaction_by_id(self.id, self.ttl)).wait_timeout(STUCK) {
+            let confirmation = call(node.transaction_by_id(self.id, self.ttl));
+            // The node has forgotten that lock, so it has not forwarded the call.
+            if let Some(Err(TransactionError::Moved { token, .. })) = confirmation.now() {
+                return Err(AcquireError::Lapsed { token });
+            }
+            match confirmation.wait_timeout(STUCK) {
                 Some(Ok(())) => return Ok(()),
                 Some(Err(error)) if error.remedy() != Remedy::Over && begun.elapsed() < STUCK => {
-                    thread::sleep(BACKOFF)
+                    thread::sleep(BACKOFF);
                 }
                 Some(Err(error)) => return Err(error.into()),
                 None => return Err(AcquireError::TimedOut),
