@@ -49,7 +49,8 @@ pub(in crate::engine) fn import<L: Layout>(
 ) -> Result<(), RestoreError> {
     let restorer = Restorer {
         engine,
-        now: engine.time.now(),
+        // A reading that lags would take time off the leases, whose holders know their deadlines.
+        now: engine.time.precise_now(),
         grace: Duration::ZERO,
         is_import: true,
     };
