@@ -143,7 +143,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 .renew_until
                 .max(renewed_until.unwrap_or(time.last_tick()));
         }
-        if saved.phase != Phase::Active && state.phase == Phase::Active {
+        // An abort follows once the gate is open. A lock until then must not be told that the part is prepared.
+        if matches!(saved.phase, Phase::Prepared | Phase::Ended) && state.phase == Phase::Active {
             state.phase = Phase::Prepared;
         }
         for (lock, steps) in &saved.locks {
