@@ -424,9 +424,12 @@ impl World {
             .spec
             .locks
             .iter()
-            .filter(|lock| lock.group == Some(id) && is_certain(lock) && !lock.doubt.may_end)
+            .filter(|lock| {
+                lock.group == Some(id) && is_certain(lock) && self.is_live(Some(lock)).is_some()
+            })
             .map(|lock| (lock.id, lock.unit))
             .collect();
+        let now = self.spec.now;
         let must_end = releases && self.spec.setting.forwards && by_id.is_none();
         let answer = match client.handle {
             Handle::Id(_) => {
@@ -460,7 +463,7 @@ impl World {
         for lock in self.spec.locks_of(id) {
             (lock.doubt.may_end, lock.doubt.must_end) = (
                 true,
-                must_end && (lock.doubt.must_end || !lock.doubt.may_end),
+                must_end && lock.known_until > now && (lock.doubt.must_end || !lock.doubt.may_end),
             );
         }
         let group = self.spec.group(id);

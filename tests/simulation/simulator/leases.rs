@@ -74,7 +74,9 @@ impl World {
 
     pub(crate) fn is_live(&self, lock: Option<&Lock>) -> Option<bool> {
         match lock {
-            Some(lock) => (!lock.doubt.may_end && lock.deadline() > self.spec.now).then_some(true),
+            Some(lock) => (!lock.doubt.may_end
+                && lock.deadline().min(lock.known_until) > self.spec.now)
+                .then_some(true),
             None => Some(false),
         }
     }
@@ -284,6 +286,7 @@ impl World {
                     .iter_mut()
                     .filter(|other| entry.is_none_or(|entry| entry == other.id));
                 entries.for_each(|entry| entry.extend(now + ttl));
+                lock.known_until = lock.known_until.max(now + ttl);
             }
             // A forwarded renewal may arrive again.
             let may_recur =

@@ -52,6 +52,8 @@ pub(crate) struct Lock {
     /// A node renews it, so the deadline that it reports is below the real end.
     pub(crate) is_automatic: bool,
     pub(crate) has_moved: bool,
+    /// From then on only the time of a move keeps this range, and its old node may have forgotten it.
+    pub(crate) known_until: u64,
     pub(crate) doubt: Doubt,
     /// The subject did not list it when it was last asked.
     pub(crate) is_missing: bool,
@@ -382,6 +384,9 @@ impl Spec {
         };
         for lock in self.locks.iter_mut().filter(|lock| lock.unit == unit) {
             (lock.has_moved, lock.delayed_until) = (true, shift(lock.delayed_until));
+            if transit > 0 && !lock.target.is_key() {
+                lock.known_until = lock.known_until.min(lock.entries[0].exported);
+            }
             // The renewal of a transaction that is on the new node already ends when it was to end.
             let shift = |tick| {
                 if lock.is_automatic && lock.group.is_some() {

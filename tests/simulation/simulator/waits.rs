@@ -440,6 +440,7 @@ impl Spec {
                     delayed_until: 0,
                     is_automatic,
                     has_moved: false,
+                    known_until: u64::MAX,
                     doubt: Doubt {
                         renewal: request.group.map_or(0, |group| self.groups[&group].renewal),
                         ..Doubt::default()

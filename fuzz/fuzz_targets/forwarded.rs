@@ -1,0 +1,101 @@
+//! What nodes send each other, with any changes and a correct checksum: an export with transactions and sessions, the calls
+//! that their guards forward, and the answers. Each is taken or refused with a reason, and a close leaves nothing behind.
+//!
+//! `RUSTC_BOOTSTRAP=1 cargo fuzz run forwarded -- -max_total_time=60`
+
+#![no_main]
+
+use std::sync::mpsc;
+use std::time::Duration;
+
+use arbitrary::Arbitrary;
+use libfuzzer_sys::fuzz_target;
+use siphasher::sip::SipHasher24;
+use tenure::node::{Export, Routing, Span};
+use tenure::{HolderId, LockManager, ManualClock, Mode, Node};
+
+const TTL: Duration = Duration::from_secs(1);
+const LONG_NAME: &str = "a name of forty bytes, which has a hash.";
+
+#[derive(Arbitrary, Debug)]
+struct Input {
+    has_ranges: bool,
+    /// For the export, and then for each call and each answer: where to put which bytes.
+    changes: Vec<Vec<(u16, Vec<u8>)>>,
+}
+
+fn change(mut bytes: Vec<u8>, changes: Option<Vec<(u16, Vec<u8>)>>) -> Vec<u8> {
+    bytes.truncate(bytes.len() - 8);
+    for (at, new) in changes.into_iter().flatten() {
+        let at = usize::from(at) % bytes.len();
+        bytes.splice(at..bytes.len().min(at + new.len()), new);
+    }
+    bytes.extend(SipHasher24::new().hash(&bytes).to_le_bytes());
+    bytes
+}
+
+fuzz_target!(|input: Input| {
+    let (routing, span) = if input.has_ranges {
+        (Routing::Ranges, Span::keys("", ""))
+    } else {
+        (Routing::Hashed { slots: 4 }, Span::slots(0..4))
+    };
+    let (clock, mut changes) = (ManualClock::new(), input.changes.into_iter());
+    let [old, new] = [(); 2].map(|()| {
+        let locks = LockManager::builder().clock(clock.clone()).driver(false);
+        Node::builder("fuzz", routing).locks(locks).build().unwrap()
+    });
+    let (sender, calls) = mpsc::channel();
+    old.forward_with(Duration::ZERO, move |call| {
+        _ = sender.send(call.into_bytes())
+    });
+    old.open(&span, 1).unwrap();
+
+    let lease = old.try_acquire(LONG_NAME, 1, TTL).unwrap();
+    let session = old.session_by_id(HolderId::new(2, 1), TTL).unwrap();
+    let _in_session = session.try_acquire("session").unwrap();
+    let mut guard = old.transaction(3, TTL).with_age(3).auto_renew(5 * TTL);
+    guard.try_lock("guard", Mode::Shared).unwrap();
+    let savepoint = guard.savepoint();
+    guard.try_lock("guard", Mode::Exclusive).unwrap();
+    let part = old.transaction_by_id(HolderId::new(4, 1), TTL).with_age(4);
+    let token = part.try_lock("part", Mode::Exclusive).unwrap();
+    let space = old.space("space");
+    part.at_step(1)
+        .try_lock_range(&space, 1..9, Mode::Shared)
+        .unwrap();
+
+    old.freeze(&span).unwrap();
+    let bytes = change(old.export(&span, 2).unwrap().to_bytes(), changes.next());
+    let imported = Export::from_bytes(&bytes).and_then(|export| new.import(&export, 2));
+    if let Err(error) = imported {
+        return assert!(!error.to_string().is_empty() && new.is_empty());
+    }
+    old.close(&span).unwrap();
+
+    // Nothing is answered yet, so each of these leaves its calls in the channel.
+    let _ = (lease.renew(TTL), session.keep_alive(), guard.keep_alive());
+    guard.rollback_to(savepoint);
+    let _pending = [
+        part.rollback(1..2),
+        part.prepare([("part", token)]),
+        part.commit([("part", token)]),
+    ];
+    let _ = (lease.release(), session.close(), guard.commit());
+    for call in calls.try_iter().take(64) {
+        match new.receive(&change(call, changes.next())) {
+            Ok(Some(answer)) => _ = old.receive(&change(answer, changes.next())),
+            Ok(None) => {}
+            Err(error) => assert!(!error.to_string().is_empty()),
+        }
+    }
+    for _ in 0..3 {
+        clock.advance(TTL / 2);
+        old.advance();
+        new.advance();
+    }
+    for shard in new.shards() {
+        new.close(shard.span).unwrap();
+    }
+    assert!(old.is_empty() && new.is_empty());
+});
