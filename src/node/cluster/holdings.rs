@@ -3,16 +3,22 @@
 //! The node changes only after the member has *read* the step in the log. Freezing is the exception, and comes before
 //! the step. A frozen shard thaws only when the log has it at a later epoch with the same owner. An earlier entry that
 //! hands it over, and whose outcome was unknown, can then no longer be appended: its index is taken.
+//!
+//! While the term has lapsed, shards are still closed and exported: the log decides whether a hand-over counts. No shard
+//! opens, changes or is imported then. A node that has no term takes a jump of the epoch for a sign of another owner, and
+//! would end the locks of a merged or thawed shard.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::map::{Map, Parcel, Phase, Record, bounds};
+use super::map::Map;
+use super::parcel::{self, Blobs};
+use super::record::{Parcel, Phase, Record, bounds};
 use super::shared::Shared;
-use super::{ClusterError, SessionId, Store, parcel};
+use super::{ClusterError, SessionId, Store};
 use crate::Timestamp;
-use crate::node::{ShardError, Span};
+use crate::node::{Node, ShardError, Span};
 
 /// After so many failures in a row to store exports, their moves are called off.
 const UPLOAD_TRIES: u32 = 3;
@@ -23,29 +29,23 @@ const DOUBLINGS: u32 = 8;
 
 pub(super) struct Holdings {
     shared: Arc<Shared>,
-    pub(super) session: SessionId,
-    held: BTreeMap<Span, Held>,
+    session: SessionId,
+    /// The epoch of each shard that is open or frozen on the node.
+    held: BTreeMap<Span, u64>,
+    frozen: BTreeMap<Span, Stage>,
     /// Parcels that were read. Their shards that are still not open have lost their leases.
     received: BTreeSet<Parcel>,
-    next_blob: u64,
-    removed_below: u64,
     failed_uploads: u32,
     resting_until: Timestamp,
 }
 
-#[derive(Clone, Copy)]
-struct Held {
-    epoch: u64,
-    stage: Stage,
-}
-
+/// How far the move of a frozen shard has come.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stage {
-    Open,
     Frozen,
-    /// Frozen, and its export is in the store.
+    /// Its export is in the store.
     Sent(Parcel),
-    /// Frozen, and its export could not be stored.
+    /// Its export could not be stored.
     Stuck,
 }
 
@@ -55,66 +55,70 @@ impl Holdings {
             shared,
             session,
             held: BTreeMap::new(),
+            frozen: BTreeMap::new(),
             received: BTreeSet::new(),
-            next_blob: 0,
-            removed_below: 0,
             failed_uploads: 0,
             resting_until: Timestamp::ZERO,
         }
     }
 
-    /// Makes the node follow the map. `is_over` tells whether all leases in a parcel have surely ended.
+    /// Makes the node follow the map. `is_over` tells whether no holder counts on the leases in a parcel any more.
     pub(super) fn follow(
         &mut self,
         store: &dyn Store,
+        blobs: &mut Blobs,
         map: &Map,
         is_over: impl Fn(Parcel) -> bool,
     ) -> Result<(), ClusterError> {
         let result = self.close_departed(map).and_then(|()| {
             self.open_and_change(map)?;
             self.import(store, map, is_over)?;
-            self.export(store, map)
+            self.export(store, blobs, map)
         });
         match result {
-            // The term has just lapsed. The next round closes all shards.
+            // The term has just lapsed. A later round goes on, or closes all shards.
             Ok(()) | Err(ShardError::NoAuthority) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    fn owned<'m>(&self, map: &'m Map) -> impl Iterator<Item = &'m Record> + use<'m> {
+    /// The shards of this session that are not `Served`.
+    fn unsettled<'m>(&self, map: &'m Map) -> impl Iterator<Item = &'m Record> + use<'m> {
         let session = self.session;
-        map.shards.iter().filter(move |it| it.owner == session)
+        map.shards
+            .unsettled()
+            .filter(move |record| record.owner == session)
     }
 
     fn has(&self, record: &Record) -> bool {
-        self.held
-            .get(&record.span)
-            .is_some_and(|it| it.epoch == record.epoch)
+        self.held.get(&record.span) == Some(&record.epoch)
     }
 
     fn hold(&mut self, span: &Span, epoch: u64) {
-        let stage = Stage::Open;
-        self.held.insert(span.clone(), Held { epoch, stage });
+        self.held.insert(span.clone(), epoch);
+        self.frozen.remove(span);
     }
 
     fn close_departed(&mut self, map: &Map) -> Result<(), ShardError> {
         // A shard that has left and is on its way back has a later epoch, and is not `Changing`.
-        let stays = |span: &Span, held: &Held| {
-            let record = map.position_at(bounds(span).0).map(|it| &map.shards[it]);
-            record.is_some_and(|it| {
-                it.owner == self.session && (it.epoch == held.epoch || it.phase == Phase::Changing)
+        let stays = |span: &Span| {
+            map.shards.find(span).is_some_and(|record| {
+                record.owner == self.session
+                    && (record.epoch == self.held[span] || record.phase == Phase::Changing)
             })
         };
-        let departed: Vec<_> = (self.held.iter())
-            .filter(|(span, held)| held.stage != Stage::Open && !stays(span, held))
-            .map(|(span, _)| span.clone())
+        let departed: Vec<_> = self
+            .frozen
+            .keys()
+            .filter(|span| !stays(span))
+            .cloned()
             .collect();
         if !departed.is_empty() {
             self.shared.node.close_all(&departed)?;
         }
         for span in &departed {
             self.held.remove(span);
+            self.frozen.remove(span);
         }
         Ok(())
     }
@@ -122,15 +126,16 @@ impl Holdings {
     fn open_and_change(&mut self, map: &Map) -> Result<(), ShardError> {
         let shared = Arc::clone(&self.shared);
         let node = &shared.node;
-        for record in self.owned(map) {
+        for record in self.unsettled(map) {
             let (span, epoch) = (&record.span, record.epoch);
             match record.phase {
-                Phase::Opening if !self.has(record) => node.open(span, epoch)?,
-                Phase::Changing if !self.has(record) => match self.held.get(span) {
-                    Some(held) if held.stage == Stage::Open => node.raise_epoch(span, epoch)?,
-                    Some(_) => node.thaw(span, epoch)?,
-                    None => self.reshape(map, record)?,
-                },
+                Phase::Opening | Phase::Changing if self.has(record) => continue,
+                // With some time left, so that the term outlasts the call.
+                Phase::Opening | Phase::Changing if !shared.has_term_for(shared.term / 16) => break,
+                Phase::Opening => node.open(span, epoch)?,
+                Phase::Changing if self.frozen.contains_key(span) => node.thaw(span, epoch)?,
+                Phase::Changing if self.held.contains_key(span) => node.raise_epoch(span, epoch)?,
+                Phase::Changing => self.reshape(map, record)?,
                 _ => continue,
             }
             self.hold(span, epoch);
@@ -141,9 +146,7 @@ impl Holdings {
     /// Splits or merges, so that the node has that shard. Of a split, the left half comes first.
     fn reshape(&mut self, map: &Map, record: &Record) -> Result<(), ShardError> {
         let (span, epoch) = (&record.span, record.epoch);
-        let next = map
-            .position_at(bounds(span).1)
-            .map(|it| &map.shards[it].span);
+        let next = map.shards.at(bounds(span).1).map(|next| &next.span);
         if let Some(right) = next
             && let Some(whole) = span.join(right)
             && self.held.contains_key(&whole)
@@ -177,62 +180,61 @@ impl Holdings {
         is_over: impl Fn(Parcel) -> bool,
     ) -> Result<(), ShardError> {
         let mut parcels = BTreeMap::<_, Vec<_>>::new();
-        for record in self.owned(map) {
+        for record in self.unsettled(map) {
             if let Some(parcel) = record.parcel().filter(|_| !self.has(record)) {
                 parcels.entry(parcel).or_default().push(record);
             }
         }
         self.received.retain(|it| parcels.contains_key(it));
         // The term is renewed after the exports were made, so it outlasts every deadline that their holders know.
-        let is_renewed =
-            parcels.len() > self.received.len() && self.shared.renew(store, self.session);
+        if parcels.len() > self.received.len() && !self.shared.renew(store, self.session) {
+            return Ok(());
+        }
         for (parcel, records) in parcels {
-            let mut exports = HashMap::new();
-            if is_renewed && !self.received.contains(&parcel) {
-                match parcel::receive(store, parcel) {
-                    Ok(received) => {
-                        exports = received;
-                        self.received.insert(parcel);
-                    }
-                    Err(error) => self.shared.report(error),
-                }
+            let mut exports = None;
+            if !self.received.contains(&parcel) {
+                exports = parcel::fetch_exports(store, parcel)
+                    .map_err(|error| self.shared.report(error))
+                    .ok();
             }
             for Record { span, epoch, .. } in records {
                 let node = &self.shared.node;
-                if exports
-                    .get(span)
-                    .is_none_or(|it| node.import(it, *epoch).is_err())
-                {
-                    if !is_over(parcel) {
-                        continue;
+                let export = exports.as_ref().and_then(|exports| exports.get(span));
+                match export.map(|export| node.import(export, *epoch)) {
+                    Some(Ok(())) => {}
+                    // The parcel is read again after the next keep-alive.
+                    Some(Err(ShardError::NoAuthority)) => return Ok(()),
+                    _ if is_over(parcel) && self.shared.has_term_for(Duration::ZERO) => {
+                        node.open(span, *epoch)?
                     }
-                    node.open(span, *epoch)?;
+                    _ => continue,
                 }
                 self.hold(span, *epoch);
             }
+            self.received.extend(exports.map(|_| parcel));
         }
         Ok(())
     }
 
     /// Freezes a batch of departing shards, and stores their exports: one parcel for each target.
-    fn export(&mut self, store: &dyn Store, map: &Map) -> Result<(), ShardError> {
+    fn export(
+        &mut self,
+        store: &dyn Store,
+        blobs: &mut Blobs,
+        map: &Map,
+    ) -> Result<(), ShardError> {
         let now = self.shared.node.precise_now();
         let mut targets = BTreeMap::<_, Vec<_>>::new();
-        let mut frozen = self
-            .held
-            .values()
-            .filter(|it| it.stage != Stage::Open)
-            .count();
+        let room = map.batch().saturating_sub(self.frozen.len());
         let mut freezing = Vec::new();
-        for record in self.owned(map) {
+        for record in self.unsettled(map) {
             let Phase::Departing(target) = record.phase else {
                 continue;
             };
-            match self.held.get(&record.span).map(|it| it.stage) {
-                _ if !map.is_active(target) => continue,
+            match self.frozen.get(&record.span) {
+                _ if !map.is_active(target) || !self.has(record) => continue,
                 Some(Stage::Frozen) => {}
-                Some(Stage::Open) if frozen < map.batch() && now >= self.resting_until => {
-                    frozen += 1;
+                None if freezing.len() < room && now >= self.resting_until => {
                     freezing.push(record.span.clone());
                 }
                 _ => continue,
@@ -248,7 +250,7 @@ impl Holdings {
                 .iter()
                 .map(|it| self.shared.node.export(&it.span, it.epoch + 1));
             let exports = exports.collect::<Result<Vec<_>, _>>()?;
-            let stage = match parcel::send(store, self.session, &mut self.next_blob, &exports) {
+            let stage = match blobs.send_exports(store, &exports) {
                 Ok(parcel) => {
                     self.failed_uploads = 0;
                     Stage::Sent(parcel)
@@ -270,68 +272,47 @@ impl Holdings {
     }
 
     fn set_stage<'s>(&mut self, spans: impl IntoIterator<Item = &'s Span>, stage: Stage) {
-        for span in spans {
-            if let Some(held) = self.held.get_mut(span) {
-                held.stage = stage;
-            }
-        }
+        self.frozen
+            .extend(spans.into_iter().map(|span| (span.clone(), stage)));
     }
 
     /// Confirms the shards that the node serves now, and hands over or keeps those that are departing.
     pub(super) fn draft(&self, map: &mut Map) {
-        for position in 0..map.shards.len() {
-            let record = &map.shards[position];
-            let is_settled = matches!(record.phase, Phase::Served | Phase::Offered(_));
-            if record.owner != self.session || is_settled || !self.has(record) {
-                continue;
+        let step = |record: &Record| match (record.phase, self.frozen.get(&record.span)) {
+            _ if !self.has(record) => None,
+            (Phase::Departing(target), stage)
+                if stage == Some(&Stage::Stuck) || !map.is_active(target) =>
+            {
+                Some(record.advanced(self.session, 2, Phase::Changing))
             }
-            let (owner, epochs, phase) = match (record.phase, self.held[&record.span].stage) {
-                (Phase::Departing(target), stage)
-                    if stage == Stage::Stuck || !map.is_active(target) =>
-                {
-                    (self.session, 2, Phase::Changing)
-                }
-                (Phase::Departing(target), Stage::Sent(parcel)) => {
-                    (target, 1, Phase::Arriving(parcel))
-                }
-                (Phase::Departing(_), _) => continue,
-                _ => (self.session, 0, Phase::Served),
-            };
-            let record = &mut map.shards[position];
-            (record.owner, record.epoch, record.phase) = (owner, record.epoch + epochs, phase);
-        }
+            (Phase::Departing(target), Some(Stage::Sent(parcel))) => {
+                Some(record.advanced(target, 1, Phase::Arriving(*parcel)))
+            }
+            (Phase::Offered(_) | Phase::Departing(_), _) => None,
+            _ => Some(record.in_phase(Phase::Served)),
+        };
+        let steps: Vec<_> = self.unsettled(map).filter_map(step).collect();
+        map.shards.extend(steps);
     }
 
-    /// Removes the blobs that no member will read. Returns whether none are left.
-    pub(super) fn remove_blobs(&mut self, store: &dyn Store, map: &Map) -> bool {
-        if self.removed_below < self.next_blob {
-            let sent = self.held.values().filter_map(|it| match it.stage {
-                Stage::Sent(parcel) => Some(parcel),
-                _ => None,
-            });
-            let needed = map.shards.iter().filter_map(Record::parcel).chain(sent);
-            let first = needed
-                .filter(|it| it.sender == self.session)
-                .map(|it| it.first)
-                .min();
-            let below = first.unwrap_or(self.next_blob);
-            if below > self.removed_below {
-                match store.remove_blobs(self.session, below) {
-                    Ok(()) => self.removed_below = below,
-                    Err(error) => self.shared.report(error),
-                }
-            }
-        }
-        self.removed_below == self.next_blob
+    /// The parcels that were stored for shards that are still frozen here.
+    pub(super) fn parcels(&self) -> impl Iterator<Item = Parcel> {
+        self.frozen.values().filter_map(|stage| match stage {
+            Stage::Sent(parcel) => Some(*parcel),
+            _ => None,
+        })
     }
 }
 
 /// Closes all shards of the node, also those that the node's user has opened against the rules.
+pub(super) fn close_all(node: &Node) -> Result<(), ShardError> {
+    let spans: Vec<_> = node.shards().into_iter().map(|shard| shard.span).collect();
+    node.close_all(&spans)
+}
+
 impl Drop for Holdings {
     fn drop(&mut self) {
-        let node = &self.shared.node;
-        let spans: Vec<_> = node.shards().into_iter().map(|it| it.span).collect();
-        // It fails only if the user changes shards at this moment.
-        let _ = node.close_all(&spans);
+        // It fails if the user changes shards at this moment, or without memory. It is repeated before the next term.
+        let _ = close_all(&self.shared.node);
     }
 }

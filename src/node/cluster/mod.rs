@@ -1,7 +1,8 @@
 //! Nodes that share their shards through a store.
 //!
 //! Each [`Cluster`] is one member: a [`Node`], and two threads that talk to the [`Store`]. The members spread the shards
-//! evenly, and take over those of a member that has died. A shard that moves, splits or merges keeps its leases.
+//! evenly, and take over those of a member that has died. A shard that moves, splits or merges keeps its leases, and
+//! their guards go on working: the members carry their calls through the store.
 //!
 //! ```
 //! use std::time::Duration;
@@ -15,19 +16,22 @@
 //! };
 //! let a = join("a").wait()?; // or `.await`
 //! a.served().wait()?;
-//! let token = a.node().try_acquire("alice", 1, Duration::from_secs(60))?.detach();
+//! let lease = a.node().try_acquire("alice", 1, Duration::from_secs(60))?;
 //!
 //! let b = join("b").wait()?;
 //! a.leave().wait()?;
-//! b.node().validate("alice", token)?; // the lease has moved with its shard
+//! b.node().validate("alice", lease.token())?; // the lease has moved with its shard
+//! lease.release()?; // and its guard has followed it
 //! # Ok::<(), Box<dyn std::error::Error>>(())
 //! ```
 //!
 //! # Costs
 //!
 //! At rest a member sends four keep-alives a term, and reads four times a second, or eight times a term if that is
-//! more. The number of shards does not matter. Each change of the cluster takes every member time in proportion to the
-//! number of shards. The store has no copy of the leases: when a member dies, its leases end with its term.
+//! more. The number of shards does not matter. A move, split or merge takes each member time for the shards that change,
+//! and little for the others. The store has no copy of the leases: when a member dies, they are lost.
+//!
+//! A call of a guard whose lock has moved takes two blobs and three entries of the log. Calls at the same time share them.
 
 mod builder;
 mod error;
@@ -39,28 +43,37 @@ mod holdings;
 #[cfg(any(feature = "etcd", feature = "postgres"))]
 mod lanes;
 mod log;
+mod lookup;
+mod mail;
 mod map;
 mod memory;
+mod outbox;
 mod parcel;
 mod pending;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod record;
+mod records;
 mod request;
 mod routes;
+mod session;
 mod shared;
 mod spread;
 mod store;
 mod term;
+mod tokens;
 mod worker;
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 pub use self::builder::ClusterBuilder;
 pub use self::error::ClusterError;
 #[cfg(feature = "etcd")]
 pub use self::etcd::Etcd;
 pub use self::file::File;
+use self::lookup::Lookup;
 pub use self::memory::Memory;
 pub use self::pending::Pending;
 use self::pending::{Reply, channel};
@@ -78,7 +91,8 @@ use crate::node::{Node, NodeBuilder, Span};
 /// No call blocks. A call that needs the store returns a [`Pending`] answer, and waits for as long as the store is
 /// unavailable. Any member can change any shard. If the member stops, all such calls fail with the reason.
 ///
-/// A member that can't reach the store for a term closes its shards, and joins again by itself.
+/// A member that can't reach the store for a term stops granting. If the store still has its session after that, the member
+/// goes on with its shards, locks and waiters. Otherwise, or after three terms, it closes its shards and joins again.
 ///
 /// Dropping the last handle is like a crash: the member's thread closes the shards, and the others take them over after
 /// a term. The drop does not wait for that. To keep the leases, [`leave`](Self::leave) first.
@@ -100,7 +114,7 @@ impl Drop for Handle {
 pub enum Status {
     /// It has a term.
     Joined,
-    /// It has lost its term, serves no shard, and tries to join again.
+    /// It has no term, and serves no shard. It tries to renew its session, or else to join again.
     Rejoining,
     /// It has stopped for ever, for this reason.
     Stopped(ClusterError),
@@ -123,7 +137,7 @@ impl Cluster {
         &self.0.0
     }
 
-    /// The node, for all calls about locks. Leave its shards and its term to the cluster.
+    /// The node, for all calls about locks. Leave its shards, its term and its forwarding to the cluster.
     #[must_use]
     pub fn node(&self) -> &Node {
         &self.shared().node
@@ -138,10 +152,10 @@ impl Cluster {
     /// Whether the member has a term, or why it has stopped.
     #[must_use]
     pub fn status(&self) -> Status {
-        let term = self.shared().current_term();
+        let has_term = self.shared().has_term_for(Duration::ZERO);
         match self.shared().state.lock().stopped.clone() {
             Some(reason) => Status::Stopped(reason),
-            None if term.is_some_and(|it| !it.is_lost) => Status::Joined,
+            None if has_term => Status::Joined,
             None => Status::Rejoining,
         }
     }
@@ -195,6 +209,32 @@ impl Cluster {
         self.request(Goal::Served)
     }
 
+    /// Waits until a member serves the key, and returns its route. It reads the store at least once.
+    ///
+    /// Call it after a `NotServed` error, instead of polling [`owner_of`](Self::owner_of). A member that has just died
+    /// counts as serving until its term has passed. If the caller routes the keys, pass `node.shard(slot).key(…)`.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::Unroutable`], [`ClusterError::NoSuchShard`] or [`ClusterError::OutOfEpochs`] if no member will ever
+    /// serve the key.
+    ///
+    /// ```
+    /// use tenure::node::cluster::{Cluster, Memory};
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let node = Node::builder("bank", Routing::Ranges);
+    /// let member = Cluster::builder(node, Memory::new(), "a").join().wait()?;
+    /// assert_eq!(member.serving("alice").wait()?.address.as_deref(), Some("a"));
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn serving(&self, key: impl ToKey) -> Pending<Route> {
+        match self.node().span_of(key) {
+            Some(span) => self.submit(|state, reply| state.lookups.push(Lookup { span, reply })),
+            None => Pending::ready(Err(ClusterError::Unroutable)),
+        }
+    }
+
     /// Moves a shard with its leases to the member at that address. The answer comes when it is served there.
     ///
     /// Once the target has accepted it, the shard is frozen for a few calls of the store. If either member dies then, the
@@ -245,7 +285,8 @@ impl Cluster {
 
     /// Hands all shards with their leases to the other members, and stops this one.
     ///
-    /// If another member has just died, this takes up to a term.
+    /// If another member has just died, this takes up to a term. Before the answer, the member delivers the calls that its
+    /// guards have made so far. Its threads carry later ones until the last handle is dropped.
     ///
     /// The last member closes its shards, and their leases end. A new member can serve them after a term.
     ///
@@ -267,7 +308,7 @@ impl Cluster {
         self.submit(|state, reply| state.requests.push(Request::new(goal, reply)))
     }
 
-    fn submit(&self, queue: impl FnOnce(&mut State, Reply<()>)) -> Pending<()> {
+    fn submit<T>(&self, queue: impl FnOnce(&mut State, Reply<T>)) -> Pending<T> {
         self.shared().update(|state| {
             if let Some(reason) = &state.stopped {
                 return Pending::ready(Err(reason.clone()));
