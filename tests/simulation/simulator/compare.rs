@@ -8,6 +8,7 @@ use tenure::{AcquireError, Checkpoint, FencingToken, Holder, ManualClock};
 use super::Subject;
 use super::cluster::builder;
 use super::layout::{KEYS, Target, ms, ticks};
+use super::script::Caller;
 use super::spec::{Delay, Kind, Lock, State};
 use super::waits::{Answer, Event};
 use super::world::World;
@@ -28,10 +29,15 @@ impl World {
         events.extend(self.poll_woken());
         let lost = self.poll_watches();
         let seen = self.observe();
-        assert!(
-            self.poll_woken().is_empty(),
-            "it took a look at the locks to wake a waiter (I8)"
-        );
+        for late in self.poll_woken() {
+            // Nothing wakes an upgrade whose entry ends before its lease does.
+            let is_excused = matches!(late, Event::Answered(Caller::Lease(_), Answer::Over));
+            assert!(
+                is_excused,
+                "it took a look at the locks to wake a waiter (I8)"
+            );
+            events.push(late);
+        }
         self.resolve_doubts(&seen);
         events.extend(self.wounds(&events));
         if !events.is_empty() {
@@ -44,9 +50,10 @@ impl World {
             self.resolve_doubts(&seen);
         }
         self.compare(&seen);
-        self.spec.assert_all_answered();
+        self.spec.ended = 0;
         self.check_watches(&lost);
         self.update_slots();
+        self.spec.assert_all_answered();
         let has_entries = self
             .spec
             .locks

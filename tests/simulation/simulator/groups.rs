@@ -51,17 +51,21 @@ impl Client {
     }
 }
 
-/// Owners are shared by several groups, and differ from those of plain leases.
-pub(crate) fn owner_of(group: u64) -> u64 {
-    100 + group % 7
-}
-
 /// The answer of several nodes, as their caller has to take it.
 pub(crate) fn worst(answers: impl IntoIterator<Item = Answer>) -> Answer {
     answers.into_iter().max().unwrap_or(Answer::Done)
 }
 
 impl World {
+    /// Transactions share owners, except where a grant has to be found by its owner.
+    pub(crate) fn owner_of(&self, at: usize) -> u64 {
+        100 + if TRANSACTIONS.contains(&at) && self.subject != Subject::Faults {
+            at % 3
+        } else {
+            at
+        } as u64
+    }
+
     pub(crate) fn client(&mut self, at: usize) -> &mut Client {
         self.clients[at].as_mut().expect("the slot is in use")
     }
@@ -88,7 +92,7 @@ impl World {
         };
         let age = (kind == Kind::Transaction && self.spec.setting.has_ages)
             .then_some(begin.age << 32 | group);
-        let (owner, ttl) = (owner_of(group), begin.ttl);
+        let (owner, ttl) = (self.owner_of(at), begin.ttl);
         let state = Group {
             kind,
             owner,
@@ -174,7 +178,7 @@ impl World {
         (self.clients[at].is_none() && is_healthy).then_some(())?;
         let (group, node) = (self.spec.next_id(), self.node_of(Target::Key(key)));
         let handle = if begin.by_id && self.subject != Subject::Manager {
-            let id = HolderId::new(owner_of(group), group);
+            let id = HolderId::new(self.owner_of(at), group);
             (0..self.cluster.hosts.len()).for_each(|node| {
                 drop(
                     self.cluster
@@ -188,7 +192,7 @@ impl World {
             Handle::Session(
                 self.cluster.hosts[node]
                     .locks
-                    .session(owner_of(group), ttl(begin.ttl))
+                    .session(self.owner_of(at), ttl(begin.ttl))
                     .unwrap()
                     .into_owned(),
             )
@@ -255,16 +259,17 @@ impl World {
         (self.clients[SET].is_none() && is_here && self.spec.setting.max_leases.is_none())
             .then_some(())?;
         let requests = targets.map(|target| Request {
-            owner: owner_of(group),
+            owner: self.owner_of(SET),
             group: Some(group),
             ..self
                 .spec
                 .new_request(Caller::Group(SET), target, Mode::Exclusive, length)
         });
         let names = keys.map(|key| &self.cluster.layout.names[key]);
-        let call = self.cluster.hosts[node]
-            .locks
-            .acquire_all(names, owner_of(group), ttl(length));
+        let call =
+            self.cluster.hosts[node]
+                .locks
+                .acquire_all(names, self.owner_of(SET), ttl(length));
         let set = Task::new(call.into_owned()).poll().and_then(Result::ok);
         let tokens = set.as_ref().map_or(vec![], |set| set.tokens().to_vec());
         let Some(set) = set else {

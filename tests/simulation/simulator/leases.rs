@@ -18,6 +18,7 @@ use super::world::{Call, Reach, World};
 pub(crate) struct Slot {
     key: usize,
     node: usize,
+    is_in_session: bool,
     lock: u64,
     entry: u64,
     token: Option<FencingToken>,
@@ -167,6 +168,7 @@ impl World {
         self.leases[at] = Some(Slot {
             key,
             node,
+            is_in_session: session.is_some(),
             lock: request.id,
             entry: request.id,
             token: None,
@@ -339,13 +341,10 @@ impl World {
             GuardCall::Renew(length) => {
                 let may_recur =
                     has_entries && has(|lock| lock.has_moved) && self.subject == Subject::Faults;
-                (!has(|lock| lock.group.is_some()) && !may_recur).then_some(())?;
+                (!slot.is_in_session && !may_recur).then_some(())?;
                 let result = guard.borrow().renew(ttl(length));
                 let answer = Answer::of(result);
-                if lock.is_none() && answer == Answer::Invalid {
-                    // It was the lease of a session.
-                    return Some(());
-                }
+
                 self.judge(answer, is_live, reach);
                 if lock.is_some() {
                     self.renew(Some(node), (ids.0, Some(ids.1)), length, answer);

@@ -9,7 +9,7 @@ use super::Subject;
 use super::cluster::{Shard, Stage, Term};
 use super::layout::{NODES, Target, ms};
 use super::script::{Change, Link, Step, Terms};
-use super::spec::State;
+use super::spec::{Delay, State};
 use super::waits::Request;
 use super::world::World;
 
@@ -91,7 +91,11 @@ impl World {
                     .raise_epoch(span, self.cluster.epoch)
                     .unwrap();
                 if state == State::Lapsed {
-                    units.for_each(|unit| self.spec.wipe(unit));
+                    self.spec.end(None, |lock| units.contains(&lock.unit));
+                    self.spec.delays[2 * units.start..2 * units.end].fill(Delay {
+                        earliest: 0,
+                        latest: u64::MAX,
+                    });
                     self.late = None;
                     self.note("new epoch during a lapse");
                 }

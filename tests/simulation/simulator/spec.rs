@@ -132,6 +132,8 @@ pub(crate) struct Spec {
     /// In the order of arrival.
     pub(crate) requests: Vec<Request>,
     pub(crate) delays: [Delay; KEYS],
+    /// The locks that the present call has ended. A waiter may meet the limit before all of them have gone.
+    pub(crate) ended: usize,
     /// The highest token of each key and position.
     pub(crate) highest: [u64; KEYS + POSITIONS],
 }
@@ -190,6 +192,7 @@ impl Spec {
             groups: BTreeMap::new(),
             requests: vec![],
             delays: Default::default(),
+            ended: 0,
             highest: Default::default(),
         }
     }
@@ -291,6 +294,7 @@ impl Spec {
     /// Ends these locks, cleanly or uncleanly at that tick.
     pub(crate) fn end(&mut self, unclean: Option<u64>, which: impl Fn(&Lock) -> bool) {
         for lock in self.locks.extract_if(.., |lock| which(lock)) {
+            self.ended += usize::from(!self.requests.is_empty());
             if let Target::Key(key) = lock.target {
                 let until = |end: &dyn Fn(&Entry) -> Option<u64>| {
                     let entries = lock

@@ -11,7 +11,7 @@ use tenure::{
 
 use super::Subject;
 use super::cluster::Stage;
-use super::groups::{Handle, owner_of, worst};
+use super::groups::{Handle, worst};
 use super::layout::{Name, Target, bounds, ms, ttl};
 use super::lock_modes::{both, covers};
 use super::script::{Begin, Caller, GroupCall, Step};
@@ -163,13 +163,13 @@ impl World {
         self.add_client(
             at,
             (group, node),
-            Handle::Id(HolderId::new(owner_of(group), group)),
+            Handle::Id(HolderId::new(self.owner_of(at), group)),
             begin,
         );
         if !begin.by_id || self.subject == Subject::Manager {
             let mut guard = self.cluster.hosts[node]
                 .locks
-                .transaction(owner_of(group), ttl(begin.ttl))
+                .transaction(self.owner_of(at), ttl(begin.ttl))
                 .into_owned();
             guard = self.spec.groups[&group]
                 .age
@@ -214,7 +214,18 @@ impl World {
                 && (lock.doubt.may_end || lock.doubt.may_become.is_some())
         };
         (by_id || client.node == node).then_some(())?;
-        (!self.spec.locks.iter().any(is_leaving) && !(by_id && group.is_prepared)).then_some(())?;
+        let is_hidden = |lock: &Lock| {
+            lock.cover & target.cover() != 0
+                && self.spec.is_served(target)
+                && !self.spec.is_listed(lock)
+        };
+        (!self
+            .spec
+            .locks
+            .iter()
+            .any(|lock| is_leaving(lock) || is_hidden(lock))
+            && !(by_id && group.is_prepared))
+            .then_some(())?;
         let own = self
             .spec
             .locks
@@ -440,13 +451,12 @@ impl World {
 
     pub(crate) fn end_parts(&mut self, at: usize, commits: bool) -> Answer {
         self.late = self.last_grant(at, 0).or(self.late.take());
-        self.call_parts(at, false, |part, locks| {
-            if commits {
-                part.commit(locks)
-            } else {
-                part.abort()
-            }
-        })
+        let committed =
+            commits.then(|| self.call_parts(at, false, |part, locks| part.commit(locks)));
+        // A commit that is not confirmed may have changed nothing.
+        let aborted = (!commits || !self.standing(at).1.must_confirm)
+            .then(|| self.call_parts(at, false, |part, _| part.abort()));
+        committed.or(aborted).expect("one of them was called")
     }
 
     pub(crate) fn call_transaction(&mut self, at: usize, call: GroupCall) -> Option<()> {

@@ -276,6 +276,11 @@ impl Spec {
         let used = || {
             locks.map(|lock| lock.id).collect::<BTreeSet<_>>().len()
                 + (0..KEYS).filter(is_delayed).count()
+                + if waits == Waits::Possible {
+                    self.ended
+                } else {
+                    0
+                }
         };
         self.setting.max_leases.is_some_and(|limit| used() >= limit)
     }
@@ -498,8 +503,8 @@ impl Spec {
         })
     }
 
-    /// The state after an event, if that is allowed now. `before` is the state before all events of the call.
-    fn after(&self, event: Event, before: &Self) -> Option<Self> {
+    /// The state after an event, if that is allowed now.
+    fn after(&self, event: Event) -> Option<Self> {
         let mut next = self.clone();
         let (caller, answer) = match event {
             Event::Answered(caller, answer) => (caller, answer),
@@ -526,9 +531,7 @@ impl Spec {
                     && self.locks.iter().any(|lock| lock.token == token)
             }
             Answer::Delayed => !request.may_wait && self.is_delayed(request, Waits::Possible),
-            Answer::Full => {
-                before.is_full(request, Waits::Possible) || self.is_full(request, Waits::Possible)
-            }
+            Answer::Full => self.is_full(request, Waits::Possible),
             Answer::QueueFull => self
                 .setting
                 .max_waiters_per_key
@@ -560,19 +563,15 @@ impl Spec {
 
     /// Returns the state after all events, in some order that allows them.
     pub(crate) fn explain(&self, events: &[Event]) -> Option<Self> {
-        self.after_all(events, self)
-    }
-
-    fn after_all(&self, events: &[Event], before: &Self) -> Option<Self> {
         let after = |at: usize| {
             let (next, rest) = (
-                self.after(events[at], before)?,
+                self.after(events[at])?,
                 [&events[..at], &events[at + 1..]].concat(),
             );
             if rest.is_empty() {
                 Some(next)
             } else {
-                next.after_all(&rest, before)
+                next.explain(&rest)
             }
         };
         (0..events.len()).find_map(after)
