@@ -29,15 +29,17 @@ impl World {
         events.extend(self.poll_woken());
         let lost = self.poll_watches();
         let seen = self.observe();
-        for late in self.poll_woken() {
-            // Nothing wakes an upgrade whose entry ends before its lease does.
-            let is_excused = matches!(late, Event::Answered(Caller::Lease(_), Answer::Over));
-            assert!(
-                is_excused,
-                "it took a look at the locks to wake a waiter (I8)"
-            );
-            events.push(late);
-        }
+        let late = self.poll_woken();
+        // Nothing wakes an upgrade whose entry ends before its lease does, nor the waiters behind it.
+        let is_excused = late
+            .iter()
+            .any(|event| matches!(event, Event::Answered(Caller::Lease(_), Answer::Over)));
+        assert!(
+            late.is_empty() || is_excused,
+            "it took a look at the locks to wake a waiter (I8)"
+        );
+        events.extend(late);
+        self.keep_upgraded(&events);
         self.resolve_doubts(&seen);
         events.extend(self.wounds(&events));
         if !events.is_empty() {
@@ -100,6 +102,24 @@ impl World {
             }
         }
         seen
+    }
+
+    /// The grant of an upgrade shows that an unconfirmed renewal has kept its lock.
+    fn keep_upgraded(&mut self, events: &[Event]) {
+        for event in events {
+            if let &Event::Answered(caller, Answer::Granted(_)) = event
+                && let Some((id, _)) = self
+                    .spec
+                    .request(caller)
+                    .and_then(|request| request.upgrades)
+            {
+                let now = self.spec.now;
+                self.spec
+                    .pieces(id)
+                    .filter(|lock| lock.doubt.renewal > 0)
+                    .for_each(|lock| lock.entries[0].extend(now + 1));
+            }
+        }
     }
 
     /// Takes over what unconfirmed calls have done, as far as their doubts allow, and ends what has expired.

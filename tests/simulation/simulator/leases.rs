@@ -19,7 +19,7 @@ pub(crate) struct Slot {
     key: usize,
     node: usize,
     is_in_session: bool,
-    lock: u64,
+    pub(crate) lock: u64,
     entry: u64,
     token: Option<FencingToken>,
     /// An upgrade that waits borrows it.
@@ -192,12 +192,17 @@ impl World {
                 ..request
             };
         }
+        let is_plain =
+            (mode, request.options, session) == (Mode::Exclusive, Options::default(), None);
         let call = async move {
             let lease = match style {
                 Style::Replace => locks
                     .replace(name, request.owner, ttl(request.ttl))?
                     .into_owned(),
                 _ if request.may_wait => acquire.await?,
+                _ if is_plain => locks
+                    .try_acquire(name, request.owner, ttl(request.ttl))?
+                    .into_owned(),
                 _ => acquire.try_now()?,
             };
             Ok((lease.token(), Some(lease)))

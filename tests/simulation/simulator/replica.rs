@@ -89,10 +89,15 @@ impl World {
                     expected
                 );
             }
-            Step::Pass(ticks) | Step::Leap(ticks) => {
+            Step::Pass(ticks) => {
                 self.spec.now += ticks;
                 self.spec.expire();
-                (step == Step::Pass(ticks)).then(|| self.apply(&Command::Advance))?;
+                self.apply(&Command::Advance);
+            }
+            Step::Leap(slot) => {
+                self.spec.now += self.spec.time_left(self.slots[slot]?.1)?;
+                self.spec.expire();
+                return None;
             }
             Step::Snapshot => {
                 self.apply(&Command::Advance);

@@ -177,8 +177,8 @@ pub(crate) enum Step {
     /// Asks all guards whether they are live.
     Look,
     Pass(u64),
-    /// Moves the clocks without a call of `advance`.
-    Leap(u64),
+    /// Moves the clocks to the deadline of that slot's lease, without a call of `advance`.
+    Leap(usize),
     Shard(usize, Change),
     Link(Link),
     /// Delivers an earlier message again.
@@ -214,12 +214,13 @@ impl Script {
             .collect();
         let mut steps = vec![];
         while !decoder.bytes.is_empty() {
-            steps.push(match decoder.pick(&kinds) {
+            let step = match decoder.pick(&kinds) {
                 0 => decoder.lease_step(),
                 1 => decoder.transaction_step(),
                 2 => decoder.shard_step(),
                 _ => decoder.time_step(),
-            });
+            };
+            steps.extend(decoder.with_company(step));
         }
         Self { setting, steps }
     }
@@ -265,6 +266,45 @@ impl Decoder<'_> {
         self.pick(&[Exclusive, Exclusive, Shared, Shared, rare])
     }
 
+    /// Adds the steps without which this one would seldom matter.
+    fn with_company(&mut self, step: Step) -> Vec<Step> {
+        match step {
+            Step::Acquire(
+                _,
+                Acquisition {
+                    session: Some(session),
+                    key,
+                    ..
+                },
+            ) => vec![Step::OpenSession(session, key, self.begin()), step],
+            Step::Leap(slot) => {
+                let calls = [
+                    Step::Guard(slot, GuardCall::Renew(7)),
+                    Step::Token(slot, TokenCall::Renew(7)),
+                    self.lease_step(),
+                ];
+                vec![step, self.pick(&calls)]
+            }
+            Step::Shard(unit, Change::TakeOver { .. } | Change::RaiseEpoch) if self.one_in(2) => {
+                let toggle = Step::Shard(unit, Change::ToggleTerm);
+                vec![toggle, Step::Pass(16), step, toggle]
+            }
+            Step::Group(slot, GroupCall::Resume | GroupCall::RollBack(_)) if self.one_in(2) => {
+                let key = self.key();
+                let lock = Step::Lock(slot, self.begin(), Target::Key(key), self.mode(), false);
+                let moved = Step::Shard(
+                    key / 2,
+                    Change::Move {
+                        to: self.below(NODES),
+                        stages: 4,
+                    },
+                );
+                vec![Step::Group(slot, GroupCall::Save), lock, moved, step]
+            }
+            _ => vec![step],
+        }
+    }
+
     fn setting(&mut self) -> Setting {
         let slots = UNITS as u32;
         let prevention = self.pick(&[None, Some(Prevention::WaitDie), Some(Prevention::WoundWait)]);
@@ -304,10 +344,20 @@ impl Decoder<'_> {
             },
         );
         let rare = self.pick(&[Abandon, Abandon, Replace]);
-        Acquisition {
+        let plain = Acquisition {
             key: self.key(),
             owner: self.pick(&[1, 2]),
             ttl: self.ttl(),
+            mode: Mode::Exclusive,
+            style: Try,
+            options: Options::default(),
+            session: None,
+        };
+        // These take the fast path.
+        if self.one_in(4) {
+            return plain;
+        }
+        Acquisition {
             mode: if self.one_in(8) { permit } else { mode },
             style: self.pick(&[Try, Try, Wait, Wait, Wait, Wait, Try, rare]),
             options: Options {
@@ -319,6 +369,7 @@ impl Decoder<'_> {
             session: self
                 .one_in(4)
                 .then(|| SESSIONS.start + self.below(SESSIONS.len())),
+            ..plain
         }
     }
 
@@ -352,9 +403,8 @@ impl Decoder<'_> {
             28 => Step::Revoke(self.key()),
             29 => Step::LiftDelay(self.key()),
             30..32 => Step::Cancel(Caller::Lease(slot)),
-            32..34 => Step::OpenSession(SESSIONS.start + slot % 2, self.key(), self.begin()),
-            34 => Step::AcquireAll([self.key(), self.key()], self.ttl()),
-            35..37 => Step::Group(group, GroupCall::KeepAlive),
+            32 => Step::AcquireAll([self.key(), self.key()], self.ttl()),
+            33..37 => Step::Group(group, GroupCall::KeepAlive),
             37 => Step::Group(group, self.pick(&[GroupCall::Finish, GroupCall::Abort])),
             _ => Step::Look,
         }
@@ -427,8 +477,8 @@ impl Decoder<'_> {
 
     fn time_step(&mut self) -> Step {
         match self.below(64) {
-            0..48 => Step::Pass(self.pick(&[1, 1, 2, 3, 5, 11])),
-            48..57 => Step::Leap(self.pick(&[1, 4, 7])),
+            0..44 => Step::Pass(self.pick(&[1, 1, 2, 3, 5, 11])),
+            44..57 => Step::Leap(self.below(LEASES)),
             57..61 => Step::Snapshot,
             61..63 => Step::BadTtl(self.key()),
             _ => self.pick(&[Step::Crowd, Step::Look]),

@@ -8,7 +8,7 @@ use tenure::Mode;
 
 use super::layout::{KEYS, POSITIONS, Target, UNITS};
 use super::lock_modes::both;
-use super::script::{Options, Setting};
+use super::script::{LONG, Options, Setting};
 use super::waits::Request;
 
 /// What one acquisition asks of the lock that it has entered.
@@ -204,6 +204,14 @@ impl Spec {
 
     pub(crate) fn lock(&self, id: u64) -> Option<&Lock> {
         self.locks.iter().find(|lock| lock.id == id)
+    }
+
+    /// The ticks until a lock ends, unless it outlasts the run.
+    pub(crate) fn time_left(&self, id: u64) -> Option<u64> {
+        self.lock(id)?
+            .deadline()
+            .checked_sub(self.now)
+            .filter(|&left| left < LONG / 2)
     }
 
     pub(crate) fn pieces(&mut self, id: u64) -> impl Iterator<Item = &mut Lock> {

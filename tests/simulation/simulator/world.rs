@@ -12,7 +12,7 @@ use super::cluster::Cluster;
 use super::groups::Client;
 use super::layout::{Target, UNITS};
 use super::leases::Slot;
-use super::script::{Caller, LEASES, Link, SET, Setting, Step, Style};
+use super::script::{Caller, GroupCall, GuardCall, LEASES, LONG, Link, SET, Setting, Step, Style};
 use super::spec::Spec;
 use super::task::Task;
 use super::transactions::LateLock;
@@ -128,7 +128,7 @@ impl World {
             Step::LateLock => self.late_lock()?,
             Step::Look => self.look(),
             Step::Pass(ticks) => return Some((0..ticks).for_each(|_| self.pass(1))),
-            Step::Leap(ticks) => return self.leap(ticks),
+            Step::Leap(slot) => return self.leap(slot),
             Step::Shard(unit, change) if self.subject.has_moves() => self.change(unit, change)?,
             Step::Link(Link::LosesRequests | Link::LosesAnswers) if !is_faulty => return None,
             Step::Link(link) => self.cluster.network().link = link,
@@ -325,9 +325,10 @@ impl World {
             .into_iter();
         let highest = self.spec.highest[*request.target.points().start()];
         let is_told = |token| {
-            self.answers
-                .iter()
-                .any(|&(_, answer)| answer == Answer::Granted(token))
+            self.answers.iter().any(|&(asked, answer)| {
+                asked.is_some_and(|(_, target)| target == request.target)
+                    && answer == Answer::Granted(token)
+            })
         };
         let is_new = |holder: &Holder| {
             (holder.owner.0, holder.mode) == (request.owner, request.mode)
@@ -420,8 +421,17 @@ impl World {
             .find(|request| self.is_in(request.target, units))
         {
             let caller = request.caller;
-            self.spec.withdraw(caller);
-            self.waiters.get_mut(&caller).expect("it waits").is_stranded = true;
+            if request
+                .target
+                .units(self.spec.setting.routing)
+                .all(|unit| units.contains(&unit))
+            {
+                self.spec.withdraw(caller);
+                self.waiters.get_mut(&caller).expect("it waits").is_stranded = true;
+            } else {
+                // It would keep its place in the shard that stays.
+                self.stop_waiting(caller);
+            }
         }
     }
 
@@ -495,7 +505,8 @@ impl World {
     }
 
     /// The next call meets leases that have expired and were not reclaimed (I4).
-    fn leap(&mut self, ticks: u64) -> Option<()> {
+    fn leap(&mut self, slot: usize) -> Option<()> {
+        let ticks = self.spec.time_left(self.leases[slot].as_ref()?.lock)?;
         let has_timer = self
             .spec
             .locks
@@ -516,9 +527,9 @@ impl World {
         }
         for slot in 0..LEASES {
             self.apply(Step::Cancel(Caller::Lease(slot)));
-            self.apply(Step::Guard(slot, super::script::GuardCall::Drop));
+            self.apply(Step::Guard(slot, GuardCall::Drop));
         }
-        (0..=SET).for_each(|slot| self.apply(Step::Group(slot, super::script::GroupCall::Abort)));
+        (0..=SET).for_each(|slot| self.apply(Step::Group(slot, GroupCall::Abort)));
         // A node repeats a request after a second at most.
         for _ in 0..3 {
             self.pass(1_000);
@@ -531,7 +542,7 @@ impl World {
             .collect();
         assert!(left.is_empty(), "a release has never arrived: {left:?}");
         // An unconfirmed renewal has arrived by now.
-        self.pass(2 * super::script::LONG);
+        self.pass(2 * LONG);
         for host in &self.cluster.hosts {
             assert_eq!(
                 (host.locks.len(), host.locks.waiting()),
