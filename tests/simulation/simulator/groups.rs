@@ -185,7 +185,7 @@ impl World {
                         .node(node)
                         .session_by_id(id, ttl(begin.ttl))
                         .unwrap(),
-                )
+                );
             });
             Handle::Id(id)
         } else {
@@ -584,8 +584,9 @@ impl World {
             {
                 self.spec.group(client.group).has_ended = true;
             }
-            slot.iter_mut()
-                .for_each(|client| client.calls_old_nodes = false);
+            if let Some(client) = slot {
+                client.calls_old_nodes = false;
+            }
         }
     }
 }

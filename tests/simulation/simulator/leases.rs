@@ -101,6 +101,7 @@ impl World {
             && (self.subject != Subject::Manager || self.spec.setting.max_leases.is_none())
     }
 
+    #[expect(clippy::too_many_lines, reason = "each option of an acquisition")]
     pub(crate) fn acquire(&mut self, at: usize, acquisition: Acquisition) -> Option<()> {
         let Acquisition {
             key,
@@ -484,7 +485,7 @@ impl World {
         );
         match call {
             TokenCall::Release if answer == Answer::Done => {
-                self.spec.end(None, |lock| lock.id == id)
+                self.spec.end(None, |lock| lock.id == id);
             }
             TokenCall::Release
                 if self
@@ -494,10 +495,10 @@ impl World {
             {
                 self.spec
                     .pieces(id)
-                    .for_each(|lock| lock.doubt.may_end = true)
+                    .for_each(|lock| lock.doubt.may_end = true);
             }
             TokenCall::Renew(length) if !is_served => {
-                self.renew(Some(node), (id, None), length, answer)
+                self.renew(Some(node), (id, None), length, answer);
             }
             TokenCall::Renew(length) => self
                 .spec

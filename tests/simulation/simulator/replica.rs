@@ -59,7 +59,7 @@ impl World {
             Step::Guard(slot, call) => self.call(slot, call)?,
             Step::Token(slot, TokenCall::Release) => self.call(slot, GuardCall::Release)?,
             Step::Token(slot, TokenCall::Renew(length)) => {
-                self.call(slot, GuardCall::Renew(length))?
+                self.call(slot, GuardCall::Renew(length))?;
             }
             Step::Revoke(key) => {
                 let is_held = self

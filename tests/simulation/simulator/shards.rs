@@ -80,38 +80,47 @@ impl World {
                 self.cluster.merge_terms(at, right.term);
                 self.note("merge");
             }
-            Change::RaiseEpoch if is_open => {
-                if state == State::Lapsed {
-                    self.cancel_waiters(|world, request| world.is_in(request.target, &units));
-                }
-                // The gap says that another node may have had the shard during a lapse.
-                self.cluster.epoch += 2;
-                self.cluster
-                    .node(node)
-                    .raise_epoch(span, self.cluster.epoch)
-                    .unwrap();
-                if state == State::Lapsed {
-                    self.spec.end(None, |lock| units.contains(&lock.unit));
-                    self.spec.delays[2 * units.start..2 * units.end].fill(Delay {
-                        earliest: 0,
-                        latest: u64::MAX,
-                    });
-                    self.late = None;
-                    self.note("new epoch during a lapse");
-                }
-            }
+            Change::RaiseEpoch if is_open => self.raise_epoch(at),
             Change::ToggleTerm if is_faulty && self.spec.setting.terms != Terms::None => {
                 self.cluster.term(at).is_stopped ^= true;
                 self.cluster.renew_terms();
             }
             Change::TakeOver { to } if is_open && state == State::Lapsed => {
-                self.take_over(at, other(to))
+                self.take_over(at, other(to));
             }
             Change::Crash if is_faulty => self.crash(node),
             _ => return None,
         }
         self.publish();
         Some(())
+    }
+
+    fn raise_epoch(&mut self, at: usize) {
+        let Shard { units, node, .. } = self.cluster.shards[at].clone();
+        let (state, span) = (self.spec.units[units.start].state, self.cluster.span(at));
+        if state == State::Lapsed {
+            self.cancel_waiters(|world, request| world.is_in(request.target, &units));
+        }
+        // The gap says that another node may have had the shard during a lapse.
+        self.cluster.epoch += 2;
+        self.cluster
+            .node(node)
+            .raise_epoch(span, self.cluster.epoch)
+            .unwrap();
+        if state == State::Lapsed {
+            // The other pieces of a divided range may end with it.
+            let routing = self.spec.setting.routing;
+            for lock in &mut self.spec.locks {
+                lock.doubt.may_end |= lock.target.units(routing).any(|unit| units.contains(&unit));
+            }
+            self.spec.end(None, |lock| units.contains(&lock.unit));
+            self.spec.delays[2 * units.start..2 * units.end].fill(Delay {
+                earliest: 0,
+                latest: u64::MAX,
+            });
+            self.late = None;
+            self.note("new epoch during a lapse");
+        }
     }
 
     pub(crate) fn is_in(&self, target: Target, units: &Range<usize>) -> bool {

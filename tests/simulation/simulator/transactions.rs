@@ -182,6 +182,7 @@ impl World {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "each state of a transaction")]
     pub(crate) fn lock(
         &mut self,
         at: usize,
@@ -219,13 +220,15 @@ impl World {
                 && self.spec.is_served(target)
                 && !self.spec.is_listed(lock)
         };
-        (!self
+        if self
             .spec
             .locks
             .iter()
             .any(|lock| is_leaving(lock) || is_hidden(lock))
-            && !(by_id && group.is_prepared))
-            .then_some(())?;
+            || by_id && group.is_prepared
+        {
+            return None;
+        }
         let own = self
             .spec
             .locks
@@ -261,7 +264,7 @@ impl World {
             || kept.is_some()
             || !is_served
         {
-            let answer = self.try_lock(self.lock_call(
+            let answer = Self::try_lock(self.lock_call(
                 at,
                 Request {
                     may_wait: false,
@@ -312,7 +315,7 @@ impl World {
         Some(())
     }
 
-    fn try_lock(&self, call: Call) -> Answer {
+    fn try_lock(call: Call) -> Answer {
         Answer::of_grant(
             Task::new(call)
                 .poll()
@@ -332,7 +335,7 @@ impl World {
             && self.spec.is_served(request.target)
             && units.iter().all(|unit| unit.shard == units[0].shard))
         .then_some(())?;
-        let answer = self.try_lock(self.lock_by_id(
+        let answer = Self::try_lock(self.lock_by_id(
             part,
             Request {
                 may_wait: false,
@@ -434,7 +437,7 @@ impl World {
             let ask = || {
                 call(part.on(self.cluster.node(node)), locks.clone())
                     .now()
-                    .map_or(Answer::Unconfirmed, |result| Answer::of(result))
+                    .map_or(Answer::Unconfirmed, Answer::of)
             };
             let answer = ask();
             if client.group % 3 == 0 && answer == Answer::Done {
@@ -459,6 +462,7 @@ impl World {
         committed.or(aborted).expect("one of them was called")
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each call")]
     pub(crate) fn call_transaction(&mut self, at: usize, call: GroupCall) -> Option<()> {
         let (is_live, reach) = self.standing(at);
         let client = self.clients[at].as_ref()?;
@@ -591,7 +595,7 @@ impl World {
             ) {
                 (Some(mode), true) => lock.entries[0].mode = mode,
                 (Some(mode), false) => {
-                    lock.doubt.may_become = Some(mode).filter(|&mode| mode != lock.mode())
+                    lock.doubt.may_become = Some(mode).filter(|&mode| mode != lock.mode());
                 }
                 (None, true) => lock.entries.clear(),
                 (None, false) => (lock.doubt.may_end, lock.doubt.must_end) = (true, forwards),
@@ -647,9 +651,9 @@ impl World {
             locks.transaction(owner, ttl(length)).resume(moved).is_err(),
             "a lock is resumed twice"
         );
-        members
-            .iter()
-            .for_each(|member| self.renew(Some(node), (member.id, None), length, Answer::Done));
+        for member in &members {
+            self.renew(Some(node), (member.id, None), length, Answer::Done);
+        }
         let since = self.spec.next_id();
         let client = self.client(at);
         (client.node, client.since, client.handle) =

@@ -93,7 +93,9 @@ impl World {
             answers: vec![],
             notes: Notes::new(),
         });
-        steps.iter().for_each(|&step| world.apply(step));
+        for &step in steps {
+            world.apply(step);
+        }
         let history = world.ranked_history();
         world.finish();
         Outcome {
@@ -127,7 +129,10 @@ impl World {
             Step::Group(slot, call) => self.call_group(slot, call)?,
             Step::LateLock => self.late_lock()?,
             Step::Look => self.look(),
-            Step::Pass(ticks) => return Some((0..ticks).for_each(|_| self.pass(1))),
+            Step::Pass(ticks) => {
+                (0..ticks).for_each(|_| self.pass(1));
+                return Some(());
+            }
             Step::Leap(slot) => return self.leap(slot),
             Step::Shard(unit, change) if self.subject.has_moves() => self.change(unit, change)?,
             Step::Link(Link::LosesRequests | Link::LosesAnswers) if !is_faulty => return None,
