@@ -452,6 +452,11 @@ impl World {
         lock.as_ref()
             .is_none_or(|lock| lock.token == token.get())
             .then_some(())?;
+        let is_upgrading = self
+            .spec
+            .requests
+            .iter()
+            .any(|other| other.upgrades.is_some_and(|(lock, _)| lock == id));
         let is_served = self.spec.is_served(target);
         let answer = match call {
             TokenCall::Validate => Answer::of(locks.validate(name, token)),
@@ -464,7 +469,7 @@ impl World {
             TokenCall::SetTtl(length) if is_plain && is_served => {
                 Answer::of(locks.set_ttl(name, token, ttl(length)))
             }
-            TokenCall::Transfer(owner) if is_plain && is_served => {
+            TokenCall::Transfer(owner) if is_plain && is_served && !is_upgrading => {
                 Answer::of(locks.transfer(name, token, owner))
             }
             _ => return None,
