@@ -18,7 +18,8 @@ use super::world::{Call, Reach, World};
 pub(crate) struct Slot {
     key: usize,
     node: usize,
-    lock: u64,
+    is_in_session: bool,
+    pub(crate) lock: u64,
     entry: u64,
     token: Option<FencingToken>,
     /// An upgrade that waits borrows it.
@@ -74,7 +75,9 @@ impl World {
 
     pub(crate) fn is_live(&self, lock: Option<&Lock>) -> Option<bool> {
         match lock {
-            Some(lock) => (!lock.doubt.may_end && lock.deadline() > self.spec.now).then_some(true),
+            Some(lock) => (!lock.doubt.may_end
+                && lock.deadline().min(lock.known_until) > self.spec.now)
+                .then_some(true),
             None => Some(false),
         }
     }
@@ -98,6 +101,7 @@ impl World {
             && (self.subject != Subject::Manager || self.spec.setting.max_leases.is_none())
     }
 
+    #[expect(clippy::too_many_lines, reason = "each option of an acquisition")]
     pub(crate) fn acquire(&mut self, at: usize, acquisition: Acquisition) -> Option<()> {
         let Acquisition {
             key,
@@ -165,6 +169,7 @@ impl World {
         self.leases[at] = Some(Slot {
             key,
             node,
+            is_in_session: session.is_some(),
             lock: request.id,
             entry: request.id,
             token: None,
@@ -188,12 +193,17 @@ impl World {
                 ..request
             };
         }
+        let is_plain =
+            (mode, request.options, session) == (Mode::Exclusive, Options::default(), None);
         let call = async move {
             let lease = match style {
                 Style::Replace => locks
                     .replace(name, request.owner, ttl(request.ttl))?
                     .into_owned(),
                 _ if request.may_wait => acquire.await?,
+                _ if is_plain => locks
+                    .try_acquire(name, request.owner, ttl(request.ttl))?
+                    .into_owned(),
                 _ => acquire.try_now()?,
             };
             Ok((lease.token(), Some(lease)))
@@ -284,6 +294,7 @@ impl World {
                     .iter_mut()
                     .filter(|other| entry.is_none_or(|entry| entry == other.id));
                 entries.for_each(|entry| entry.extend(now + ttl));
+                lock.known_until = lock.known_until.max(now + ttl);
             }
             // A forwarded renewal may arrive again.
             let may_recur =
@@ -336,13 +347,10 @@ impl World {
             GuardCall::Renew(length) => {
                 let may_recur =
                     has_entries && has(|lock| lock.has_moved) && self.subject == Subject::Faults;
-                (!has(|lock| lock.group.is_some()) && !may_recur).then_some(())?;
+                (!slot.is_in_session && !may_recur).then_some(())?;
                 let result = guard.borrow().renew(ttl(length));
                 let answer = Answer::of(result);
-                if lock.is_none() && answer == Answer::Invalid {
-                    // It was the lease of a session.
-                    return Some(());
-                }
+
                 self.judge(answer, is_live, reach);
                 if lock.is_some() {
                     self.renew(Some(node), (ids.0, Some(ids.1)), length, answer);
@@ -444,6 +452,11 @@ impl World {
         lock.as_ref()
             .is_none_or(|lock| lock.token == token.get())
             .then_some(())?;
+        let is_upgrading = self
+            .spec
+            .requests
+            .iter()
+            .any(|other| other.upgrades.is_some_and(|(lock, _)| lock == id));
         let is_served = self.spec.is_served(target);
         let answer = match call {
             TokenCall::Validate => Answer::of(locks.validate(name, token)),
@@ -456,7 +469,7 @@ impl World {
             TokenCall::SetTtl(length) if is_plain && is_served => {
                 Answer::of(locks.set_ttl(name, token, ttl(length)))
             }
-            TokenCall::Transfer(owner) if is_plain && is_served => {
+            TokenCall::Transfer(owner) if is_plain && is_served && !is_upgrading => {
                 Answer::of(locks.transfer(name, token, owner))
             }
             _ => return None,
@@ -477,7 +490,7 @@ impl World {
         );
         match call {
             TokenCall::Release if answer == Answer::Done => {
-                self.spec.end(None, |lock| lock.id == id)
+                self.spec.end(None, |lock| lock.id == id);
             }
             TokenCall::Release
                 if self
@@ -487,10 +500,10 @@ impl World {
             {
                 self.spec
                     .pieces(id)
-                    .for_each(|lock| lock.doubt.may_end = true)
+                    .for_each(|lock| lock.doubt.may_end = true);
             }
             TokenCall::Renew(length) if !is_served => {
-                self.renew(Some(node), (id, None), length, answer)
+                self.renew(Some(node), (id, None), length, answer);
             }
             TokenCall::Renew(length) => self
                 .spec

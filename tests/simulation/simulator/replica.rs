@@ -59,7 +59,7 @@ impl World {
             Step::Guard(slot, call) => self.call(slot, call)?,
             Step::Token(slot, TokenCall::Release) => self.call(slot, GuardCall::Release)?,
             Step::Token(slot, TokenCall::Renew(length)) => {
-                self.call(slot, GuardCall::Renew(length))?
+                self.call(slot, GuardCall::Renew(length))?;
             }
             Step::Revoke(key) => {
                 let is_held = self
@@ -89,10 +89,15 @@ impl World {
                     expected
                 );
             }
-            Step::Pass(ticks) | Step::Leap(ticks) => {
+            Step::Pass(ticks) => {
                 self.spec.now += ticks;
                 self.spec.expire();
-                (step == Step::Pass(ticks)).then(|| self.apply(&Command::Advance))?;
+                self.apply(&Command::Advance);
+            }
+            Step::Leap(slot) => {
+                self.spec.now += self.spec.time_left(self.slots[slot]?.1)?;
+                self.spec.expire();
+                return None;
             }
             Step::Snapshot => {
                 self.apply(&Command::Advance);

@@ -8,7 +8,7 @@ use tenure::Mode;
 
 use super::layout::{KEYS, POSITIONS, Target, UNITS};
 use super::lock_modes::both;
-use super::script::{Options, Setting};
+use super::script::{LONG, Options, Setting};
 use super::waits::Request;
 
 /// What one acquisition asks of the lock that it has entered.
@@ -52,6 +52,8 @@ pub(crate) struct Lock {
     /// A node renews it, so the deadline that it reports is below the real end.
     pub(crate) is_automatic: bool,
     pub(crate) has_moved: bool,
+    /// From then on only the time of a move keeps this range, and its old node may have forgotten it.
+    pub(crate) known_until: u64,
     pub(crate) doubt: Doubt,
     /// The subject did not list it when it was last asked.
     pub(crate) is_missing: bool,
@@ -130,6 +132,8 @@ pub(crate) struct Spec {
     /// In the order of arrival.
     pub(crate) requests: Vec<Request>,
     pub(crate) delays: [Delay; KEYS],
+    /// The locks that the present call has ended. A waiter may meet the limit before all of them have gone.
+    pub(crate) ended: usize,
     /// The highest token of each key and position.
     pub(crate) highest: [u64; KEYS + POSITIONS],
 }
@@ -188,6 +192,7 @@ impl Spec {
             groups: BTreeMap::new(),
             requests: vec![],
             delays: Default::default(),
+            ended: 0,
             highest: Default::default(),
         }
     }
@@ -199,6 +204,14 @@ impl Spec {
 
     pub(crate) fn lock(&self, id: u64) -> Option<&Lock> {
         self.locks.iter().find(|lock| lock.id == id)
+    }
+
+    /// The ticks until a lock ends, unless it outlasts the run.
+    pub(crate) fn time_left(&self, id: u64) -> Option<u64> {
+        self.lock(id)?
+            .deadline()
+            .checked_sub(self.now)
+            .filter(|&left| left < LONG / 2)
     }
 
     pub(crate) fn pieces(&mut self, id: u64) -> impl Iterator<Item = &mut Lock> {
@@ -289,6 +302,7 @@ impl Spec {
     /// Ends these locks, cleanly or uncleanly at that tick.
     pub(crate) fn end(&mut self, unclean: Option<u64>, which: impl Fn(&Lock) -> bool) {
         for lock in self.locks.extract_if(.., |lock| which(lock)) {
+            self.ended += usize::from(!self.requests.is_empty());
             if let Target::Key(key) = lock.target {
                 let until = |end: &dyn Fn(&Entry) -> Option<u64>| {
                     let entries = lock
@@ -382,6 +396,9 @@ impl Spec {
         };
         for lock in self.locks.iter_mut().filter(|lock| lock.unit == unit) {
             (lock.has_moved, lock.delayed_until) = (true, shift(lock.delayed_until));
+            if transit > 0 && !lock.target.is_key() {
+                lock.known_until = lock.known_until.min(lock.entries[0].exported);
+            }
             // The renewal of a transaction that is on the new node already ends when it was to end.
             let shift = |tick| {
                 if lock.is_automatic && lock.group.is_some() {

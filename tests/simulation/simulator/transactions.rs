@@ -11,7 +11,7 @@ use tenure::{
 
 use super::Subject;
 use super::cluster::Stage;
-use super::groups::{Handle, owner_of, worst};
+use super::groups::{Handle, worst};
 use super::layout::{Name, Target, bounds, ms, ttl};
 use super::lock_modes::{both, covers};
 use super::script::{Begin, Caller, GroupCall, Step};
@@ -163,13 +163,13 @@ impl World {
         self.add_client(
             at,
             (group, node),
-            Handle::Id(HolderId::new(owner_of(group), group)),
+            Handle::Id(HolderId::new(self.owner_of(at), group)),
             begin,
         );
         if !begin.by_id || self.subject == Subject::Manager {
             let mut guard = self.cluster.hosts[node]
                 .locks
-                .transaction(owner_of(group), ttl(begin.ttl))
+                .transaction(self.owner_of(at), ttl(begin.ttl))
                 .into_owned();
             guard = self.spec.groups[&group]
                 .age
@@ -182,6 +182,7 @@ impl World {
         }
     }
 
+    #[expect(clippy::too_many_lines, reason = "each state of a transaction")]
     pub(crate) fn lock(
         &mut self,
         at: usize,
@@ -214,7 +215,20 @@ impl World {
                 && (lock.doubt.may_end || lock.doubt.may_become.is_some())
         };
         (by_id || client.node == node).then_some(())?;
-        (!self.spec.locks.iter().any(is_leaving) && !(by_id && group.is_prepared)).then_some(())?;
+        let is_hidden = |lock: &Lock| {
+            lock.cover & target.cover() != 0
+                && self.spec.is_served(target)
+                && !self.spec.is_listed(lock)
+        };
+        if self
+            .spec
+            .locks
+            .iter()
+            .any(|lock| is_leaving(lock) || is_hidden(lock))
+            || by_id && group.is_prepared
+        {
+            return None;
+        }
         let own = self
             .spec
             .locks
@@ -250,7 +264,7 @@ impl World {
             || kept.is_some()
             || !is_served
         {
-            let answer = self.try_lock(self.lock_call(
+            let answer = Self::try_lock(self.lock_call(
                 at,
                 Request {
                     may_wait: false,
@@ -301,7 +315,7 @@ impl World {
         Some(())
     }
 
-    fn try_lock(&self, call: Call) -> Answer {
+    fn try_lock(call: Call) -> Answer {
         Answer::of_grant(
             Task::new(call)
                 .poll()
@@ -321,7 +335,7 @@ impl World {
             && self.spec.is_served(request.target)
             && units.iter().all(|unit| unit.shard == units[0].shard))
         .then_some(())?;
-        let answer = self.try_lock(self.lock_by_id(
+        let answer = Self::try_lock(self.lock_by_id(
             part,
             Request {
                 may_wait: false,
@@ -423,7 +437,7 @@ impl World {
             let ask = || {
                 call(part.on(self.cluster.node(node)), locks.clone())
                     .now()
-                    .map_or(Answer::Unconfirmed, |result| Answer::of(result))
+                    .map_or(Answer::Unconfirmed, Answer::of)
             };
             let answer = ask();
             if client.group % 3 == 0 && answer == Answer::Done {
@@ -440,15 +454,15 @@ impl World {
 
     pub(crate) fn end_parts(&mut self, at: usize, commits: bool) -> Answer {
         self.late = self.last_grant(at, 0).or(self.late.take());
-        self.call_parts(at, false, |part, locks| {
-            if commits {
-                part.commit(locks)
-            } else {
-                part.abort()
-            }
-        })
+        let committed =
+            commits.then(|| self.call_parts(at, false, |part, locks| part.commit(locks)));
+        // A commit that is not confirmed may have changed nothing.
+        let aborted = (!commits || !self.standing(at).1.must_confirm)
+            .then(|| self.call_parts(at, false, |part, _| part.abort()));
+        committed.or(aborted).expect("one of them was called")
     }
 
+    #[expect(clippy::too_many_lines, reason = "one arm for each call")]
     pub(crate) fn call_transaction(&mut self, at: usize, call: GroupCall) -> Option<()> {
         let (is_live, reach) = self.standing(at);
         let client = self.clients[at].as_ref()?;
@@ -581,7 +595,7 @@ impl World {
             ) {
                 (Some(mode), true) => lock.entries[0].mode = mode,
                 (Some(mode), false) => {
-                    lock.doubt.may_become = Some(mode).filter(|&mode| mode != lock.mode())
+                    lock.doubt.may_become = Some(mode).filter(|&mode| mode != lock.mode());
                 }
                 (None, true) => lock.entries.clear(),
                 (None, false) => (lock.doubt.may_end, lock.doubt.must_end) = (true, forwards),
@@ -637,9 +651,9 @@ impl World {
             locks.transaction(owner, ttl(length)).resume(moved).is_err(),
             "a lock is resumed twice"
         );
-        members
-            .iter()
-            .for_each(|member| self.renew(Some(node), (member.id, None), length, Answer::Done));
+        for member in &members {
+            self.renew(Some(node), (member.id, None), length, Answer::Done);
+        }
         let since = self.spec.next_id();
         let client = self.client(at);
         (client.node, client.since, client.handle) =
