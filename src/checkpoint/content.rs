@@ -102,6 +102,11 @@ pub(crate) struct Renewal {
     pub(crate) due: u64,
 }
 
+impl Renewal {
+    /// As `due`: no caller has taken the entry yet. The renewal begins when its guard has renewed it.
+    pub(crate) const UNTAKEN: u64 = u64::MAX;
+}
+
 /// A key that is kept free after its last lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]

@@ -794,8 +794,11 @@ impl<'m> Acquire<'m> {
     fn start_renewal(&self, acquired: &Acquired) -> Acquired {
         let (ttl, tick) = (self.plain.ttl, self.engine.get().time.tick());
         let lease = self.lease(acquired);
-        if let Some(Err(_)) = lease.renew_here(ttl.max(tick.saturating_mul(2))) {
-            let _ = lease.renew_here(ttl);
+        let first = ttl.max(tick.saturating_mul(2));
+        match lease.renew_here(first) {
+            Some(Ok(_)) => {}
+            Some(Err(_)) => _ = lease.renew_here(ttl),
+            None => lease.renew_elsewhere(first),
         }
         lease.into_acquired()
     }

@@ -149,7 +149,7 @@ impl Holder {
     }
 
     /// Whether that entry waits for its waiter to take it.
-    fn is_offered(&self, number: u64) -> bool {
+    pub(crate) fn is_offered(&self, number: u64) -> bool {
         // In order, because the numbers rise.
         let at = self.offered.binary_search_by_key(&number, |offer| offer.0);
         let waiter = at.ok().and_then(|at| self.offered[at].1.upgrade());
@@ -160,6 +160,11 @@ impl Holder {
     pub(crate) fn taken(&self) -> impl Iterator<Item = &Entry> {
         let taken = self.entries.iter().filter(|it| !self.is_offered(it.0));
         taken.map(|(_, entry)| entry)
+    }
+
+    /// All entries with their numbers, in that order.
+    pub(crate) fn numbered(&self) -> impl Iterator<Item = (u64, &Entry)> {
+        self.entries.iter()
     }
 
     /// All entries, in the order in which they were made, lapsed ones included.

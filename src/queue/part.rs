@@ -3,7 +3,7 @@
 //! The calls of a coordinator may be repeated, late, or sent to two nodes. So a part remembers what it has given up, and
 //! which steps were rolled back.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 use std::task::Waker;
 
@@ -20,7 +20,10 @@ pub(crate) type Steps = Vec<(u64, Mode)>;
 pub(crate) struct Part {
     /// A lock without an entry was taken by a guard, and no rollback by step releases it.
     pub(crate) steps: HashMap<Key, Steps, RandomState>,
-    pub(crate) undone: Vec<Range<u64>>,
+    /// The same keys by step. Some may have been given up.
+    pub(crate) by_step: BTreeSet<(u64, Key)>,
+    /// The steps that were rolled back: ends by starts. No two ranges meet.
+    undone: BTreeMap<u64, u64>,
     /// The [`fingerprint`]s of the locks that the transaction has given up while they were in force.
     pub(crate) released: HashSet<u64, RandomState>,
     /// Its locks in spaces. Some may be over.
@@ -49,19 +52,66 @@ pub(crate) fn fingerprint((key, token): LockName) -> u64 {
 }
 
 impl Part {
+    /// A part with the locks of a guard.
+    pub(crate) fn of_guard(steps: &HashMap<Key, Steps, RandomState>, in_spaces: Vec<Key>) -> Self {
+        let mut part = Self {
+            in_spaces,
+            ..Self::default()
+        };
+        for (key, steps) in steps {
+            part.add_steps(*key, steps);
+        }
+        part
+    }
+
+    /// Notes that a lock was asked for at these steps.
+    pub(crate) fn add_steps(&mut self, key: Key, steps: &[(u64, Mode)]) {
+        for &step in steps {
+            let (is_new, own) = (
+                self.by_step.insert((step.0, key)),
+                self.steps.entry(key).or_default(),
+            );
+            if is_new || !own.contains(&step) {
+                own.push(step);
+            }
+        }
+    }
+
     pub(crate) fn is_undone(&self, step: u64) -> bool {
-        self.undone.iter().any(|steps| steps.contains(&step))
+        self.undone
+            .range(..=step)
+            .next_back()
+            .is_some_and(|(_, &end)| step < end)
+    }
+
+    pub(crate) fn undone(&self) -> Vec<Range<u64>> {
+        self.undone
+            .iter()
+            .map(|(&start, &end)| start..end)
+            .collect()
     }
 
     /// Notes that these steps are rolled back.
-    pub(crate) fn undo(&mut self, steps: Range<u64>) {
-        let covers = |outer: &Range<u64>, inner: &Range<u64>| {
-            outer.start <= inner.start && inner.end <= outer.end
-        };
-        if !steps.is_empty() && !self.undone.iter().any(|old| covers(old, &steps)) {
-            self.undone.retain(|old| !covers(&steps, old));
-            self.undone.push(steps);
+    pub(crate) fn undo(&mut self, mut steps: Range<u64>) {
+        if steps.is_empty() {
+            return;
         }
+        while let Some((&start, &end)) = self.undone.range(..=steps.end).next_back()
+            && end >= steps.start
+        {
+            self.undone.remove(&start);
+            steps = start.min(steps.start)..end.max(steps.end);
+        }
+        self.undone.insert(steps.start, steps.end);
+    }
+
+    /// The keys that were asked for at these steps.
+    pub(crate) fn keys_at(&self, steps: &Range<u64>) -> impl Iterator<Item = Key> {
+        let (later, end) = (
+            self.by_step.range((steps.start, Key::from_raw(0))..),
+            steps.end,
+        );
+        later.take_while(move |it| it.0 < end).map(|it| it.1)
     }
 
     /// What the steps that stand ask of a lock, if any of its steps was rolled back. The inner `None` is nothing.

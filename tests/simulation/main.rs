@@ -164,6 +164,9 @@ fn shrink(mut script: Script, subject: Subject, mut failure: String) -> (Script,
     (script, failure)
 }
 
+/// So many failures are shrunk. Of the others, only the seeds are listed.
+const REPORTS: usize = 6;
+
 fn report(seed: u64, subject: Subject, failure: String) -> String {
     if failure == HANGS {
         return format!("seed {seed} fails on {subject:?}: {failure}");
@@ -182,16 +185,18 @@ fn every_subject_does_what_the_specification_says() {
     let count =
         variable("TENURE_TEST_SEEDS").unwrap_or(if cfg!(debug_assertions) { 100 } else { 1_000 });
     let seeds = variable("TENURE_TEST_SEED").map_or(0..count, |seed| seed..seed + 1);
-    let mut notes = Notes::new();
+    let (mut notes, mut failed) = (Notes::new(), vec![]);
     for (seed, subject) in seeds
         .clone()
         .flat_map(|seed| SUBJECTS.map(|subject| (seed, subject)))
     {
         match check(&script(seed), subject) {
             Ok(new) => notes.extend(new),
-            Err(failure) => panic!("{}", report(seed, subject, failure)),
+            Err(failure) if failed.len() < REPORTS => failed.push(report(seed, subject, failure)),
+            Err(_) => failed.push(format!("seed {seed} fails on {subject:?}")),
         }
     }
+    assert!(failed.is_empty(), "{}", failed.join("\n\n"));
     let missing: Vec<_> = EVENTS
         .iter()
         .filter(|event| !notes.contains(*event))

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::checkpoint::{Content, Kept, RestoreError, Saved};
+use crate::checkpoint::{Content, Kept, Renewal, RestoreError, Saved};
 use crate::engine::Engine;
 use crate::engine::observe::Change;
 use crate::engine::ticks::nanos;
@@ -199,6 +199,12 @@ impl<L: Layout> Restorer<'_, L> {
             let (ttl, next) = (Duration::from_nanos(renewal.ttl), self.after(renewal.due));
             entry.auto_renewal = Some(AutoRenewal { ttl, next });
             entry.renew_next(self.engine.time.tick_of(self.now), next);
+            if renewal.due == Renewal::UNTAKEN {
+                entry.auto_renewal = Some(AutoRenewal {
+                    ttl,
+                    next: u64::MAX,
+                });
+            }
         }
         Ok(entry)
     }

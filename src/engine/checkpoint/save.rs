@@ -107,20 +107,26 @@ impl<'e, L: Layout> Saver<'e, L> {
             return;
         }
         let left = |tick| time.nanos_until(tick, now);
-        let lasting = holder.entries().filter(|entry| entry.deadline > tick);
+        let lasting = holder.numbered().filter(|it| it.1.deadline > tick);
         let lapsed = holder.entries().filter(|entry| entry.deadline <= tick);
         // The lock-delays and minimum holds of lapsed entries are saved with the first entry that lasts.
         let after = |tick, length| time.after(tick, length);
         let kept = |entry: &Entry| delayed(entry, entry.deadline, after).max(entry.min_until);
         let mut kept = lapsed.map(kept).fold(holder.kept_until, u64::max);
-        let save = |entry: &Entry| {
+        let save = |(number, entry): (u64, &Entry)| {
+            let is_untaken = holder.is_offered(number)
+                || entry.auto_renewal.is_some_and(|it| it.next == u64::MAX);
             let terms = Terms {
                 lock_delay: nanos(entry.lock_delay),
                 min_hold: left(entry.min_until.max(std::mem::take(&mut kept))),
                 max_hold: (entry.cap < u64::MAX).then(|| left(entry.cap)),
                 renewal: entry.auto_renewal.filter(|_| is_export).map(|it| Renewal {
                     ttl: nanos(it.ttl),
-                    due: left(it.next.min(entry.deadline)),
+                    due: if is_untaken {
+                        Renewal::UNTAKEN
+                    } else {
+                        left(it.next.min(entry.deadline))
+                    },
                 }),
             };
             Saved {

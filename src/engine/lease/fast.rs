@@ -74,24 +74,34 @@ impl<L: Layout> Engine<L> {
 
     /// Releases through a handle. The caller knows that the lease lasts until `deadline` or longer, unless it
     /// was ended. It may know the cell that the lease was granted in.
+    /// If this returns false, [`release_changed`](Self::release_changed) decides.
     #[inline(always)]
-    pub(crate) fn release(
+    pub(crate) fn release_simple(
         &self,
         (handle, cell): (Handle, Option<Cell<'_>>),
+        deadline: u64,
+        token: u64,
+    ) -> bool {
+        let now = self.time.now_for(deadline);
+        self.time.vouches_for_all(now) && self.release_by_word(now, (handle, cell), deadline, token)
+    }
+
+    /// Both in one call.
+    #[cfg(test)]
+    pub(crate) fn release(
+        &self,
+        located: (Handle, Option<Cell<'_>>),
         deadline: u64,
         key: Key,
         token: u64,
     ) -> Result<(), Unreleased> {
-        let now = self.time.now_for(deadline);
-        if self.time.vouches_for_all(now)
-            && self.release_by_word(now, (handle, cell), deadline, token)
-        {
+        if self.release_simple(located, deadline, token) {
             return Ok(());
         }
-        self.release_changed(handle, key, token, now, false)
+        self.release_changed(located.0, key, token, self.time.now_for(deadline), false)
     }
 
-    /// The same for a guard that is dropped. If a panic drops it, its entry has ended uncleanly.
+    /// Releases for a guard that is dropped. If a panic drops it, its entry has ended uncleanly.
     #[inline(always)]
     pub(crate) fn release_dropped(
         &self,
@@ -195,7 +205,7 @@ impl<L: Layout> Engine<L> {
 
     /// All other releases. The caller makes one call: a second one after it would cost registers.
     #[inline(always)]
-    fn release_changed(
+    pub(crate) fn release_changed(
         &self,
         handle: Handle,
         key: Key,

@@ -177,6 +177,16 @@ impl<L: Layout> SessionHandler<'_, L> {
         cores.any(|core| core.book.lock().moved.contains(&lease))
     }
 
+    /// Tells the session of a lease that has left and come back the token of its upgrade.
+    pub(crate) fn follow_upgrade(self, owner: u64, old: LockName, token: u64) {
+        for core in self.engine.sessions.exported_of(owner) {
+            let moved = &mut core.book.lock().moved;
+            if moved.remove(&old) {
+                moved.insert((old.0, token));
+            }
+        }
+    }
+
     /// Whether that lease is here, with a deadline of its own.
     pub(crate) fn is_imported(self, key: Key, token: u64) -> bool {
         let (engine, name) = (self.engine, self.engine.name(key, token));

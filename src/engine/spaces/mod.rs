@@ -333,7 +333,9 @@ impl<L: Layout> LockedSpace<'_, L> {
         while let Some((deadline, name)) = self.state.table.first_due()
             && deadline <= self.thread.now
         {
-            self.end(name, Loss::Expired);
+            if !self.keep_route(name) {
+                self.end(name, Loss::Expired);
+            }
         }
         if self.state.retry.is_some_and(|it| it <= self.thread.now) {
             self.retry();

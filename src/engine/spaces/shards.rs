@@ -18,6 +18,9 @@ use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::{Interval, Loss, Point};
 
+/// How often the node asks whether a lock that has left still has its transaction here.
+const ROUTE_CHECK: std::time::Duration = std::time::Duration::from_secs(60);
+
 /// Of a part that no shard of this node has ever had.
 const UNKNOWN: NotServed = NotServed {
     state: ShardState::Closed,
@@ -292,6 +295,27 @@ impl<L: Layout> LockedSpace<'_, L> {
             refusal = gate.check().err().ok_or(OVER)?;
         }
         Ok(Some(refusal))
+    }
+
+    /// Keeps the bounds of an exported lock whose copy has expired, while its transaction is here. Its next node may have
+    /// renewed it, and calls have to find the way. False for any other lock.
+    pub(super) fn keep_route(&mut self, name: LockName) -> bool {
+        let is_needed = |lock: &RangeLock| {
+            self.is_exported(lock) && self.engine.transactions.has(lock.owner, lock.transaction)
+        };
+        let until = self.engine.time.after(self.thread.now, ROUTE_CHECK);
+        if until <= self.thread.now || !self.state.table.get(name).is_some_and(is_needed) {
+            return false;
+        }
+        let Some(mut lock) = self.state.table.remove(name) else {
+            return false;
+        };
+        if !lock.has_left() {
+            self.report_end(name, &mut lock, Loss::Expired);
+        }
+        (lock.parts, lock.deadline) = (Some(Default::default()), until);
+        self.state.table.insert(name, lock);
+        true
     }
 
     fn waiters_in(&self, span: &Span) -> Vec<Arc<Waiter>> {

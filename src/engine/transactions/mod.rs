@@ -69,6 +69,11 @@ impl Transactions {
         self.stripes[Self::index(owner) as usize].lock()
     }
 
+    /// The caller may hold the lock of a space.
+    pub(super) fn has(&self, owner: u64, id: u64) -> bool {
+        self.stripe(owner).cores.contains_key(&(owner, id))
+    }
+
     fn get(&self, owner: u64, id: u64) -> Option<Arc<TransactionCore>> {
         self.stripe(owner).cores.get(&(owner, id)).cloned()
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::TransactionHandler;
 use crate::checkpoint::{Content, Saved};
 use crate::engine::ticks::nanos;
-use crate::queue::{LockName, Phase, Published, Steps, TransactionCore};
+use crate::queue::{LockName, Part, Phase, Published, Steps, TransactionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Layout;
@@ -111,7 +111,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 .map_or(state.phase, Phase::Aborted),
             renewed_for: time.until(state.renew_until, now),
             locks: locks.into_iter().map(with_steps).collect(),
-            undone: part.map(|it| it.undone.clone()).unwrap_or_default(),
+            undone: part.map(Part::undone).unwrap_or_default(),
             released,
         })
     }
@@ -149,11 +149,13 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
         for (lock, steps) in &saved.locks {
             state.list(*lock);
+            // It may have less than a third of the TTL left.
+            state.renew_at = 0;
             let lease = content.leases.binary_search_by_key(lock, Saved::place);
             let is_permit = |at: usize| matches!(content.leases[at].mode, Mode::Permit { .. });
             state.has_permit |= lease.is_ok_and(is_permit);
-            if let Some(part) = state.part.as_mut().filter(|_| !steps.is_empty()) {
-                part.steps.insert(lock.0, steps.clone());
+            if let Some(part) = &mut state.part {
+                part.add_steps(lock.0, steps);
             }
         }
         if let Some(part) = &mut state.part {
@@ -175,7 +177,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         if is_part {
             self.settle_part(core, None);
         }
-        if !saved.renewed_for.is_zero() {
+        if !saved.renewed_for.is_zero() || core.state.lock().waiter.strong_count() > 0 {
             self.renew_now(core);
         }
     }

@@ -285,7 +285,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             check_running(&core.state.lock())?;
             self.undo(core, steps.clone());
             let op = Op::Rollback(steps.start, steps.end);
-            self.apply_to_all(core, Self::rolled_back(core), op)
+            self.apply_to_all(core, Self::rolled_back(core, steps), op)
         })
     }
 
@@ -305,13 +305,17 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
     }
 
-    /// The locks with a step that was rolled back.
-    fn rolled_back(core: &TransactionCore) -> Vec<LockName> {
+    /// The locks of these steps that have a step that was rolled back.
+    fn rolled_back(core: &TransactionCore, steps: &Range<u64>) -> Vec<LockName> {
         let state = core.state.lock();
-        let is_undone = |key| state.part.as_ref()?.mode_after_rollback(key);
-        let locks = state.locks.iter().map(|(&key, &token)| (key, token));
-        let mut locks: Vec<_> = locks.filter(|it| is_undone(it.0).is_some()).collect();
-        locks.sort_unstable_by_key(|&(_, token)| token);
+        let Some(part) = &state.part else {
+            return vec![];
+        };
+        let listed = |key| Some((key, *state.locks.get(&key)?));
+        let mut locks: Vec<_> = part.keys_at(steps).filter_map(listed).collect();
+        locks.sort_unstable_by_key(|&(key, token)| (token, key));
+        locks.dedup();
+        locks.retain(|it| part.mode_after_rollback(it.0).is_some());
         locks
     }
 
@@ -324,7 +328,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             let own = key.map(|key| state.locks.get(&key).map(|&token| (key, token)));
             drop(state);
             let (locks, op) = match (checked, own) {
-                (Ok(()), None) => (Self::rolled_back(core), Op::Rollback(0, 0)),
+                (Ok(()), None) => (Self::rolled_back(core, &(0..u64::MAX)), Op::Rollback(0, 0)),
                 (Ok(()), Some(own)) => (own.into_iter().collect(), Op::Rollback(0, 0)),
                 (Err(TransactionError::Aborted { by }), None) => (core.locks(), Op::Abort(by)),
                 // The commit is on its way.
@@ -374,14 +378,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
             state.phase = Phase::Prepared;
         }
         let is_listed = state.locks.get(&lock.0) == Some(&lock.1);
-        if let Some(part) = state
-            .part
-            .as_mut()
-            .filter(|_| is_listed && !call.steps.is_empty())
-        {
-            let own = part.steps.entry(lock.0).or_default();
-            let new: Vec<_> = call.steps.iter().filter(|it| !own.contains(it)).collect();
-            own.extend(new);
+        if let Some(part) = state.part.as_mut().filter(|_| is_listed) {
+            part.add_steps(lock.0, &call.steps);
         }
         let (checked, has_released) = (check_not_aborted(&state), state.has_released(lock));
         drop(state);
@@ -392,6 +390,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 .map(|()| ENDLESS)
                 .or_else(unless_moved),
             (Op::Abort(_), _) => self.apply_to_listed(&core, lock, op),
+            // A lock that was granted during the abort.
+            (Op::Release { .. } | Op::Commit, Err(aborted)) => {
+                let released = self.release(lock.0, lock.1).map(|()| ENDLESS);
+                released.or_else(unless_moved).and(Err(aborted))
+            }
             (_, Err(aborted)) => Err(aborted),
             // A rollback may have come before the steps.
             (Op::Detach, _) if is_listed => self.apply_to_listed(&core, lock, Op::Rollback(0, 0)),
@@ -440,6 +443,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let mut state = core.state.lock();
         state.age = state.age.or(age);
         state.list((key, token));
+        state.renew_at = 0;
         drop(state);
         self.link(core, (key, token));
     }

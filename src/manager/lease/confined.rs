@@ -8,7 +8,8 @@ use crate::engine::{Engine, Failure, Member, Op, Unreleased};
 use crate::error::{ReleaseError, RenewError};
 use crate::manager::away;
 use crate::queue::LockName;
-use crate::types::{FencingToken, Timestamp};
+use crate::table::Handle;
+use crate::types::{FencingToken, Key, Timestamp};
 
 impl Lease<'_> {
     fn lock_name(&self) -> LockName {
@@ -84,6 +85,12 @@ impl Lease<'_> {
         })
     }
 
+    /// Renews an exported lease on its next node, and does not wait for the verdict.
+    pub(crate) fn renew_elsewhere(&self, ttl: Duration) {
+        let forward = self.engine.get().forward();
+        forward.ask([self.lock_name()], Op::Renew(ttl), self.member());
+    }
+
     /// Also for a TTL that is out of range.
     #[cold]
     #[inline(never)]
@@ -106,6 +113,20 @@ impl Lease<'_> {
         });
         Ok(time.start_of(until?))
     }
+}
+
+/// The release of a guard whose bucket has changed since its grant, or whose term needs a look.
+#[cold]
+#[inline(never)]
+pub(super) fn release_slow(
+    engine: &Engine,
+    handle: Handle,
+    deadline: u64,
+    key: Key,
+    token: u64,
+) -> Result<(), ReleaseError> {
+    let released = engine.release_changed(handle, key, token, engine.time.now_for(deadline), false);
+    released.or_else(|why| unreleased(engine, (key, token), why, Member::Guard(handle.entry())))
 }
 
 /// What a holder is told after a release that has not found its lease in force here.

@@ -8,9 +8,9 @@ use std::fmt;
 use std::mem::ManuallyDrop;
 use std::time::Duration;
 
-use self::confined::unreleased;
+use self::confined::{release_slow, unreleased};
 use crate::engine::ticks::{BadTtl, Renewal};
-use crate::engine::{Engine, Located, Op, Unreleased};
+use crate::engine::{Engine, Located, Op};
 use crate::error::{ReleaseError, RenewError};
 use crate::manager::Lost;
 use crate::manager::Upgrade;
@@ -367,12 +367,10 @@ impl<'m> Lease<'m> {
     #[inline(always)]
     pub fn release(self) -> Result<(), ReleaseError> {
         let mut this = ManuallyDrop::new(self);
-        let token = this.token;
         let released = if this.engine.is_closed() {
             Err(ReleaseError::Closed)
         } else {
             this.end()
-                .or_else(|why| unreleased(this.engine.get(), (this.key, token), why, this.member()))
         };
         Self::discard(this);
         released
@@ -380,14 +378,18 @@ impl<'m> Lease<'m> {
 
     /// Ends the lease. The manager must still exist.
     #[inline(always)]
-    fn end(&mut self) -> Result<(), Unreleased> {
+    fn end(&mut self) -> Result<(), ReleaseError> {
         let handle = Handle {
             place: *self.place.get_mut(),
             state: *self.state.get_mut(),
         };
         let deadline = *self.deadline.get_mut();
-        let engine = self.engine.get();
-        engine.release((handle, self.granted_in), deadline, self.key, self.token)
+        let (engine, key, token) = (self.engine.get(), self.key, self.token);
+        if engine.release_simple((handle, self.granted_in), deadline, token) {
+            return Ok(());
+        }
+        // By value: a reference would keep the guard out of registers.
+        release_slow(engine, handle, deadline, key, token)
     }
 
     /// Drops the guard without releasing the lease.
@@ -588,6 +590,12 @@ impl<'m> Lease<'m> {
 
     /// Takes over the exclusive lease that an upgrade has granted.
     pub(crate) fn become_upgraded(&mut self, acquired: &Acquired) {
+        let (engine, old) = (self.engine.get(), (self.key, self.token));
+        if engine.shards().has_exported() {
+            engine
+                .sessions()
+                .follow_upgrade(self.owner.0, old, acquired.token);
+        }
         self.token = acquired.token;
         self.granted_in = None;
         self.note((acquired.deadline, acquired.handle));

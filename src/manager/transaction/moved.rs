@@ -120,13 +120,8 @@ impl State {
         let core = self.share(engine);
         let in_spaces = self.locks.from(0).map(|lock| lock.key);
         let mut steps = self.steps();
-        let part = Part {
-            steps: steps.clone(),
-            in_spaces: in_spaces
-                .filter(|key| key.space_of_lock().is_some())
-                .collect(),
-            ..Part::default()
-        };
+        let in_spaces = in_spaces.filter(|key| key.space_of_lock().is_some());
+        let part = Part::of_guard(&steps, in_spaces.collect());
         let rare = self.rare();
         let (age, is_prepared) = (rare.age.given, rare.is_prepared);
         let mut published = core.state.lock();

@@ -30,12 +30,12 @@ use crate::types::{FencingToken, HolderId, Key, Mode, ToKey};
 ///   transaction for its TTL, and that memory moves with the shards in which it has asked for locks.
 /// - **Prepare all parts, then write, then commit them.** Unlike that of a [`Transaction`], a lock does not check the other
 ///   locks. Only [`keep_alive`](Self::keep_alive), [`prepare`](Self::prepare) and [`commit`](Self::commit) do.
-/// - After an error that [`needs_restart`](AcquireError::needs_restart), [`abort`](Self::abort) all parts. Then begin with a
+/// - After an error that [`needs_restart`](AcquireError::needs_restart), [`abort`](Self::abort) on each node that was sent a request. Then begin with a
 ///   new id and the same age.
 ///
 /// # Cost
 ///
-/// A lock takes a few mutexes more than that of a [`Transaction`]. A node keeps some 600 bytes for a TTL after the end.
+/// A lock takes a few mutexes more than that of a [`Transaction`]. A node keeps some 1,200 bytes for a TTL after the end.
 ///
 /// # Examples
 ///
@@ -402,7 +402,7 @@ impl Transaction<'_> {
     ///
     /// It keeps its age, its renewal and its prepared state. Its locks count as taken at the
     /// [steps](TransactionPart::at_step) that its savepoints give: 0 before the first one, and [`Savepoint::step`] after each.
-    /// Without further calls, they end at their deadlines.
+    /// From now on, name each lock by its latest token. Without further calls, they end at their deadlines.
     ///
     /// [`Savepoint::step`]: super::Savepoint::step
     #[must_use = "only the id can release the locks"]

@@ -174,6 +174,8 @@ impl<'n> PartLock<'n> {
         let repeated = token.filter(|_| steps.contains(&(part.step, wish.mode)));
         if repeated.is_none() {
             steps.push((part.step, wish.mode));
+            own.by_step
+                .extend([(part.step, wish.key), (steps[0].0, wish.key)]);
             own.asking = Some(part.step);
         }
         drop(published);
@@ -261,7 +263,7 @@ impl<'n> PartLock<'n> {
         own.steps
             .extend((!steps.is_empty()).then_some((turn.key, steps)));
         if key != turn.key && token.is_some() {
-            own.steps.entry(key).or_default().push(asked);
+            own.add_steps(key, &[asked]);
         }
         own.asking = None;
         let next = std::mem::take(&mut own.next);
