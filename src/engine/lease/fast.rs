@@ -74,16 +74,37 @@ impl<L: Layout> Engine<L> {
 
     /// Releases through a handle. The caller knows that the lease lasts until `deadline` or longer, unless it
     /// was ended. It may know the cell that the lease was granted in.
-    /// If this returns false, [`release_changed`](Self::release_changed) decides.
+    /// If that is not simple, this returns a reading of the clock for [`release_guarded`](Self::release_guarded).
     #[inline(always)]
     pub(crate) fn release_simple(
         &self,
-        (handle, cell): (Handle, Option<Cell<'_>>),
+        located: (Handle, Option<Cell<'_>>),
         deadline: u64,
         token: u64,
-    ) -> bool {
+    ) -> Result<(), u64> {
         let now = self.time.now_for(deadline);
-        self.time.vouches_for_all(now) && self.release_by_word(now, (handle, cell), deadline, token)
+        let is_released =
+            self.time.vouches_for_all(now) && self.release_by_word(now, located, deadline, token);
+        is_released.then_some(()).ok_or(now)
+    }
+
+    /// All other releases of a guard that is not dropped. The caller is not inlined.
+    #[inline(always)]
+    pub(crate) fn release_guarded(
+        &self,
+        handle: Handle,
+        key: Key,
+        token: u64,
+        now: u64,
+    ) -> Result<(), Unreleased> {
+        let is_plain =
+            !handle.is_in_session() && handle.queued_code().is_none() && !self.observers.is_on();
+        if is_plain && self.leases().is_sure(key, now) && self.release_in_place(handle, token, now)
+        {
+            let is_released = self.leases().released_in_table(key, token);
+            return is_released.then_some(()).ok_or(Unreleased::Exported);
+        }
+        self.release_any(handle, key, token, now, false)
     }
 
     /// Both in one call.
@@ -95,10 +116,8 @@ impl<L: Layout> Engine<L> {
         key: Key,
         token: u64,
     ) -> Result<(), Unreleased> {
-        if self.release_simple(located, deadline, token) {
-            return Ok(());
-        }
-        self.release_changed(located.0, key, token, self.time.now_for(deadline), false)
+        let released = self.release_simple(located, deadline, token);
+        released.or_else(|now| self.release_guarded(located.0, key, token, now))
     }
 
     /// Releases for a guard that is dropped. If a panic drops it, its entry has ended uncleanly.
@@ -112,8 +131,7 @@ impl<L: Layout> Engine<L> {
     ) {
         let now = self.time.now_for(deadline);
         if !self.release_by_word(now, (handle, cell), deadline, token) {
-            // An error says that the lease has expired, which is as good.
-            let _ = self.release_changed(handle, key, token, now, true);
+            self.drop_changed(handle, key, token, now);
         }
     }
 
@@ -203,44 +221,47 @@ impl<L: Layout> Engine<L> {
         self.finish_slow(state, self.time.now());
     }
 
-    /// All other releases. The caller makes one call: a second one after it would cost registers.
+    /// All other drops. The caller makes one call: a second one after it would cost registers.
     #[inline(always)]
-    pub(crate) fn release_changed(
-        &self,
-        handle: Handle,
-        key: Key,
-        token: u64,
-        now: u64,
-        dropped: bool,
-    ) -> Result<(), Unreleased> {
+    fn drop_changed(&self, handle: Handle, key: Key, token: u64, now: u64) {
         unlikely();
         if handle.is_in_session() || handle.queued_code().is_some() || self.observers.is_on() {
-            return self.release_slow(handle, key, token, now, dropped);
+            return self.drop_slow(handle, key, token, now);
         }
-        self.release_in_place_or_slow(handle, key, token, now, dropped)
+        self.drop_in_place_or_slow(handle, key, token, now);
     }
 
     #[cold]
     #[inline(never)]
-    fn release_in_place_or_slow(
-        &self,
-        handle: Handle,
-        key: Key,
-        token: u64,
-        now: u64,
-        dropped: bool,
-    ) -> Result<(), Unreleased> {
-        if (dropped || self.leases().is_sure(key, now)) && self.release_in_place(handle, token, now)
-        {
-            let is_released = self.leases().released_in_table(key, token);
-            return is_released.then_some(()).ok_or(Unreleased::Exported);
+    fn drop_in_place_or_slow(&self, handle: Handle, key: Key, token: u64, now: u64) {
+        if self.release_in_place(handle, token, now) {
+            self.leases().released_in_table(key, token);
+        } else {
+            self.drop_slow(handle, key, token, now);
         }
-        self.release_slow(handle, key, token, now, dropped)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn drop_slow(&self, handle: Handle, key: Key, token: u64, now: u64) {
+        // An error says that the lease has expired, which is as good.
+        let _ = self.release_any(handle, key, token, now, true);
     }
 
     #[cold]
     #[inline(never)]
     fn release_slow(
+        &self,
+        handle: Handle,
+        key: Key,
+        token: u64,
+        now: u64,
+    ) -> Result<(), Unreleased> {
+        self.release_any(handle, key, token, now, false)
+    }
+
+    #[inline(always)]
+    fn release_any(
         &self,
         handle: Handle,
         key: Key,
@@ -309,7 +330,7 @@ impl<L: Layout> Engine<L> {
         {
             return Ok(());
         }
-        let released = self.release_slow(handle, key, token, *now, false);
+        let released = self.release_slow(handle, key, token, *now);
         *now = self.time.now();
         released
     }

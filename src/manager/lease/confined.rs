@@ -121,12 +121,14 @@ impl Lease<'_> {
 pub(super) fn release_slow(
     engine: &Engine,
     handle: Handle,
-    deadline: u64,
+    now: u64,
     key: Key,
     token: u64,
 ) -> Result<(), ReleaseError> {
-    let released = engine.release_changed(handle, key, token, engine.time.now_for(deadline), false);
-    released.or_else(|why| unreleased(engine, (key, token), why, Member::Guard(handle.entry())))
+    match engine.release_guarded(handle, key, token, now) {
+        Ok(()) => Ok(()),
+        Err(why) => unreleased(engine, (key, token), why, Member::Guard(handle.entry())),
+    }
 }
 
 /// What a holder is told after a release that has not found its lease in force here.

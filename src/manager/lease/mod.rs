@@ -385,11 +385,11 @@ impl<'m> Lease<'m> {
         };
         let deadline = *self.deadline.get_mut();
         let (engine, key, token) = (self.engine.get(), self.key, self.token);
-        if engine.release_simple((handle, self.granted_in), deadline, token) {
-            return Ok(());
+        match engine.release_simple((handle, self.granted_in), deadline, token) {
+            Ok(()) => Ok(()),
+            // By value: a reference would keep the guard out of registers.
+            Err(now) => release_slow(engine, handle, now, key, token),
         }
-        // By value: a reference would keep the guard out of registers.
-        release_slow(engine, handle, deadline, key, token)
     }
 
     /// Drops the guard without releasing the lease.

@@ -131,26 +131,27 @@ impl State {
         }
         let (acquired, _) = engine.grant_if_idle(self.plain(key), mode)?;
         let lock = Lock::new(key, mode, &acquired);
-        if self.push_and_check(engine, lock, acquired.deadline) {
-            return Some(Ok(FencingToken::granted(lock.token)));
+        if !self.push_and_check(engine, lock, acquired.deadline) {
+            unlikely();
+            if let Err(error) = self.settle_short(engine)? {
+                return Some(Err(error.into()));
+            }
         }
-        unlikely();
-        self.settle_short(engine)
+        Some(Ok(FencingToken::granted(lock.token)))
     }
 
-    /// What follows a grant on a short path. If a lock is away, it takes the grant back, for the path that can wait for
-    /// other nodes.
+    /// What follows a grant on a short path. If a lock is away, it takes the grant back and returns `None`, for the path that
+    /// can wait for other nodes.
     #[inline(never)]
-    fn settle_short(&mut self, engine: &Engine) -> Option<Answer> {
+    fn settle_short(&mut self, engine: &Engine) -> Option<Result<(), TransactionError>> {
         let place = self.locks.places().len() - 1;
-        let token = FencingToken::granted(self.locks.at(place).token);
         let added = self.add_slow(engine);
         if added.is_ok() && !self.away().is_empty() {
             // The request is made again.
             let _ = self.release_from(engine, place);
             return None;
         }
-        Some(added.map(|()| token).map_err(Into::into))
+        Some(added)
     }
 
     /// The same for any key that can be granted at once as a plain lease.
@@ -169,7 +170,8 @@ impl State {
         {
             return Some(Ok(FencingToken::granted(acquired.token)));
         }
-        self.settle_short(engine)
+        let settled = self.settle_short(engine)?.map_err(Into::into);
+        Some(settled.map(|()| FencingToken::granted(acquired.token)))
     }
 
     #[inline(always)]
