@@ -322,6 +322,10 @@ impl Timeline {
         (end <= self.unconfined_end()).then_some(Renewal { time, now, end })
     }
 
+    pub(crate) fn shortest_ttl(&self) -> Duration {
+        self.min_ttl
+    }
+
     #[cold]
     fn bad_ttl(&self, ttl: Duration) -> BadTtl {
         if ttl < self.min_ttl {

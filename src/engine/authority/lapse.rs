@@ -73,7 +73,12 @@ impl<L: Layout> AuthorityHandler<'_, L> {
     pub(crate) fn term_end_of(self, session: &SessionCore) -> u64 {
         let time = &self.engine.time;
         let keys = time.has_shard_terms().then(|| session.book.lock().keys());
-        let terms = keys.into_iter().flatten().map(|key| self.shard_term(key));
+        let is_here = |key: &Key| !self.engine.shards().is_exported(*key);
+        let terms = keys
+            .into_iter()
+            .flatten()
+            .filter(is_here)
+            .map(|key| self.shard_term(key));
         terms.fold(time.safe_tick(), u64::min)
     }
 

@@ -74,18 +74,16 @@ impl<L: Layout> Engine<L> {
 
     /// Releases through a handle. The caller knows that the lease lasts until `deadline` or longer, unless it
     /// was ended. It may know the cell that the lease was granted in.
-    /// If that is not simple, this returns a reading of the clock for [`release_guarded`](Self::release_guarded).
+    /// If this returns false, [`release_guarded`](Self::release_guarded) decides. It reads no clock but a coarse one.
     #[inline(always)]
     pub(crate) fn release_simple(
         &self,
         located: (Handle, Option<Cell<'_>>),
         deadline: u64,
         token: u64,
-    ) -> Result<(), u64> {
-        let now = self.time.now_for(deadline);
-        let is_released =
-            self.time.vouches_for_all(now) && self.release_by_word(now, located, deadline, token);
-        is_released.then_some(()).ok_or(now)
+    ) -> bool {
+        let now = self.time.now_at_most();
+        self.time.vouches_for_all(now) && self.release_by_word(now, located, deadline, token)
     }
 
     /// All other releases of a guard that is not dropped. The caller is not inlined.
@@ -93,10 +91,17 @@ impl<L: Layout> Engine<L> {
     pub(crate) fn release_guarded(
         &self,
         handle: Handle,
+        deadline: u64,
         key: Key,
         token: u64,
-        now: u64,
     ) -> Result<(), Unreleased> {
+        let now = self.time.now_for(deadline);
+        if !self.time.is_coarse()
+            && self.time.vouches_for_all(now)
+            && self.release_by_word(now, (handle, None), deadline, token)
+        {
+            return Ok(());
+        }
         let is_plain =
             !handle.is_in_session() && handle.queued_code().is_none() && !self.observers.is_on();
         if is_plain && self.leases().is_sure(key, now) && self.release_in_place(handle, token, now)
@@ -116,8 +121,10 @@ impl<L: Layout> Engine<L> {
         key: Key,
         token: u64,
     ) -> Result<(), Unreleased> {
-        let released = self.release_simple(located, deadline, token);
-        released.or_else(|now| self.release_guarded(located.0, key, token, now))
+        if self.release_simple(located, deadline, token) {
+            return Ok(());
+        }
+        self.release_guarded(located.0, deadline, key, token)
     }
 
     /// Releases for a guard that is dropped. If a panic drops it, its entry has ended uncleanly.

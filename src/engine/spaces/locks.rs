@@ -311,6 +311,17 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     /// The same if its transaction can rely on it: on the whole, or `in_part` on what this node should have.
     fn owned(&self, name: LockName, in_part: bool) -> Result<&RangeLock, Gone> {
+        loop {
+            // A shard opens without the lock of the space. Gates and marks from before and after that make a lock look lost.
+            let before = self.engine.shards().openings();
+            let owned = self.owned_now(name, in_part);
+            if owned.is_ok() || self.engine.shards().openings() == before {
+                return owned;
+            }
+        }
+    }
+
+    fn owned_now(&self, name: LockName, in_part: bool) -> Result<&RangeLock, Gone> {
         let Some(lock) = self.state.table.get(name) else {
             let refusal = self
                 .check_slot()

@@ -121,11 +121,11 @@ impl Lease<'_> {
 pub(super) fn release_slow(
     engine: &Engine,
     handle: Handle,
-    now: u64,
+    deadline: u64,
     key: Key,
     token: u64,
 ) -> Result<(), ReleaseError> {
-    match engine.release_guarded(handle, key, token, now) {
+    match engine.release_guarded(handle, deadline, key, token) {
         Ok(()) => Ok(()),
         Err(why) => unreleased(engine, (key, token), why, Member::Guard(handle.entry())),
     }

@@ -385,11 +385,11 @@ impl<'m> Lease<'m> {
         };
         let deadline = *self.deadline.get_mut();
         let (engine, key, token) = (self.engine.get(), self.key, self.token);
-        match engine.release_simple((handle, self.granted_in), deadline, token) {
-            Ok(()) => Ok(()),
-            // By value: a reference would keep the guard out of registers.
-            Err(now) => release_slow(engine, handle, now, key, token),
+        if engine.release_simple((handle, self.granted_in), deadline, token) {
+            return Ok(());
         }
+        // By value: a reference would keep the guard out of registers.
+        release_slow(engine, handle, deadline, key, token)
     }
 
     /// Drops the guard without releasing the lease.
@@ -539,6 +539,15 @@ impl<'m> Lease<'m> {
     /// # Ok::<(), tenure::AcquireError>(())
     /// ```
     pub fn upgrade_to(&mut self, mode: Mode, ttl: Duration) -> Upgrade<'_, 'm> {
+        let (engine, lease) = (self.engine.get(), (self.key, self.token));
+        // A session's lease that has left and come back has a deadline of its own, which follows that of the session.
+        let is_in_session =
+            engine.shards().has_exported() && engine.sessions().has_moved(self.owner.0, lease);
+        let ttl = if is_in_session {
+            engine.time.shortest_ttl()
+        } else {
+            ttl
+        };
         Upgrade::new(self, mode, ttl)
     }
 
@@ -580,6 +589,8 @@ impl<'m> Lease<'m> {
         };
         let deadline = *self.deadline.get_mut();
         self.note((deadline, handle));
+        // The deadline has to be that of the new handle.
+        self.current_deadline();
         Ok(())
     }
 
