@@ -24,13 +24,14 @@ fn members_that_start_at_once_create_one_cluster_and_spread_it_evenly() {
     let mut loads = loads(&members[3]);
     loads.sort_unstable();
     assert_eq!(loads, [300, 300, 300, 301]);
-    assert_eq!(
+    // A former owner closes its frozen shards once it has read that they have arrived.
+    let shards = || {
         members
             .iter()
             .map(|it| it.node().shards().len())
-            .sum::<usize>(),
-        1_201
-    );
+            .sum::<usize>()
+    };
+    eventually("each shard to be on one node", || shards() == 1_201);
 }
 
 #[test]

@@ -436,7 +436,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         if core.token_of(key).is_some_and(|own| own >= token)
             || core.state.lock().has_released((key, token))
             || self.find_own(key, token, core.owner).is_err()
-            || self.publisher(core.owner, (key, token)).is_some()
+            || self
+                .publisher(core.owner, (key, token))
+                .is_some_and(|other| other.id != core.id)
         {
             return;
         }

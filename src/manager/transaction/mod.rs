@@ -177,7 +177,8 @@ impl Transaction<'_> {
     pub fn with_age(mut self, age: u64) -> Self {
         let engine = self.engine.get();
         self.state.rare().age.given = Some(age);
-        if engine.detector.prevents() {
+        // On a node, so that it moves with the locks.
+        if engine.detector.prevents() || engine.shards().is_node() {
             self.state.share(engine).state.lock().age = Some(age);
         }
         self
@@ -337,6 +338,10 @@ impl Transaction<'_> {
     /// Those of [`commit`](Self::commit). Nothing changes then.
     pub fn prepare(&mut self) -> Result<(), TransactionError> {
         let (engine, state) = (self.engine.get(), &mut self.state);
+        if engine.shards().is_node() {
+            // So that the prepared state moves with the locks.
+            state.share(engine);
+        }
         state.check(engine)?;
         let mut before = Phase::Active;
         if let Some(core) = &state.core {

@@ -177,7 +177,7 @@ impl State {
         let age = self.rare().age.given.or(age);
         self.rare().age.given = age;
         let mut own = core.state.lock();
-        own.age = own.age.or(age.filter(|_| engine.detector.prevents()));
+        own.age = own.age.or(age);
         if phase == Phase::Prepared && own.phase == Phase::Active {
             own.phase = Phase::Prepared;
             self.set_prepared();
