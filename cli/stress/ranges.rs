@@ -12,7 +12,7 @@
 //! - *Progress*: no wait lasts for [`STUCK`]. Half of the transactions are renewed without end, so no expiry breaks a
 //!   deadlock among them.
 
-mod guard;
+pub(super) mod guard;
 
 use std::ops::Range;
 use std::thread;
@@ -23,7 +23,6 @@ use rand::rngs::SmallRng;
 use rand::{Rng, SeedableRng};
 use tenure::{AcquireError, FencingToken, Key, Mode};
 
-pub(super) use self::guard::Guard;
 use super::args::{Args, TICK};
 use super::lock_modes::ALL;
 use super::occupancy::{Occupancy, OpenInterval, Overlap};

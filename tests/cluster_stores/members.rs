@@ -31,7 +31,7 @@ fn members_that_start_at_once_create_one_cluster_and_spread_it_evenly() {
             .map(|it| it.node().shards().len())
             .sum::<usize>()
     };
-    eventually("each shard to be on one node", || shards() == 1_201);
+    eventually(|| (shards() == 1_201).then_some(()));
 }
 
 #[test]

@@ -313,7 +313,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         if !lock.has_left() {
             self.report_end(name, &mut lock, Loss::Expired);
         }
-        (lock.parts, lock.deadline) = (Some(Default::default()), until);
+        (lock.parts, lock.deadline) = (Some(vec![]), until);
         self.state.table.insert(name, lock);
         true
     }
