@@ -306,3 +306,25 @@ fn a_commit_of_a_divided_range_succeeds_if_its_parts_meet_meanwhile() {
     net.hand_over(&right, 0, 1);
     assert_eq!((commit.now(), net.lens()), (Some(Ok(())), [0; 3]));
 }
+
+#[test]
+fn a_lock_that_was_rolled_back_on_another_node_is_not_missed_when_its_shard_comes_back() {
+    let net = Net::new(HASHED, ALL);
+    let token = part(&net[0], 1)
+        .at_step(1)
+        .try_lock("a", Mode::Shared)
+        .unwrap();
+    part(&net[0], 1)
+        .at_step(2)
+        .try_lock("b", Mode::Shared)
+        .unwrap();
+    net.hand_over(ALL, 0, 1);
+    part(&net[1], 1).rollback(2..3).wait().unwrap();
+    net.hand_over(ALL, 1, 0);
+    part(&net[0], 1).keep_alive().wait().unwrap();
+    part(&net[0], 1).prepare([("a", token)]).wait().unwrap();
+    assert_eq!(
+        (part(&net[0], 1).commit([("a", token)]).wait(), net.lens()),
+        (Ok(()), [0; 3])
+    );
+}

@@ -23,7 +23,7 @@ use super::locks::{lost, moved};
 use crate::engine::forward::{Answers, Call, Op};
 use crate::engine::ticks::ENDLESS;
 use crate::error::{AcquireError, TransactionError};
-use crate::queue::{LockName, Phase, Published, TransactionCore, fingerprint};
+use crate::queue::{LockName, Part, Phase, Published, TransactionCore, fingerprint};
 use crate::routing::{ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Layout;
@@ -87,6 +87,20 @@ impl Published {
             Some(&((key, token), false)) => Err(moved(key, token)),
             None => Ok(()),
         }
+    }
+}
+
+impl TransactionCore {
+    /// The locks that the transaction counts on. A part still lists one that it has given up on another node.
+    pub(super) fn standing_locks(&self) -> Vec<LockName> {
+        let mut locks = self.locks();
+        if let Some(part) = &self.state.lock().part {
+            locks.retain(|&lock| {
+                let is_released = lock.0.space_of_lock().is_none() && part.has_released(lock);
+                !is_released && part.mode_after_rollback(lock.0) != Some(None)
+            });
+        }
+        locks
     }
 }
 
@@ -218,7 +232,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             state.check_expected(expected)?;
             state.phase = Phase::Prepared;
             drop(state);
-            self.apply_to_all(core, core.locks(), Op::Prepare)
+            self.apply_to_all(core, core.standing_locks(), Op::Prepare)
         })
     }
 
@@ -242,7 +256,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 return Err(TransactionError::AuthorityLost);
             }
             self.end_part(core)?;
-            let committed = self.apply_to_all(core, core.locks(), Op::Commit);
+            let committed = self.apply_to_all(core, core.standing_locks(), Op::Commit);
             let first = core.state.lock().part.as_ref().and_then(|part| part.lost);
             first.map_or(checked, |(key, token)| Err(lost(key, token)))?;
             committed
@@ -381,6 +395,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
         if let Some(part) = state.part.as_mut().filter(|_| is_listed) {
             part.add_steps(lock.0, &call.steps);
         }
+        let is_asked = |part: &Part| {
+            part.asking
+                .is_some_and(|step| part.by_step.contains(&(step, lock.0)))
+        };
+        let is_asking = state.part.as_deref().is_some_and(is_asked) && !state.has_released(lock);
         let (checked, has_released) = (check_not_aborted(&state), state.has_released(lock));
         drop(state);
         match (op, checked) {
@@ -398,6 +417,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
             (_, Err(aborted)) => Err(aborted),
             // A rollback may have come before the steps.
             (Op::Detach, _) if is_listed => self.apply_to_listed(&core, lock, Op::Rollback(0, 0)),
+            // The call names the token from before an upgrade that is under way here.
+            (Op::Check | Op::Renew(_), _) if is_asking && lock.0.space_of_lock().is_none() => {
+                let applied = self.apply_to_lock(lock, op, Some(&core));
+                applied.map_err(|_| moved(lock.0, lock.1))
+            }
             _ if is_listed => self.apply_to_listed(&core, lock, op),
             _ if has_released => Ok(ENDLESS),
             _ => Err(lost(lock.0, lock.1)),

@@ -79,7 +79,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
         // A grant that its task has not seen yet is not published. Read first, so that it is in one of the two.
         let newest = core.state.lock().waiter.upgrade();
         let unseen = newest.and_then(|it| Some((it.key(), it.untaken()?.token)));
-        let renewed = self.renew_all(core.locks().into_iter().chain(unseen), ttl, is_meant);
+        let renewed = self.renew_all(
+            core.standing_locks().into_iter().chain(unseen),
+            ttl,
+            is_meant,
+        );
         let phase = core.state.lock().phase;
         let (first, away) = match phase {
             Phase::Aborted(by) => return Err(TransactionError::Aborted { by }),
