@@ -30,7 +30,7 @@ impl Node {
 
     /// Closes a shard that is open or frozen. Its waiters fail with `NotServed`. Its leases end, unless it was exported.
     ///
-    /// Reads the whole table, unless the shard is frozen.
+    /// Reads the whole table, unless the shard is frozen or the node has an [index](super::NodeBuilder::index_shards).
     ///
     /// # Errors
     ///
@@ -118,8 +118,8 @@ impl Node {
     /// Later grants and calls by token fail with `NotServed`. Its waiters keep their places. Guards, transactions and sessions
     /// go on with their locks, and so does automatic renewal, however long the freeze lasts.
     ///
-    /// Reads the whole table, and takes 16 bytes for each key of the shard. In async code, use a thread that may block if the
-    /// node has very many leases.
+    /// Reads the whole table, unless the node has an [index](super::NodeBuilder::index_shards). Takes 16 bytes for each key of
+    /// the shard. In async code, use a thread that may block if the node has very many leases.
     ///
     /// # Errors
     ///
