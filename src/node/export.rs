@@ -15,9 +15,10 @@
 //! | from format 2: locks of spaces, by key and token | list of: space `u128`, key `u128`, owner `u64`, token `u64`, mode `u8` (plus 128 if it was transferred, 64 if its bounds are numbers), remaining `u64`, bounds, list of the bounds of its parts in the shard (none for all of it) |
 //! | (bounds) | the first string, option of the first string behind |
 //! | format 3: names that only people read, by key | as the other names |
-//! | format 3: transactions, by id | list of: id, TTL, option of age `u64`, phase, time of automatic renewal, list of its locks, list of the steps that were rolled back (two `u64` each), list of the fingerprints of its released locks (`u64`) |
+//! | format 3: transactions, by id | list of: id, TTL, option of age `u64`, phase, time of automatic renewal, list of its locks, list of the steps that were rolled back (two `u64` each), list of its released locks |
 //! | (phase) | 0 active, 1 prepared, 2 aborted and an option of the owner that did it, 3 ended |
 //! | (its locks) | lock, steps |
+//! | (a released lock) | its fingerprint `u64`, list of the bounds of its pieces that may be left |
 //! | format 3: sessions, by id | list of: id, TTL, remaining (0 if it was closed), list of locks |
 //! | format 3: leases that were entered more than once, sorted | list of: lock, number of the next entry `u64`, list of its entries |
 //! | (its entries) | number `u64`, token `u64`, 1 if it has a guard or else 0 `u8`, option of the mode if it has lapsed |
@@ -235,7 +236,10 @@ impl Writer {
             out.number(steps.start);
             out.number(steps.end);
         });
-        self.list(&saved.released, |out, lock| out.number(*lock));
+        self.list(&saved.released, |out, (lock, rest)| {
+            out.number(*lock);
+            out.list(rest, Self::bounds);
+        });
     }
 
     fn bounds(&mut self, bounds: &Bounds) {
@@ -375,7 +379,7 @@ impl Reader<'_> {
             renewed_for: self.time()?,
             locks: self.list(|it| Some((it.lock()?, it.steps()?)))?,
             undone: self.list(|it| Some(it.number()?..it.number()?))?,
-            released: self.list(Self::number)?,
+            released: self.list(|it| Some((it.number()?, it.list(Self::bounds)?)))?,
         })
     }
 

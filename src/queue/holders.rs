@@ -271,6 +271,14 @@ impl Holder {
         self.take_out(number, now)
     }
 
+    /// Makes one release leave an entry that stands for several acquisitions. Only the first entry can.
+    pub(crate) fn count_once(&mut self) {
+        let first = self.entries.iter().next().map(|(number, _)| number);
+        if let Some(number) = first {
+            self.entries.change(number, |entry| entry.times = 1);
+        }
+    }
+
     /// Called when a panic drops the guard of an entry. Work of the holder may still be under way, so the
     /// entry's lock-delay begins. `after` computes the tick that comes a given time after another.
     pub(crate) fn fail(&mut self, number: u64, now: u64, after: impl Fn(u64, Duration) -> u64) {

@@ -3,6 +3,7 @@
 //! The calls of a coordinator may be repeated, late, or sent to two nodes. So a part remembers what it has given up, and
 //! which steps were rolled back.
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::ops::Range;
 use std::task::Waker;
@@ -10,7 +11,7 @@ use std::task::Waker;
 use foldhash::fast::RandomState;
 
 use super::LockName;
-use crate::types::{Key, Mode, OwnerId};
+use crate::types::{Interval, Key, Mode, OwnerId};
 
 /// The steps at which a lock was asked for, each with its mode.
 pub(crate) type Steps = Vec<(u64, Mode)>;
@@ -26,8 +27,8 @@ pub(crate) struct Part {
     undone: BTreeMap<u64, u64>,
     /// The [`fingerprint`]s of the locks that the transaction has given up while they were in force.
     pub(crate) released: HashSet<u64, RandomState>,
-    /// Its locks in spaces. Some may be over.
-    pub(crate) in_spaces: Vec<Key>,
+    /// For those among them that are ranges in several shards: the pieces of which that is not known yet.
+    pub(crate) unreleased: HashMap<u64, Vec<Interval>, RandomState>,
     /// The first lock that a commit has found lost.
     pub(crate) lost: Option<LockName>,
     /// Set if it has ended by an abort: with the transaction that has wounded it, if any.
@@ -53,11 +54,8 @@ pub(crate) fn fingerprint((key, token): LockName) -> u64 {
 
 impl Part {
     /// A part with the locks of a guard.
-    pub(crate) fn of_guard(steps: &HashMap<Key, Steps, RandomState>, in_spaces: Vec<Key>) -> Self {
-        let mut part = Self {
-            in_spaces,
-            ..Self::default()
-        };
+    pub(crate) fn of_guard(steps: &HashMap<Key, Steps, RandomState>) -> Self {
+        let mut part = Self::default();
         for (key, steps) in steps {
             part.add_steps(*key, steps);
         }
@@ -67,13 +65,36 @@ impl Part {
     /// Notes that a lock was asked for at these steps.
     pub(crate) fn add_steps(&mut self, key: Key, steps: &[(u64, Mode)]) {
         for &step in steps {
-            let (is_new, own) = (
-                self.by_step.insert((step.0, key)),
-                self.steps.entry(key).or_default(),
-            );
-            if is_new || !own.contains(&step) {
-                own.push(step);
+            if !self.has_step(key, step) {
+                self.by_step.insert((step.0, key));
+                self.steps.entry(key).or_default().push(step);
             }
+        }
+    }
+
+    /// Takes little time for a new step, and for a recent one.
+    pub(crate) fn has_step(&self, key: Key, step: (u64, Mode)) -> bool {
+        let own = self.steps.get(&key).into_iter().flatten();
+        self.by_step.contains(&(step.0, key)) && own.rev().any(|it| *it == step)
+    }
+
+    /// Takes out a step that has got no lock.
+    pub(crate) fn remove_step(&mut self, key: Key, step: (u64, Mode)) {
+        if let Entry::Occupied(mut own) = self.steps.entry(key) {
+            if let Some(at) = own.get().iter().rposition(|it| *it == step) {
+                own.get_mut().remove(at);
+            }
+            if own.get().is_empty() {
+                own.remove();
+            }
+        }
+    }
+
+    /// Takes out the steps of a lock that were rolled back, once the lock has the mode of its others.
+    pub(crate) fn remove_undone_steps(&mut self, key: Key) {
+        if let Some(mut steps) = self.steps.remove(&key) {
+            steps.retain(|(step, _)| !self.is_undone(*step));
+            self.steps.insert(key, steps);
         }
     }
 
@@ -123,7 +144,33 @@ impl Part {
             .then(|| standing().map(|(_, mode)| *mode).reduce(Mode::join))
     }
 
+    /// Whether all steps of a lock were rolled back.
+    pub(crate) fn is_rolled_back(&self, key: Key) -> bool {
+        let steps = self.steps.get(&key);
+        steps.is_some_and(|all| all.iter().all(|(step, _)| self.is_undone(*step)))
+    }
+
+    /// Whether the lock was released, or a piece of it.
     pub(crate) fn has_released(&self, lock: LockName) -> bool {
         self.released.contains(&fingerprint(lock))
+    }
+
+    /// The pieces of such a lock that may be left.
+    pub(crate) fn rest_of(&self, lock: LockName) -> &[Interval] {
+        self.unreleased
+            .get(&fingerprint(lock))
+            .map_or(&[], Vec::as_slice)
+    }
+
+    /// Notes that the lock with that fingerprint was released, but for these pieces.
+    pub(crate) fn add_released(&mut self, lock: u64, mut rest: Vec<Interval>) {
+        if !self.released.insert(lock) {
+            let before = self.unreleased.remove(&lock).unwrap_or_default();
+            let common = |piece| before.iter().filter_map(move |it| it.within(piece));
+            rest = rest.iter().flat_map(common).collect();
+        }
+        if !rest.is_empty() {
+            self.unreleased.insert(lock, rest);
+        }
     }
 }

@@ -36,7 +36,7 @@ pub(crate) struct TransactionCore {
     pub(crate) owner: u64,
     pub(crate) ttl: Duration,
     pub(crate) state: Mutex<Published>,
-    /// Held throughout a call by id. It comes before the locks of queues.
+    /// Held throughout a call by id, an export and an import. It comes before the locks of queues.
     pub(crate) calls: Mutex<()>,
 }
 

@@ -58,6 +58,13 @@ impl Waiter {
     /// Takes the answer. If there is none yet, the context's task is woken when it comes.
     #[inline]
     pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Result<Acquired, AcquireError>> {
+        std::task::ready!(self.poll_answered(context));
+        self.take().map_or(Poll::Pending, Poll::Ready)
+    }
+
+    /// The same, but leaves the answer where it is.
+    #[inline(always)]
+    pub(crate) fn poll_answered(&self, context: &Context<'_>) -> Poll<()> {
         if !self.is_answered.load(Ordering::Relaxed) {
             // Cloning and dropping a waker runs code of the user's, which must not happen under the lock.
             let waker = context.waker().clone();
@@ -75,10 +82,7 @@ impl Waiter {
             // Dropped before the answer is taken: if the drop panicked later, the answer would be lost.
             drop(unused);
         }
-        match self.take() {
-            Some(result) => Poll::Ready(result),
-            None => Poll::Pending,
-        }
+        Poll::Ready(())
     }
 
     /// The lease that was granted, if the caller has not taken it yet.

@@ -328,3 +328,172 @@ fn a_lock_that_was_rolled_back_on_another_node_is_not_missed_when_its_shard_come
         (Ok(()), [0; 3])
     );
 }
+
+/// The first node has the range 10..90, in two shards.
+fn with_divided_range() -> (Net, [Span; 2], (tenure::Key, FencingToken)) {
+    let net = Net::new(Routing::Ranges, Span::keys("", ""));
+    let (space, middle) = (net[0].space("index"), 50_u64.to_be_bytes());
+    let token = part(&net[0], 1).try_lock_range(&space, 10..90, Mode::Shared);
+    let (left, right) = (Span::keys("", middle), Span::keys(middle, ""));
+    net[0].split(&left, &right, 2).unwrap();
+    (net, [left, right], (space.key(10..90), token.unwrap()))
+}
+
+/// I1.
+#[test]
+fn a_commit_reports_a_lost_piece_of_a_range_whose_other_piece_it_has_released() {
+    let (net, [left, right], lock @ (key, token)) = with_divided_range();
+    net.hand_over(&left, 0, 1);
+    net.hand_over(&right, 0, 2);
+    net[2].close(&right).unwrap();
+    let commit = part(&net[0], 1).commit([lock]);
+    assert_eq!((commit.now(), net.lens()), (None, [0; 3]));
+    net[1].open(&right, 30).unwrap();
+    net.pass(2, || ());
+    assert_eq!(
+        commit.now(),
+        Some(Err(TransactionError::Lost { key, token }))
+    );
+}
+
+#[test]
+fn a_lost_piece_of_a_range_is_found_in_a_frozen_shard() {
+    let (net, [_, right], (key, token)) = with_divided_range();
+    net.hand_over(&right, 0, 1);
+    net[1].close(&right).unwrap();
+    net[0].open(&right, 30).unwrap();
+    net[0].freeze(&right).unwrap();
+    let prepared = part(&net[0], 1).prepare(NONE).now();
+    assert_eq!(prepared, Some(Err(TransactionError::Lost { key, token })));
+}
+
+#[test]
+fn an_upgrade_that_is_granted_and_not_polled_moves_with_its_transaction() {
+    for is_range in [false, true] {
+        let net = Net::new(HASHED, ALL);
+        let lock = |at: usize, owner, step, mode| {
+            let part = part(&net[at], owner).at_step(step);
+            if is_range {
+                part.lock_range(&net[at].space("index"), 1..9, mode)
+            } else {
+                part.lock("a", mode)
+            }
+        };
+        lock(0, 1, 1, Mode::Shared).wait().unwrap();
+        lock(0, 2, 1, Mode::Shared).wait().unwrap();
+        let upgrade = Task::pending(lock(0, 1, 2, Mode::Exclusive));
+        part(&net[0], 2).abort().wait().unwrap();
+        net.hand_over(ALL, 0, 1);
+        assert_eq!(part(&net[0], 1).keep_alive().now(), Some(Ok(())));
+        let repeated = lock(1, 1, 2, Mode::Exclusive).wait_timeout(Duration::ZERO);
+        let holder = net[1].iter().next().unwrap();
+        assert_eq!((repeated, holder.mode), (Ok(holder.token), Mode::Exclusive));
+        drop(upgrade);
+        part(&net[0], 1).rollback(1..3).wait().unwrap();
+        assert_eq!(net.lens(), [0; 3]);
+    }
+}
+
+#[test]
+fn the_old_node_ends_a_lock_that_was_upgraded_on_the_new_one() {
+    for commits in [false, true] {
+        let net = Net::new(HASHED, ALL);
+        let lock = |at: usize, step, mode| part(&net[at], 1).at_step(step).try_lock("a", mode);
+        lock(0, 1, Mode::Shared).unwrap();
+        net.hand_over(ALL, 0, 1);
+        lock(1, 2, Mode::Exclusive).unwrap();
+        let old = part(&net[0], 1);
+        let end = if commits {
+            old.commit(NONE)
+        } else {
+            old.rollback(1..3)
+        };
+        assert_eq!((end.now(), net.lens()), (Some(Ok(())), [0; 3]));
+    }
+}
+
+#[test]
+fn a_commit_releases_a_lock_whose_rollback_has_gone_to_another_node() {
+    let net = Net::new(HASHED, ALL);
+    part(&net[0], 1)
+        .at_step(1)
+        .try_lock("a", Mode::Shared)
+        .unwrap();
+    net.hand_over(ALL, 0, 1);
+    part(&net[1], 1)
+        .at_step(2)
+        .try_lock("b", Mode::Shared)
+        .unwrap();
+    part(&net[0], 1).rollback(1..3).wait().unwrap();
+    part(&net[1], 1).commit(NONE).wait().unwrap();
+    assert_eq!(net.lens(), [0; 3]);
+}
+
+#[test]
+fn a_key_is_locked_again_after_it_was_upgraded_and_rolled_back_on_another_node() {
+    let net = Net::new(HASHED, ALL);
+    let lock = |at: usize, step, mode| part(&net[at], 1).at_step(step).try_lock("a", mode);
+    lock(0, 1, Mode::Shared).unwrap();
+    net.hand_over(ALL, 0, 1);
+    let upgraded = lock(1, 2, Mode::Exclusive).unwrap();
+    part(&net[1], 1).rollback(1..3).wait().unwrap();
+    net.hand_over(ALL, 1, 0);
+    let token = lock(0, 3, Mode::Shared).unwrap();
+    assert!(token > upgraded);
+    part(&net[0], 1).commit([("a", token)]).wait().unwrap();
+    assert_eq!(net.lens(), [0; 3]);
+}
+
+#[test]
+fn the_old_node_does_not_miss_a_lock_that_was_rolled_back_a_ttl_ago() {
+    let net = Net::new(HASHED, ALL);
+    net[0].split(0..2, 2..4, 2).unwrap();
+    let key_in = |slots: std::ops::Range<u32>| {
+        (0_u64..)
+            .find(|key| slots.contains(&net[0].slot_of(*key).unwrap()))
+            .unwrap()
+    };
+    let lock = |step, key| part(&net[0], 1).at_step(step).try_lock(key, Mode::Shared);
+    let most_of_the_ttl = u32::try_from(TTL.as_secs() * 4 / 5).unwrap();
+    lock(1, key_in(0..2)).unwrap();
+    net.hand_over(0..2, 0, 1);
+    part(&net[1], 1).rollback(1..2).wait().unwrap();
+    net.pass(most_of_the_ttl, || ());
+    lock(2, key_in(2..4)).unwrap();
+    net.pass(most_of_the_ttl, || ());
+    assert_eq!(part(&net[0], 1).keep_alive().now(), Some(Ok(())));
+}
+
+#[test]
+fn a_late_range_of_a_detached_guard_is_refused_on_the_next_node() {
+    let all = Span::keys("", "");
+    let net = Net::new(Routing::Ranges, &all);
+    let mut guard = net[0].transaction(1, TTL);
+    guard
+        .try_lock_range(&net[0].space("index"), 1..9, Mode::Shared)
+        .unwrap();
+    let id = guard.detach();
+    net[0].transaction_by_id(id, TTL).abort().wait().unwrap();
+    net.hand_over(&all, 0, 1);
+    let late = net[1].transaction_by_id(id, TTL);
+    assert_eq!(
+        late.try_lock_range(&net[1].space("index"), 1..9, Mode::Shared),
+        ABORTED
+    );
+}
+
+/// The space has to find its locks without a list of them.
+#[test]
+fn a_part_with_many_ranges_passes_a_waiter_that_waits_for_it() {
+    let node = &Net::new(HASHED, ALL)[0];
+    let space = node.space("index");
+    for at in 0..100 {
+        part(node, 1)
+            .try_lock_range(&space, 2 * at..=2 * at, Mode::Shared)
+            .unwrap();
+    }
+    let _waiter = Task::pending(part(node, 2).lock_range(&space, 50..=51, Mode::Exclusive));
+    part(node, 1)
+        .try_lock_range(&space, 51..=51, Mode::Shared)
+        .unwrap();
+}

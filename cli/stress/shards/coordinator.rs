@@ -309,15 +309,11 @@ impl Locks for Coordinator<'_> {
     }
 
     fn may_have_lost_a_lock(&self) -> bool {
-        let is_aborted = |node: &Arc<Node>| {
-            let answer = node.transaction_by_id(self.id, self.ttl).keep_alive().now();
-            matches!(answer, Some(Err(TransactionError::Aborted { .. })))
-        };
         // Also those that have failed: they may have been granted unseen.
         let mut steps = self.steps.iter().filter(|step| !step.is_rolled_back);
         steps.any(|step| {
             step.is_due(self.ttl) || self.cluster.crashes_of(step.numbers.clone()) != step.crashes
-        }) || self.nodes(|_| true).iter().any(is_aborted)
+        })
     }
 
     fn may_be_forgotten(&self) -> bool {

@@ -238,7 +238,11 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
     }
 
     /// The position of a lock, and its span if it is a range that may lie in several shards. `None` if that is forgotten.
-    fn route_of(self, lock: LockName, op: Op) -> Option<(Vec<u8>, Option<Span>)> {
+    pub(in crate::engine) fn route_of(
+        self,
+        lock: LockName,
+        op: Op,
+    ) -> Option<(Vec<u8>, Option<Span>)> {
         let (engine, node) = (self.engine, self.engine.shards().node()?);
         if let Some(space) = engine.spaces().of(lock.0) {
             return engine.spaces().route_of(&space, lock);

@@ -115,7 +115,9 @@ impl<L: Layout> LeaseHandler<'_, L> {
             return Err(Ended::Expired);
         }
         self.release_remote(name, unclean)?;
-        while self.release_remote(name, unclean).is_ok() {}
+        while self.release_remote(name, unclean).is_ok() {
+            self.engine.queues().count_entries_once(name);
+        }
         Ok(())
     }
 }

@@ -25,14 +25,14 @@ pub(crate) struct SpaceRequest {
 
 impl<L: Layout> SpaceHandler<'_, L> {
     /// Grants the request if that is possible. If not, adds a waiter, provided that it may wait. `own` has the names of
-    /// the transaction's locks.
+    /// the transaction's locks, if the caller knows them all.
     pub(crate) fn enter(
         self,
         space: &SpaceCore,
         asked: &SpaceRequest,
-        own: &(impl ExactSizeIterator<Item = LockName> + Clone),
+        own: Option<&(impl ExactSizeIterator<Item = LockName> + Clone)>,
     ) -> Result<Entered, AcquireError> {
-        let enter = || self.with(space, |locked| locked.enter(asked, own.clone()));
+        let enter = || self.with(space, |locked| locked.enter(asked, own.cloned()));
         let entered = match enter() {
             // Expired leases take places until they are swept.
             Err(AcquireError::CapacityExceeded { .. } | AcquireError::ShardFull { .. }) => {
@@ -84,7 +84,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             ask,
             may_wait,
         }: &SpaceRequest,
-        own: impl ExactSizeIterator<Item = LockName> + Clone,
+        own: Option<impl ExactSizeIterator<Item = LockName> + Clone>,
     ) -> Result<Entered, AcquireError> {
         let (engine, plain) = (self.engine, &request.plain);
         if engine.is_closed() {

@@ -222,28 +222,26 @@ impl<L: Layout> SpaceHandler<'_, L> {
         })
     }
 
-    /// Releases the lock of a transaction, as far as it is here. Fails unless that could rely on it until now.
+    /// Releases the lock of a transaction, as far as it is here. Fails unless that could rely on it until now. If a live
+    /// piece was here, it also returns the pieces that were not.
     pub(in crate::engine) fn release_owned(
         self,
         space: &SpaceCore,
         (name, in_part): (LockName, bool),
-    ) -> Result<(), Gone> {
-        let forwards = self.engine.forward().is_on();
+    ) -> (Result<(), Gone>, Option<Vec<Interval>>) {
         self.with(space, |locked| {
             let owned = locked.owned(name, in_part).map(drop);
             // The forwarded call goes through all its shards, also those here.
-            if forwards && matches!(owned, Err(Gone::NotServed(_))) {
-                return owned;
+            if matches!(owned, Err(Gone::NotServed(_))) && self.engine.forward().is_on() {
+                return (owned, None);
             }
-            if locked
-                .state
-                .table
-                .get(name)
-                .is_some_and(|it| !it.was_transferred)
-            {
-                locked.end(name, Loss::Released);
-            }
-            owned
+            let own = locked.state.table.get(name);
+            let Some(own) = own.filter(|it| !it.was_transferred) else {
+                return (owned, None);
+            };
+            let rest = (!own.has_left()).then(|| own.missing());
+            locked.end(name, Loss::Released);
+            (owned, rest)
         })
     }
 

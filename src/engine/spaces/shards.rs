@@ -54,6 +54,13 @@ fn gates(routes: &Routes, interval: &Interval) -> (Vec<Gate>, bool) {
     (gates, next >= interval.end)
 }
 
+/// Whether this node answers for a piece of the interval: its shard is open, or frozen and not exported.
+fn is_here(routes: &Routes, interval: &Interval) -> bool {
+    let (map, span) = (routes.map(), span_of(interval));
+    let mut records = map.overlapping(&span);
+    records.any(|it| it.gate.state() != ShardState::Closed && it.exported_for == 0)
+}
+
 /// The gate of the shard in which the interval begins, and whether it ends there too.
 fn first_gate(routes: &Routes, interval: &Interval) -> Result<(Gate, bool), NotServed> {
     let (mut start, mut end) = ([0; 16], [0; 16]);
@@ -150,6 +157,12 @@ impl<L: Layout> SpaceHandler<'_, L> {
             let lock = locked.state.table.get(name);
             locked.term_over(lock.map_or(&[], RangeLock::intervals))
         })
+    }
+
+    /// Whether this node answers for one of these pieces of a range.
+    pub(in crate::engine) fn answers_for(self, pieces: &[Interval]) -> bool {
+        let node = self.engine.shards().node();
+        node.is_some_and(|node| pieces.iter().any(|it| is_here(node.routes, it)))
     }
 
     /// The number of locks and of waiters in the span.
@@ -284,17 +297,19 @@ impl<L: Layout> LockedSpace<'_, L> {
         here.map(Record::term).min().unwrap_or(ENDLESS)
     }
 
-    /// Why a part of the lock is not on this node, if there is one. Fails if its shard is open here: then that part has
+    /// Why a part of the lock is not on this node, if there is one. Fails if its shard is here: then that part has
     /// ended elsewhere, and another owner may have had it.
     pub(super) fn elsewhere(&self, lock: &RangeLock) -> Result<Option<NotServed>, Gone> {
         let Some(routes) = self.ranges().filter(|_| lock.parts.is_some()) else {
             return Ok(None);
         };
-        let mut refusal = UNKNOWN;
-        for gate in lock.missing().iter().flat_map(|part| gates(routes, part).0) {
-            refusal = gate.check().err().ok_or(OVER)?;
+        let missing = lock.missing();
+        if missing.iter().any(|part| is_here(routes, part)) {
+            return Err(OVER);
         }
-        Ok(Some(refusal))
+        let gates = missing.iter().flat_map(|part| gates(routes, part).0);
+        let refusal = gates.filter_map(|gate| gate.check().err()).last();
+        Ok(Some(refusal.unwrap_or(UNKNOWN)))
     }
 
     /// Keeps the bounds of an exported lock whose copy has expired, while its transaction is here. Its next node may have

@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use super::TransactionHandler;
 use crate::engine::forward::Op;
-use crate::engine::spaces::Gone;
+use crate::engine::spaces::{Gone, SpaceCore};
 use crate::engine::ticks::ENDLESS;
 use crate::engine::{Seen, Unreleased};
 use crate::error::TransactionError;
 use crate::queue::{LockName, TransactionCore};
 use crate::routing::{NotServed, ShardState};
 use crate::table::{Ended, FIRST_ENTRY, Handle, Layout, Name, Unrenewed, Wanted};
-use crate::types::{FencingToken, Key, Mode};
+use crate::types::{FencingToken, Interval, Key, Mode};
 
 /// Where a lock is, on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -245,14 +245,26 @@ impl<L: Layout> TransactionHandler<'_, L> {
     /// Releases a lock that no fast path has released. Fails unless it was in force until now.
     #[inline(never)]
     pub(crate) fn release(self, key: Key, token: u64) -> Result<(), TransactionError> {
-        let engine = self.engine;
-        if let Some(space) = engine.spaces().of(key) {
-            let confirmed = self.confirm((key, token), ENDLESS);
-            let released = engine
-                .spaces()
-                .release_owned(&space, ((key, token), self.in_part));
-            return released.map_err(gone(key, token)).and(confirmed.map(drop));
+        match self.engine.spaces().of(key) {
+            Some(space) => self.release_in(&space, (key, token)).0,
+            None => self.release_lease(key, token),
         }
+    }
+
+    /// The same in a space. If a live piece was here, it also returns the pieces that were not.
+    pub(super) fn release_in(
+        self,
+        space: &SpaceCore,
+        lock @ (key, token): LockName,
+    ) -> (Result<(), TransactionError>, Option<Vec<Interval>>) {
+        let confirmed = self.confirm(lock, ENDLESS).map(drop);
+        let spaces = self.engine.spaces();
+        let (released, rest) = spaces.release_owned(space, (lock, self.in_part));
+        (released.map_err(gone(key, token)).and(confirmed), rest)
+    }
+
+    fn release_lease(self, key: Key, token: u64) -> Result<(), TransactionError> {
+        let engine = self.engine;
         let release = || {
             let is_released = engine
                 .leases()

@@ -6,8 +6,10 @@
 //! | `mod.rs` | the registry; begin, abort and end |
 //! | `renewal.rs` | the timer that renews the locks during a wait, or automatically |
 //! | `locks.rs` | operations on one lock, be it a key's or a space's |
-//! | `parts.rs`, `moves.rs` | on a node: calls by id; exports and imports |
+//! | `parts.rs`, `listed.rs` | on a node: calls by id; calls for one lock of a part |
+//! | `moves.rs` | exports and imports |
 
+mod listed;
 mod locks;
 mod moves;
 mod parts;

@@ -5,9 +5,9 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::TransactionHandler;
-use crate::checkpoint::{Content, Saved};
+use crate::checkpoint::{Bounds, Content, Saved};
 use crate::engine::ticks::nanos;
-use crate::queue::{LockName, Part, Phase, Published, Steps, TransactionCore};
+use crate::queue::{LockName, Part, Phase, Steps, TransactionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Layout;
@@ -25,21 +25,8 @@ pub(crate) struct SavedTransaction {
     /// Its locks in the shard, sorted.
     pub(crate) locks: Vec<(LockName, Steps)>,
     pub(crate) undone: Vec<Range<u64>>,
-    /// Sorted; see [`Part::released`](crate::queue::Part).
-    pub(crate) released: Vec<u64>,
-}
-
-impl Published {
-    /// Lists a lock of a part, in place of an earlier one of its key.
-    pub(crate) fn list(&mut self, (key, token): LockName) {
-        let old = self.locks.insert(key, token);
-        if let Some(old) = old.filter(|&old| old != token) {
-            self.note_released((key, old));
-        }
-        if let Some(part) = self.part.as_mut().filter(|_| old.is_none()) {
-            part.in_spaces.extend(key.space_of_lock().map(|_| key));
-        }
-    }
+    /// Sorted; see [`Part::released`](crate::queue::Part). Each with its pieces that may be left.
+    pub(crate) released: Vec<(u64, Vec<Bounds>)>,
 }
 
 impl<L: Layout> TransactionHandler<'_, L> {
@@ -84,6 +71,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         (in_shard, has_touched): (&[LockName], bool),
         now: u64,
     ) -> Option<SavedTransaction> {
+        let _call = core.calls.lock();
+        core.list_upgrade();
         let (time, state) = (&self.engine.time, core.state.lock());
         let mut locks: Vec<LockName> = if state.locks.len() < in_shard.len() {
             let own = state.locks.iter().map(|(&key, &token)| (key, token));
@@ -99,8 +88,13 @@ impl<L: Layout> TransactionHandler<'_, L> {
         locks.sort_unstable();
         let part = state.part.as_deref();
         let steps = |key| part.and_then(|it| it.steps.get(&key)).cloned();
-        let mut released: Vec<_> = part.iter().flat_map(|it| &it.released).copied().collect();
-        released.sort_unstable();
+        let with_rest = |&lock: &u64| {
+            let rest = part.and_then(|it| it.unreleased.get(&lock)).into_iter();
+            (lock, rest.flatten().map(Bounds::of).collect())
+        };
+        let released = part.iter().flat_map(|it| &it.released);
+        let mut released: Vec<_> = released.map(with_rest).collect();
+        released.sort_unstable_by_key(|it| it.0);
         let with_steps = |lock: LockName| (lock, steps(lock.0).unwrap_or_default());
         Some(SavedTransaction {
             id: HolderId::new(core.owner, state.number),
@@ -127,12 +121,17 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let core = home
             .clone()
             .unwrap_or_else(|| self.part(saved.id, saved.ttl));
+        let _call = core.calls.lock();
+        // Before the gate opens. After that, a lock that the abort has released would look lost.
+        if let Phase::Aborted(by) = saved.phase {
+            self.abort_as(&core, by);
+        }
         for (lock, _) in &saved.locks {
             self.link(&core, *lock);
         }
         // The guard knows its locks.
         if home.is_some() {
-            return core;
+            return Arc::clone(&core);
         }
         self.engine.transactions.parts.touch(saved.id, span);
         let renewed_until = time.resumed(time.now(), nanos(saved.renewed_for));
@@ -143,7 +142,6 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 .renew_until
                 .max(renewed_until.unwrap_or(time.last_tick()));
         }
-        // An abort follows once the gate is open. A lock until then must not be told that the part is prepared.
         if matches!(saved.phase, Phase::Prepared | Phase::Ended) && state.phase == Phase::Active {
             state.phase = Phase::Prepared;
         }
@@ -159,23 +157,23 @@ impl<L: Layout> TransactionHandler<'_, L> {
             }
         }
         if let Some(part) = &mut state.part {
-            part.released.extend(&saved.released);
+            for (lock, rest) in &saved.released {
+                part.add_released(*lock, rest.iter().map(Bounds::interval).collect());
+            }
             saved.undone.iter().for_each(|it| part.undo(it.clone()));
         }
         drop(state);
-        core
+        Arc::clone(&core)
     }
 
     /// What follows once the gate is open: the transaction may have ended here or there, or renews its locks.
     pub(in crate::engine) fn settle_import(self, saved: &SavedTransaction, core: &TransactionCore) {
         let is_part = core.state.lock().part.is_some();
-        match saved.phase {
-            Phase::Aborted(by) => self.abort_as(core, by),
-            Phase::Ended if is_part => _ = self.end(core),
-            _ => {}
-        }
         if is_part {
-            self.settle_part(core, None);
+            if saved.phase == Phase::Ended {
+                self.end(core);
+            }
+            self.call(core, || self.settle_part(core));
         }
         if !saved.renewed_for.is_zero() || core.state.lock().waiter.strong_count() > 0 {
             self.renew_now(core);

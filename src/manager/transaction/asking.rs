@@ -84,6 +84,13 @@ impl Paused {
         self.key
     }
 
+    pub(super) fn waiter(&self) -> Option<&Arc<Waiter>> {
+        match &self.step {
+            Step::Waiting(waiter) => Some(waiter),
+            _ => None,
+        }
+    }
+
     pub(super) fn resume<'t>(self, engine: &'t Engine, state: &'t mut State) -> Asking<'t> {
         let mut asking = Asking::new((engine, state), self.key, self.mode, self.target);
         asking.step = self.step;
@@ -491,6 +498,7 @@ impl<'t> Asking<'t> {
                 passes: false,
             };
             let own = self.state.locks.places().iter().map(Lock::name);
+            let lists_all = self.state.count() == self.state.locks.len();
             return engine.spaces().enter(
                 &asked.space,
                 &SpaceRequest {
@@ -498,7 +506,7 @@ impl<'t> Asking<'t> {
                     ask,
                     may_wait,
                 },
-                &own,
+                lists_all.then_some(&own),
             );
         }
         Ok(match (request.upgrade, may_wait) {

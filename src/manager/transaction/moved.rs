@@ -3,15 +3,20 @@
 //! A lock that has left stays in the list. If the node forwards, the check after a grant notes it as *away*, and the request
 //! then asks its next node before it answers. Otherwise the check fails with `Moved`.
 
+use std::iter::successors;
+
 use super::list::Lock;
 use super::state::State;
 use crate::engine::{Answers, Engine, Member, Op};
 use crate::error::TransactionError;
 use crate::manager::away;
-use crate::queue::{Acquired, LockName, Part, Phase, Published, TransactionCore};
+use crate::queue::{Acquired, LockName, Part, Phase, TransactionCore};
 use crate::sync::Arc;
 use crate::table::{FIRST_ENTRY, Handle};
 use crate::types::{HolderId, Key, Mode};
+
+/// A request in a space gets the names of so many locks of its part. With more, the space searches for them.
+const FEW_LOCKS: usize = 16;
 
 impl State {
     /// What another node has to know of it.
@@ -60,7 +65,7 @@ impl State {
     }
 
     /// The state for one request of a part. It has the part's lock on that key first. For a lock in a space, it has the part's
-    /// others there too.
+    /// other locks too if they are few, and else those whose keys a collision could give it.
     pub(super) fn of_part(
         engine: &Engine,
         core: &Arc<TransactionCore>,
@@ -69,29 +74,25 @@ impl State {
     ) -> Self {
         let mut state = Self::default();
         state.begin(engine, core.owner, core.ttl);
-        let mut published = core.state.lock();
-        let Published { locks, part, .. } = &mut *published;
-        let mut own: Vec<LockName> = locks
-            .get(&key)
-            .map(|&token| (key, token))
-            .into_iter()
-            .collect();
-        if let Some(part) = part.as_mut().filter(|_| is_in_space) {
-            part.in_spaces.retain(|key| locks.contains_key(key));
-            let others = part.in_spaces.iter().filter(|other| **other != key);
-            own.extend(others.filter_map(|other| Some((*other, *locks.get(other)?))));
-        }
+        let published = core.state.lock();
+        let listed = |key| Some((key, *published.locks.get(&key)?));
         let (age, phase, count) = (published.age, published.phase, published.locks.len());
+        let next = |lock: &LockName| listed(lock.0.next_range()).filter(|_| is_in_space);
+        let own: Vec<LockName> = successors(listed(key), next).collect();
+        let mut others = vec![];
+        if is_in_space && count <= FEW_LOCKS {
+            others.extend(published.locks.iter().map(|(&key, &token)| (key, token)));
+            others.retain(|lock| !own.contains(lock));
+        }
         drop(published);
-        let has_own = own.first().is_some_and(|lock| lock.0 == key);
-        for (other, token) in own {
-            let mode = engine.transactions().mode_of(other, token);
-            // Only the request's own lock is checked.
-            if other == key || mode.is_some() {
-                let mut lock = Self::adopted(other, token, mode.unwrap_or_default());
-                lock.set_ranges(u32::MAX);
-                state.push(lock, 0);
-            }
+        let has_own = !own.is_empty();
+        let mode_of = |(key, token)| ((key, token), engine.transactions().mode_of(key, token));
+        // The space needs only the names of the others.
+        let others = others.into_iter().map(|lock| (lock, None));
+        for ((key, token), mode) in own.into_iter().map(mode_of).chain(others) {
+            let mut lock = Self::adopted(key, token, mode.unwrap_or_default());
+            lock.set_ranges(u32::MAX);
+            state.push(lock, 0);
         }
         let others = count - state.locks.len().min(count);
         state.become_request(Arc::clone(core), (others, has_own));
@@ -118,10 +119,8 @@ impl State {
     /// Leaves the locks to a part, and returns its id.
     pub(super) fn detach(&mut self, engine: &Engine) -> HolderId {
         let core = self.share(engine);
-        let in_spaces = self.locks.from(0).map(|lock| lock.key);
         let mut steps = self.steps();
-        let in_spaces = in_spaces.filter(|key| key.space_of_lock().is_some());
-        let part = Part::of_guard(&steps, in_spaces.collect());
+        let part = Part::of_guard(&steps);
         let rare = self.rare();
         let (age, is_prepared) = (rare.age.given, rare.is_prepared);
         let mut published = core.state.lock();
@@ -133,11 +132,8 @@ impl State {
         drop(published);
         let transactions = engine.transactions();
         transactions.add_part(id, &core);
-        if let Some(node) = engine.shards().node() {
-            for lock in self.locks.from(0) {
-                node.routes
-                    .at(lock.key, None, |at| transactions.touch(id, at));
-            }
+        for lock in self.locks.from(0) {
+            transactions.touch_lock(id, lock.name());
         }
         let has_left = |lock: &LockName| transactions.is_exported(*lock);
         let away = self.locks.from(0).map(Lock::name).filter(has_left);

@@ -3,11 +3,13 @@
 //! The node keeps only the shared part of such a transaction. So each request makes a [`State`] of its own around that part,
 //! with the locks that matter to it, and goes the way of a guard's request (`asking.rs`).
 //!
-//! | the request | goes on when |
-//! |---|---|
-//! | waits for the turn | the request before it has ended |
-//! | has the turn | its step is noted, *then* it asks; so an export that has the lock has the step |
-//! | is granted | it publishes the lock, *then* looks for a rollback or an end. Those do the opposite, so one releases it |
+//! | the request | goes on when | then, in one call of the part |
+//! |---|---|---|
+//! | waits for the turn | the request before it has ended | it notes its step, and asks |
+//! | waits for the lock | its waiter has an answer | it takes the answer |
+//!
+//! A call that gets the answer also lists the lock, and gives it up again if its step was rolled back or the part has ended.
+//! No other call and no export comes in between (`engine/transactions/parts.rs`). Wakers are cloned and dropped outside of it.
 
 use std::fmt;
 use std::future::{Future, poll_fn};
@@ -20,7 +22,7 @@ use super::part::TransactionPart;
 use super::state::State;
 use crate::engine::block_on::block_on;
 use crate::error::AcquireError;
-use crate::queue::{Phase, Published, TransactionCore};
+use crate::queue::{Phase, Published, TransactionCore, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::wake_all;
 use crate::types::{FencingToken, Key, Mode};
@@ -108,109 +110,140 @@ impl<'n> PartLock<'n> {
     }
 
     /// The answer without a wait.
+    #[expect(
+        clippy::redundant_closure_for_method_calls,
+        reason = "the path has one lifetime only"
+    )]
     pub(super) fn now(mut self) -> Answer {
-        match self.take_turn(None)? {
+        match self.advance(&mut None, |asking| asking.answer_now_slow().into()) {
+            Poll::Ready(answer) => answer,
             Poll::Pending => Err(AcquireError::TimedOut),
-            Poll::Ready(Some(token)) => Ok(token),
-            Poll::Ready(None) => {
-                #[expect(
-                    clippy::redundant_closure_for_method_calls,
-                    reason = "the path has one lifetime only"
-                )]
-                let answer = self.ask(|asking| asking.answer_now_slow());
-                self.finish(answer.unwrap_or(Err(AcquireError::TimedOut)))
+        }
+    }
+
+    fn waiter(&self) -> Option<&Arc<Waiter>> {
+        self.turn.as_ref()?.request.as_ref()?.waiter()
+    }
+
+    fn poll_answer(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        let unwoken = Context::from_waker(Waker::noop());
+        loop {
+            match self.waiter() {
+                Some(waiter) => ready!(waiter.poll_answered(context)),
+                None if self.wish.is_none() => return Poll::Pending,
+                None => {}
+            }
+            let mut waker = self.wish.is_some().then(|| context.waker().clone());
+            let polled = self.advance(&mut waker, |asking| asking.poll(&unwoken));
+            if polled.is_ready() || self.wish.is_some() {
+                return polled;
             }
         }
     }
 
-    fn poll_answer(&mut self, context: &Context<'_>) -> Poll<Answer> {
-        if let Some(token) = ready!(self.take_turn(Some(context.waker()))?) {
-            return Poll::Ready(Ok(token));
-        }
-        let answer = ready!(
-            self.ask(|asking| asking.poll(context))
-                .unwrap_or(Poll::Pending)
-        );
-        Poll::Ready(self.finish(answer))
+    /// One call of the part. If the request has to wait for its turn, the part takes the waker.
+    fn advance(
+        &mut self,
+        waker: &mut Option<Waker>,
+        ask: impl FnOnce(&mut Asking<'_>) -> Poll<Answer>,
+    ) -> Poll<Answer> {
+        let core = match &self.turn {
+            Some(turn) => Arc::clone(&turn.core),
+            None => self.find_part().inspect_err(|_| self.wish = None)?,
+        };
+        self.part.engine.transactions().call(&core, || {
+            if let Some(token) = ready!(self.take_turn(&core, waker)?) {
+                return Poll::Ready(Ok(token));
+            }
+            let answer = ready!(self.ask(ask).unwrap_or(Poll::Pending));
+            Poll::Ready(self.finish(answer))
+        })
+    }
+
+    fn find_part(&self) -> Result<Arc<TransactionCore>, AcquireError> {
+        let (part, time) = (self.part, &self.part.engine.time);
+        // Before the part is made, which would keep that TTL.
+        let deadline = time.deadline_of(time.now(), part.ttl);
+        deadline.map_err(|bad| super::asking::refused(part.ttl, bad))?;
+        Ok(part.core())
     }
 
     /// Takes the turn, unless it has it. Returns the token if the request is a repeat of one that was granted.
     fn take_turn(
         &mut self,
-        waker: Option<&Waker>,
+        core: &Arc<TransactionCore>,
+        waker: &mut Option<Waker>,
     ) -> Poll<Result<Option<FencingToken>, AcquireError>> {
         let Some(wish) = self.wish.take() else {
             return Poll::Ready(Ok(None));
         };
         let (part, transactions) = (self.part, self.part.engine.transactions());
-        let time = &part.engine.time;
-        // Before the part is made, which would keep that TTL.
-        if let Err(bad) = time.deadline_of(time.now(), part.ttl) {
-            return Poll::Ready(Err(super::asking::refused(part.ttl, bad)));
-        }
-        let (core, waker) = (part.core(), waker.cloned());
         if let Some(position) = &self.position {
             transactions.touch(part.id, position);
         }
-        let held = core
-            .token_of(wish.key)
-            .and_then(|token| transactions.mode_of(wish.key, token));
         let mut published = core.state.lock();
         check(&published, part.step)?;
         published.age = published.age.or(part.age);
         let starts_renewal = part.max_hold.filter(|_| published.renew_until == 0);
-        let token = published.locks.get(&wish.key).copied();
         let own = published.part.get_or_insert_default();
         if own.asking.is_some() {
-            own.next.extend(waker);
+            own.next.extend(waker.take());
             self.wish = Some(wish);
             return Poll::Pending;
         }
-        let steps = own.steps.entry(wish.key).or_default();
-        if token.is_some() && steps.is_empty() {
-            // A guard has taken it, before all steps.
-            steps.push((0, held.unwrap_or_default()));
-        }
-        let repeated = token.filter(|_| steps.contains(&(part.step, wish.mode)));
-        if repeated.is_none() {
-            steps.push((part.step, wish.mode));
-            own.by_step
-                .extend([(part.step, wish.key), (steps[0].0, wish.key)]);
-            own.asking = Some(part.step);
-        }
         drop(published);
-        if let Some(token) = repeated {
-            return Poll::Ready(self.repeat(wish.key, token).map(Some));
+        let cleared = transactions.clear_key(core, wish.key);
+        cleared.map_err(|error| self.explain(core, error.into()))?;
+        if let Some(token) = self.note_step(core, &wish) {
+            return Poll::Ready(self.repeat(core, wish.key, token).map(Some));
         }
         if let Some(max_hold) = starts_renewal {
-            transactions.renew_for(&core, max_hold);
+            transactions.renew_for(core, max_hold);
         }
         let is_in_space = matches!(wish.target, Some(Target::InSpace(_)));
         self.turn = Some(Box::new(Turn {
-            state: State::of_part(part.engine, &core, wish.key, is_in_space),
-            core,
+            state: State::of_part(part.engine, core, wish.key, is_in_space),
+            core: Arc::clone(core),
             key: wish.key,
             request: Some(Paused::new(wish.key, wish.mode, wish.target)),
         }));
         Poll::Ready(Ok(None))
     }
 
-    fn repeat(&self, key: Key, token: u64) -> Answer {
+    /// Gives the request the turn, unless its step has that lock already. Returns the token then.
+    fn note_step(&self, core: &TransactionCore, &Wish { key, mode, .. }: &Wish) -> Option<u64> {
+        let (token, step) = (core.token_of(key), self.part.step);
+        let held = token.map(|token| self.part.engine.transactions().mode_of(key, token));
+        let mut published = core.state.lock();
+        let own = published.part.get_or_insert_default();
+        if let Some(held) = held.filter(|_| !own.steps.contains_key(&key)) {
+            // A guard has taken it, before all steps.
+            own.add_steps(key, &[(0, held.unwrap_or_default())]);
+        }
+        if token.is_some() && own.has_step(key, (step, mode)) {
+            return token;
+        }
+        own.add_steps(key, &[(step, mode)]);
+        own.asking = Some(step);
+        None
+    }
+
+    fn repeat(&self, core: &TransactionCore, key: Key, token: u64) -> Answer {
         let owned = self.part.engine.transactions().owned_until(key, token);
-        owned.map_err(|error| self.explain(error.into()))?;
+        owned.map_err(|error| self.explain(core, error.into()))?;
         Ok(FencingToken::granted(token))
     }
 
-    /// The part's only lock that a request looks at is that of its own key.
-    fn explain(&self, error: AcquireError) -> AcquireError {
-        match error {
-            AcquireError::Moved { .. } => self
-                .part
-                .engine
-                .shards()
-                .departure_at(self.position.as_deref())
-                .into(),
-            other => other,
+    /// The part's only lock that a request looks at is that of its own key. A wound may have released it just now.
+    fn explain(&self, core: &TransactionCore, error: AcquireError) -> AcquireError {
+        let (shards, checked) = (
+            self.part.engine.shards(),
+            check(&core.state.lock(), self.part.step),
+        );
+        match (checked, error) {
+            (Err(ended), _) => ended,
+            (_, AcquireError::Moved { .. }) => shards.departure_at(self.position.as_deref()).into(),
+            (_, other) => other,
         }
     }
 
@@ -225,7 +258,7 @@ impl<'n> PartLock<'n> {
         Some(result)
     }
 
-    /// Gives the turn back. A request that still waits gives up.
+    /// Gives the turn back. A request that still waits gives up. Inside a call of the part.
     fn finish(&mut self, answer: Answer) -> Answer {
         let Some(mut turn) = self.turn.take() else {
             return answer;
@@ -256,23 +289,23 @@ impl<'n> PartLock<'n> {
         }
         let checked = check(&published, self.part.step);
         let own = published.part.get_or_insert_default();
-        let mut steps = own.steps.remove(&turn.key).unwrap_or_default();
-        if key != turn.key || answer.is_err() && !is_new {
-            steps.retain(|step| *step != asked);
+        let has_lock = token.is_some() && (answer.is_ok() || is_new);
+        if key != turn.key || !has_lock {
+            own.remove_step(turn.key, asked);
         }
-        own.steps
-            .extend((!steps.is_empty()).then_some((turn.key, steps)));
-        if key != turn.key && token.is_some() {
+        // The release of an earlier lock of that key may have taken the step out.
+        if has_lock {
             own.add_steps(key, &[asked]);
         }
         own.asking = None;
         let next = std::mem::take(&mut own.next);
         drop(published);
-        if checked.is_err() && token.is_some() {
-            engine.transactions().settle_part(&turn.core, Some(key));
+        if let Some(token) = token.filter(|_| checked.is_err() && has_lock) {
+            let transactions = engine.transactions();
+            transactions.settle_grant(&turn.core, (key, token), self.part.step);
         }
         wake_all(next);
-        checked.and(answer.map_err(|error| self.explain(error)))
+        checked.and(answer.map_err(|error| self.explain(&turn.core, error)))
     }
 }
 
@@ -287,8 +320,14 @@ impl Future for PartLock<'_> {
 
 impl Drop for PartLock<'_> {
     fn drop(&mut self) {
+        let Some(core) = self.turn.as_ref().map(|turn| Arc::clone(&turn.core)) else {
+            return;
+        };
+        // It has the waker.
+        let _waiter = self.waiter().cloned();
+        let transactions = self.part.engine.transactions();
         // No caller asks for the answer.
-        let _ = self.finish(Err(AcquireError::TimedOut));
+        let _ = transactions.call(&core, || self.finish(Err(AcquireError::TimedOut)));
     }
 }
 

@@ -86,6 +86,9 @@ impl RangeLock {
 
     /// What was granted and is not on this node.
     pub(crate) fn missing(&self) -> Vec<Interval> {
+        if self.parts.is_none() {
+            return vec![];
+        }
         let without =
             |rest: Vec<Interval>, part| rest.iter().flat_map(|it| it.without(part)).collect();
         self.intervals()

@@ -144,11 +144,11 @@ impl RangeTable {
     }
 
     /// Whether the request has to pass the waiters; see the head of this file. `own` has the names of the
-    /// transaction's locks, of all kinds.
+    /// transaction's locks, of all kinds, if they are known.
     pub(crate) fn has_to_pass(
         &self,
         ask: &RangeAsk,
-        own: impl ExactSizeIterator<Item = LockName>,
+        own: Option<impl ExactSizeIterator<Item = LockName>>,
     ) -> bool {
         let waiters = &self.waiters;
         if waiters.is_empty() {
@@ -177,10 +177,10 @@ impl RangeTable {
     fn waiting_for(
         &self,
         transaction: u64,
-        own: impl ExactSizeIterator<Item = LockName>,
+        own: Option<impl ExactSizeIterator<Item = LockName>>,
     ) -> Vec<(u64, &Group)> {
         let groups = &self.waiters.groups;
-        if own.len() <= groups.len() {
+        if let Some(own) = own.filter(|own| own.len() <= groups.len()) {
             let own = own.filter_map(|name| self.get(name));
             let own = own.flat_map(|lock| lock.intervals().iter().map(|it| (it, lock.mode)));
             return own.flat_map(|it| self.waiters.excluding(it)).collect();
@@ -199,10 +199,14 @@ impl RangeTable {
 
     /// Whether a lock of the request's transaction would exclude it, were it another one's. Starts from these locks if they
     /// are few, and else from those that exclude it.
-    fn meets_own(&self, ask: &RangeAsk, own: impl ExactSizeIterator<Item = LockName>) -> bool {
-        if own.len() > FEW_LOCKS {
+    fn meets_own(
+        &self,
+        ask: &RangeAsk,
+        own: Option<impl ExactSizeIterator<Item = LockName>>,
+    ) -> bool {
+        let Some(own) = own.filter(|own| own.len() <= FEW_LOCKS) else {
             return self.has_lock_against(ask.transaction, (&ask.interval, ask.mode));
-        }
+        };
         let meets = |it: &Interval| it.within(&ask.interval).is_some();
         let excludes =
             |it: &RangeLock| !it.mode.is_compatible(ask.mode) && it.intervals().iter().any(meets);
@@ -221,7 +225,7 @@ impl RangeTable {
         &mut self,
         waiter: Arc<Waiter>,
         ask: RangeAsk,
-        own: impl ExactSizeIterator<Item = LockName>,
+        own: Option<impl ExactSizeIterator<Item = LockName>>,
     ) -> u64 {
         let is_alone = ask.passes || self.meets_own(&ask, own);
         let waiters = &mut self.waiters;
@@ -251,7 +255,7 @@ impl RangeTable {
         if let Some((waiter, mut ask)) = self.waiter(number).cloned() {
             ask.passes = true;
             self.remove_waiter(number, false);
-            let id = self.add_waiter(waiter, ask, std::iter::empty());
+            let id = self.add_waiter(waiter, ask, Some(std::iter::empty()));
             self.waiters.candidates.insert((0, id));
         }
     }

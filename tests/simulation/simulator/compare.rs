@@ -10,7 +10,7 @@ use super::cluster::builder;
 use super::layout::{KEYS, Target, ms, ticks};
 use super::script::Caller;
 use super::spec::{Delay, Kind, Lock, State};
-use super::waits::{Answer, Event};
+use super::waits::{Answer, Event, Request};
 use super::world::World;
 
 /// The locks that the nodes list: each with its node.
@@ -43,6 +43,7 @@ impl World {
         self.resolve_doubts(&seen);
         events.extend(self.wounds(&events));
         if !events.is_empty() {
+            self.spec.stranded = self.stranded();
             let next = self.spec.explain(&events);
             let (requests, locks) = (&self.spec.requests, &self.spec.locks);
             self.spec = next.unwrap_or_else(|| {
@@ -154,8 +155,20 @@ impl World {
                 entry.mode = mode;
             }
         }
-        self.spec
-            .end(None, |lock| lock.is_missing && lock.doubt.may_end);
+        // A lock that was given up and is still there can have its transaction wounded. It stays to explain that.
+        let is_unexplained = |lock: &&Lock| {
+            let is_upgraded =
+                |request: &Request| request.upgrades.is_some_and(|it| it.0 == lock.id);
+            lock.is_missing
+                && !lock.doubt.may_end
+                && lock.deadline() > now
+                && !self.spec.requests.iter().any(is_upgraded)
+        };
+        let wounded = self.spec.locks.iter().filter(is_unexplained);
+        let wounded: Vec<_> = wounded.map(|lock| lock.group).collect();
+        self.spec.end(None, |lock| {
+            lock.is_missing && lock.doubt.may_end && !wounded.contains(&lock.group)
+        });
         self.spec.expire();
     }
 

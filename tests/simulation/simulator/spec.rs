@@ -131,6 +131,8 @@ pub(crate) struct Spec {
     pub(crate) groups: BTreeMap<u64, Group>,
     /// In the order of arrival.
     pub(crate) requests: Vec<Request>,
+    /// They wait on a node that has yet to close their shard, and may close a cycle there.
+    pub(crate) stranded: Vec<Request>,
     pub(crate) delays: [Delay; KEYS],
     /// The locks that the present call has ended. A waiter may meet the limit before all of them have gone.
     pub(crate) ended: usize,
@@ -157,6 +159,10 @@ impl Unit {
     pub(crate) fn is_kept_by(&self, node: usize) -> bool {
         self.former == Some(node) || self.node == node && self.state != State::Served
     }
+}
+
+fn is_listed(all: &[Unit], own: &Unit) -> bool {
+    !all.iter().any(|unit| unit.is_kept_by(own.node))
 }
 
 impl Lock {
@@ -191,6 +197,7 @@ impl Spec {
             locks: vec![],
             groups: BTreeMap::new(),
             requests: vec![],
+            stranded: vec![],
             delays: Default::default(),
             ended: 0,
             highest: Default::default(),
@@ -256,10 +263,7 @@ impl Spec {
 
     /// Whether the node of this lock lists it. It does not list a range while another piece of it is not served.
     pub(crate) fn is_listed(&self, lock: &Lock) -> bool {
-        !self
-            .units_of(lock.target)
-            .iter()
-            .any(|unit| unit.is_kept_by(self.units[lock.unit].node))
+        is_listed(self.units_of(lock.target), &self.units[lock.unit])
     }
 
     /// Whether a session is over, or another group has lost a lock.
@@ -348,8 +352,11 @@ impl Spec {
     /// Ends all that is past its deadline (I4). A lock in doubt stays until its shard is served and can tell.
     pub(crate) fn expire(&mut self) {
         let (now, units) = (self.now, self.units);
+        let routing = self.setting.routing;
         let is_running = |lock: &Lock| match units[lock.unit].state {
-            State::Served => true,
+            State::Served if is_listed(&units[lock.target.units(routing)], &units[lock.unit]) => {
+                true
+            }
             State::Exported(_) => false,
             _ => !lock.is_in_doubt(),
         };
@@ -400,13 +407,9 @@ impl Spec {
                 lock.known_until = lock.known_until.min(lock.entries[0].exported);
             }
             // The renewal of a transaction that is on the new node already ends when it was to end.
-            let shift = |tick| {
-                if lock.is_automatic && lock.group.is_some() {
-                    tick
-                } else {
-                    shift(tick)
-                }
-            };
+            let is_transaction = |group| self.groups[&group].kind == Kind::Transaction;
+            let stays = lock.is_automatic && lock.group.is_some_and(is_transaction);
+            let shift = |tick| if stays { tick } else { shift(tick) };
             for entry in &mut lock.entries {
                 (entry.deadline, entry.cap, entry.held_until) = (
                     shift(entry.exported),

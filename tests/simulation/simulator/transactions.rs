@@ -553,8 +553,6 @@ impl World {
                     && reach.must_confirm =>
             {
                 drop(guard);
-                // It would renew only the locks that have left.
-                self.call_group(at, GroupCall::KeepAlive);
                 let placeholder = Handle::Id(HolderId::new(0, 0));
                 let client = self.client(at);
                 let Handle::Transaction(guard) = std::mem::replace(&mut client.handle, placeholder)

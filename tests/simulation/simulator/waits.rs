@@ -494,7 +494,9 @@ impl Spec {
                 .zip(age(request))
                 .is_none_or(|(other, own)| other <= own)
         };
-        self.is_in_cycle(request, Waits::Possible, is_older)
+        let mut all = self.clone();
+        all.requests.extend(&self.stranded);
+        all.is_in_cycle(request, Waits::Possible, is_older)
     }
 
     fn waiters_of(&self, target: Target) -> impl Iterator<Item = &Request> {

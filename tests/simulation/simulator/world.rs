@@ -358,6 +358,11 @@ impl World {
         }
     }
 
+    pub(crate) fn stranded(&self) -> Vec<Request> {
+        let stranded = self.waiters.values().filter(|waiter| waiter.is_stranded);
+        stranded.map(|waiter| waiter.request).collect()
+    }
+
     /// Polls the waiters that were woken, and returns their answers.
     pub(crate) fn poll_woken(&mut self) -> Vec<Event> {
         let mut events = vec![];

@@ -1,0 +1,312 @@
+//! Calls for one lock of a part, from its coordinator or from another node. They keep the part's list up to date.
+//!
+//! The caller is inside a [call](TransactionHandler::call) of the part.
+//!
+//! A range may lie in several shards, and each of its pieces is released where it is. The part notes which pieces may be left,
+//! and that note moves with it. So a node can tell a piece that was released before its shard came from one that was lost.
+
+use std::ops::Range;
+use std::time::Duration;
+
+use super::TransactionHandler;
+use super::locks::{lost, moved};
+use super::parts::check_not_aborted;
+use crate::engine::forward::{Call, Op};
+use crate::engine::ticks::ENDLESS;
+use crate::error::TransactionError;
+use crate::queue::{LockName, Phase, Published, TransactionCore, fingerprint};
+use crate::table::Layout;
+use crate::types::{HolderId, Interval, Key, Mode};
+
+/// A rollback of no further step: it gives a lock the mode of the steps that stand.
+pub(super) const SETTLE: Op = Op::Rollback(0, 0);
+
+/// An abort or a rollback does not care whether a lock was in force.
+fn unless_moved(error: TransactionError) -> Result<u64, TransactionError> {
+    match error {
+        TransactionError::Moved { .. } => Err(error),
+        _ => Ok(ENDLESS),
+    }
+}
+
+impl Published {
+    pub(super) fn lists(&self, (key, token): LockName) -> bool {
+        self.locks.get(&key) == Some(&token)
+    }
+
+    /// Lists a lock of a part, in place of an earlier one of its key.
+    pub(crate) fn list(&mut self, (key, token): LockName) {
+        let old = self.locks.insert(key, token);
+        if let Some(old) = old.filter(|&old| old != token) {
+            self.note_released((key, old), vec![]);
+        }
+    }
+
+    fn unlist(&mut self, lock: LockName) {
+        if self.lists(lock) {
+            self.locks.remove(&lock.0);
+            if let Some(part) = &mut self.part {
+                part.steps.remove(&lock.0);
+            }
+        }
+    }
+
+    /// Takes out a lock that was given up, but for these pieces on other nodes.
+    fn note_released(&mut self, lock: LockName, rest: Vec<Interval>) {
+        if let Some(part) = &mut self.part {
+            part.add_released(fingerprint(lock), rest);
+            self.unlist(lock);
+        }
+    }
+
+    pub(super) fn has_released(&self, lock: LockName) -> bool {
+        self.part.as_ref().is_some_and(|it| it.has_released(lock))
+    }
+
+    /// A part still lists a lock that it has given up on another node.
+    pub(super) fn has_given_up(&self, lock: LockName) -> bool {
+        self.part.as_ref().is_some_and(|part| {
+            part.has_released(lock) && part.rest_of(lock).is_empty() || part.is_rolled_back(lock.0)
+        })
+    }
+}
+
+impl TransactionCore {
+    /// The locks that the transaction counts on.
+    pub(super) fn standing_locks(&self) -> Vec<LockName> {
+        let (mut locks, state) = (self.locks(), self.state.lock());
+        locks.retain(|&lock| !state.has_given_up(lock));
+        locks
+    }
+
+    /// The locks of these steps that have a step that was rolled back.
+    pub(super) fn rolled_back(&self, steps: &[Range<u64>]) -> Vec<LockName> {
+        let state = self.state.lock();
+        let Some(part) = &state.part else {
+            return vec![];
+        };
+        let listed = |key| Some((key, *state.locks.get(&key)?));
+        let keys = steps.iter().flat_map(|steps| part.keys_at(steps));
+        let mut locks: Vec<_> = keys.filter_map(listed).collect();
+        locks.sort_unstable_by_key(|&(key, token)| (token, key));
+        locks.dedup();
+        locks.retain(|it| part.mode_after_rollback(it.0).is_some());
+        locks
+    }
+
+    /// Lists the token of a part's upgrade that was granted, and that its task has not seen yet.
+    pub(super) fn list_upgrade(&self) {
+        let waiter = self.state.lock().waiter.upgrade();
+        if let Some(waiter) = &waiter
+            && let Some((old, new)) = waiter.request.upgrade.zip(waiter.untaken())
+        {
+            let mut state = self.state.lock();
+            if state.part.is_some() && state.lists((waiter.key(), old)) {
+                state.list((waiter.key(), new.token));
+            }
+        }
+    }
+}
+
+impl<L: Layout> TransactionHandler<'_, L> {
+    /// Carries out a call that another node has forwarded for one lock of a transaction.
+    pub(in crate::engine) fn apply_to_part(
+        self,
+        (id, ttl, age): (HolderId, Duration, Option<u64>),
+        call: &Call,
+    ) -> Result<u64, TransactionError> {
+        let home = self.with_guard(id);
+        let core = home.clone().unwrap_or_else(|| self.part(id, ttl));
+        let applied = if home.is_some() {
+            self.apply_to_lock(call.lock, call.op, Some(&core))
+        } else {
+            let _call = core.calls.lock();
+            self.touch(id, &call.position);
+            self.adopt(&core, age, call.lock);
+            self.follow(&core, call);
+            self.apply_forwarded(&core, call.lock, call.op)
+        };
+        // Afterwards: a wound may have released the lock just now.
+        match (call.op, check_not_aborted(&core.state.lock())) {
+            (Op::Abort(_), _) => applied.or_else(unless_moved),
+            (Op::Release { .. } | Op::Commit, Err(aborted)) => {
+                applied.or_else(unless_moved).and(Err(aborted))
+            }
+            (_, checked) => checked.and(applied),
+        }
+    }
+
+    /// Lists a lock that has come without its transaction, because that had not published it.
+    fn adopt(self, core: &TransactionCore, age: Option<u64>, (key, token): LockName) {
+        if core.token_of(key).is_some_and(|own| own >= token)
+            || core.state.lock().has_released((key, token))
+            || self.find_own(key, token, core.owner).is_err()
+            || self
+                .publisher(core.owner, (key, token))
+                .is_some_and(|other| other.id != core.id)
+        {
+            return;
+        }
+        let mut state = core.state.lock();
+        state.age = state.age.or(age);
+        state.list((key, token));
+        state.renew_at = 0;
+        drop(state);
+        self.link(core, (key, token));
+    }
+
+    /// Does to the part what the forwarded call has done on its own node.
+    fn follow(self, core: &TransactionCore, call: &Call) {
+        match call.op {
+            Op::Abort(by) => _ = self.abort_and_ask(core, by),
+            // The caller finds a wound.
+            Op::Commit => _ = self.end_part(core),
+            Op::Rollback(first, end) => self.undo(core, first..end),
+            _ => {}
+        }
+        let mut state = core.state.lock();
+        if call.op == Op::Prepare && state.phase == Phase::Active {
+            state.phase = Phase::Prepared;
+        }
+        let is_listed = state.lists(call.lock);
+        if let Some(part) = state.part.as_mut().filter(|_| is_listed) {
+            part.add_steps(call.lock.0, &call.steps);
+        }
+    }
+
+    fn apply_forwarded(
+        self,
+        core: &TransactionCore,
+        lock @ (key, token): LockName,
+        op: Op,
+    ) -> Result<u64, TransactionError> {
+        let state = core.state.lock();
+        let (listed, has_released) = (state.locks.get(&key).copied(), state.has_released(lock));
+        let is_aborted = check_not_aborted(&state).is_err();
+        drop(state);
+        match (op, listed) {
+            // The abort has emptied the list, but a piece of a range or a late grant may be left.
+            (Op::Abort(_) | Op::Release { .. } | Op::Commit, _) if is_aborted => {
+                self.give_up(core, lock, Op::Abort(None))
+            }
+            _ if is_aborted => Err(lost(key, token)),
+            // A rollback may have come before the steps.
+            (Op::Detach, Some(own)) if own == token => self.apply_to_listed(core, lock, SETTLE),
+            (_, Some(own)) if own == token => self.apply_to_listed(core, lock, op),
+            // The sender knows only the token from before an upgrade.
+            (Op::Rollback(..) | Op::Commit, Some(own)) if has_released && own > token => {
+                self.apply_to_listed(core, (key, own), op)
+            }
+            (Op::Abort(_), _) => self.give_up(core, lock, op),
+            // A piece of a range may have come since.
+            (Op::Release { .. } | Op::Commit | Op::Rollback(..), _)
+                if has_released && key.space_of_lock().is_some() =>
+            {
+                self.give_up(core, lock, op)
+            }
+            _ if has_released || matches!(op, Op::Rollback(..)) => Ok(ENDLESS),
+            _ => Err(lost(key, token)),
+        }
+    }
+
+    /// Carries out a call for a lock that the part lists. Returns the tick until which the lock is safe.
+    pub(super) fn apply_to_listed(
+        self,
+        core: &TransactionCore,
+        lock: LockName,
+        op: Op,
+    ) -> Result<u64, TransactionError> {
+        let undone = || core.state.lock().part.as_ref()?.mode_after_rollback(lock.0);
+        let undone = matches!(op, Op::Rollback(..)).then(undone).flatten();
+        match (op, undone) {
+            (Op::Rollback(..), None) => Ok(ENDLESS),
+            // A lock whose shard may thaw has to stay, with or without a courier.
+            _ if self.is_exported(lock) => Err(moved(lock.0, lock.1)),
+            (_, Some(Some(mode))) => self.roll_back_to(core, lock, mode),
+            (Op::Rollback(..) | Op::Abort(_) | Op::Release { .. } | Op::Commit, _) => {
+                self.give_up(core, lock, op)
+            }
+            _ => self.apply_to_lock(lock, op, Some(core)).or_else(|error| {
+                core.list_upgrade();
+                let is_upgraded = core.token_of(lock.0).is_some_and(|own| own > lock.1);
+                is_upgraded.then_some(ENDLESS).ok_or(error)
+            }),
+        }
+    }
+
+    /// Gives a lock the mode of its steps that stand. A permit that was made exclusive stays exclusive.
+    fn roll_back_to(
+        self,
+        core: &TransactionCore,
+        (key, token): LockName,
+        mode: Mode,
+    ) -> Result<u64, TransactionError> {
+        if !matches!(mode, Mode::Permit { .. }) {
+            let weakened = self.weaken(key, token, mode).map(|_| ENDLESS);
+            weakened.or_else(unless_moved)?;
+        }
+        // The other pieces of a range may still need them.
+        if let (None, Some(part)) = (key.space_of_lock(), &mut core.state.lock().part) {
+            part.remove_undone_steps(key);
+        }
+        Ok(ENDLESS)
+    }
+
+    /// Releases what this node has of a lock. Only a release and a commit fail if that was not in force.
+    fn give_up(
+        self,
+        core: &TransactionCore,
+        lock @ (key, token): LockName,
+        op: Op,
+    ) -> Result<u64, TransactionError> {
+        let spaces = self.engine.spaces();
+        let (released, rest) = match spaces.of(key) {
+            Some(space) => self.release_in(&space, lock),
+            None => (self.release(key, token), None),
+        };
+        let is_lost = match released {
+            Err(moved @ TransactionError::Moved { .. }) => return Err(moved),
+            // The term stood when the call began.
+            Ok(()) | Err(TransactionError::AuthorityLost) => false,
+            Err(_) => true,
+        };
+        let mut state = core.state.lock();
+        let is_rolled_back = state.part.as_ref().is_some_and(|it| it.is_rolled_back(key));
+        let is_checked = matches!(op, Op::Release { .. } | Op::Commit) && !is_rolled_back;
+        if !(is_lost && is_checked) {
+            state.note_released(lock, rest.unwrap_or_default());
+            return Ok(ENDLESS);
+        }
+        state.unlist(lock);
+        // Another node may have released it, or a piece of its range, before that shard came here.
+        let known = state.part.as_mut().filter(|part| part.has_released(lock));
+        let left = known.map(|part| {
+            if let Some(rest) = rest {
+                part.add_released(fingerprint(lock), rest);
+            }
+            part.rest_of(lock).to_vec()
+        });
+        drop(state);
+        if left.is_some_and(|left| !spaces.answers_for(&left)) {
+            return Ok(ENDLESS);
+        }
+        if let (Op::Commit, Some(part)) = (op, &mut core.state.lock().part) {
+            part.lost.get_or_insert(lock);
+        }
+        Err(lost(key, token))
+    }
+
+    /// Before a request for that key: takes out a lock that was given up on another node. Fails if its shard is not back.
+    pub(crate) fn clear_key(
+        self,
+        core: &TransactionCore,
+        key: Key,
+    ) -> Result<(), TransactionError> {
+        let state = core.state.lock();
+        let lock = state.locks.get(&key).map(|&token| (key, token));
+        let given_up = lock.filter(|&lock| state.has_released(lock) || state.has_given_up(lock));
+        drop(state);
+        let cleared = given_up.map(|lock| self.apply_to_listed(core, lock, Op::Abort(None)));
+        cleared.transpose().map(drop)
+    }
+}
