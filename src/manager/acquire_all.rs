@@ -490,7 +490,8 @@ impl DeferredSet<'_> {
         }
         if let Some(set) = self.record {
             let sessions = self.engine.get().sessions();
-            sessions.end_everywhere(&sessions.session_of_set(set), has_failed);
+            // An error says that it has expired, which is as good.
+            let _ = sessions.end_everywhere(&sessions.session_of_set(set), has_failed);
             sessions.forget_set(set);
         }
     }

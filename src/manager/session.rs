@@ -420,13 +420,14 @@ impl<'m> Session<'m> {
         }
         let has_all_left = !self.core.book.lock().moved.is_empty() && self.is_empty();
         let confirmed = if has_all_left { Ok(0) } else { self.confirm(0) };
-        let answers = engine.sessions().end_everywhere(&self.core, false);
-        let Some(answers) = answers else {
+        let Ok(answers) = engine.sessions().end_everywhere(&self.core, false) else {
             // The close of a session by id may be repeated, or have come from another node.
             let is_repeated = self.core.was_closed() && self.core.book.lock().number.is_some();
             return is_repeated.then_some(()).ok_or(SessionError::Over);
         };
-        self.wait_for(&answers, false)?;
+        if let Some(answers) = answers {
+            self.wait_for(&answers, false)?;
+        }
         confirmed.map(drop)
     }
 
@@ -453,7 +454,9 @@ impl Drop for Session<'_> {
     fn drop(&mut self) {
         if self.closes && !self.engine.is_closed() {
             let failed = std::thread::panicking() && !self.unwinding;
-            self.engine
+            // An error says that it has expired, which is as good.
+            let _ = self
+                .engine
                 .get()
                 .sessions()
                 .end_everywhere(&self.core, failed);

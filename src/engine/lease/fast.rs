@@ -96,18 +96,20 @@ impl<L: Layout> Engine<L> {
         token: u64,
     ) -> Result<(), Unreleased> {
         let now = self.time.now_for(deadline);
-        if !self.time.is_coarse()
-            && self.time.vouches_for_all(now)
-            && self.release_by_word(now, (handle, None), deadline, token)
-        {
-            return Ok(());
-        }
-        let is_plain =
-            !handle.is_in_session() && handle.queued_code().is_none() && !self.observers.is_on();
-        if is_plain && self.leases().is_sure(key, now) && self.release_in_place(handle, token, now)
-        {
-            let is_released = self.leases().released_in_table(key, token);
-            return is_released.then_some(()).ok_or(Unreleased::Exported);
+        if !handle.is_in_session() && handle.queued_code().is_none() {
+            if !self.time.is_coarse()
+                && self.time.vouches_for_all(now)
+                && self.release_by_word(now, (handle, None), deadline, token)
+            {
+                return Ok(());
+            }
+            if !self.observers.is_on()
+                && self.leases().is_sure(key, now)
+                && self.release_in_place(handle, token, now)
+            {
+                let is_released = self.leases().released_in_table(key, token);
+                return is_released.then_some(()).ok_or(Unreleased::Exported);
+            }
         }
         self.release_any(handle, key, token, now, false)
     }

@@ -12,7 +12,7 @@ use crate::checkpoint::{Content, Saved};
 use crate::engine::Engine;
 use crate::engine::forward::{Answers, Member, Op};
 use crate::engine::ticks::nanos;
-use crate::error::AcquireError;
+use crate::error::{AcquireError, SessionError};
 use crate::queue::{Holder, LockName, SessionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
@@ -211,15 +211,18 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
     }
 
-    /// Ends a session, and its leases that have moved. `None` if it was over before.
+    /// Ends a session, and its leases that have moved. Returns the answers for those, if any lease ever has.
     pub(crate) fn end_everywhere(
         self,
         core: &Arc<SessionCore>,
         unclean: bool,
-    ) -> Option<Arc<Answers>> {
+    ) -> Result<Option<Arc<Answers>>, SessionError> {
         self.touch_all(core);
-        self.end(core, unclean)
-            .then(|| self.apply_to_moved(core, Op::Close { unclean }))
+        if !self.end(core, unclean) {
+            return Err(SessionError::Over);
+        }
+        let close = || self.apply_to_moved(core, Op::Close { unclean });
+        Ok(self.engine.shards().has_exported().then(close))
     }
 
     /// The records of these sessions of exported leases, and of those that have touched the shard, if they have ids.
@@ -283,7 +286,8 @@ impl<L: Layout> SessionHandler<'_, L> {
     pub(in crate::engine) fn settle_import(self, saved: &SavedSession, core: &Arc<SessionCore>) {
         let (engine, now) = (self.engine, self.engine.time.now());
         if saved.remaining.is_zero() {
-            self.end_everywhere(core, false);
+            // It may be over here too.
+            let _ = self.end_everywhere(core, false);
         }
         for &(key, token) in &saved.leases {
             let name = engine.name(key, token);

@@ -252,6 +252,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
     }
 
     /// The same in a space. If a live piece was here, it also returns the pieces that were not.
+    #[inline(always)]
     pub(super) fn release_in(
         self,
         space: &SpaceCore,

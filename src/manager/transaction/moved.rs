@@ -38,7 +38,14 @@ impl State {
     }
 
     /// Asks the nodes of the locks that are away. `None` if there are none.
+    #[inline(always)]
     pub(super) fn ask_away(&self, engine: &Engine, op: Op) -> Option<Arc<Answers>> {
+        let may_be_away = self.rare.as_ref().is_some_and(|it| !it.away.is_empty());
+        may_be_away.then(|| self.ask_away_slow(engine, op))?
+    }
+
+    #[cold]
+    fn ask_away_slow(&self, engine: &Engine, op: Op) -> Option<Arc<Answers>> {
         let away = self.away();
         (!away.is_empty()).then(|| engine.forward().ask(away, op, self.member()))
     }

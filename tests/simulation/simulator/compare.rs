@@ -123,8 +123,31 @@ impl World {
         }
     }
 
+    /// A node does not list a range while a piece of it is not served. Only a snapshot shows a renewal of the others.
+    fn follow_hidden_renewals(&mut self) {
+        for at in 0..self.spec.locks.len() {
+            let lock = &self.spec.locks[at];
+            let unit = self.spec.units[lock.unit];
+            if unit.state != State::Served || lock.doubt.renewal == 0 || self.spec.is_listed(lock) {
+                continue;
+            }
+            let keys = self.cluster.hosts[unit.node].locks.snapshot().into_iter();
+            let own = keys.filter(|key| key.key == self.cluster.layout.keys[&lock.target]);
+            let own = own
+                .flat_map(|key| key.holders)
+                .find(|it| it.token.get() == lock.token);
+            let left = own
+                .map(|it| ticks(it.remaining))
+                .filter(|&left| left <= lock.doubt.renewal);
+            if let Some(left) = left {
+                self.spec.locks[at].entries[0].extend(self.spec.now + left);
+            }
+        }
+    }
+
     /// Takes over what unconfirmed calls have done, as far as their doubts allow, and ends what has expired.
     fn resolve_doubts(&mut self, seen: &Seen) {
+        self.follow_hidden_renewals();
         let (now, units) = (self.spec.now, self.spec.units);
         let listed: Vec<_> = self
             .spec

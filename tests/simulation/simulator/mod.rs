@@ -16,6 +16,8 @@
 //!
 //! - A guard gets new locks, upgrades and downgrades only on its own node. A range is asked for within one shard, and
 //!   `acquire_all` on one node. Other such calls are left out of both runs, and such waits are cancelled before the move.
+//! - A wait renews its transaction's range when a piece of it arrives. That renewal may have to be repeated after the old
+//!   node has closed the shard, and so come late. Such a wait is cancelled too.
 //! - A waiter is told `NotServed` when the old node closes the shard. It asks the new node, in the old order.
 //! - No node sees a cycle that spans several, and without ages the victim of a cycle is not specified. A lock that
 //!   would close such a cycle is left out. If one forms in another way, the comparison ends there.

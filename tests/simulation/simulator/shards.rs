@@ -27,6 +27,8 @@ impl World {
                 if !is_faulty {
                     self.cancel_waiters(|world, request| {
                         world.is_in(request.target, &units) && !world.can_follow(request.caller)
+                            || world.node_of(request.target) == other(to)
+                                && world.has_range_across(request, &units)
                     });
                 }
                 for _ in 0..if is_faulty { stages } else { 4 } {
@@ -127,6 +129,15 @@ impl World {
         target
             .units(self.spec.setting.routing)
             .any(|unit| units.contains(&unit))
+    }
+
+    /// Whether the request's transaction has a range that lies partly in these units.
+    fn has_range_across(&self, request: &Request, units: &Range<usize>) -> bool {
+        self.spec.locks.iter().any(|lock| {
+            lock.group == request.group
+                && self.is_in(lock.target, units)
+                && !units.contains(&lock.unit)
+        })
     }
 
     pub(crate) fn publish(&mut self) {

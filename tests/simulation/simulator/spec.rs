@@ -161,10 +161,6 @@ impl Unit {
     }
 }
 
-fn is_listed(all: &[Unit], own: &Unit) -> bool {
-    !all.iter().any(|unit| unit.is_kept_by(own.node))
-}
-
 impl Lock {
     pub(crate) fn deadline(&self) -> u64 {
         self.entries
@@ -263,7 +259,10 @@ impl Spec {
 
     /// Whether the node of this lock lists it. It does not list a range while another piece of it is not served.
     pub(crate) fn is_listed(&self, lock: &Lock) -> bool {
-        is_listed(self.units_of(lock.target), &self.units[lock.unit])
+        !self
+            .units_of(lock.target)
+            .iter()
+            .any(|unit| unit.is_kept_by(self.units[lock.unit].node))
     }
 
     /// Whether a session is over, or another group has lost a lock.
@@ -352,11 +351,8 @@ impl Spec {
     /// Ends all that is past its deadline (I4). A lock in doubt stays until its shard is served and can tell.
     pub(crate) fn expire(&mut self) {
         let (now, units) = (self.now, self.units);
-        let routing = self.setting.routing;
         let is_running = |lock: &Lock| match units[lock.unit].state {
-            State::Served if is_listed(&units[lock.target.units(routing)], &units[lock.unit]) => {
-                true
-            }
+            State::Served => true,
             State::Exported(_) => false,
             _ => !lock.is_in_doubt(),
         };

@@ -495,7 +495,8 @@ impl Spec {
                 .is_none_or(|(other, own)| other <= own)
         };
         let mut all = self.clone();
-        all.requests.extend(&self.stranded);
+        let goes_on = |other: &&Request| other.group.is_none_or(|it| self.groups.contains_key(&it));
+        all.requests.extend(self.stranded.iter().filter(goes_on));
         all.is_in_cycle(request, Waits::Possible, is_older)
     }
 
