@@ -1,6 +1,7 @@
 //! Forwarded calls and calls by id, against moves and against each other (`engine/forward`, `engine/transactions/parts.rs`).
 
 use super::*;
+use crate::TransactionError::{Aborted, Moved};
 use crate::engine::{Call, Courier};
 use crate::routing::{Routes, Routing, Span};
 use crate::{FencingToken, HolderId, Mode, TransactionPart};
@@ -129,5 +130,38 @@ fn shuttle_a_lock_by_id_does_not_outlive_an_abort_or_a_rollback() {
         join(coordinator);
         a.repeat_calls();
         assert!(a.locks.is_empty() && b.locks.is_empty());
+    });
+}
+
+/// An export has an upgraded lock together with its transaction, under the old token or the new one.
+#[test]
+fn shuttle_an_upgrade_by_id_moves_with_its_part() {
+    check(|| {
+        let (a, b) = (World::node(), World::without_shards());
+        let lock = |a: &World, step, mode| a.part().at_step(step).try_lock(KEY, mode).is_ok();
+        assert!(lock(&a, 1, Mode::Shared));
+        let upgrade = a.spawn(move |a| lock(a, 2, Mode::Exclusive));
+        a.hand_over(&b, 2);
+        join(upgrade);
+        assert_eq!(b.part().rollback(1..3).now(), Some(Ok(())));
+        assert!(b.locks.is_empty());
+    });
+}
+
+/// The shard comes back without the lock, and with the abort that has released it.
+#[test]
+fn shuttle_an_abort_that_is_imported_is_no_loss() {
+    check(|| {
+        let (a, b) = (World::node(), World::without_shards());
+        a.part().try_lock(KEY, Mode::Exclusive).expect("free");
+        a.hand_over(&b, 2);
+        assert_eq!(b.part().abort().now(), Some(Ok(())));
+        let heartbeat = a.spawn(|a| a.part().keep_alive().now());
+        b.hand_over(&a, 3);
+        let answer = join(heartbeat);
+        assert!(
+            matches!(answer, Some(Err(Moved { .. } | Aborted { .. }))),
+            "{answer:?}"
+        );
     });
 }
