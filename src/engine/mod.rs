@@ -69,7 +69,9 @@ pub(crate) use self::deadlock::Policy;
 use self::deadlock::{Detector, WaitHandler};
 use self::expiry::{Alarms, ExpiryHandler, Timers};
 pub(crate) use self::expiry::{block_on, driver};
-pub(crate) use self::forward::{Answers, Call, Courier, Failure, Member, Op, Outcome, Verdict};
+pub(crate) use self::forward::{
+    Answers, Call, Courier, Failure, Member, Op, Outcome, Receipt, Verdict,
+};
 use self::forward::{ForwardHandler, Outbox};
 use self::grant::GrantHandler;
 pub(crate) use self::grant::{CHUNK, Denied, Located, MAX_AT_LEAST};

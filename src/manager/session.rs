@@ -40,7 +40,9 @@ impl LockManager {
         ttl: Duration,
     ) -> Result<Session<'_>, AcquireError> {
         let core = self.engine.sessions().by_id(id, ttl)?;
-        Ok(Session::new(EngineRef::Borrowed(&self.engine), core).kept_open())
+        let mut session = Session::new(EngineRef::Borrowed(&self.engine), core).kept_open();
+        session.is_by_id = true;
+        Ok(session)
     }
 }
 
@@ -102,6 +104,8 @@ pub struct Session<'m> {
     unwinding: bool,
     /// The slot of its names, on a node whose callers route them.
     slot: Option<u32>,
+    /// It was found by its id, so a request may come again after the close, to the next node of its key.
+    is_by_id: bool,
 }
 
 impl<'m> Session<'m> {
@@ -113,6 +117,7 @@ impl<'m> Session<'m> {
             closes: true,
             unwinding: std::thread::panicking(),
             slot: None,
+            is_by_id: false,
         }
     }
 
@@ -334,8 +339,13 @@ impl<'m> Session<'m> {
 
     #[inline(always)]
     fn plain(&self, key: &impl ToKey) -> PlainRequest {
+        let (named, key) = (key, Key::of_name(key, self.slot, &self.engine.get().seed));
+        if self.is_by_id {
+            let sessions = self.engine.get().sessions();
+            sessions.touch(self.id(), key, named.key_bytes());
+        }
         PlainRequest {
-            key: Key::of_name(key, self.slot, &self.engine.get().seed),
+            key,
             owner: self.core.owner,
             ttl: self.core.ttl,
             at_least: 0,
@@ -420,15 +430,13 @@ impl<'m> Session<'m> {
         }
         let has_all_left = !self.core.book.lock().moved.is_empty() && self.is_empty();
         let confirmed = if has_all_left { Ok(0) } else { self.confirm(0) };
-        let Ok(answers) = engine.sessions().end_everywhere(&self.core, false) else {
-            // The close of a session by id may be repeated, or have come from another node.
-            let is_repeated = self.core.was_closed() && self.core.book.lock().number.is_some();
-            return is_repeated.then_some(()).ok_or(SessionError::Over);
-        };
-        if let Some(answers) = answers {
+        let is_repeated = self.core.was_closed();
+        if let Some(answers) = engine.sessions().end_everywhere(&self.core, false)? {
             self.wait_for(&answers, false)?;
         }
-        confirmed.map(drop)
+        confirmed
+            .map(drop)
+            .or_else(|lapsed| is_repeated.then_some(()).ok_or(lapsed))
     }
 
     /// Returns the same session without the borrow of the manager, so that it can be stored,
@@ -446,6 +454,7 @@ impl<'m> Session<'m> {
             closes,
             unwinding: this.unwinding,
             slot: this.slot,
+            is_by_id: this.is_by_id,
         }
     }
 }

@@ -15,13 +15,14 @@
 //! | from format 2: locks of spaces, by key and token | list of: space `u128`, key `u128`, owner `u64`, token `u64`, mode `u8` (plus 128 if it was transferred, 64 if its bounds are numbers), remaining `u64`, bounds, list of the bounds of its parts in the shard (none for all of it) |
 //! | (bounds) | the first string, option of the first string behind |
 //! | format 3: names that only people read, by key | as the other names |
-//! | format 3: transactions, by id | list of: id, TTL, option of age `u64`, phase, time of automatic renewal, list of its locks, list of the steps that were rolled back (two `u64` each), list of its released locks |
+//! | format 3: transactions, by id | list of: id, TTL, option of age `u64`, phase, time of automatic renewal, time for which it is remembered, list of its locks, list of the steps that were rolled back (two `u64` each), list of its released locks |
 //! | (phase) | 0 active, 1 prepared, 2 aborted and an option of the owner that did it, 3 ended |
 //! | (its locks) | lock, steps |
 //! | (a released lock) | its fingerprint `u64`, list of the bounds of its pieces that may be left |
-//! | format 3: sessions, by id | list of: id, TTL, remaining (0 if it was closed), list of locks |
+//! | format 3: sessions, by id | list of: id, TTL, remaining, list of locks. If it was closed: id, time for which it is remembered, 0, list of locks |
 //! | format 3: leases that were entered more than once, sorted | list of: lock, number of the next entry `u64`, list of its entries |
 //! | (its entries) | number `u64`, token `u64`, 1 if it has a guard or else 0 `u8`, option of the mode if it has lapsed |
+//! | format 3: receipts of forwarded releases, sorted | list of: position as a string, the caller's node and the number of its call (two `u64`), remaining |
 
 use std::fmt;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ use std::sync::Arc;
 use super::bytes::{MODES, Reader, Writer, index_of};
 use super::{ShardError, Span};
 use crate::checkpoint::{Bounds, Content, Kept, Renewal, Saved, SavedRange, Terms};
-use crate::engine::{Exported, Holders, SavedSession, SavedTransaction};
+use crate::engine::{Exported, Holders, Receipt, SavedSession, SavedTransaction};
 use crate::queue::{Numbered, Numbering, Phase};
 use crate::types::Key;
 
@@ -212,6 +213,12 @@ impl Writer {
                 out.option(entry.lapsed, |out, mode| out.mode(mode, 0));
             });
         });
+        self.list(&holders.receipts, |out, (receipt, remaining)| {
+            out.string(&receipt.position);
+            out.number(receipt.origin);
+            out.number(receipt.number);
+            out.time(*remaining);
+        });
     }
 
     fn transaction(&mut self, saved: &SavedTransaction) {
@@ -228,6 +235,7 @@ impl Writer {
             Phase::Ended => self.put([3]),
         }
         self.time(saved.renewed_for);
+        self.time(saved.kept_for);
         self.list(&saved.locks, |out, (lock, steps)| {
             out.lock(*lock);
             out.steps(steps);
@@ -346,6 +354,14 @@ impl Reader<'_> {
                 })
             })?,
             entries: self.list(|it| Some((it.lock()?, it.numbering()?)))?,
+            receipts: self.list(|it| {
+                let receipt = Receipt {
+                    position: it.string()?.into(),
+                    origin: it.number()?,
+                    number: it.number()?,
+                };
+                Some((receipt, it.time()?))
+            })?,
         })
     }
 
@@ -377,6 +393,7 @@ impl Reader<'_> {
                 _ => return None,
             },
             renewed_for: self.time()?,
+            kept_for: self.time()?,
             locks: self.list(|it| Some((it.lock()?, it.steps()?)))?,
             undone: self.list(|it| Some(it.number()?..it.number()?))?,
             released: self.list(|it| Some((it.number()?, it.list(Self::bounds)?)))?,

@@ -69,6 +69,8 @@ pub(crate) struct Published {
     pub(crate) age: Option<u64>,
     /// Its last wait. The last reference to a waiter drops a waker, so upgrade it only to use it after this lock.
     pub(crate) waiter: Weak<Waiter>,
+    /// Alive while it waits for the verdicts of other nodes.
+    pub(crate) confirming: Weak<()>,
     /// The tick at which a third of the TTL has passed since it began or was last renewed by the manager.
     pub(crate) renew_at: u64,
     /// The tick up to which the manager renews its locks even if it does not wait; 0 if it does not.

@@ -497,3 +497,70 @@ fn a_part_with_many_ranges_passes_a_waiter_that_waits_for_it() {
         .try_lock_range(&space, 51..=51, Mode::Shared)
         .unwrap();
 }
+
+#[test]
+fn moves_do_not_prolong_the_memory_of_what_has_ended() {
+    let (net, id) = (Net::new(HASHED, ALL), HolderId::new(2, 1));
+    part(&net[0], 1).try_lock("a", Mode::Shared).unwrap();
+    part(&net[0], 1).commit(NONE).wait().unwrap();
+    let session = net[0].session_by_id(id, TTL).unwrap();
+    session.try_acquire("b").unwrap().detach();
+    session.close().unwrap();
+    let mut at = 0;
+    net.pass(100, || {
+        net.hand_over(ALL, at, (at + 1) % 3);
+        at = (at + 1) % 3;
+    });
+    net[at].freeze(ALL).unwrap();
+    let export = net[at].export(ALL, 1_000).unwrap();
+    assert_eq!(export.to_bytes(), export.without_holders().to_bytes());
+}
+
+#[test]
+fn a_closed_session_refuses_a_late_request_for_a_lease_that_it_has_released() {
+    let (net, id) = (Net::new(HASHED, ALL), HolderId::new(2, 1));
+    let session = |at: usize| net[at].session_by_id(id, TTL).unwrap();
+    session(0).try_acquire("a").unwrap().release().unwrap();
+    session(0).close().unwrap();
+    net.hand_over(ALL, 0, 1);
+    assert_eq!(
+        session(1).try_acquire("a").err(),
+        Some(AcquireError::SessionOver)
+    );
+    assert_eq!(session(1).close(), Ok(()));
+}
+
+#[test]
+fn a_repeated_abort_or_close_is_confirmed_only_when_the_locks_are_released() {
+    let net = Net::new(HASHED, ALL);
+    let session = || net[0].session_by_id(HolderId::new(2, 1), TTL).unwrap();
+    part(&net[0], 1).try_lock("a", Mode::Shared).unwrap();
+    session().try_acquire("b").unwrap().detach();
+    net.hand_over(ALL, 0, 1);
+    let end = || (part(&net[0], 1).abort().now(), session().close().is_ok());
+    net.cut(true);
+    assert_eq!([end(), end()], [(None, false); 2]);
+    net.cut(false);
+    assert_eq!((end(), net.lens()), ((Some(Ok(())), true), [0; 3]));
+}
+
+#[test]
+fn a_heartbeat_returns_in_time_to_keep_the_locks_that_have_stayed() {
+    let net = Net::new(HASHED, ALL);
+    let token = part(&net[0], 1).try_lock("a", Mode::Shared).unwrap();
+    net.hand_over(ALL, 0, 1);
+    net.cut(true);
+    let heartbeat = part(&net[0], 1).keep_alive();
+    let third = u32::try_from(TTL.as_secs().div_ceil(3)).unwrap();
+    net.pass(third - 1, || assert_eq!(heartbeat.now(), None));
+    net.pass(1, || ());
+    let key = net[0].key("a");
+    assert_eq!(
+        heartbeat.now(),
+        Some(Err(TransactionError::Moved { key, token }))
+    );
+    // The call goes on.
+    net.cut(false);
+    net.pass(3 * third - 1, || ());
+    assert_eq!(net.lens(), [0, 1, 0]);
+}

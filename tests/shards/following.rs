@@ -285,3 +285,67 @@ fn a_commit_and_an_unlock_report_a_lock_that_was_lost_after_its_move() {
         );
     }
 }
+
+/// Takes real time: the guards block for their answers.
+#[test]
+fn a_release_whose_answer_is_lost_is_confirmed_after_the_next_move() {
+    for is_transaction in [false, true] {
+        let (home, clock) = two_shards();
+        let [second, third] = [(); 2].map(|()| node(BY_CALLER, &clock));
+        let (network, calls) = std::sync::mpsc::channel();
+        home.forward_with(10 * TTL, move |call| network.send(call).unwrap());
+        let mut transaction = home.shard(0).transaction(1, TTL);
+        let lease = home.shard(0).try_acquire("lease", 1, TTL).unwrap();
+        transaction.try_lock("row", Mode::Exclusive).unwrap();
+        move_shard(&home, &second, 0, 2);
+        std::thread::scope(|scope| {
+            let end = if is_transaction {
+                scope.spawn(|| transaction.commit().is_ok())
+            } else {
+                scope.spawn(|| lease.release().is_ok())
+            };
+            let call = calls.recv().unwrap();
+            second.receive(call.bytes()).unwrap();
+            move_shard(&second, &third, 0, 3);
+            home.receive(&third.receive(call.bytes()).unwrap().unwrap())
+                .unwrap();
+            assert!(end.join().unwrap());
+        });
+        assert_eq!(third.len(), 1);
+    }
+}
+
+/// Takes real time: the heartbeat blocks for its answer.
+#[test]
+fn a_late_heartbeat_does_not_miss_a_lock_that_was_rolled_back() {
+    let (home, clock) = two_shards();
+    let (next, (network, calls)) = (node(BY_CALLER, &clock), std::sync::mpsc::channel());
+    home.forward_with(10 * TTL, move |call| network.send(call).unwrap());
+    let mut transaction = home.shard(0).transaction(1, TTL);
+    let (handle, savepoint) = (transaction.handle(), transaction.savepoint());
+    transaction.try_lock("row", Mode::Exclusive).unwrap();
+    move_shard(&home, &next, 0, 2);
+    let heartbeat = std::thread::spawn(move || handle.keep_alive());
+    let _lost = calls.recv().unwrap();
+    transaction.rollback_to(savepoint);
+    next.receive(calls.recv().unwrap().bytes()).unwrap();
+    move_shard(&next, &home, 0, 3);
+    assert_eq!(heartbeat.join().unwrap(), Ok(None));
+}
+
+#[test]
+fn a_transaction_keeps_its_locks_while_a_further_one_waits_for_another_node() {
+    let net = Net::new(BY_CALLER, 0);
+    net[0].open(1, 1).unwrap();
+    let (left, here) = (net[0].shard(0).key("row"), net[0].shard(1).key("row"));
+    let mut transaction = net[0].transaction(1, TTL);
+    transaction.try_lock(left, Mode::Exclusive).unwrap();
+    net[0].freeze(0).unwrap();
+    net[0].export(0, 2).unwrap();
+    let mut further = Task::pending(transaction.lock(here, Mode::Exclusive));
+    net.pass(100, || ());
+    net[0].thaw(0, 3).unwrap();
+    assert!(matches!(further.poll(), Some(Ok(_))));
+    drop(further);
+    assert_eq!(transaction.commit(), Ok(()));
+}

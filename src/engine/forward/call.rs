@@ -25,6 +25,16 @@ pub(crate) struct Call {
     pub(crate) steps: Steps,
 }
 
+impl Call {
+    /// A pause before the call is sent again. A renewal has to get through within its TTL.
+    pub(super) fn pause(&self, usual: Duration) -> Duration {
+        match self.op {
+            Op::Renew(ttl) => usual.min(ttl / 8),
+            _ => usual,
+        }
+    }
+}
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Op {
     Check,
@@ -122,6 +132,8 @@ pub(crate) struct Answers(Mutex<State>);
 struct State {
     /// The calls without a verdict, and one more while calls are added.
     open: usize,
+    /// The caller no longer waits for those.
+    is_given_up: bool,
     outcome: Outcome,
     waker: Option<Waker>,
 }
@@ -134,6 +146,7 @@ impl Answers {
         };
         Arc::new(Self(Mutex::new(State {
             open: 1,
+            is_given_up: false,
             outcome,
             waker: None,
         })))
@@ -163,10 +176,22 @@ impl Answers {
         waker.into_iter().for_each(wake_one);
     }
 
+    /// Counts the verdicts that are missing against that lock, and waits for them no longer.
+    pub(super) fn give_up(&self, lock: LockName) {
+        let mut state = self.0.lock();
+        if state.open > 0 {
+            state.is_given_up = true;
+            state.outcome.failed.push((lock, Failure::Unanswered));
+            let waker = state.waker.take();
+            drop(state);
+            waker.into_iter().for_each(wake_one);
+        }
+    }
+
     /// `None` while a verdict is missing.
     pub(crate) fn outcome(&self) -> Option<Outcome> {
         let state = self.0.lock();
-        (state.open == 0).then(|| state.outcome.clone())
+        (state.open == 0 || state.is_given_up).then(|| state.outcome.clone())
     }
 
     /// What is known so far. A missing verdict counts as a failure of that lock.

@@ -5,6 +5,7 @@
 //! | `mod.rs` | the outbox: a call is sent, repeated and answered |
 //! | `call.rs` | a call, its verdict, and the future of several verdicts |
 //! | `receive.rs` | the node that serves the lock carries the call out |
+//! | `receipts.rs` | it remembers which releases it has carried out |
 //!
 //! A call names one lock. The embedder's *courier* carries it, and may lose, repeat, delay or misroute it.
 //!
@@ -17,9 +18,12 @@
 //! | sent | any other verdict | answered; later verdicts find no call |
 //! | due | it is of no use any more, or has met silence for [`PATIENCE`] | given up |
 //!
+//! The caller of a renewal waits for a third of its TTL at most. It has other locks to keep alive, and the copy of this one.
+//!
 //! One mutex guards the calls, and no other lock is taken inside it but that of their answers. The thread that takes a call out answers it.
 
 mod call;
+mod receipts;
 mod receive;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -29,7 +33,8 @@ use std::sync::Weak;
 use std::time::Duration;
 
 pub(crate) use self::call::{Answers, Call, Failure, Member, Op, Outcome, Verdict};
-use self::receive::Receipts;
+pub(crate) use self::receipts::Receipt;
+use self::receipts::Receipts;
 use super::Engine;
 use crate::queue::{LockName, Steps};
 use crate::routing::Span;
@@ -198,7 +203,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         let (engine, answers) = (self.engine, Answers::new());
         let now = engine.time.now();
         let tick = engine.time.tick_of(now);
-        let (is_on, mut numbers) = (self.is_on(), vec![]);
+        let (is_on, mut numbers, mut first) = (self.is_on(), vec![], None);
         for (lock, steps) in locks {
             let route = is_on.then(|| self.route_of(lock, op));
             let Some(Some((position, end))) = route else {
@@ -214,6 +219,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
             let (origin, number) = (engine.outbox.origin, calls.next_number());
             answers.add_one();
             numbers.push(number);
+            first.get_or_insert(lock);
             calls.insert(Pending {
                 call: Call {
                     origin,
@@ -234,6 +240,11 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         }
         self.send(numbers);
         answers.finish_one();
+        if let (Op::Renew(ttl), Some(lock), None) = (op, first, answers.outcome()) {
+            let (answers, due) = (Arc::downgrade(&answers), engine.time.after(tick, ttl / 3));
+            let give_up = move |_: &_| answers.upgrade().iter().for_each(|it| it.give_up(lock));
+            engine.expiry().alarm(due, give_up);
+        }
         answers
     }
 
@@ -284,7 +295,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
             } else {
                 LONGEST_PAUSE
             };
-            (pending.due, pending.tries) = (time.after(tick, silence + busy), pending.tries + 1);
+            let silence = pending.call.pause(silence) + busy;
+            (pending.due, pending.tries) = (time.after(tick, silence), pending.tries + 1);
             sent.push((Arc::clone(&courier), pending.call.clone()));
             calls.insert(pending);
         }
@@ -372,7 +384,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
             Verdict::Done { left, next } => (left, next),
             Verdict::Later => {
                 let pause = FIRST_PAUSE * (1 << pending.tries.saturating_sub(1).min(7));
-                (pending.heard, pending.due) = (tick, time.after(tick, pause.min(LONGEST_PAUSE)));
+                let pause = pending.call.pause(pause.min(LONGEST_PAUSE));
+                (pending.heard, pending.due) = (tick, time.after(tick, pause).max(tick + 1));
                 calls.insert(pending);
                 drop(calls);
                 return self.set_alarm();

@@ -3,33 +3,14 @@
 //! A call runs between the check of its shard and the next export ([`ShardHandler::calling`]), so its effect moves on with
 //! the lock.
 //!
-//! A repeated call does no harm, since it names its entry. But a repeated release would find the entry gone. So the node keeps
-//! a *receipt* with the first verdict, for longer than a sender repeats a call.
-//!
 //! [`ShardHandler::calling`]: crate::engine::shards::ShardHandler::calling
 
-use std::collections::{BTreeMap, VecDeque};
-use std::time::Duration;
-
-use super::{Call, Failure, ForwardHandler, Member, Op, PATIENCE, Verdict};
+use super::{Call, Failure, ForwardHandler, Member, Op, Verdict};
 use crate::engine::ticks::{ENDLESS, nanos};
 use crate::error::TransactionError;
 use crate::queue::LockName;
 use crate::routing::{Routing, ShardState};
 use crate::table::{BY_TOKEN, Layout, Name, Unrenewed};
-
-const RECEIPT_LIFE: Duration = PATIENCE.saturating_mul(2);
-
-/// The sender of a call that has released an entry, and its number.
-type Receipt = (u64, u64);
-
-/// Its mutex is held throughout a release, and so comes before the locks of queues.
-#[derive(Default)]
-pub(super) struct Receipts {
-    verdicts: BTreeMap<Receipt, Result<u64, Failure>>,
-    /// With the ticks at which they go, in their order.
-    oldest: VecDeque<(u64, Receipt)>,
-}
 
 impl<L: Layout> ForwardHandler<'_, L> {
     pub(crate) fn receive(self, call: &Call) -> Verdict {
@@ -64,48 +45,7 @@ impl<L: Layout> ForwardHandler<'_, L> {
     }
 
     /// The tick until which the lock lasts, or why it does not. `None` if that can't be said now.
-    fn apply_once(self, call: &Call) -> Option<Result<u64, Failure>> {
-        if !matches!(call.op, Op::Release { .. }) {
-            return self.apply(call);
-        }
-        let receipt = (call.origin, call.number);
-        let mut receipts = self.engine.outbox.receipts.lock();
-        if let Some(verdict) = receipts.verdicts.get(&receipt) {
-            return Some(*verdict);
-        }
-        let verdict = self.apply(call)?;
-        self.keep_receipt(&mut receipts, receipt, verdict);
-        Some(verdict)
-    }
-
-    fn keep_receipt(self, all: &mut Receipts, receipt: Receipt, verdict: Result<u64, Failure>) {
-        let time = &self.engine.time;
-        let until = time.after(time.tick_of(time.now()), RECEIPT_LIFE);
-        all.verdicts.insert(receipt, verdict);
-        all.oldest.push_back((until, receipt));
-        if all.oldest.len() == 1 {
-            self.drop_receipts_at(until);
-        }
-    }
-
-    fn drop_receipts_at(self, tick: u64) {
-        self.engine.expiry().alarm(tick, move |engine| {
-            let mut receipts = engine.outbox.receipts.lock();
-            while let Some(&(until, receipt)) = receipts.oldest.front() {
-                if until > tick {
-                    // A little later, so that one alarm drops many.
-                    let next = engine.time.after(until, Duration::from_secs(1));
-                    drop(receipts);
-                    return engine.forward().drop_receipts_at(next);
-                }
-                receipts.oldest.pop_front();
-                receipts.verdicts.remove(&receipt);
-            }
-            *receipts = Receipts::default();
-        });
-    }
-
-    fn apply(self, call: &Call) -> Option<Result<u64, Failure>> {
+    pub(super) fn apply(self, call: &Call) -> Option<Result<u64, Failure>> {
         let (engine, lock, op) = (self.engine, call.lock, call.op);
         let transactions = engine.transactions().in_part();
         let result = match call.member {

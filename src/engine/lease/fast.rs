@@ -115,7 +115,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// Both in one call.
-    #[cfg(test)]
+    #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
     pub(crate) fn release(
         &self,
         located: (Handle, Option<Cell<'_>>),

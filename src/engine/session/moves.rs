@@ -24,6 +24,7 @@ use crate::types::{HolderId, Key, Loss};
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SavedSession {
     pub(crate) id: HolderId,
+    /// If it was closed, for how long it is still remembered.
     pub(crate) ttl: Duration,
     /// Zero if it was closed.
     pub(crate) remaining: Duration,
@@ -132,17 +133,21 @@ impl<L: Layout> SessionHandler<'_, L> {
 
     /// Has exports of the shards of its leases carry a session with an id. Called before it ends.
     pub(super) fn touch_all(self, core: &SessionCore) {
-        let (Member::Session(id), Some(node)) = (core.member(), self.engine.shards().node()) else {
-            return;
-        };
-        let keys = core.book.lock().keys();
-        for key in keys {
-            let span = node
-                .routes
-                .at(key, None, |at| self.engine.shards().span_at(at));
-            if let Some(span) = span.flatten() {
-                self.engine.sessions.by_id.touch(id, &span);
-            }
+        if let Member::Session(id) = core.member() {
+            let keys = core.book.lock().keys();
+            keys.into_iter().for_each(|key| self.touch(id, key, None));
+        }
+    }
+
+    /// The same for the shard of one key, with the bytes of its name.
+    #[cold]
+    pub(crate) fn touch(self, id: HolderId, key: Key, name: Option<&[u8]>) {
+        let shards = self.engine.shards();
+        let span = shards
+            .node()
+            .and_then(|it| it.routes.at(key, name, |at| shards.span_at(at)));
+        if let Some(span) = span.flatten() {
+            self.engine.sessions.by_id.touch(id, &span);
         }
     }
 
@@ -206,7 +211,9 @@ impl<L: Layout> SessionHandler<'_, L> {
                     time.resumed(now, nanos(ttl)).unwrap_or(0),
                 );
             }
-            (Some(core), Op::Close { unclean }) => _ = self.end_everywhere(&core, unclean),
+            (Some(core), Op::Close { unclean }) if !core.was_closed() => {
+                _ = self.end_everywhere(&core, unclean)
+            }
             _ => {}
         }
     }
@@ -218,7 +225,9 @@ impl<L: Layout> SessionHandler<'_, L> {
         unclean: bool,
     ) -> Result<Option<Arc<Answers>>, SessionError> {
         self.touch_all(core);
-        if !self.end(core, unclean) {
+        // The close of a session by id may be repeated, or have come from another node.
+        let is_repeated = || core.was_closed() && core.book.lock().number.is_some();
+        if !self.end(core, unclean) && !is_repeated() {
             return Err(SessionError::Over);
         }
         let close = || self.apply_to_moved(core, Op::Close { unclean });
@@ -248,10 +257,15 @@ impl<L: Layout> SessionHandler<'_, L> {
             let remaining = time.until(core.until(), now);
             let mut leases = core.moved();
             leases.retain(is_exported);
+            let kept_for = time.until(time.after(core.deadline(), core.ttl), now);
             // One that has expired here may be kept alive elsewhere.
             (!remaining.is_zero() || core.was_closed()).then_some(SavedSession {
                 id,
-                ttl: core.ttl,
+                ttl: if remaining.is_zero() {
+                    kept_for
+                } else {
+                    core.ttl
+                },
                 remaining,
                 leases,
             })
@@ -266,17 +280,25 @@ impl<L: Layout> SessionHandler<'_, L> {
         span: &Span,
     ) -> Option<Arc<SessionCore>> {
         let (time, now) = (&self.engine.time, self.engine.time.now());
-        let (tick, deadline) = (
-            time.tick_of(now),
-            time.resumed(now, nanos(saved.remaining))?,
-        );
+        // An id is remembered for a TTL after its deadline. So each takes half of the time that is left of a closed one.
+        let half = (saved.ttl / 2).max(time.shortest_ttl());
+        let (ttl, remaining) = match saved.remaining {
+            Duration::ZERO => (half, half),
+            remaining => (saved.ttl, remaining),
+        };
+        let (tick, deadline) = (time.tick_of(now), time.resumed(now, nanos(remaining))?);
         let stays =
             |core: &SessionCore| core.was_closed() || core.keep_alive(tick, deadline).is_some();
         let known = self.engine.sessions.by_id.get(saved.id);
         let core = known.filter(|core| stays(core)).or_else(|| {
-            let new = self.open_until(saved.id.owner(), saved.ttl, deadline, false);
+            let new = self.open_until(saved.id.owner(), ttl, deadline, false);
             Some(self.give_id(saved.id, &new.ok()?, stays))
         })?;
+        // Before the gate opens, or a late request would be granted.
+        if saved.remaining.is_zero() && !core.was_closed() {
+            // It may have expired here.
+            let _ = self.end_everywhere(&core, false);
+        }
         self.engine.sessions.by_id.touch(saved.id, span);
         core.book.lock().moved.extend(&saved.leases);
         Some(core)
@@ -285,14 +307,10 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// What follows once the gate is open: the session may have been closed here or there, or lasts longer here.
     pub(in crate::engine) fn settle_import(self, saved: &SavedSession, core: &Arc<SessionCore>) {
         let (engine, now) = (self.engine, self.engine.time.now());
-        if saved.remaining.is_zero() {
-            // It may be over here too.
-            let _ = self.end_everywhere(core, false);
-        }
         for &(key, token) in &saved.leases {
             let name = engine.name(key, token);
             // An error says that the lease is over.
-            if core.was_closed() {
+            if core.was_closed() || saved.remaining.is_zero() {
                 let _ = engine.leases().release_all_entries(&name, false);
             } else {
                 let _ = engine.leases().renew_by_key(&name, core.deadline(), now);

@@ -14,7 +14,7 @@ use super::NodeHandler;
 use crate::checkpoint::{Content, Saved, SavedRange};
 use crate::engine::checkpoint::{Saver, import};
 use crate::engine::observe::Surveyed;
-use crate::engine::{SavedSession, SavedTransaction};
+use crate::engine::{Receipt, SavedSession, SavedTransaction};
 use crate::queue::{LockName, Numbering};
 use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
 use crate::sync::Ordering;
@@ -55,6 +55,7 @@ pub(crate) struct Holders {
     pub(crate) sessions: Vec<SavedSession>,
     /// For the leases that were entered more than once.
     pub(crate) entries: Vec<(LockName, Numbering)>,
+    pub(crate) receipts: Vec<(Receipt, Duration)>,
 }
 
 impl Holders {
@@ -63,6 +64,7 @@ impl Holders {
             && self.transactions.is_sorted_by(|one, next| one.id < next.id)
             && self.sessions.is_sorted_by(|one, next| one.id < next.id)
             && self.entries.is_sorted_by(|one, next| one.0 < next.0)
+            && self.receipts.is_sorted_by(|one, next| one.0 < next.0)
             && self
                 .transactions
                 .iter()
@@ -231,6 +233,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                     .sessions()
                     .export(span, &content, sessions.into_values()),
                 entries,
+                receipts: engine.forward().export_receipts(span),
             },
             content,
         }
@@ -349,6 +352,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         let parts: Vec<_> = export.holders.transactions.iter().map(join).collect();
         let join = |saved| Some((saved, sessions.import(saved, span)?));
         let joined: Vec<_> = export.holders.sessions.iter().filter_map(join).collect();
+        engine.forward().import_receipts(&export.holders.receipts);
         let open = self.open_gate(export.epochs.1);
         self.routes.change(span, |map| {
             map.update(span, |it| {

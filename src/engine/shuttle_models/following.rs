@@ -148,6 +148,25 @@ fn shuttle_an_upgrade_by_id_moves_with_its_part() {
     });
 }
 
+#[test]
+fn shuttle_a_closed_session_gets_no_lease_during_its_import() {
+    check(|| {
+        let (a, b, id) = (World::node(), World::without_shards(), HolderId::new(1, 1));
+        let ask = move |world: &World| {
+            let session = world.locks.session_of(id, LONG).expect("there is room");
+            session.try_acquire(KEY).map(drop)
+        };
+        assert_eq!(ask(&a), Ok(()));
+        assert_eq!(
+            a.locks.session_of(id, LONG).map(crate::Session::close),
+            Ok(Ok(()))
+        );
+        let late = b.spawn(ask);
+        a.hand_over(&b, 2);
+        assert!(join(late).is_err());
+    });
+}
+
 /// The shard comes back without the lock, and with the abort that has released it.
 #[test]
 fn shuttle_an_abort_that_is_imported_is_no_loss() {

@@ -185,7 +185,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let is_aborted = check_not_aborted(&state).is_err();
         drop(state);
         match (op, listed) {
-            // The abort has emptied the list, but a piece of a range or a late grant may be left.
+            // A piece of a range or a late grant may be left that the abort has not seen.
             (Op::Abort(_) | Op::Release { .. } | Op::Commit, _) if is_aborted => {
                 self.give_up(core, lock, Op::Abort(None))
             }

@@ -253,6 +253,12 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
                 Err(TransactionError::Moved { .. })
             )
         });
+        // A part lists them until they are released, so that a repeated abort waits for that.
+        let mut state = core.state.lock();
+        if state.part.is_some() {
+            state.locks.extend(locks.iter().copied());
+        }
+        drop(state);
         Some(
             self.engine
                 .forward()

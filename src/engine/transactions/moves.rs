@@ -22,6 +22,8 @@ pub(crate) struct SavedTransaction {
     pub(crate) phase: Phase,
     /// For how long the manager renews its locks.
     pub(crate) renewed_for: Duration,
+    /// For how long it is remembered without a lock and without a further call.
+    pub(crate) kept_for: Duration,
     /// Its locks in the shard, sorted.
     pub(crate) locks: Vec<(LockName, Steps)>,
     pub(crate) undone: Vec<Range<u64>>,
@@ -104,6 +106,13 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 .and_then(|it| it.aborted)
                 .map_or(state.phase, Phase::Aborted),
             renewed_for: time.until(state.renew_until, now),
+            kept_for: match part {
+                Some(part) if locks.is_empty() => {
+                    time.until(part.kept_until.saturating_sub(1), now)
+                }
+                Some(part) => time.until(part.kept_until, now).max(core.ttl),
+                None => core.ttl,
+            },
             locks: locks.into_iter().map(with_steps).collect(),
             undone: part.map(Part::undone).unwrap_or_default(),
             released,
@@ -120,7 +129,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let (time, home) = (&self.engine.time, self.with_guard(saved.id));
         let core = home
             .clone()
-            .unwrap_or_else(|| self.part(saved.id, saved.ttl));
+            .unwrap_or_else(|| self.part_kept_for(saved.id, saved.ttl, Some(saved.kept_for)));
         let _call = core.calls.lock();
         // Before the gate opens. After that, a lock that the abort has released would look lost.
         if let Phase::Aborted(by) = saved.phase {

@@ -8,11 +8,11 @@
 //! | active, prepared | as the phase allows | done | ends it | ends it |
 //! | wounded | `Aborted` | `Aborted` | `Aborted` | ends it |
 //! | ended by a commit | `Aborted` | `Ended` | releases what has arrived since; the same answer | `Ended` |
-//! | ended by an abort | `Aborted` | `Aborted` | `Aborted` | nothing |
+//! | ended by an abort | `Aborted` | `Aborted` | `Aborted` | asks again for the locks that have left |
 //!
-//! It is forgotten a TTL after its last call and after the end of its last lock. One that goes on and has given up a lock
-//! stays for two more, and for as long as it is renewed automatically. The node that has granted that lock may still list it:
-//! it may grant another lock a TTL later, and be asked for both after a further one.
+//! It is forgotten a TTL after its last call and after the end of its last lock. A move does not prolong that. After a
+//! rollback it stays for three TTLs, and for as long as it is renewed automatically. The node that has granted the lock may
+//! still list it: that node may grant another lock a TTL later, and be asked for both after a further one.
 //!
 //! Each call holds [`TransactionCore::calls`], inside [`calling`](crate::engine::shards::ShardHandler::calling). A request for
 //! a lock gives both up only while it waits. An export and an import take that mutex too. So each of them finds the others
@@ -56,6 +56,13 @@ pub(super) fn check_not_aborted(state: &Published) -> Result<(), TransactionErro
     }
 }
 
+impl TransactionCore {
+    /// Fails if it was aborted, or has ended.
+    pub(crate) fn check_running(&self) -> Result<(), TransactionError> {
+        check_running(&self.state.lock())
+    }
+}
+
 /// A lock that is unknown where it should be was lost with its node.
 fn check_expected(state: &Published, expected: &[Expected]) -> Result<(), TransactionError> {
     let is_known = |lock: LockName| state.lists(lock) || state.has_released(lock);
@@ -70,23 +77,38 @@ fn check_expected(state: &Published, expected: &[Expected]) -> Result<(), Transa
 impl<L: Layout> TransactionHandler<'_, L> {
     /// The part with that id, which is made if there is none. It is kept for a TTL from now.
     pub(crate) fn part(self, id: HolderId, ttl: Duration) -> Arc<TransactionCore> {
+        self.part_kept_for(id, ttl, None)
+    }
+
+    /// The same, or for that time.
+    pub(super) fn part_kept_for(
+        self,
+        id: HolderId,
+        ttl: Duration,
+        kept: Option<Duration>,
+    ) -> Arc<TransactionCore> {
         loop {
-            if let Some(core) = self.known_part(id) {
+            if let Some(core) = self.find_part(id, kept) {
                 return core;
             }
             let new = self.register(id.owner().0, ttl, self.engine.time.now());
             let mut state = new.state.lock();
             (state.number, state.part) = (id.number(), Some(Box::default()));
             drop(state);
-            if !self.add_part(id, &new) {
+            if !self.add_part(id, &new, kept.unwrap_or(ttl)) {
                 self.end(&new);
             }
         }
     }
 
-    /// Lets calls by id find a transaction that has a part. False if the id has one already.
-    pub(crate) fn add_part(self, id: HolderId, core: &Arc<TransactionCore>) -> bool {
-        let until = self.keep_part(core);
+    /// Lets calls by id find a transaction that has a part, for that time at least. False if the id has one already.
+    pub(crate) fn add_part(
+        self,
+        id: HolderId,
+        core: &Arc<TransactionCore>,
+        kept: Duration,
+    ) -> bool {
+        let until = self.keep_part(core, kept);
         let is_new = Arc::ptr_eq(
             core,
             &self.engine.transactions.parts.insert(id, core, |_| true),
@@ -98,15 +120,20 @@ impl<L: Layout> TransactionHandler<'_, L> {
     }
 
     pub(crate) fn known_part(self, id: HolderId) -> Option<Arc<TransactionCore>> {
+        self.find_part(id, None)
+    }
+
+    fn find_part(self, id: HolderId, kept: Option<Duration>) -> Option<Arc<TransactionCore>> {
         let parts = &self.engine.transactions.parts;
-        self.keep_part(&*parts.get(id)?);
+        let core = parts.get(id)?;
+        self.keep_part(&core, kept.unwrap_or(core.ttl));
         // It may have been forgotten just before it was kept.
         parts.get(id)
     }
 
-    fn keep_part(self, core: &TransactionCore) -> u64 {
+    fn keep_part(self, core: &TransactionCore, kept: Duration) -> u64 {
         let time = &self.engine.time;
-        let until = time.after(time.tick_of(time.now()) + 1, core.ttl);
+        let until = time.after(time.tick_of(time.now()) + 1, kept);
         if let Some(part) = &mut core.state.lock().part {
             part.kept_until = part.kept_until.max(until);
         }
@@ -135,8 +162,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             let is_busy = part.is_some_and(|it| it.asking.is_some())
                 || state.renew_until > tick && (remembers || is_running && !state.locks.is_empty());
             let busy = is_busy.then_some(tick).into_iter().chain(last);
-            let longer = core.ttl.saturating_mul(2 * u32::from(remembers));
-            let kept = time.after(part.map_or(0, |it| it.kept_until), longer);
+            let kept = part.map_or(0, |it| it.kept_until);
             busy.map(|it| time.after(it + 1, core.ttl))
                 .fold(kept, u64::max)
         };
@@ -193,7 +219,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
 
     pub(crate) fn keep_part_alive(self, core: &TransactionCore) -> Confirming {
         self.call(core, || {
-            check_running(&core.state.lock())?;
+            core.check_running()?;
             Ok(self.keep_alive(core, core.ttl, true)?.1)
         })
     }
@@ -262,19 +288,20 @@ impl<L: Layout> TransactionHandler<'_, L> {
 
     pub(crate) fn abort_part(self, core: &TransactionCore) -> Confirming {
         self.call(core, || {
-            if check_running(&core.state.lock()) == Err(TransactionError::Ended) {
+            if core.check_running() == Err(TransactionError::Ended) {
                 return Err(TransactionError::Ended);
             }
             let answers = self.abort_and_ask(core, None);
             // It says that the part is aborted.
             let _ = self.end_part(core);
-            answers.map_or_else(|| self.apply_to_all(core, vec![], Op::Check), Ok)
+            let repeat = || self.apply_to_all(core, core.locks(), Op::Abort(None));
+            answers.map_or_else(repeat, Ok)
         })
     }
 
     pub(crate) fn roll_part_back(self, core: &TransactionCore, steps: &Range<u64>) -> Confirming {
         self.call(core, || {
-            check_running(&core.state.lock())?;
+            core.check_running()?;
             self.undo(core, steps.clone());
             let op = Op::Rollback(steps.start, steps.end);
             self.apply_to_all(core, core.rolled_back(slice::from_ref(steps)), op)
@@ -283,6 +310,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
 
     /// Notes that these steps are rolled back, and fails a wait of one of them.
     pub(super) fn undo(self, core: &TransactionCore, steps: Range<u64>) {
+        self.keep_part(core, core.ttl.saturating_mul(3));
         let mut state = core.state.lock();
         let waiter = state.waiter.upgrade();
         let is_undone = state.part.as_mut().is_some_and(|part| {
@@ -320,7 +348,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
     /// Gives up a lock that was granted after the end of the part, or after the rollback of its step. Inside a
     /// [call](Self::call).
     pub(crate) fn settle_grant(self, core: &TransactionCore, lock: LockName, step: u64) {
-        let op = match check_running(&core.state.lock()) {
+        let op = match core.check_running() {
             Ok(()) => Op::Rollback(step, step.saturating_add(1)),
             Err(TransactionError::Aborted { by }) => Op::Abort(by),
             Err(_) => Op::Commit,

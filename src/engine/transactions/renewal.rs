@@ -57,6 +57,14 @@ impl<L: Layout> TransactionHandler<'_, L> {
         Ok(())
     }
 
+    /// Keeps the published locks alive as a wait does, for as long as the result lives.
+    pub(crate) fn begin_confirming(self, core: &TransactionCore) -> Arc<()> {
+        let confirming = Arc::new(());
+        core.state.lock().confirming = Arc::downgrade(&confirming);
+        self.set_timer(core);
+        confirming
+    }
+
     /// Renews the published locks while the transaction goes on. Returns the first deadline here, and the answers for the
     /// locks that have left if it `forwards` the call.
     pub(crate) fn keep_alive(
@@ -150,20 +158,19 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let newest = state.waiter.upgrade();
         let waiter = newest.as_ref().filter(|it| !it.is_answered());
         let is_running = matches!(state.phase, Phase::Active | Phase::Prepared);
-        if !is_running || waiter.is_none() && tick >= state.renew_until {
+        let waits = waiter.is_some() || state.confirming.strong_count() > 0;
+        if !is_running || !waits && tick >= state.renew_until {
             let timer = state.timer.take();
             drop(state);
             return self.stop_timer(timer);
         }
-        let is_due = tick >= state.renew_at || waiter.is_some() && state.was_cut_short;
+        let is_due = tick >= state.renew_at || waits && state.was_cut_short;
         // The next node of a lock renews it by itself, but does not know of a wait here.
-        let (has_permit, forwards) = (
-            state.has_permit,
-            state.forwards_renewals || waiter.is_some(),
-        );
-        let ttl = match waiter {
-            Some(_) => core.ttl,
-            None => time.until(state.renew_until, now).min(core.ttl),
+        let (has_permit, forwards) = (state.has_permit, state.forwards_renewals || waits);
+        let ttl = if waits {
+            core.ttl
+        } else {
+            time.until(state.renew_until, now).min(core.ttl)
         };
         if is_due {
             state.renew_at = time.part(tick, core.ttl, 3);

@@ -16,9 +16,10 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use super::list::Lock;
+use super::moved::Asked;
 use super::state::State;
 use crate::engine::ticks::BadTtl;
-use crate::engine::{Answers, Engine, Entered, Op, SpaceCore, SpaceRequest};
+use crate::engine::{Engine, Entered, Op, SpaceCore, SpaceRequest};
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{Acquired, PlainRequest, RangeAsk, Request, WaitPolicy, Waiter, Work};
 use crate::sync::Arc;
@@ -55,7 +56,7 @@ enum Step {
 /// A grant that counts only if the transaction's locks on other nodes are still in force.
 #[derive(Debug)]
 struct Confirming {
-    answers: Arc<Answers>,
+    asked: Asked,
     token: FencingToken,
     /// The number of places in the list before the grant.
     places: usize,
@@ -308,11 +309,11 @@ impl<'t> Asking<'t> {
         if !matches!(self.step, Step::Confirming(_)) {
             let places = self.state.locks.places().len();
             let token = std::task::ready!(self.poll_here(context))?;
-            let Some(answers) = self.state.ask_away(self.engine, Op::Check) else {
+            let Some(asked) = self.state.ask_away(self.engine, Op::Check) else {
                 return Poll::Ready(Ok(token));
             };
             self.step = Step::Confirming(Box::new(Confirming {
-                answers,
+                asked,
                 token,
                 places,
             }));
@@ -320,13 +321,13 @@ impl<'t> Asking<'t> {
         let Step::Confirming(confirming) = &self.step else {
             return Poll::Pending;
         };
-        let outcome = std::task::ready!(confirming.answers.poll(context));
+        let outcome = std::task::ready!(confirming.asked.answers.poll(context));
+        let confirmed = self
+            .state
+            .take_verdicts(self.engine, &confirming.asked, &outcome);
         let (token, places) = (confirming.token, confirming.places);
         self.step = Step::Done;
-        Poll::Ready(
-            self.confirm(outcome.of_transaction().map(drop), places)
-                .map(|()| token),
-        )
+        Poll::Ready(self.confirm(confirmed, places).map(|()| token))
     }
 
     fn poll_here(&mut self, context: &Context<'_>) -> Poll<Answer> {

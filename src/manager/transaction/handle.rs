@@ -3,8 +3,8 @@
 use std::fmt;
 
 use super::Transaction;
-use crate::engine::Engine;
 use crate::engine::ticks::ENDLESS;
+use crate::engine::{Engine, Failure};
 use crate::error::TransactionError;
 use crate::manager::away;
 use crate::queue::TransactionCore;
@@ -69,9 +69,16 @@ impl TransactionHandle {
         let (first, answers) = engine.transactions().keep_alive(core, core.ttl, true)?;
         let is_exported = |lock: &(_, _)| engine.transactions().is_exported(*lock);
         let away = || core.locks().into_iter().find(is_exported);
-        let outcome = answers
+        let mut outcome = answers
             .outcome()
             .unwrap_or_else(|| away::wait(engine, &answers, away()));
+        // The transaction may have given a lock up meanwhile, or have ended.
+        outcome.failed.retain(|&((key, token), failure)| {
+            failure != Failure::Over || core.token_of(key) == Some(token)
+        });
+        if !outcome.failed.is_empty() {
+            core.check_running()?;
+        }
         let elsewhere = Some(outcome.of_transaction()?).filter(|&until| until != ENDLESS);
         let first = first.into_iter().chain(elsewhere).min();
         Ok(first.map(|tick| self.engine.time.start_of(tick)))

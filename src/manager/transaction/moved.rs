@@ -7,7 +7,7 @@ use std::iter::successors;
 
 use super::list::Lock;
 use super::state::State;
-use crate::engine::{Answers, Engine, Member, Op};
+use crate::engine::{Answers, Engine, Member, Op, Outcome};
 use crate::error::TransactionError;
 use crate::manager::away;
 use crate::queue::{Acquired, LockName, Part, Phase, TransactionCore};
@@ -17,6 +17,15 @@ use crate::types::{HolderId, Key, Mode};
 
 /// A request in a space gets the names of so many locks of its part. With more, the space searches for them.
 const FEW_LOCKS: usize = 16;
+
+/// The calls for the locks that are away.
+#[derive(Debug)]
+pub(super) struct Asked {
+    pub(super) answers: Arc<Answers>,
+    first: LockName,
+    /// Keeps all locks alive, if the verdicts have not come at once.
+    renewal: Option<Arc<()>>,
+}
 
 impl State {
     /// What another node has to know of it.
@@ -39,26 +48,47 @@ impl State {
 
     /// Asks the nodes of the locks that are away. `None` if there are none.
     #[inline(always)]
-    pub(super) fn ask_away(&self, engine: &Engine, op: Op) -> Option<Arc<Answers>> {
+    pub(super) fn ask_away(&mut self, engine: &Engine, op: Op) -> Option<Asked> {
         let may_be_away = self.rare.as_ref().is_some_and(|it| !it.away.is_empty());
         may_be_away.then(|| self.ask_away_slow(engine, op))?
     }
 
     #[cold]
-    fn ask_away_slow(&self, engine: &Engine, op: Op) -> Option<Arc<Answers>> {
+    fn ask_away_slow(&mut self, engine: &Engine, op: Op) -> Option<Asked> {
         let away = self.away();
-        (!away.is_empty()).then(|| engine.forward().ask(away, op, self.member()))
+        let first = *away.first()?;
+        let answers = engine.forward().ask(away, op, self.member());
+        // The next check finds an abort again.
+        let waits = answers.outcome().is_none() && self.publish(engine).is_ok();
+        let renewal = waits.then(|| engine.transactions().begin_confirming(self.core(engine)));
+        Some(Asked {
+            answers,
+            first,
+            renewal,
+        })
     }
 
     /// The same, and blocks for their verdicts.
-    pub(super) fn confirm_away(&self, engine: &Engine, op: Op) -> Result<(), TransactionError> {
-        let away = self.away();
-        if away.is_empty() {
+    pub(super) fn confirm_away(&mut self, engine: &Engine, op: Op) -> Result<(), TransactionError> {
+        let Some(asked) = self.ask_away(engine, op) else {
             return Ok(());
-        }
-        away::ask(engine, &away, op, self.member())
-            .of_transaction()
-            .map(drop)
+        };
+        let outcome = away::wait(engine, &asked.answers, Some(asked.first));
+        self.take_verdicts(engine, &asked, &outcome)
+    }
+
+    /// Fails unless the locks on other nodes were in force, and those here have outlasted the wait for that.
+    pub(super) fn take_verdicts(
+        &mut self,
+        engine: &Engine,
+        asked: &Asked,
+        outcome: &Outcome,
+    ) -> Result<(), TransactionError> {
+        outcome.of_transaction()?;
+        asked
+            .renewal
+            .as_ref()
+            .map_or(Ok(()), |_| self.check(engine))
     }
 
     /// A lock that another state has taken. It is released by its token.
@@ -138,7 +168,7 @@ impl State {
         let id = HolderId::new(core.owner, published.number);
         drop(published);
         let transactions = engine.transactions();
-        transactions.add_part(id, &core);
+        transactions.add_part(id, &core, core.ttl);
         for lock in self.locks.from(0) {
             transactions.touch_lock(id, lock.name());
         }

@@ -1,0 +1,102 @@
+//! A repeated call does no harm, since it names its entry. But a repeated release would find the entry gone, and say that the
+//! lock was lost. So a node keeps a *receipt* for each release, for longer than a sender repeats a call. It moves with the shard.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::{Call, Failure, ForwardHandler, Member, Op, PATIENCE};
+use crate::engine::ticks::ENDLESS;
+use crate::routing::Span;
+use crate::sync::Arc;
+use crate::table::Layout;
+
+const LIFE: Duration = PATIENCE.saturating_mul(2);
+
+/// Names a call that has released a lock in force.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Receipt {
+    pub(crate) position: Arc<[u8]>,
+    pub(crate) origin: u64,
+    pub(crate) number: u64,
+}
+
+/// Its mutex is held throughout a release, and so comes before the locks of queues.
+#[derive(Default)]
+pub(super) struct Receipts {
+    /// With the ticks at which they go.
+    all: BTreeMap<Receipt, u64>,
+    by_tick: BTreeSet<(u64, Receipt)>,
+}
+
+impl<L: Layout> ForwardHandler<'_, L> {
+    /// [`apply`](Self::apply), unless the call has a receipt.
+    pub(super) fn apply_once(self, call: &Call) -> Option<Result<u64, Failure>> {
+        match (call.op, call.member) {
+            // The part of a transaction with an id remembers its commit.
+            (Op::Release { .. }, _) | (Op::Commit, Member::Owner) => {}
+            _ => return self.apply(call),
+        }
+        let receipt = Receipt {
+            position: call.position.as_slice().into(),
+            origin: call.origin,
+            number: call.number,
+        };
+        let mut receipts = self.engine.outbox.receipts.lock();
+        if receipts.all.contains_key(&receipt) {
+            return Some(Ok(ENDLESS));
+        }
+        let verdict = self.apply(call)?;
+        if verdict.is_ok() {
+            self.keep_receipt(&mut receipts, receipt, LIFE);
+        }
+        Some(verdict)
+    }
+
+    fn keep_receipt(self, receipts: &mut Receipts, receipt: Receipt, life: Duration) {
+        let time = &self.engine.time;
+        let until = time.after(time.tick_of(time.now()), life.min(LIFE));
+        if receipts.all.is_empty() {
+            self.drop_receipts_at(until);
+        }
+        if !receipts.all.contains_key(&receipt) {
+            receipts.all.insert(receipt.clone(), until);
+            receipts.by_tick.insert((until, receipt));
+        }
+    }
+
+    fn drop_receipts_at(self, tick: u64) {
+        self.engine.expiry().alarm(tick, move |engine| {
+            let receipts = &mut *engine.outbox.receipts.lock();
+            while let Some((until, receipt)) = receipts.by_tick.first() {
+                if *until > tick {
+                    // A little later, so that one alarm drops many.
+                    let next = engine.time.after(*until, Duration::from_secs(1));
+                    return engine.forward().drop_receipts_at(next);
+                }
+                receipts.all.remove(receipt);
+                receipts.by_tick.pop_first();
+            }
+        });
+    }
+
+    /// The receipts of a shard in their order, each with the time for which it is still needed.
+    pub(in crate::engine) fn export_receipts(self, span: &Span) -> Vec<(Receipt, Duration)> {
+        let (time, now) = (&self.engine.time, self.engine.time.now());
+        let first = Receipt {
+            position: span.start().into(),
+            origin: 0,
+            number: 0,
+        };
+        let receipts = self.engine.outbox.receipts.lock();
+        let own = (receipts.all.range(first..)).take_while(|it| span.has(&it.0.position));
+        let own = own.map(|(receipt, &until)| (receipt.clone(), time.until(until, now)));
+        own.filter(|it| !it.1.is_zero()).collect()
+    }
+
+    pub(in crate::engine) fn import_receipts(self, saved: &[(Receipt, Duration)]) {
+        let mut receipts = self.engine.outbox.receipts.lock();
+        for (receipt, life) in saved {
+            self.keep_receipt(&mut receipts, receipt.clone(), *life);
+        }
+    }
+}
