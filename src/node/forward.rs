@@ -56,7 +56,7 @@ impl Node {
     ///
     /// A call that returns a result blocks its thread for the answer: for one round trip, or until the move has ended. After
     /// `patience` of real time it fails with `NotServed` or `Moved`, as it does at once without forwarding, and may still take
-    /// effect. A drop never blocks.
+    /// effect. A renewal or keep-alive fails so after a third of its TTL, so that the next one comes in time. A drop never blocks.
     ///
     /// # Examples
     ///

@@ -287,8 +287,11 @@ impl<L: Layout> SessionHandler<'_, L> {
             remaining => (saved.ttl, remaining),
         };
         let (tick, deadline) = (time.tick_of(now), time.resumed(now, nanos(remaining))?);
-        let stays =
-            |core: &SessionCore| core.was_closed() || core.keep_alive(tick, deadline).is_some();
+        // Without a lease in the shard, the session here has no reason to last longer.
+        let is_only_known = saved.leases.is_empty() && !saved.remaining.is_zero();
+        let stays = |core: &SessionCore| {
+            is_only_known || core.was_closed() || core.keep_alive(tick, deadline).is_some()
+        };
         let known = self.engine.sessions.by_id.get(saved.id);
         let core = known.filter(|core| stays(core)).or_else(|| {
             let new = self.open_until(saved.id.owner(), ttl, deadline, false);

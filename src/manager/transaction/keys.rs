@@ -27,9 +27,10 @@ impl<'m> Transaction<'m> {
         )
     }
 
-    /// Locks `key` now, or returns why that is not possible. Never waits.
+    /// Locks `key` now, or returns why that is not possible. Never waits for the key.
     ///
-    /// Returns the fencing token of the lock.
+    /// Returns the fencing token of the lock. If some of the transaction's locks have left a node that
+    /// [forwards](crate::Node::forward_with), it blocks until their next nodes have confirmed them.
     ///
     /// # Errors
     ///
@@ -104,6 +105,8 @@ impl<'m> Transaction<'m> {
 /// May be dropped at any time. The transaction then leaves the queue, and keeps the locks that it has.
 /// If its next wait is for the same key, it gets its old place back. So a wait in slices loses no turn,
 /// except one that comes between two slices.
+///
+/// A stronger mode that was granted at that moment stays, with its new [token](Transaction::token).
 #[must_use = "a lock does nothing until it is awaited or waited for"]
 pub struct TransactionLock<'t, 'm>(Asking<'t>, PhantomData<&'t mut Transaction<'m>>);
 
@@ -120,7 +123,7 @@ impl TransactionLock<'_, '_> {
 
     /// Blocks the thread until the key is locked, for `timeout` of real time at most.
     ///
-    /// With a `timeout` of zero the call tries once, and never waits.
+    /// With a `timeout` of zero the call tries once, like [`Transaction::try_lock`].
     ///
     /// # Errors
     ///

@@ -216,6 +216,9 @@ impl<'n> TransactionPart<'n> {
 
     /// Makes each lock of the part last for the TTL from now. Call it about three times in a TTL.
     ///
+    /// If another node has not answered after a third of the TTL, the result is [`Moved`](TransactionError::Moved). The other
+    /// locks were kept alive all the same.
+    ///
     /// It knows nothing of locks that a crash has lost, or that had ended a TTL before the part's latest lock. Only
     /// [`prepare`](Self::prepare) and [`commit`](Self::commit) find those.
     ///
@@ -233,7 +236,8 @@ impl<'n> TransactionPart<'n> {
     /// Gives back what these steps have locked: a lock is released, or gets the mode that its other steps have asked for.
     ///
     /// To return to a savepoint, pass the steps from there up to the next one that you will use. Later requests at these
-    /// steps fail, and a late rollback leaves later steps alone.
+    /// steps fail, and a late rollback leaves later steps alone. Send it to each node that was asked at these steps, or to
+    /// those that have their keys now.
     ///
     /// # Errors
     ///

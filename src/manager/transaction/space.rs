@@ -218,7 +218,7 @@ impl Transaction<'_> {
         )
     }
 
-    /// Locks a position of a space now, or returns why that is not possible. Never waits.
+    /// Locks a position of a space now, or returns why that is not possible, like [`try_lock`](Self::try_lock).
     ///
     /// # Errors
     ///
@@ -245,7 +245,7 @@ impl Transaction<'_> {
         SpaceLock(self.ask_in(space, Shape::Number(position), mode))
     }
 
-    /// Locks a range of positions now, or returns why that is not possible. Never waits.
+    /// Locks a range of positions now, or returns why that is not possible, like [`try_lock`](Self::try_lock).
     ///
     /// # Errors
     ///
