@@ -70,7 +70,7 @@ use self::deadlock::{Detector, WaitHandler};
 use self::expiry::{Alarms, ExpiryHandler, Timers};
 pub(crate) use self::expiry::{block_on, driver};
 pub(crate) use self::forward::{
-    Answers, Call, Courier, Failure, Member, Op, Outcome, Receipt, Verdict,
+    Answers, Call, Courier, Failure, Member, Op, Outcome, Receipt, Stamp, Verdict,
 };
 use self::forward::{ForwardHandler, Outbox};
 use self::grant::GrantHandler;

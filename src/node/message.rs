@@ -9,7 +9,7 @@
 //! | a call | 0, lock, position as a string, operation, holder, steps |
 //! | (operation) | 0 check; 1 renew, TTL; 2 weaken, mode; 3 release; 4 the same after a panic; 5 close; 6 the same after a panic; 7 prepare; 8 commit; 9 abort, option of owner `u64`; 10 roll back, two `u64`; 11 detach |
 //! | (holder) | 0 a guard, its entry `u64` (all bits set for the whole lease); 1 an owner; 2 a session, id; 3 a transaction, id, TTL, option of age `u64` |
-//! | or an answer | 1 held, remaining `u64`; 2 over; 3 aborted, option of owner `u64`. Then an option of the next position |
+//! | or an answer | 1 held, remaining `u64`; 2 over; 3 aborted, option of owner `u64`. Then an option of the next position, and an option of a stamp (two `u64`) |
 //! | or no answer yet | 4 |
 
 use super::ShardError;
@@ -47,7 +47,7 @@ pub(super) fn write_call(fingerprint: u128, call: &Call) -> Vec<u8> {
 pub(super) fn write_answer(fingerprint: u128, call: &Call, verdict: &Verdict) -> Vec<u8> {
     let mut out = begin(fingerprint, call.origin, call.number);
     match verdict {
-        Verdict::Done { left, next } => {
+        Verdict::Done { left, next, stamp } => {
             match left {
                 Ok(left) => {
                     out.put([1]);
@@ -60,6 +60,10 @@ pub(super) fn write_answer(fingerprint: u128, call: &Call, verdict: &Verdict) ->
                 }
             }
             out.option(next.as_deref(), Writer::string);
+            out.option(*stamp, |out, (node, version)| {
+                out.number(node);
+                out.number(version);
+            });
         }
         Verdict::Later => out.put([4]),
     }
@@ -154,10 +158,11 @@ impl Reader<'_> {
             _ => return None,
         };
         let next = self.option(Self::string)?.map(<[u8]>::to_vec);
+        let stamp = self.option(|it| Some((it.number()?, it.number()?)))?;
         Some(Message::Answer(
             origin,
             number,
-            Verdict::Done { left, next },
+            Verdict::Done { left, next, stamp },
         ))
     }
 

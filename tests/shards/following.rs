@@ -349,3 +349,31 @@ fn a_transaction_keeps_its_locks_while_a_further_one_waits_for_another_node() {
     drop(further);
     assert_eq!(transaction.commit(), Ok(()));
 }
+
+/// I1.
+#[test]
+fn a_further_lock_asks_for_one_of_many_that_have_left_and_finds_the_loss_of_any() {
+    for (lost, moves_on) in [(0, false), (57, false), (99, false), (57, true)] {
+        let net = Net::new(BY_CALLER, 0..2);
+        net[0].open(2, 1).unwrap();
+        let key = |slot: u32, row: u64| net[0].shard(slot).key(row);
+        let left = |row| key(u32::from(row == lost), row);
+        let mut transaction = net[0].transaction(1, TTL);
+        for row in 0..100 {
+            transaction.try_lock(left(row), Mode::Exclusive).unwrap();
+        }
+        net.hand_over(0..2, 0, 1);
+        for row in 0..100 {
+            transaction.try_lock(key(2, row), Mode::Exclusive).unwrap();
+        }
+        assert_eq!(net.sent().len(), 100 + 99);
+        if moves_on {
+            net[1].split(0, 1, 20).unwrap();
+            move_shard(&net[1], &net[2], 1, 21);
+        }
+        net[1 + usize::from(moves_on)].revoke(left(lost)).unwrap();
+        let token = transaction.token(left(lost)).unwrap();
+        let refused = transaction.try_lock(key(2, 100), Mode::Exclusive);
+        assert_eq!(refused, Err(AcquireError::Lapsed { token }));
+    }
+}

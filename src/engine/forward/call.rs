@@ -1,5 +1,6 @@
 //! A forwarded call, its verdict, and the verdicts that a holder waits for.
 
+use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
@@ -73,12 +74,17 @@ pub(crate) enum Member {
     },
 }
 
+/// A node, and the version of an owner's interventions there before a check of a transaction's lock. As long as a check of
+/// one lock gives the same stamp, no other lock with that stamp has ended early or left (`lease/interventions.rs`).
+pub(crate) type Stamp = (u64, u64);
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Verdict {
     /// For how many more nanoseconds the lock is safe, or why it was not in force. The shard that says so ends before `next`.
     Done {
         left: Result<u64, Failure>,
         next: Option<Vec<u8>>,
+        stamp: Option<Stamp>,
     },
     /// The receiver does not serve the position now. Nothing was changed.
     Later,
@@ -98,6 +104,8 @@ pub(crate) struct Outcome {
     /// The first tick at which one of the locks that are in force may end.
     pub(crate) until: u64,
     pub(crate) failed: Vec<(LockName, Failure)>,
+    /// The locks of checks, each with the tick until which it is safe. It has a stamp if all its pieces have the same.
+    pub(crate) checked: BTreeMap<LockName, (u64, Option<Stamp>)>,
 }
 
 impl Outcome {
@@ -143,6 +151,7 @@ impl Answers {
         let outcome = Outcome {
             until: ENDLESS,
             failed: vec![],
+            checked: BTreeMap::new(),
         };
         Arc::new(Self(Mutex::new(State {
             open: 1,
@@ -162,6 +171,12 @@ impl Answers {
             Ok(until) => outcome.until = outcome.until.min(until),
             Err(failure) => outcome.failed.push((lock, failure)),
         }
+    }
+
+    pub(super) fn note_check(&self, lock: LockName, until: u64, stamp: Option<Stamp>) {
+        let checked = &mut self.0.lock().outcome.checked;
+        let known = checked.entry(lock).or_insert((until, stamp));
+        *known = (known.0.min(until), stamp.filter(|_| known.1 == stamp));
     }
 
     pub(super) fn finish_one(&self) {

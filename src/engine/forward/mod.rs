@@ -32,7 +32,7 @@ use std::hash::{BuildHasher, RandomState};
 use std::sync::Weak;
 use std::time::Duration;
 
-pub(crate) use self::call::{Answers, Call, Failure, Member, Op, Outcome, Verdict};
+pub(crate) use self::call::{Answers, Call, Failure, Member, Op, Outcome, Stamp, Verdict};
 pub(crate) use self::receipts::Receipt;
 use self::receipts::Receipts;
 use super::Engine;
@@ -380,8 +380,8 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         else {
             return;
         };
-        let (left, next) = match verdict {
-            Verdict::Done { left, next } => (left, next),
+        let (left, next, stamp) = match verdict {
+            Verdict::Done { left, next, stamp } => (left, next, stamp),
             Verdict::Later => {
                 let pause = FIRST_PAUSE * (1 << pending.tries.saturating_sub(1).min(7));
                 let pause = pending.call.pause(pause.min(LONGEST_PAUSE));
@@ -395,6 +395,11 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
             time.tick_of(pending.asked.saturating_add(left))
                 .min(time.last_tick())
         });
+        if let (Op::Check, Ok(until)) = (pending.call.op, until)
+            && let Some(answers) = pending.answers.upgrade()
+        {
+            answers.note_check(pending.call.lock, until, stamp);
+        }
         // The other parts of a range are released, whatever has become of this one.
         let next =
             next.filter(|_| until.is_ok() || !matches!(pending.call.op, Op::Check | Op::Prepare));

@@ -5,7 +5,7 @@
 //!
 //! [`ShardHandler::calling`]: crate::engine::shards::ShardHandler::calling
 
-use super::{Call, Failure, ForwardHandler, Member, Op, Verdict};
+use super::{Call, Failure, ForwardHandler, Member, Op, Stamp, Verdict};
 use crate::engine::ticks::{ENDLESS, nanos};
 use crate::error::TransactionError;
 use crate::queue::LockName;
@@ -36,12 +36,24 @@ impl<L: Layout> ForwardHandler<'_, L> {
                 return Some(Verdict::Later);
             }
             let left = |until: u64| time.nanos_until(until.min(term).min(time.last_tick()), now);
+            let stamp = self.stamp(call);
             let done = |until: Result<u64, Failure>| Verdict::Done {
                 left: until.map(left),
                 next,
+                stamp,
             };
             Some(self.apply_once(call).map_or(Verdict::Later, done))
         })
+    }
+
+    /// Read before the lock is checked. There is none while an intervention is under way.
+    fn stamp(self, call: &Call) -> Option<Stamp> {
+        let (Op::Check, Member::Transaction { id, .. }) = (call.op, call.member) else {
+            return None;
+        };
+        let counter = self.engine.interventions.counter(id.owner().0);
+        let version = counter.version();
+        (counter.is_still(version)).then_some((self.engine.outbox.origin, version))
     }
 
     /// The tick until which the lock lasts, or why it does not. `None` if that can't be said now.

@@ -42,7 +42,7 @@ const COUNTER_BITS: u32 = if MODELLED { 1 } else { 10 };
 /// One finished intervention. The bits below count those under way.
 const FINISHED: u64 = 1 << 20;
 
-/// The counters of all owners. A manager has none before its first transaction.
+/// The counters of all owners. A manager has none before its first transaction or import.
 #[derive(Debug, Default)]
 pub(crate) struct Interventions {
     slots: OnceLock<Box<[Slot; 1 << COUNTER_BITS]>>,
@@ -92,6 +92,10 @@ impl Interventions {
     #[inline]
     pub(crate) fn counter(&self, owner: u64) -> &InterventionCounter {
         &self.slot(owner).counter
+    }
+
+    pub(crate) fn begin_counting(&self) {
+        self.slot(0);
     }
 
     #[inline]

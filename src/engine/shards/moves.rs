@@ -352,6 +352,8 @@ impl<L: Layout> NodeHandler<'_, L> {
         let parts: Vec<_> = export.holders.transactions.iter().map(join).collect();
         let join = |saved| Some((saved, sessions.import(saved, span)?));
         let joined: Vec<_> = export.holders.sessions.iter().filter_map(join).collect();
+        // Any of these leases may be a transaction's on another node, which relies on the count from now on.
+        engine.interventions.begin_counting();
         engine.forward().import_receipts(&export.holders.receipts);
         let open = self.open_gate(export.epochs.1);
         self.routes.change(span, |map| {

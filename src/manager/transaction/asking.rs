@@ -154,7 +154,7 @@ impl State {
     fn settle_short(&mut self, engine: &Engine) -> Option<Result<(), TransactionError>> {
         let place = self.locks.places().len() - 1;
         let added = self.add_slow(engine);
-        if added.is_ok() && !self.away().is_empty() {
+        if added.is_ok() && self.has_away() {
             // The request is made again.
             let _ = self.release_from(engine, place);
             return None;
@@ -318,16 +318,21 @@ impl<'t> Asking<'t> {
                 places,
             }));
         }
-        let Step::Confirming(confirming) = &self.step else {
-            return Poll::Pending;
-        };
-        let outcome = std::task::ready!(confirming.asked.answers.poll(context));
-        let confirmed = self
-            .state
-            .take_verdicts(self.engine, &confirming.asked, &outcome);
-        let (token, places) = (confirming.token, confirming.places);
-        self.step = Step::Done;
-        Poll::Ready(self.confirm(confirmed, places).map(|()| token))
+        while let Step::Confirming(confirming) = &mut self.step {
+            let outcome = std::task::ready!(confirming.asked.answers.poll(context));
+            match self
+                .state
+                .take_verdicts(self.engine, &confirming.asked, &outcome)
+            {
+                Ok(Some(next)) => confirming.asked = next,
+                confirmed => {
+                    let (token, places) = (confirming.token, confirming.places);
+                    self.step = Step::Done;
+                    return Poll::Ready(self.confirm(confirmed.map(drop), places).map(|()| token));
+                }
+            }
+        }
+        Poll::Pending
     }
 
     fn poll_here(&mut self, context: &Context<'_>) -> Poll<Answer> {

@@ -5,11 +5,12 @@
 //! | `mod.rs` | [`Transaction`]: begin, options, keep-alive, restart, prepare and commit |
 //! | `keys.rs`, `space.rs` | its locks on keys, and on positions and ranges |
 //! | `savepoint.rs`, `handle.rs`, `resume.rs` | savepoints; other threads; restores |
-//! | `part.rs`, `part_lock.rs`, `moved.rs` | on a node: calls by id; locks that have left |
+//! | `part.rs`, `part_lock.rs`, `moved.rs`, `checks.rs` | on a node: calls by id; locks that have left |
 //! | `asking.rs` | the state machine of one request |
 //! | `state.rs`, `list.rs`, `spare.rs` | how a lock is added, checked and released; the list of locks; their memory |
 
 mod asking;
+mod checks;
 mod handle;
 mod keys;
 mod list;

@@ -25,6 +25,8 @@ pub(super) struct Asked {
     first: LockName,
     /// Keeps all locks alive, if the verdicts have not come at once.
     renewal: Option<Arc<()>>,
+    /// No second round follows.
+    is_last: bool,
 }
 
 impl State {
@@ -35,11 +37,10 @@ impl State {
             .map_or(Member::Owner, |core| core.member())
     }
 
-    /// The locks that were on other nodes at the last check.
-    pub(super) fn away(&self) -> Vec<LockName> {
-        let away = self.rare.iter().flat_map(|rare| &rare.away).copied();
-        away.filter(|&(key, token)| self.token_of(key) == Some(token))
-            .collect()
+    /// Whether a lock was on another node at the last check.
+    #[inline(always)]
+    pub(super) fn has_away(&self) -> bool {
+        self.rare.as_ref().is_some_and(|rare| !rare.away.is_empty())
     }
 
     pub(super) fn token_of(&self, key: Key) -> Option<u64> {
@@ -49,15 +50,32 @@ impl State {
     /// Asks the nodes of the locks that are away. `None` if there are none.
     #[inline(always)]
     pub(super) fn ask_away(&mut self, engine: &Engine, op: Op) -> Option<Asked> {
-        let may_be_away = self.rare.as_ref().is_some_and(|it| !it.away.is_empty());
-        may_be_away.then(|| self.ask_away_slow(engine, op))?
+        self.has_away().then(|| self.ask_away_slow(engine, op))?
     }
 
     #[cold]
     fn ask_away_slow(&mut self, engine: &Engine, op: Op) -> Option<Asked> {
-        let away = self.away();
-        let first = *away.first()?;
-        let answers = engine.forward().ask(away, op, self.member());
+        let (time, locks) = (&engine.time, &self.locks);
+        let is_held = |&(key, token): &LockName| {
+            (locks.place_of(key)).is_some_and(|at| locks.places()[at].token == token)
+        };
+        // A stamp stands only for a check.
+        let tick = if op == Op::Check {
+            time.tick_of(time.now())
+        } else {
+            u64::MAX
+        };
+        let away = self.rare.as_mut()?.away.to_ask(tick, is_held);
+        self.ask_for(engine, away, op)
+    }
+
+    fn ask_for(&mut self, engine: &Engine, locks: Vec<LockName>, op: Op) -> Option<Asked> {
+        let first = *locks.first()?;
+        if locks.len() > 1 {
+            // Only a transaction with an id gets stamps.
+            self.core(engine);
+        }
+        let answers = engine.forward().ask(locks, op, self.member());
         // The next check finds an abort again.
         let waits = answers.outcome().is_none() && self.publish(engine).is_ok();
         let renewal = waits.then(|| engine.transactions().begin_confirming(self.core(engine)));
@@ -65,30 +83,47 @@ impl State {
             answers,
             first,
             renewal,
+            is_last: op != Op::Check,
         })
     }
 
-    /// The same, and blocks for their verdicts.
+    /// Asks them, and blocks for their verdicts.
     pub(super) fn confirm_away(&mut self, engine: &Engine, op: Op) -> Result<(), TransactionError> {
-        let Some(asked) = self.ask_away(engine, op) else {
-            return Ok(());
-        };
-        let outcome = away::wait(engine, &asked.answers, Some(asked.first));
-        self.take_verdicts(engine, &asked, &outcome)
+        let mut round = self.ask_away(engine, op);
+        while let Some(asked) = round {
+            let outcome = away::wait(engine, &asked.answers, Some(asked.first));
+            round = self.take_verdicts(engine, &asked, &outcome)?;
+        }
+        Ok(())
     }
 
-    /// Fails unless the locks on other nodes were in force, and those here have outlasted the wait for that.
+    /// Fails unless the locks on other nodes were in force, and those here have outlasted the wait for that. Returns the second
+    /// round, if the check needs one (`checks.rs`).
     pub(super) fn take_verdicts(
         &mut self,
         engine: &Engine,
         asked: &Asked,
         outcome: &Outcome,
-    ) -> Result<(), TransactionError> {
+    ) -> Result<Option<Asked>, TransactionError> {
         outcome.of_transaction()?;
-        asked
-            .renewal
-            .as_ref()
-            .map_or(Ok(()), |_| self.check(engine))
+        let away = &mut self.rare().away;
+        let mut stale = if asked.is_last {
+            vec![]
+        } else {
+            away.take_stale(outcome)
+        };
+        away.group(outcome);
+        stale.retain(|&(key, token)| self.token_of(key) == Some(token));
+        if let Some(next) = self.ask_for(engine, stale, Op::Check) {
+            return Ok(Some(Asked {
+                is_last: true,
+                ..next
+            }));
+        }
+        if asked.renewal.is_some() {
+            self.check(engine)?;
+        }
+        Ok(None)
     }
 
     /// A lock that another state has taken. It is released by its token.

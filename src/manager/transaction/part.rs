@@ -35,7 +35,7 @@ use crate::types::{FencingToken, HolderId, Key, Mode, ToKey};
 ///
 /// # Cost
 ///
-/// A lock takes a few mutexes more than that of a [`Transaction`]. A node keeps some 1,200 bytes for a TTL after the end.
+/// A lock takes a few mutexes more than that of a [`Transaction`]. A node keeps some 1,600 bytes for a TTL after the end.
 ///
 /// # Examples
 ///

@@ -10,9 +10,9 @@
 //! Other threads see only the locks that it has *published* (`queue/transaction.rs`). It publishes them before a wait, and
 //! each at its grant once it is *shared*: once other threads may renew or abort it at any time.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
+use super::checks::Away;
 use super::list::{FEW, Lock, LockList};
 use super::savepoint::Mark;
 use crate::engine::{Engine, KeyWatch, Member, Op};
@@ -64,8 +64,8 @@ pub(super) struct Rare {
     pub(super) strengthened: Vec<(Key, Mode)>,
     /// The locks that it could not release, because they had left and the node does not forward.
     pub(super) moved: Vec<LockName>,
-    /// The locks that a check has found on other nodes (`moved.rs`). Some may have been released since.
-    pub(super) away: BTreeSet<LockName>,
+    /// The locks that a check has found on other nodes (`moved.rs`).
+    pub(super) away: Away,
     /// There if the state is that of one request of a part.
     pub(super) request: Option<OfPart>,
     /// The key and the number of the wait that it has given up, until it waits again or gets that key.
@@ -309,7 +309,7 @@ impl State {
             }
         }
         if let Some(rare) = self.rare.as_mut().filter(|_| trusted == 0) {
-            rare.away.clear();
+            rare.away = Away::default();
         }
         if !away.is_empty() {
             self.rare().away.extend(away);
