@@ -449,7 +449,7 @@ fn the_old_node_does_not_miss_a_lock_that_was_rolled_back_a_ttl_ago() {
     let net = Net::new(HASHED, ALL);
     net[0].split(0..2, 2..4, 2).unwrap();
     let key_in = |slots: std::ops::Range<u32>| {
-        (0_u64..)
+        (0_u64..1_000)
             .find(|key| slots.contains(&net[0].slot_of(*key).unwrap()))
             .unwrap()
     };

@@ -135,7 +135,9 @@ impl<L: Layout> SessionHandler<'_, L> {
     pub(super) fn touch_all(self, core: &SessionCore) {
         if let Member::Session(id) = core.member() {
             let keys = core.book.lock().keys();
-            keys.into_iter().for_each(|key| self.touch(id, key, None));
+            for key in keys {
+                self.touch(id, key, None);
+            }
         }
     }
 
@@ -212,7 +214,8 @@ impl<L: Layout> SessionHandler<'_, L> {
                 );
             }
             (Some(core), Op::Close { unclean }) if !core.was_closed() => {
-                _ = self.end_everywhere(&core, unclean)
+                // It may have expired here.
+                let _ = self.end_everywhere(&core, unclean);
             }
             _ => {}
         }

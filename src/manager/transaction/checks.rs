@@ -35,7 +35,7 @@ impl Away {
     }
 
     /// The locks to ask for, among those that are held. The groups that end by that tick are asked for in full.
-    pub(super) fn to_ask(
+    pub(super) fn choose(
         &mut self,
         tick: u64,
         is_held: impl Fn(&LockName) -> bool,

@@ -65,7 +65,7 @@ impl State {
         } else {
             u64::MAX
         };
-        let away = self.rare.as_mut()?.away.to_ask(tick, is_held);
+        let away = self.rare.as_mut()?.away.choose(tick, is_held);
         self.ask_for(engine, away, op)
     }
 

@@ -110,10 +110,6 @@ impl<'n> PartLock<'n> {
     }
 
     /// The answer without a wait.
-    #[expect(
-        clippy::redundant_closure_for_method_calls,
-        reason = "the path has one lifetime only"
-    )]
     pub(super) fn now(mut self) -> Answer {
         match self.advance(&mut None, |asking| asking.answer_now_slow().into()) {
             Poll::Ready(answer) => answer,

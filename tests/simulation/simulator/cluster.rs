@@ -106,6 +106,9 @@ fn start(setting: Setting, is_node: bool, at: usize) -> (LockManager, Option<Nod
     if let Some(limit) = setting.max_leases {
         node = node.max_leases_per_shard(limit);
     }
+    if (usize::from(setting.hash_seed) + at).is_multiple_of(2) {
+        node = node.index_shards();
+    }
     let node = node.build().unwrap();
     (LockManager::clone(&node), Some(node), clock)
 }
