@@ -109,8 +109,11 @@ impl<'c> Coordinator<'c> {
         let begun = Instant::now();
         loop {
             let confirmation = call(node.transaction_by_id(self.id, self.ttl));
-            // The node has forgotten that lock, so it has not forwarded the call.
-            if let Some(Err(TransactionError::Moved { token, .. })) = confirmation.now() {
+            // The node has forgotten that lock, so it has not forwarded the call. Otherwise a keep-alive has only been slow.
+            if let Some(Err(TransactionError::Moved { token, .. })) = confirmation.now()
+                && self.is_prepared
+                && self.may_have_lost_a_lock()
+            {
                 return Err(AcquireError::Lapsed { token });
             }
             match confirmation.wait_timeout(STUCK) {

@@ -140,8 +140,8 @@ pub(crate) struct Answers(Mutex<State>);
 struct State {
     /// The calls without a verdict, and one more while calls are added.
     open: usize,
-    /// The caller no longer waits for those.
-    is_given_up: bool,
+    /// Set if the caller no longer waits for those. They count against this lock.
+    given_up: Option<LockName>,
     outcome: Outcome,
     waker: Option<Waker>,
 }
@@ -155,7 +155,7 @@ impl Answers {
         };
         Arc::new(Self(Mutex::new(State {
             open: 1,
-            is_given_up: false,
+            given_up: None,
             outcome,
             waker: None,
         })))
@@ -194,19 +194,21 @@ impl Answers {
     /// Counts the verdicts that are missing against that lock, and waits for them no longer.
     pub(super) fn give_up(&self, lock: LockName) {
         let mut state = self.0.lock();
-        if state.open > 0 {
-            state.is_given_up = true;
-            state.outcome.failed.push((lock, Failure::Unanswered));
-            let waker = state.waker.take();
-            drop(state);
-            waker.into_iter().for_each(wake_one);
-        }
+        state.given_up = Some(lock);
+        let waker = state.waker.take();
+        drop(state);
+        waker.into_iter().for_each(wake_one);
     }
 
-    /// `None` while a verdict is missing.
+    /// `None` while a verdict is missing, unless the wait is given up.
     pub(crate) fn outcome(&self) -> Option<Outcome> {
         let state = self.0.lock();
-        (state.open == 0 || state.is_given_up).then(|| state.outcome.clone())
+        let (is_complete, given_up) = (state.open == 0, state.given_up);
+        if is_complete {
+            return Some(state.outcome.clone());
+        }
+        drop(state);
+        given_up.map(|lock| self.outcome_so_far(lock))
     }
 
     /// What is known so far. A missing verdict counts as a failure of that lock.
