@@ -564,3 +564,19 @@ fn a_heartbeat_returns_in_time_to_keep_the_locks_that_have_stayed() {
     net.pass(3 * third - 1, || ());
     assert_eq!(net.lens(), [0, 1, 0]);
 }
+
+#[test]
+fn a_commit_learns_of_an_abort_that_comes_back_with_its_shard() {
+    let net = Net::new(HASHED, ALL);
+    part(&net[0], 1).try_lock("a", Mode::Shared).unwrap();
+    net.hand_over(ALL, 0, 1);
+    part(&net[1], 1).abort().wait().unwrap();
+    net.cut(true);
+    let commit = part(&net[0], 1).commit(NONE);
+    net.hand_over(ALL, 1, 0);
+    let aborted = Some(Err(TransactionError::Aborted { by: None }));
+    assert_eq!(
+        [commit.now(), part(&net[0], 1).commit(NONE).now()],
+        [aborted; 2]
+    );
+}

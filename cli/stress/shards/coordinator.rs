@@ -112,7 +112,7 @@ impl<'c> Coordinator<'c> {
             // The node has forgotten that lock, so it has not forwarded the call. Otherwise a keep-alive has only been slow.
             if let Some(Err(TransactionError::Moved { token, .. })) = confirmation.now()
                 && self.is_prepared
-                && self.may_have_lost_a_lock()
+                && (self.may_be_forgotten() || self.may_have_lost_a_lock())
             {
                 return Err(AcquireError::Lapsed { token });
             }
@@ -267,19 +267,13 @@ impl Locks for Coordinator<'_> {
             }
         }
         for node in self.nodes(|_| true) {
-            // A node that has forgotten an abort says `Ok`, unless it is told of a lock. One that was rolled back will do.
-            let held = self.granted_by(&node, Step::is_held);
-            let locks = if held.is_empty() {
-                self.granted_by(&node, |_| true)
-            } else {
-                held.clone()
-            };
-            let answer = self.call(&node, |part| part.commit(locks.clone()));
+            // A node that has forgotten an abort or a lock says `Ok`, unless it is told of the locks from before.
+            let answer = self.call(&node, |part| part.commit(self.granted_by(&node, |_| true)));
             has_committed &= answer.is_ok();
             match answer {
                 Ok(()) | Err(AcquireError::Aborted { .. }) => {}
-                Err(_) if held.is_empty() => {}
-                Err(AcquireError::Lapsed { .. }) if self.may_have_lost_a_lock() => {}
+                Err(AcquireError::Lapsed { .. })
+                    if self.may_be_forgotten() || self.may_have_lost_a_lock() => {}
                 Err(error) => tally.violate(Violation::EarlyExpiry, || {
                     format!("the commit of {}: {error}", self.id)
                 }),

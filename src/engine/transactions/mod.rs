@@ -213,11 +213,15 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         self.abort_and_ask(core, by).is_some()
     }
 
-    /// Repeats an abort that another node has decided. The transaction may have been prepared here since.
+    /// Repeats an abort that another node has decided. The transaction may have been prepared here since, or a commit may have
+    /// begun that has yet to release some locks.
     fn abort_as(self, core: &TransactionCore, by: Option<OwnerId>) {
         let mut state = core.state.lock();
-        if state.phase == Phase::Prepared {
-            state.phase = Phase::Active;
+        let has_locks = !state.locks.is_empty();
+        match (state.phase, &mut state.part) {
+            (Phase::Prepared, _) => state.phase = Phase::Active,
+            (Phase::Ended, Some(part)) if has_locks => _ = part.aborted.get_or_insert(by),
+            _ => {}
         }
         drop(state);
         self.abort(core, by);
