@@ -34,7 +34,8 @@
 //!    - the line of waiters for a place (`engine/capacity.rs`);
 //!    - a shard of the map of sessions.
 //!
-//! A thread holds at most one lock of each kind.
+//! A thread holds at most one lock of each kind. On a node, the lock of a call by id comes before all of these
+//! ([`TransactionCore::calls`]).
 
 mod entries;
 mod holders;
