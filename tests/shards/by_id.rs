@@ -545,7 +545,7 @@ fn a_repeated_abort_or_close_is_confirmed_only_when_the_locks_are_released() {
 }
 
 #[test]
-fn a_heartbeat_returns_in_time_to_keep_the_locks_that_have_stayed() {
+fn a_heartbeat_waits_for_a_third_of_its_ttl_and_its_call_goes_on() {
     let net = Net::new(HASHED, ALL);
     let token = part(&net[0], 1).try_lock("a", Mode::Shared).unwrap();
     net.hand_over(ALL, 0, 1);
@@ -578,5 +578,23 @@ fn a_commit_learns_of_an_abort_that_comes_back_with_its_shard() {
     assert_eq!(
         [commit.now(), part(&net[0], 1).commit(NONE).now()],
         [aborted; 2]
+    );
+}
+
+/// I5.
+#[test]
+fn the_old_node_keeps_and_checks_a_lock_that_was_upgraded_on_the_new_one() {
+    let net = Net::new(HASHED, ALL);
+    let lock = |at: usize, step, mode| part(&net[at], 1).at_step(step).try_lock("a", mode);
+    lock(0, 1, Mode::Shared).unwrap();
+    net.hand_over(ALL, 0, 1);
+    let upgraded = lock(1, 2, Mode::Exclusive).unwrap();
+    net.pass(100, || part(&net[0], 1).keep_alive().wait().unwrap());
+    net[1].validate("a", upgraded).unwrap();
+    net[1].revoke("a").unwrap();
+    let prepared = part(&net[0], 1).prepare(NONE).wait();
+    assert!(
+        matches!(prepared, Err(TransactionError::Lost { .. })),
+        "{prepared:?}"
     );
 }

@@ -377,3 +377,42 @@ fn a_further_lock_asks_for_one_of_many_that_have_left_and_finds_the_loss_of_any(
         assert_eq!(refused, Err(AcquireError::Lapsed { token }));
     }
 }
+
+/// Takes real time: the heartbeat blocks for its answer.
+#[test]
+fn a_heartbeat_that_an_abort_has_overtaken_says_so() {
+    let (home, clock) = two_shards();
+    let (next, (network, calls)) = (node(BY_CALLER, &clock), std::sync::mpsc::channel());
+    home.forward_with(10 * TTL, move |call| network.send(call).unwrap());
+    let mut transaction = home.shard(0).transaction(1, TTL);
+    let handle = transaction.handle();
+    transaction.try_lock("row", Mode::Exclusive).unwrap();
+    move_shard(&home, &next, 0, 2);
+    next.shard(0).revoke("row").unwrap();
+    std::thread::scope(|scope| {
+        let heartbeat = scope.spawn(|| handle.keep_alive());
+        let answer = next.receive(calls.recv().unwrap().bytes()).unwrap();
+        assert!(handle.abort());
+        home.receive(&answer.unwrap()).unwrap();
+        let aborted = Err(TransactionError::Aborted { by: None });
+        assert_eq!(heartbeat.join().unwrap(), aborted);
+    });
+}
+
+#[test]
+fn a_renewal_that_is_lost_is_sent_again_within_a_short_ttl() {
+    let (net, ttl) = (Net::new(BY_CALLER, 0), Duration::from_millis(200));
+    let lease = net[0].shard(0).try_acquire("row", 1, ttl).unwrap();
+    let pass = |time| {
+        net.clock.advance(time);
+        net[0].advance();
+    };
+    net.hand_over(0, 0, 1);
+    pass(ttl / 2);
+    net.cut(true);
+    assert!(lease.renew(ttl).is_err());
+    net.cut(false);
+    pass(ttl / 4);
+    pass(ttl / 2);
+    assert!(lease.is_live());
+}

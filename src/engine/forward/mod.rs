@@ -240,7 +240,9 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         }
         self.send(numbers);
         answers.finish_one();
-        if let (Op::Renew(ttl), Some(lock), None) = (op, first, answers.outcome()) {
+        if let (Op::Renew(ttl), Some(lock)) = (op, first)
+            && answers.outcome().is_none()
+        {
             let (answers, due) = (Arc::downgrade(&answers), engine.time.after(tick, ttl / 3));
             let give_up = move |_: &_| answers.upgrade().iter().for_each(|it| it.give_up(lock));
             engine.expiry().alarm(due, give_up);

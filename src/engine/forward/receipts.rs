@@ -20,7 +20,7 @@ pub(crate) struct Receipt {
     pub(crate) number: u64,
 }
 
-/// Its mutex is held throughout a release, and so comes before the locks of queues.
+/// Its mutex is held throughout a release, and so comes before the lock of a call by id and those of queues.
 #[derive(Default)]
 pub(super) struct Receipts {
     /// With the ticks at which they go.

@@ -184,3 +184,31 @@ fn shuttle_an_abort_that_is_imported_is_no_loss() {
         );
     });
 }
+
+/// I1: a check during a revocation gives no stamp that hides it from later ones (`manager/transaction/checks.rs`).
+#[test]
+fn shuttle_a_stamp_hides_no_loss() {
+    check(|| {
+        let (a, b) = (World::node(), World::without_shards());
+        a.forward_to([&b, &b]);
+        let mut work = a.locks.transaction(1, LONG);
+        for key in [KEY, OTHER] {
+            work.try_lock(key, Mode::Exclusive).expect("free");
+        }
+        a.hand_over(&b, 2);
+        // A later check asks for the first lock only.
+        let lost = KEY.max(OTHER);
+        let operator = b.spawn(move |b| b.locks.revoke(lost).is_ok());
+        for _ in 0..3 {
+            let is_gone = b.locks.holder(lost).is_none();
+            let further = work.try_lock(KEY, Mode::Exclusive);
+            assert!(!is_gone || further.is_err());
+        }
+        assert!(join(operator));
+        let after = work.try_lock(KEY, Mode::Exclusive);
+        assert!(
+            matches!(after, Err(AcquireError::Lapsed { .. })),
+            "{after:?}"
+        );
+    });
+}

@@ -80,12 +80,10 @@ fn shuttle_a_renewed_shard_grants_until_its_new_term_ends() {
     check(|| {
         let world = World::with_shard_terms();
         world.extend(0, TICK);
-        let alarm = world.spawn(|world| {
-            world.clock.advance(TICK);
-            world.locks.advance();
-        });
-        world.extend(0, 3 * TICK);
-        join(alarm);
+        world.clock.advance(TICK);
+        let leader = world.spawn(|world| world.extend(0, 3 * TICK));
+        world.locks.advance();
+        join(leader);
         let ask = || {
             world
                 .locks

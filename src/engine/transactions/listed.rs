@@ -1,6 +1,6 @@
 //! Calls for one lock of a part, from its coordinator or from another node. They keep the part's list up to date.
 //!
-//! The caller is inside a [call](TransactionHandler::call) of the part.
+//! Each runs inside a [call](TransactionHandler::call) of the part.
 //!
 //! A range may lie in several shards, and each of its pieces is released where it is. The part notes which pieces may be left,
 //! and that note moves with it. So a node can tell a piece that was released before its shard came from one that was lost.
@@ -193,8 +193,10 @@ impl<L: Layout> TransactionHandler<'_, L> {
             // A rollback may have come before the steps.
             (Op::Detach, Some(own)) if own == token => self.apply_to_listed(core, lock, SETTLE),
             (_, Some(own)) if own == token => self.apply_to_listed(core, lock, op),
-            // The sender knows only the token from before an upgrade.
-            (Op::Rollback(..) | Op::Commit, Some(own)) if has_released && own > token => {
+            // The sender knows only the token from before an upgrade. A guard's release means that token alone.
+            (Op::Check | Op::Renew(_) | Op::Prepare | Op::Rollback(..) | Op::Commit, Some(own))
+                if has_released && own > token =>
+            {
                 self.apply_to_listed(core, (key, own), op)
             }
             (Op::Abort(_), _) => self.give_up(core, lock, op),
@@ -228,8 +230,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
             }
             _ => self.apply_to_lock(lock, op, Some(core)).or_else(|error| {
                 core.list_upgrade();
-                let is_upgraded = core.token_of(lock.0).is_some_and(|own| own > lock.1);
-                is_upgraded.then_some(ENDLESS).ok_or(error)
+                let upgraded = core.token_of(lock.0).filter(|&own| own > lock.1);
+                self.apply_to_lock((lock.0, upgraded.ok_or(error)?), op, Some(core))
             }),
         }
     }

@@ -7,7 +7,7 @@
 //! | `Waiting` | no answer | `Waiting` |
 //! | `Waiting` | a grant or an error | `Done` |
 //! | `New`, `Waiting` | a grant, while other locks are on other nodes | `Confirming` |
-//! | `Confirming` | the verdicts of those nodes | `Done` |
+//! | `Confirming` | the verdicts of those nodes | `Done`; once more `Confirming` if a stamp has changed (`checks.rs`) |
 //! | `Waiting` | the transaction's only lock, which is over by now | `New`, within the same poll |
 
 use std::fmt;

@@ -3,6 +3,9 @@
 //! A further lock checks all earlier ones. One call for each would make a large transaction quadratic. So the locks whose last
 //! verdicts had the same [`Stamp`] form a *group*, and a check asks for one lock of each group. If that stamp has changed, a second
 //! round asks for the others.
+//!
+//! An intervention changes its owner's counter, *then* the lock. A check reads the counter, *then* the lock, and gives no stamp
+//! while an intervention is under way. So it finds the loss, or each later check finds another stamp.
 
 use std::collections::{BTreeMap, BTreeSet};
 

@@ -72,13 +72,13 @@ impl TransactionHandle {
         let mut outcome = answers
             .outcome()
             .unwrap_or_else(|| away::wait(engine, &answers, away()));
-        // The transaction may have given a lock up meanwhile, or have ended.
-        outcome.failed.retain(|&((key, token), failure)| {
-            failure != Failure::Over || core.token_of(key) == Some(token)
-        });
+        // Meanwhile the transaction may have ended, or have given a lock up.
         if !outcome.failed.is_empty() {
             core.check_running()?;
         }
+        outcome.failed.retain(|&((key, token), failure)| {
+            failure != Failure::Over || core.token_of(key) == Some(token)
+        });
         let elsewhere = Some(outcome.of_transaction()?).filter(|&until| until != ENDLESS);
         let first = first.into_iter().chain(elsewhere).min();
         Ok(first.map(|tick| self.engine.time.start_of(tick)))

@@ -28,6 +28,7 @@
 //!   may last for up to a TTL from any later moment.
 //! - A call is unconfirmed only if a shard that it touches is frozen, a term has lapsed, or messages are lost. It may
 //!   then take effect at any later time, and a forwarded release has to.
+//! - A waiter of a shard that has moved, and is not closed yet, may make another request the victim of a cycle.
 //! - A crash or a takeover ends the locks and delays of its shards.
 
 mod cluster;
