@@ -1,8 +1,8 @@
 //! The costs of locks that last their TTL and move with their shards: of a term, a freeze, a move, and the index by shard.
 
 mod apart;
+mod many_shards;
 mod shard_move;
-mod spaces;
 
 use std::time::Duration;
 
@@ -25,7 +25,7 @@ pub(crate) fn run(plan: &Plan) {
     terms(plan);
     apart::freeze(plan);
     shard_move::run(plan);
-    spaces::run(plan);
+    many_shards::run(plan);
     index(plan);
 }
 
