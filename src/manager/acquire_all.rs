@@ -46,6 +46,7 @@ use crate::engine::ticks::BadTtl;
 use crate::error::{AcquireError, RenewError, SessionError};
 use crate::manager::Lost;
 use crate::manager::Session;
+use crate::manager::away::{Wait, blocking};
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::lease::bad_ttl;
 use crate::manager::{Acquire, LockManager};
@@ -506,17 +507,17 @@ impl Drop for DeferredSet<'_> {
     }
 }
 
-impl<'m> MultiLease<'m> {
-    /// Runs `f` on the session of the leases, which is made now if there is none.
-    fn with_session<R>(&self, f: impl FnOnce(&Session<'m>) -> R) -> R {
-        match &self.keeper {
-            Keeper::Session(session) => f(session),
+impl MultiLease<'_> {
+    /// The session of the leases, which is made now if there is none.
+    fn session(&self) -> Session<'_> {
+        let (engine, core) = match &self.keeper {
+            Keeper::Session(session) => (session.engine_ref(), Arc::clone(session.core())),
             Keeper::Deferred(DeferredSet { engine, record, .. }) => {
                 let set = record.expect("a guard has its record until it is consumed");
-                let core = engine.get().sessions().session_of_set(set);
-                f(&Session::new(engine.clone(), core).kept_open())
+                (engine, engine.get().sessions().session_of_set(set))
             }
-        }
+        };
+        Session::new(engine.clone(), core).kept_open()
     }
 
     /// Returns the deadline, if the leases are in force and have no session.
@@ -558,27 +559,26 @@ impl<'m> MultiLease<'m> {
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
         self.deadline_fast().unwrap_or_else(|| {
-            self.with_session(|session| {
-                let time = &session.engine_ref().get().time;
-                let elsewhere = session
-                    .ask_moved(Op::Check)
-                    .unwrap_or(time.tick_of(time.now()));
-                session
-                    .deadline()
-                    .min(time.start_of(elsewhere.min(time.last_tick())))
-            })
+            let session = self.session();
+            let time = &session.engine_ref().get().time;
+            let elsewhere = blocking(session.ask_moved(Op::Check, Wait::Block))
+                .unwrap_or(time.tick_of(time.now()));
+            session
+                .deadline()
+                .min(time.start_of(elsewhere.min(time.last_tick())))
         })
     }
 
     /// Returns `true` if all leases are in force; see [`Lease::is_live`](crate::Lease::is_live).
     #[must_use]
     pub fn is_live(&self) -> bool {
-        self.deadline_fast().is_some()
-            || self.with_session(|session| {
-                session.is_live()
-                    && session.ask_moved(Op::Check).is_ok()
-                    && lost_token(session).is_none()
-            })
+        if self.deadline_fast().is_some() {
+            return true;
+        }
+        let session = self.session();
+        session.is_live()
+            && blocking(session.ask_moved(Op::Check, Wait::Block)).is_ok()
+            && lost_token(&session).is_none()
     }
 
     /// Renews all leases: makes them last for `ttl` from now at least, and returns their deadline.
@@ -591,10 +591,24 @@ impl<'m> MultiLease<'m> {
     /// Those of [`Lease::renew`](crate::Lease::renew), with the token of the lease that was lost, or
     /// else of the first key.
     pub fn renew(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
-        self.with_session(|session| self.renew_in(session, ttl))
+        blocking(self.renew_with(ttl, Wait::Block))
     }
 
-    fn renew_in(&self, session: &Session<'m>, ttl: Duration) -> Result<Timestamp, RenewError> {
+    /// Like [`renew`](Self::renew), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. A call that was polled goes on.
+    pub async fn renew_async(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
+        self.renew_with(ttl, Wait::Yield).await
+    }
+
+    async fn renew_with(&self, ttl: Duration, wait: Wait) -> Result<Timestamp, RenewError> {
+        let session = &self.session();
         let engine = session.engine_ref();
         if engine.is_closed() {
             return Err(RenewError::Closed);
@@ -602,7 +616,10 @@ impl<'m> MultiLease<'m> {
         let expired =
             || lost_token(session).map_or(Ok(()), |token| Err(RenewError::Expired { token }));
         expired()?;
-        let deadline = session.prolong(ttl).map_err(|bad| bad_ttl(ttl, bad))?;
+        let deadline = session
+            .prolong(ttl, wait)
+            .await
+            .map_err(|bad| bad_ttl(ttl, bad))?;
         expired()?;
         deadline.map_err(|error| match error {
             SessionError::AuthorityLost => RenewError::AuthorityLost,
@@ -616,7 +633,7 @@ impl<'m> MultiLease<'m> {
     /// Returns a future that resolves when the first of the leases is lost. A transfer counts as
     /// [`Revoked`](crate::Loss::Revoked).
     pub fn lost(&self) -> Lost {
-        self.with_session(Session::lost)
+        self.session().lost()
     }
 
     /// Releases all leases.
@@ -626,18 +643,43 @@ impl<'m> MultiLease<'m> {
     /// Those of [`Session::close`]. [`SessionError::Over`] also if only one lease was lost before.
     #[inline]
     pub fn release(mut self) -> Result<(), SessionError> {
-        if let Keeper::Deferred(set) = &mut self.keeper
-            && set.release_fast()
-        {
+        if self.release_fast() {
             return Ok(());
         }
-        self.with_session(|session| {
-            // After the end, a lease that is over could not be told from one that has ended with the session.
-            let checked = session.ask_moved(Op::Check);
-            session.end()?;
-            checked?;
-            lost_token(session).map_or(Ok(()), |_| Err(SessionError::Over))
-        })
+        blocking(self.release_slow(Wait::Block))
+    }
+
+    /// Like [`release`](Self::release), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping it is like dropping the guard.
+    pub async fn release_async(mut self) -> Result<(), SessionError> {
+        if self.release_fast() {
+            return Ok(());
+        }
+        self.release_slow(Wait::Yield).await
+    }
+
+    #[inline]
+    fn release_fast(&mut self) -> bool {
+        match &mut self.keeper {
+            Keeper::Deferred(set) => set.release_fast(),
+            Keeper::Session(_) => false,
+        }
+    }
+
+    async fn release_slow(&self, wait: Wait) -> Result<(), SessionError> {
+        let session = self.session();
+        // After the end, a lease that is over could not be told from one that has ended with the session.
+        let checked = session.ask_moved(Op::Check, wait).await;
+        session.end(wait).await?;
+        checked?;
+        lost_token(&session).map_or(Ok(()), |_| Err(SessionError::Over))
     }
 }
 
@@ -655,7 +697,7 @@ impl fmt::Debug for MultiLease<'_> {
                 "deadline",
                 &self
                     .deadline_fast()
-                    .unwrap_or_else(|| self.with_session(Session::deadline)),
+                    .unwrap_or_else(|| self.session().deadline()),
             )
             .finish_non_exhaustive()
     }

@@ -1,12 +1,18 @@
 //! How a guard waits for the verdicts of the nodes that have its locks now.
+//!
+//! Each such call is written once, as an `async fn` that takes a [`Wait`]. Its blocking form runs it with [`blocking`].
 
 use std::cell::Cell;
 use std::future::poll_fn;
-use std::time::{Duration, Instant};
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Instant;
 
 use crate::engine::block_on::block_on;
 use crate::engine::{Answers, Engine, Member, Op, Outcome};
+use crate::error::TransactionError;
 use crate::queue::LockName;
+use crate::sync::Arc;
 
 thread_local! {
     static MAY_WAIT: Cell<bool> = const { Cell::new(true) };
@@ -17,31 +23,73 @@ pub(crate) fn never_wait_on_this_thread() {
     MAY_WAIT.set(false);
 }
 
-/// Forwards a call for these locks, and blocks for the verdicts.
-#[cold]
-pub(super) fn ask(engine: &Engine, locks: &[LockName], op: Op, member: Member) -> Outcome {
-    let answers = engine.forward().ask(locks.iter().copied(), op, member);
-    wait(engine, &answers, locks.first().copied())
+/// What the caller does while a verdict is missing.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Wait {
+    /// The thread blocks, so the call is never pending.
+    Block,
+    /// The task yields. Its thread may be the one that carries the call.
+    Yield,
+    /// The verdict counts as missing, so the call is never pending.
+    Skip,
 }
 
-/// Blocks for as long as the courier allows. A verdict that is missing then counts against that lock.
-pub(super) fn wait(engine: &Engine, answers: &Answers, lock: Option<LockName>) -> Outcome {
-    let patience = if MAY_WAIT.get() {
-        engine.forward().patience()
-    } else {
-        Duration::ZERO
-    };
-    let block = || {
-        let deadline = Instant::now().checked_add(patience);
-        block_on(
-            poll_fn(|context| answers.poll(context)),
-            deadline,
-            Some(engine),
-        )
-    };
-    let lock = lock.unwrap_or((crate::Key::from_raw(0), 1));
-    answers
-        .outcome()
-        .or_else(block)
-        .unwrap_or_else(|| answers.outcome_so_far(lock))
+/// Runs a call that does not [yield](Wait::Yield).
+#[inline]
+pub(super) fn blocking<T>(call: impl Future<Output = T>) -> T {
+    match pin!(call).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(result) => result,
+        Poll::Pending => unreachable!("only `Wait::Yield` is ever pending"),
+    }
+}
+
+/// The calls of one request that have been forwarded.
+#[derive(Debug)]
+pub(super) struct Sent {
+    pub(super) answers: Arc<Answers>,
+    /// A verdict that is missing counts against this lock.
+    pub(super) lock: Option<LockName>,
+}
+
+/// Forwards a call for each of these locks.
+#[cold]
+pub(super) fn send(engine: &Engine, locks: &[LockName], op: Op, member: Member) -> Sent {
+    Sent {
+        answers: engine.forward().ask(locks.iter().copied(), op, member),
+        lock: locks.first().copied(),
+    }
+}
+
+impl Sent {
+    /// Whether all locks were in force, as a transaction says it.
+    pub(super) async fn of_transaction(
+        &self,
+        engine: &Engine,
+        wait: Wait,
+    ) -> Result<(), TransactionError> {
+        self.outcome(engine, wait).await.of_transaction().map(drop)
+    }
+
+    /// Waits for the verdicts for as long as the courier allows.
+    pub(super) async fn outcome(&self, engine: &Engine, wait: Wait) -> Outcome {
+        if let Some(outcome) = self.answers.outcome() {
+            return outcome;
+        }
+        let lock = self.lock.unwrap_or((crate::Key::from_raw(0), 1));
+        let patience = engine.forward().patience();
+        let verdicts = poll_fn(|context| self.answers.poll(context));
+        let outcome = match wait {
+            Wait::Block if MAY_WAIT.get() => {
+                block_on(verdicts, Instant::now().checked_add(patience), Some(engine))
+            }
+            Wait::Yield if !patience.is_zero() => {
+                engine
+                    .forward()
+                    .give_up_after(patience, &self.answers, lock);
+                Some(verdicts.await)
+            }
+            _ => None,
+        };
+        outcome.unwrap_or_else(|| self.answers.outcome_so_far(lock))
+    }
 }

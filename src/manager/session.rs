@@ -7,9 +7,10 @@ use crate::engine::ticks::{BadTtl, ENDLESS};
 use crate::engine::{Answers, Failure, Op};
 use crate::error::{AcquireError, SessionError};
 use crate::manager::Lease;
+use crate::manager::away::{Sent, Wait, blocking};
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::lost::Lost;
-use crate::manager::{Acquire, LockManager, away};
+use crate::manager::{Acquire, LockManager};
 use crate::queue::{PlainRequest, SessionCore, Signal, add_watch};
 use crate::routing::ShardState;
 use crate::sync::Arc;
@@ -62,7 +63,8 @@ impl LockManager {
 /// [lock-delays](Self::lock_delay) of its leases begin.
 ///
 /// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the session follows its leases when their shards
-/// move. A keep-alive then blocks for the answers of their next nodes, and takes time in the number of those leases.
+/// move. A keep-alive then blocks for the answers of their next nodes, and takes time in the number of those leases. In a
+/// task, call [`keep_alive_async`](Self::keep_alive_async) and [`close_async`](Self::close_async).
 ///
 /// ZooKeeper and Consul call this a session too; etcd calls it a lease.
 ///
@@ -233,12 +235,32 @@ impl<'m> Session<'m> {
     #[inline(never)]
     fn keep_alive_slow(&self) -> Result<Timestamp, SessionError> {
         // The TTL was in range at the start. So it is too long only near the end of the manager's time.
-        self.prolong(self.core.ttl)
-            .unwrap_or(Err(SessionError::Over))
+        blocking(self.prolong(self.core.ttl, Wait::Block)).unwrap_or(Err(SessionError::Over))
+    }
+
+    /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. A call that was polled goes on.
+    pub async fn keep_alive_async(&self) -> Result<Timestamp, SessionError> {
+        if self.engine.is_closed() {
+            return Err(SessionError::Closed);
+        }
+        let kept = self.prolong(self.core.ttl, Wait::Yield).await;
+        kept.unwrap_or(Err(SessionError::Over))
     }
 
     /// Makes the session and its leases last for `ttl` from now, wherever they are. Fails outright for a bad TTL.
-    pub(super) fn prolong(&self, ttl: Duration) -> Result<Result<Timestamp, SessionError>, BadTtl> {
+    pub(super) async fn prolong(
+        &self,
+        ttl: Duration,
+        wait: Wait,
+    ) -> Result<Result<Timestamp, SessionError>, BadTtl> {
         let (engine, time) = (self.engine.get(), &self.engine.get().time);
         let now = time.now();
         let deadline = match engine.authority().deadline_within(ENDLESS, now, ttl) {
@@ -250,12 +272,12 @@ impl<'m> Session<'m> {
             Err(BadTtl::NoAuthority) => return Ok(Err(SessionError::AuthorityLost)),
             deadline => deadline?,
         };
-        let prolong = || {
+        let prolong = async {
             let deadline = self
                 .core
                 .keep_alive(time.tick_of(now), deadline)
                 .ok_or(SessionError::Over)?;
-            let elsewhere = self.ask_moved(Op::Renew(ttl))?;
+            let elsewhere = self.ask_moved(Op::Renew(ttl), wait).await?;
             let has_all_left = elsewhere != ENDLESS && self.is_empty();
             let here = if has_all_left {
                 deadline
@@ -264,23 +286,30 @@ impl<'m> Session<'m> {
             };
             Ok(time.start_of(here.min(elsewhere)))
         };
-        Ok(prolong())
+        Ok(prolong.await)
     }
 
     /// Renews or checks the leases that have moved, and drops those that are over. Returns the first tick at which one
     /// may end on another node. The caller has changed the session before (`engine/queued/frozen.rs`).
-    pub(super) fn ask_moved(&self, op: Op) -> Result<u64, SessionError> {
+    pub(super) async fn ask_moved(&self, op: Op, wait: Wait) -> Result<u64, SessionError> {
         let engine = self.engine.get();
         if !engine.shards().has_exported() {
             return Ok(ENDLESS);
         }
-        self.wait_for(&engine.sessions().apply_to_moved(&self.core, op), true)
+        let answers = engine.sessions().apply_to_moved(&self.core, op);
+        self.wait_for(answers, true, wait).await
     }
 
-    fn wait_for(&self, answers: &Answers, notes_losses: bool) -> Result<u64, SessionError> {
+    async fn wait_for(
+        &self,
+        answers: Arc<Answers>,
+        notes_losses: bool,
+        wait: Wait,
+    ) -> Result<u64, SessionError> {
         let engine = self.engine.get();
-        let first = self.core.book.lock().moved.first().copied();
-        let (outcome, mut unanswered) = (away::wait(engine, answers, first), None);
+        let lock = self.core.book.lock().moved.first().copied();
+        let outcome = Sent { answers, lock }.outcome(engine, wait).await;
+        let mut unanswered = None;
         for (lease, failure) in outcome.failed {
             if failure == Failure::Unanswered {
                 unanswered = Some(engine.shards().departure(lease.0));
@@ -407,9 +436,20 @@ impl<'m> Session<'m> {
     /// handle of the manager was dropped. [`SessionError::NotServed`] if it is closed now, but the next node of one of
     /// its leases has not answered. [`SessionError::AuthorityLost`] if it is closed now, but its term had lapsed.
     pub fn close(self) -> Result<(), SessionError> {
-        let closed = self.end();
-        drop(self.kept_open());
-        closed
+        blocking(self.kept_open().end(Wait::Block))
+    }
+
+    /// Like [`close`](Self::close), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping it before its first poll is like dropping the session. A call that was polled goes on.
+    pub async fn close_async(self) -> Result<(), SessionError> {
+        self.kept_open().end(Wait::Yield).await
     }
 
     /// Returns the same handle, whose drop leaves the session as it is.
@@ -419,7 +459,7 @@ impl<'m> Session<'m> {
     }
 
     /// Closes the session.
-    pub(super) fn end(&self) -> Result<(), SessionError> {
+    pub(super) async fn end(&self, wait: Wait) -> Result<(), SessionError> {
         if self.engine.is_closed() {
             return Err(SessionError::Closed);
         }
@@ -432,7 +472,7 @@ impl<'m> Session<'m> {
         let confirmed = if has_all_left { Ok(0) } else { self.confirm(0) };
         let is_repeated = self.core.was_closed();
         if let Some(answers) = engine.sessions().end_everywhere(&self.core, false)? {
-            self.wait_for(&answers, false)?;
+            self.wait_for(answers, false, wait).await?;
         }
         confirmed
             .map(drop)

@@ -10,6 +10,7 @@ use crate::engine::Entered;
 use crate::engine::block_on::block_on;
 use crate::error::AcquireError;
 use crate::manager::Lease;
+use crate::manager::away::Wait;
 use crate::queue::{Acquired, PlainRequest, Request};
 use crate::types::Mode;
 
@@ -33,6 +34,8 @@ struct Upgrading {
     mode: Mode,
     ttl: Duration,
     state: State,
+    /// For the verdict on a lease that has left. Without one, the upgrade is not served.
+    wait: Wait,
 }
 
 impl<'a, 'm> Upgrade<'a, 'm> {
@@ -64,7 +67,8 @@ impl<'a, 'm> Upgrade<'a, 'm> {
         self.block(Instant::now().checked_add(timeout))
     }
 
-    fn block(self, deadline: Option<Instant>) -> Result<(), AcquireError> {
+    fn block(mut self, deadline: Option<Instant>) -> Result<(), AcquireError> {
+        self.upgrading.wait = Wait::Block;
         let engine = self.lease.engine_ref().clone();
         let answer = block_on(self, deadline, Some(engine.get()));
         answer.unwrap_or(Err(AcquireError::TimedOut))
@@ -92,6 +96,7 @@ impl Upgrading {
             mode,
             ttl,
             state: State::New,
+            wait: Wait::Skip,
         }
     }
 
@@ -101,7 +106,7 @@ impl Upgrading {
         context: &mut Context<'_>,
     ) -> Poll<Result<(), AcquireError>> {
         if let State::New = self.state {
-            if lease.covers(self.mode) {
+            if lease.covers(self.mode, self.wait) {
                 self.state = State::Done;
                 return Poll::Ready(Ok(()));
             }
@@ -124,7 +129,7 @@ impl Upgrading {
         match waiter.poll(context) {
             Poll::Ready(answer) => {
                 self.state = State::Done;
-                Poll::Ready(learn(lease, answer))
+                Poll::Ready(learn(lease, answer, self.wait))
             }
             Poll::Pending => Poll::Pending,
         }
@@ -172,11 +177,12 @@ impl Upgrading {
 fn learn(
     lease: &mut Lease<'_>,
     answer: Result<Acquired, AcquireError>,
+    wait: Wait,
 ) -> Result<(), AcquireError> {
     let acquired = answer?;
     let old = lease.token();
     lease.become_upgraded(&acquired);
-    if lease.is_live() {
+    if lease.is_confirmed(wait) {
         Ok(())
     } else if lease.engine_ref().is_closed() {
         Err(AcquireError::Closed)

@@ -1,6 +1,7 @@
 //! Nodes with shards, under an embedder's own consensus.
 
 mod across;
+mod awaited;
 mod by_id;
 mod epochs;
 mod exports;

@@ -52,7 +52,7 @@ const SILENCE_PER_CALL: Duration = Duration::from_micros(50);
 
 /// Takes a call to the node that serves its position.
 pub(crate) struct Courier {
-    /// How long a guard blocks for a verdict, in real time.
+    /// How long a guard waits for a verdict: a thread in real time, a task on the clock of its node.
     pub(crate) patience: Duration,
     pub(crate) send: Box<dyn Fn(Call) + Send + Sync>,
 }
@@ -176,7 +176,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         self.engine.outbox.courier.lock().is_some()
     }
 
-    /// How long a guard blocks for a verdict.
+    /// How long a guard waits for a verdict.
     pub(crate) fn patience(self) -> Duration {
         let courier = self.engine.outbox.courier.lock();
         courier
@@ -243,11 +243,20 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         if let (Op::Renew(ttl), Some(lock)) = (op, first)
             && answers.outcome().is_none()
         {
-            let (answers, due) = (Arc::downgrade(&answers), engine.time.after(tick, ttl / 3));
-            let give_up = move |_: &_| answers.upgrade().iter().for_each(|it| it.give_up(lock));
-            engine.expiry().alarm(due, give_up);
+            self.give_up_after(ttl / 3, &answers, lock);
         }
         answers
+    }
+
+    /// Ends the wait for these verdicts after that time. Those that are missing then count against the lock.
+    pub(crate) fn give_up_after(self, patience: Duration, answers: &Arc<Answers>, lock: LockName) {
+        let (time, answers) = (&self.engine.time, Arc::downgrade(answers));
+        let due = time.after(time.tick_of(time.now()), patience);
+        self.engine.expiry().alarm(due, move |_| {
+            if let Some(answers) = answers.upgrade() {
+                answers.give_up(lock);
+            }
+        });
     }
 
     /// The position of a lock, and its span if it is a range that may lie in several shards. `None` if that is forgotten.

@@ -2,9 +2,11 @@
 
 use std::{iter, mem, ptr};
 
+use super::confined::Release;
 use super::{Lease, unreleased};
 use crate::engine::CHUNK;
 use crate::error::ReleaseError;
+use crate::manager::away::{Wait, blocking};
 
 impl<'m> Lease<'m> {
     /// Releases many leases. The answers are those of single calls of [`release`](Self::release),
@@ -81,13 +83,42 @@ impl<'m> Lease<'m> {
         let Some(first) = leases.next() else {
             return;
         };
-        if first.engine.is_closed() || !first.engine.get().gains_by_batches() {
+        if first.engine.get().shards().has_exported() {
+            Self::release_moved(iter::once(first).chain(leases), answers);
+        } else if first.engine.is_closed() || !first.engine.get().gains_by_batches() {
             answers.push(first.release());
             for lease in leases {
                 answers.push(lease.release());
             }
         } else {
             Self::release_chunks(iter::once(first).chain(leases), answers);
+        }
+    }
+
+    /// Some of the leases may have left their node. All calls are sent before the first wait, so they share a round trip.
+    #[cold]
+    #[inline(never)]
+    fn release_moved(
+        leases: impl Iterator<Item = Lease<'m>>,
+        answers: &mut Vec<Result<(), ReleaseError>>,
+    ) {
+        let mut forwarded = vec![];
+        for mut lease in leases {
+            match lease.begin_release() {
+                Release::Done(answer) => answers.push(answer),
+                release @ Release::Forwarded(_) => {
+                    forwarded.push((answers.len(), release, lease));
+                    answers.push(Ok(()));
+                }
+            }
+        }
+        let mut wait = Wait::Block;
+        for (place, release, lease) in forwarded {
+            answers[place] = blocking(release.result(lease.engine.get(), wait));
+            // The other calls have had as much time.
+            if matches!(answers[place], Err(ReleaseError::NotServed { .. })) {
+                wait = Wait::Skip;
+            }
         }
     }
 

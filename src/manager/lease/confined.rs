@@ -6,10 +6,10 @@ use std::time::Duration;
 use super::{Lease, bad_ttl, release_error, renew_error};
 use crate::engine::{Engine, Failure, Member, Op, Unreleased};
 use crate::error::{ReleaseError, RenewError};
-use crate::manager::away;
+use crate::manager::away::{self, Sent, Wait, blocking};
 use crate::queue::LockName;
-use crate::table::Handle;
-use crate::types::{FencingToken, Key, Timestamp};
+use crate::table::{Handle, Wide};
+use crate::types::{FencingToken, Key, Mode, Timestamp};
 
 impl Lease<'_> {
     fn lock_name(&self) -> LockName {
@@ -22,9 +22,10 @@ impl Lease<'_> {
     }
 
     /// Asks the node that has the lease now. Returns the tick until which it is safe there.
-    pub(super) fn ask(&self, op: Op, member: Member) -> Result<u64, RenewError> {
+    async fn ask(&self, op: Op, member: Member, wait: Wait) -> Result<u64, RenewError> {
         let engine = self.engine.get();
-        match away::ask(engine, &[self.lock_name()], op, member).result() {
+        let sent = away::send(engine, &[self.lock_name()], op, member);
+        match sent.outcome(engine, wait).await.result() {
             Ok(until) => Ok(until),
             Err((_, Failure::Unanswered)) => Err(engine.shards().departure(self.key).into()),
             Err(_) => Err(RenewError::Expired {
@@ -35,11 +36,16 @@ impl Lease<'_> {
 
     /// The tick until which the lease is safe, if it is in force. `here` finds its deadline on this node.
     #[cold]
-    pub(super) fn safe_until(&self, member: Member, here: impl Fn() -> Option<u64>) -> Option<u64> {
+    pub(super) fn safe_until(
+        &self,
+        member: Member,
+        wait: Wait,
+        here: impl Fn() -> Option<u64>,
+    ) -> Option<u64> {
         let engine = self.engine.get();
         match engine.shards().for_holder(self.key, here) {
             Some(deadline) => engine.authority().confirm(self.lock_name(), deadline?),
-            None => self.ask(Op::Check, member).ok(),
+            None => blocking(self.ask(Op::Check, member, wait)).ok(),
         }
     }
 
@@ -53,10 +59,8 @@ impl Lease<'_> {
             self.current_deadline().unwrap_or_else(over).min(term)
         };
         // The term of this node says nothing about the next one.
-        let elsewhere = || {
-            self.ask(Op::Check, self.member())
-                .unwrap_or_else(|_| over())
-        };
+        let elsewhere =
+            || blocking(self.ask(Op::Check, self.member(), Wait::Block)).unwrap_or_else(|_| over());
         engine
             .shards()
             .for_holder(self.key, here)
@@ -95,23 +99,139 @@ impl Lease<'_> {
     #[cold]
     #[inline(never)]
     pub(super) fn renew_confined(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
-        let time = &self.engine.get().time;
-        let until = self.renew_here(ttl).unwrap_or_else(|| {
-            time.renewal(time.now(), ttl)
-                .map_err(|bad| bad_ttl(ttl, bad))?;
-            if self
-                .engine
-                .get()
-                .sessions()
-                .has_moved(self.owner.0, self.lock_name())
-            {
-                return Err(RenewError::InSession {
-                    token: self.token(),
-                });
+        let until = self
+            .renew_here(ttl)
+            .unwrap_or_else(|| blocking(self.renew_moved(ttl, Wait::Block)));
+        Ok(self.engine.get().time.start_of(until?))
+    }
+
+    async fn renew_moved(&self, ttl: Duration, wait: Wait) -> Result<u64, RenewError> {
+        let (engine, token) = (self.engine.get(), self.token());
+        engine
+            .time
+            .renewal(engine.time.now(), ttl)
+            .map_err(|bad| bad_ttl(ttl, bad))?;
+        if engine.sessions().has_moved(self.owner.0, self.lock_name()) {
+            return Err(RenewError::InSession { token });
+        }
+        self.ask(Op::Renew(ttl), self.member(), wait).await
+    }
+
+    pub(super) async fn downgrade_with(&mut self, wait: Wait) -> Result<(), RenewError> {
+        if self.engine.is_closed() {
+            return Err(RenewError::Closed);
+        }
+        let (engine, mode) = (self.engine.get(), Mode::Shared);
+        let change = || engine.leases().weaken(&self.name(), mode);
+        let handle = if let Some(weaker) = engine.shards().for_holder(self.key, change) {
+            weaker.map_err(|unchanged| renew_error(unchanged, self.token()))?
+        } else {
+            self.ask(Op::Weaken(mode), self.member(), wait).await?;
+            let old = self.handle().mode::<Wide>();
+            let mode = if old.covers(mode) { mode } else { old };
+            Handle::queued(mode.code(), self.handle().entry())
+        };
+        self.note((self.known_deadline(), handle));
+        // The deadline has to be that of the new handle.
+        self.current_deadline();
+        Ok(())
+    }
+
+    /// Releases the lease here, or forwards that. The guard that remains holds nothing.
+    pub(super) fn begin_release(&mut self) -> Release {
+        let (engine, token) = (self.engine.get(), std::mem::take(&mut self.token));
+        if self.engine.is_closed() {
+            return Release::Done(Err(ReleaseError::Closed));
+        }
+        match engine.release_guarded(self.handle(), self.known_deadline(), self.key, token) {
+            Ok(()) => Release::Done(Ok(())),
+            Err(why) => Release::after(engine, (self.key, token), why, self.member()),
+        }
+    }
+}
+
+/// # In async code on a node
+impl Lease<'_> {
+    /// Like [`renew`](Self::renew), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. A call that was polled goes on.
+    pub async fn renew_async(&self, ttl: Duration) -> Result<Timestamp, RenewError> {
+        if self.engine.is_closed() {
+            return Err(RenewError::Closed);
+        }
+        let until = match self.renew_here(ttl) {
+            Some(until) => until,
+            None => self.renew_moved(ttl, Wait::Yield).await,
+        };
+        Ok(self.engine.get().time.start_of(until?))
+    }
+
+    /// Like [`downgrade`](Self::downgrade), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// A call that was polled goes on, so count on the shared mode only.
+    pub async fn downgrade_async(&mut self) -> Result<(), RenewError> {
+        self.downgrade_with(Wait::Yield).await
+    }
+
+    /// Like [`release`](Self::release), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping it is like dropping the guard.
+    pub async fn release_async(mut self) -> Result<(), ReleaseError> {
+        self.begin_release()
+            .result(self.engine.get(), Wait::Yield)
+            .await
+    }
+}
+
+/// A holder's release that has begun.
+pub(super) enum Release {
+    Done(Result<(), ReleaseError>),
+    Forwarded(Sent),
+}
+
+impl Release {
+    /// What follows a release that has not found its lease in force here.
+    fn after(engine: &Engine, lease: LockName, why: Unreleased, member: Member) -> Self {
+        Self::Done(Err(match why {
+            Unreleased::Ended(ended) => release_error(ended, FencingToken::granted(lease.1)),
+            Unreleased::Lapsed => ReleaseError::AuthorityLost,
+            Unreleased::Exported => {
+                let op = Op::Release { unclean: false };
+                return Self::Forwarded(away::send(engine, &[lease], op, member));
             }
-            self.ask(Op::Renew(ttl), self.member())
-        });
-        Ok(time.start_of(until?))
+        }))
+    }
+
+    pub(super) async fn result(self, engine: &Engine, wait: Wait) -> Result<(), ReleaseError> {
+        let sent = match self {
+            Self::Done(result) => return result,
+            Self::Forwarded(sent) => sent,
+        };
+        match sent.outcome(engine, wait).await.result() {
+            Ok(_) => Ok(()),
+            Err(((key, _), Failure::Unanswered)) => Err(engine.shards().departure(key).into()),
+            Err(((_, token), _)) => Err(ReleaseError::Expired {
+                token: FencingToken::granted(token),
+            }),
+        }
     }
 }
 
@@ -136,21 +256,9 @@ pub(super) fn release_slow(
 #[inline(never)]
 pub(super) fn unreleased(
     engine: &Engine,
-    (key, token): LockName,
-    unreleased: Unreleased,
+    lease: LockName,
+    why: Unreleased,
     member: Member,
 ) -> Result<(), ReleaseError> {
-    let granted = FencingToken::granted(token);
-    match unreleased {
-        Unreleased::Ended(ended) => Err(release_error(ended, granted)),
-        Unreleased::Lapsed => Err(ReleaseError::AuthorityLost),
-        Unreleased::Exported => {
-            let op = Op::Release { unclean: false };
-            match away::ask(engine, &[(key, token)], op, member).result() {
-                Ok(_) => Ok(()),
-                Err((_, Failure::Unanswered)) => Err(engine.shards().departure(key).into()),
-                Err(_) => Err(ReleaseError::Expired { token: granted }),
-            }
-        }
-    }
+    blocking(Release::after(engine, lease, why, member).result(engine, Wait::Block))
 }

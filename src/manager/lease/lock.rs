@@ -4,6 +4,7 @@ use super::{Lease, unreleased};
 use crate::engine::{Member, Op, Unreleased};
 use crate::error::ReleaseError;
 use crate::manager::Lost;
+use crate::manager::away::Wait;
 use crate::sync::Ordering;
 use crate::table::Ended;
 
@@ -16,7 +17,7 @@ impl Lease<'_> {
 
     /// A tick before which the lock does not expire. `None` if it is lost.
     pub(crate) fn owned_until(&self) -> Option<u64> {
-        self.safe_until(Member::Owner, || {
+        self.safe_until(Member::Owner, Wait::Block, || {
             self.engine.get().leases().owned_until(&self.name())
         })
     }

@@ -10,10 +10,11 @@ use std::time::Duration;
 
 use self::confined::{release_slow, unreleased};
 use crate::engine::ticks::{BadTtl, Renewal};
-use crate::engine::{Engine, Located, Op};
+use crate::engine::{Engine, Located};
 use crate::error::{ReleaseError, RenewError};
 use crate::manager::Lost;
 use crate::manager::Upgrade;
+use crate::manager::away::{Wait, blocking};
 use crate::manager::engine_ref::EngineRef;
 use crate::queue::Acquired;
 use crate::sync::Ordering;
@@ -38,7 +39,8 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp};
 /// [lock-delay](crate::Acquire::lock_delay) begins.
 ///
 /// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the guard follows its lease when its shard moves.
-/// Its calls then block for the answer of the next node; a drop does not.
+/// Its calls then block for the answer of the next node; a drop does not. In a task, call
+/// [`renew_async`](Self::renew_async) and [`release_async`](Self::release_async).
 ///
 /// # Entries
 ///
@@ -186,7 +188,7 @@ impl<'m> Lease<'m> {
         }
         let time = &self.engine.get().time;
         let now = time.now();
-        self.live_until(now)
+        self.live_until(now, Wait::Block)
             .map_or(Duration::ZERO, |deadline| time.until(deadline, now))
     }
 
@@ -196,7 +198,12 @@ impl<'m> Lease<'m> {
     /// it. Then it may become `true` again.
     #[must_use]
     pub fn is_live(&self) -> bool {
-        let live = || self.live_until(self.engine.get().time.now());
+        self.is_confirmed(Wait::Block)
+    }
+
+    /// [`is_live`](Self::is_live), for a caller that blocks for the next node or skips that wait.
+    pub(crate) fn is_confirmed(&self, wait: Wait) -> bool {
+        let live = || self.live_until(self.engine.get().time.now(), wait);
         !self.engine.is_closed() && live().is_some()
     }
 
@@ -213,9 +220,9 @@ impl<'m> Lease<'m> {
     }
 
     /// Returns the deadline of the lease if it is after `now` and the lease is in force.
-    fn live_until(&self, now: u64) -> Option<u64> {
+    fn live_until(&self, now: u64, wait: Wait) -> Option<u64> {
         if self.engine.get().time.is_confined() {
-            return self.safe_until(self.member(), || self.live_here(now));
+            return self.safe_until(self.member(), wait, || self.live_here(now));
         }
         self.live_here(now)
     }
@@ -467,7 +474,7 @@ impl<'m> Lease<'m> {
     ///
     /// Those of [`renew`](Self::renew), except those about the TTL.
     pub fn downgrade(&mut self) -> Result<(), RenewError> {
-        self.weaken(Mode::Shared)
+        blocking(self.downgrade_with(Wait::Block))
     }
 
     /// Upgrades a shared lease to an exclusive one, once no other owner shares the key.
@@ -558,8 +565,8 @@ impl<'m> Lease<'m> {
 
     /// Returns `true` if the lease is in force and covers that mode. The guard's own entry then gets
     /// that mode and its token too, if another entry had them, so that the lease keeps them for this guard.
-    pub(crate) fn covers(&mut self, mode: Mode) -> bool {
-        if !self.mode().covers(mode) || !self.is_live() {
+    pub(crate) fn covers(&mut self, mode: Mode, wait: Wait) -> bool {
+        if !self.mode().covers(mode) || !self.is_confirmed(wait) {
             return false;
         }
         if self.handle().queued_code().is_none() {
@@ -570,28 +577,6 @@ impl<'m> Lease<'m> {
         let kept = engine.shards().for_holder(self.key, keep).flatten();
         self.token = kept.unwrap_or(self.token);
         kept.is_some()
-    }
-
-    /// Gives the lease a weaker mode, which it has had before an upgrade.
-    pub(crate) fn weaken(&mut self, mode: Mode) -> Result<(), RenewError> {
-        if self.engine.is_closed() {
-            return Err(RenewError::Closed);
-        }
-        let engine = self.engine.get();
-        let change = || engine.leases().weaken(&self.name(), mode);
-        let handle = if let Some(weaker) = engine.shards().for_holder(self.key, change) {
-            weaker.map_err(|unchanged| renew_error(unchanged, self.token()))?
-        } else {
-            self.ask(Op::Weaken(mode), self.member())?;
-            let old = self.handle().mode::<Wide>();
-            let mode = if old.covers(mode) { mode } else { old };
-            Handle::queued(mode.code(), self.handle().entry())
-        };
-        let deadline = *self.deadline.get_mut();
-        self.note((deadline, handle));
-        // The deadline has to be that of the new handle.
-        self.current_deadline();
-        Ok(())
     }
 
     /// Returns the reference to the engine.

@@ -21,6 +21,7 @@ use super::state::State;
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, Entered, Op, SpaceCore, SpaceRequest};
 use crate::error::{AcquireError, TransactionError};
+use crate::manager::away::{Wait, blocking};
 use crate::queue::{Acquired, PlainRequest, RangeAsk, Request, WaitPolicy, Waiter, Work};
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
@@ -260,15 +261,36 @@ impl<'t> Asking<'t> {
         if let Some(answer) = self.answer_plain() {
             return answer;
         }
+        let (places, answer) = self.try_here()?;
+        if !self.state.has_away() {
+            return answer;
+        }
+        let confirmed = blocking(self.state.confirm_away(self.engine, Op::Check, Wait::Block));
+        self.confirm(confirmed, places).and(answer)
+    }
+
+    /// The same in a task. A request that was polled before leaves its queue first.
+    pub(super) async fn try_async(&mut self) -> Answer {
+        self.give_up();
+        let (places, answer) = self.try_here()?;
+        let confirmed = self
+            .state
+            .confirm_away(self.engine, Op::Check, Wait::Yield)
+            .await;
+        self.confirm(confirmed, places).and(answer)
+    }
+
+    /// The number of places in the list before, and the answer that holds if other nodes confirm the earlier locks.
+    #[inline(always)]
+    fn try_here(&mut self) -> Result<(usize, Answer), AcquireError> {
         let places = self.state.locks.places().len();
         let answer = self
             .begin(false)
-            .and_then(|it| it.ok_or(AcquireError::TimedOut));
+            .and_then(|token| token.ok_or(AcquireError::TimedOut));
         if answer.is_err() {
             self.state.check(self.engine)?;
         }
-        let confirmed = self.state.confirm_away(self.engine, Op::Check);
-        self.confirm(confirmed, places).and(answer)
+        Ok((places, answer))
     }
 
     /// Takes a new lock back, unless the locks on other nodes are `confirmed`.
@@ -319,7 +341,7 @@ impl<'t> Asking<'t> {
             }));
         }
         while let Step::Confirming(confirming) = &mut self.step {
-            let outcome = std::task::ready!(confirming.asked.answers.poll(context));
+            let outcome = std::task::ready!(confirming.asked.sent.answers.poll(context));
             match self
                 .state
                 .take_verdicts(self.engine, &confirming.asked, &outcome)

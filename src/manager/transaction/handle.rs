@@ -6,7 +6,7 @@ use super::Transaction;
 use crate::engine::ticks::ENDLESS;
 use crate::engine::{Engine, Failure};
 use crate::error::TransactionError;
-use crate::manager::away;
+use crate::manager::away::{Sent, Wait, blocking};
 use crate::queue::TransactionCore;
 use crate::sync::Arc;
 use crate::types::{OwnerId, Timestamp};
@@ -65,13 +65,29 @@ impl TransactionHandle {
     ///
     /// Those of that method, and [`TransactionError::Ended`] once the transaction was committed or dropped.
     pub fn keep_alive(&self) -> Result<Option<Timestamp>, TransactionError> {
+        blocking(self.keep_alive_with(Wait::Block))
+    }
+
+    /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. A call that was polled goes on.
+    pub async fn keep_alive_async(&self) -> Result<Option<Timestamp>, TransactionError> {
+        self.keep_alive_with(Wait::Yield).await
+    }
+
+    async fn keep_alive_with(&self, wait: Wait) -> Result<Option<Timestamp>, TransactionError> {
         let (engine, core) = (&*self.engine, &*self.core);
         let (first, answers) = engine.transactions().keep_alive(core, core.ttl, true)?;
         let is_exported = |lock: &(_, _)| engine.transactions().is_exported(*lock);
         let away = || core.locks().into_iter().find(is_exported);
-        let mut outcome = answers
-            .outcome()
-            .unwrap_or_else(|| away::wait(engine, &answers, away()));
+        let lock = answers.outcome().is_none().then(away).flatten();
+        let mut outcome = Sent { answers, lock }.outcome(engine, wait).await;
         // Meanwhile the transaction may have ended, or have given a lock up.
         if !outcome.failed.is_empty() {
             core.check_running()?;

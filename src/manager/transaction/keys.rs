@@ -11,6 +11,7 @@ use super::Transaction;
 use super::asking::{Answer, Asking, Target};
 use crate::engine::block_on::block_on;
 use crate::error::{AcquireError, TransactionError};
+use crate::manager::away::{Wait, blocking};
 use crate::types::{FencingToken, Key, Mode, ToKey};
 
 impl<'m> Transaction<'m> {
@@ -30,7 +31,8 @@ impl<'m> Transaction<'m> {
     /// Locks `key` now, or returns why that is not possible. Never waits for the key.
     ///
     /// Returns the fencing token of the lock. If some of the transaction's locks have left a node that
-    /// [forwards](crate::Node::forward_with), it blocks until their next nodes have confirmed them.
+    /// [forwards](crate::Node::forward_with), it blocks until their next nodes have confirmed them. In a task, call
+    /// [`TransactionLock::try_async`].
     ///
     /// # Errors
     ///
@@ -90,10 +92,28 @@ impl<'m> Transaction<'m> {
     /// # Ok::<(), Box<dyn std::error::Error>>(())
     /// ```
     pub fn unlock(&mut self, key: impl ToKey) -> Result<bool, TransactionError> {
-        let Some(place) = self.state.locks.place_of(self.key_of(&key)) else {
+        blocking(self.unlock_with(self.key_of(&key), Wait::Block))
+    }
+
+    /// Like [`unlock`](Self::unlock), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// A call that was polled goes on, and the transaction no longer has that lock.
+    pub async fn unlock_async(&mut self, key: impl ToKey) -> Result<bool, TransactionError> {
+        self.unlock_with(self.key_of(&key), Wait::Yield).await
+    }
+
+    async fn unlock_with(&mut self, key: Key, wait: Wait) -> Result<bool, TransactionError> {
+        let Some(place) = self.state.locks.place_of(key) else {
             return Ok(false);
         };
-        self.state.unlock(self.engine.get(), place).map(|()| true)
+        self.state.unlock(self.engine.get(), place, wait).await?;
+        Ok(true)
     }
 }
 
@@ -131,6 +151,19 @@ impl TransactionLock<'_, '_> {
     #[inline(always)]
     pub fn wait_timeout(self, timeout: Duration) -> Result<FencingToken, AcquireError> {
         self.0.wait(Some(timeout))
+    }
+
+    /// Like [`Transaction::try_lock`], but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. A lock that was granted stays with the transaction.
+    pub async fn try_async(mut self) -> Result<FencingToken, AcquireError> {
+        self.0.try_async().await
     }
 }
 

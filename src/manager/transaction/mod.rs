@@ -26,6 +26,8 @@ mod state;
 use std::fmt;
 use std::time::Duration;
 
+use scopeguard::ScopeGuard;
+
 pub use self::handle::TransactionHandle;
 pub use self::keys::TransactionLock;
 use self::list::Lock;
@@ -36,8 +38,9 @@ pub use self::space::{ByteRange, Space, SpaceLock};
 use self::spare::Recycled;
 use crate::engine::{Engine, Op};
 use crate::error::TransactionError;
+use crate::manager::LockManager;
+use crate::manager::away::{self, Wait, blocking};
 use crate::manager::engine_ref::EngineRef;
-use crate::manager::{LockManager, away};
 use crate::queue::Phase;
 use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
 
@@ -102,7 +105,8 @@ impl LockManager {
 /// savepoint from before that lock was taken.
 ///
 /// On a [`Node`](crate::Node) that [forwards](crate::Node::forward_with), the transaction follows its locks when their shards
-/// move. Each of its calls then asks their next nodes, and only an awaited lock or a drop does not block for the answer. On
+/// move. Each of its calls then asks their next nodes, and blocks for the answer. In a task, await locks and the calls that
+/// end in `_async`, such as [`commit_async`](Self::commit_async). A drop never waits. On
 /// another node these calls fail with `Moved`: pass the locks on with [`take_moved`](Self::take_moved) and
 /// [`resume`](Self::resume).
 ///
@@ -255,14 +259,35 @@ impl Transaction<'_> {
     /// prolonged or confirmed at the moment. The other errors are those of
     /// [`commit`](Self::commit).
     pub fn keep_alive(&self) -> Result<Option<Timestamp>, TransactionError> {
+        blocking(self.keep_alive_with(Wait::Block))
+    }
+
+    /// Like [`keep_alive`](Self::keep_alive), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. A call that was polled goes on.
+    pub async fn keep_alive_async(&self) -> Result<Option<Timestamp>, TransactionError> {
+        self.keep_alive_with(Wait::Yield).await
+    }
+
+    async fn keep_alive_with(&self, wait: Wait) -> Result<Option<Timestamp>, TransactionError> {
         let (engine, state) = (self.engine.get(), &self.state);
         state.check_running(engine)?;
         let locks = state.locks.from(0).map(Lock::name);
         let (first, away) = engine
             .transactions()
             .renew_all(locks, state.ttl, |_, _| true);
-        let elsewhere = (!away.is_empty())
-            .then(|| away::ask(engine, &away, Op::Renew(state.ttl), state.member()));
+        let elsewhere = if away.is_empty() {
+            None
+        } else {
+            let sent = away::send(engine, &away, Op::Renew(state.ttl), state.member());
+            Some(sent.outcome(engine, wait).await)
+        };
         let first = first.and_then(|first| {
             let elsewhere = elsewhere.map(|it| it.of_transaction()).transpose()?;
             Ok(first.into_iter().chain(elsewhere).min())
@@ -289,7 +314,10 @@ impl Transaction<'_> {
             let deadline = transactions.deadline(key, token).unwrap_or(now);
             deadline.min(engine.authority().term_end(key, token))
         };
-        let ask = || away::ask(engine, &away, Op::Check, self.state.member()).result();
+        let ask = || {
+            let sent = away::send(engine, &away, Op::Check, self.state.member());
+            blocking(sent.outcome(engine, Wait::Block)).result()
+        };
         let elsewhere = (!away.is_empty()).then(|| ask().unwrap_or(now));
         let first = here.iter().map(of).chain(elsewhere).min();
         first.map(|tick| engine.time.start_of(tick))
@@ -338,6 +366,23 @@ impl Transaction<'_> {
     ///
     /// Those of [`commit`](Self::commit). Nothing changes then.
     pub fn prepare(&mut self) -> Result<(), TransactionError> {
+        blocking(self.prepare_with(Wait::Block))
+    }
+
+    /// Like [`prepare`](Self::prepare), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. That is like an error: call it again.
+    pub async fn prepare_async(&mut self) -> Result<(), TransactionError> {
+        self.prepare_with(Wait::Yield).await
+    }
+
+    async fn prepare_with(&mut self, wait: Wait) -> Result<(), TransactionError> {
         let (engine, state) = (self.engine.get(), &mut self.state);
         if engine.shards().is_node() {
             // So that the prepared state moves with the locks.
@@ -353,19 +398,16 @@ impl Transaction<'_> {
             before = std::mem::replace(&mut published.phase, Phase::Prepared);
         }
         // An export reads the phase after it has marked its shard. So it has the new one, or this check finds the mark.
-        let has_exported = engine.shards().has_exported();
-        let confirmed = has_exported.then(|| {
-            state
-                .check(engine)
-                .and_then(|()| state.confirm_away(engine, Op::Prepare))
-        });
-        if let Some(Err(error)) = confirmed {
-            if let Some(mut published) = state.core.as_ref().map(|core| core.state.lock())
-                && published.phase == Phase::Prepared
-            {
-                published.phase = before;
-            }
-            return Err(error);
+        if engine.shards().has_exported() {
+            let undo = scopeguard::guard(state.share(engine), |core| {
+                let mut published = core.state.lock();
+                if published.phase == Phase::Prepared {
+                    published.phase = before;
+                }
+            });
+            state.check(engine)?;
+            state.confirm_away(engine, Op::Prepare, wait).await?;
+            ScopeGuard::into_inner(undo);
         }
         state.set_prepared();
         Ok(())
@@ -385,7 +427,25 @@ impl Transaction<'_> {
     /// before the call. [`TransactionError::Closed`] if every handle of the manager was dropped.
     #[inline(always)]
     pub fn commit(mut self) -> Result<(), TransactionError> {
-        self.state.end(self.engine.get(), true)
+        self.state.end(self.engine.get(), Wait::Block)
+    }
+
+    /// Like [`commit`](Self::commit), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// Dropping it is like dropping the transaction.
+    pub async fn commit_async(mut self) -> Result<(), TransactionError> {
+        let engine = self.engine.get();
+        let (released, sent) = self.state.begin_end(engine, 0);
+        match sent {
+            Some(sent) => released.and(sent.of_transaction(engine, Wait::Yield).await),
+            None => released,
+        }
     }
 }
 
@@ -394,7 +454,7 @@ impl Drop for Transaction<'_> {
     fn drop(&mut self) {
         if !self.state.has_ended() {
             // The caller does not ask whether the locks were in force.
-            let _ = self.state.end(self.engine.get(), false);
+            let _ = self.state.end(self.engine.get(), Wait::Skip);
         }
     }
 }

@@ -7,9 +7,9 @@ use std::iter::successors;
 
 use super::list::Lock;
 use super::state::State;
-use crate::engine::{Answers, Engine, Member, Op, Outcome};
+use crate::engine::{Engine, Member, Op, Outcome};
 use crate::error::TransactionError;
-use crate::manager::away;
+use crate::manager::away::{self, Sent, Wait};
 use crate::queue::{Acquired, LockName, Part, Phase, TransactionCore};
 use crate::sync::Arc;
 use crate::table::{FIRST_ENTRY, Handle};
@@ -21,8 +21,7 @@ const FEW_LOCKS: usize = 16;
 /// The calls for the locks that are away.
 #[derive(Debug)]
 pub(super) struct Asked {
-    pub(super) answers: Arc<Answers>,
-    first: LockName,
+    pub(super) sent: Sent,
     /// Keeps all locks alive, if the verdicts have not come at once.
     renewal: Option<Arc<()>>,
     /// No second round follows.
@@ -66,32 +65,36 @@ impl State {
             u64::MAX
         };
         let away = self.rare.as_mut()?.away.choose(tick, is_held);
-        self.ask_for(engine, away, op)
+        self.ask_for(engine, &away, op)
     }
 
-    fn ask_for(&mut self, engine: &Engine, locks: Vec<LockName>, op: Op) -> Option<Asked> {
-        let first = *locks.first()?;
+    fn ask_for(&mut self, engine: &Engine, locks: &[LockName], op: Op) -> Option<Asked> {
+        locks.first()?;
         if locks.len() > 1 {
             // Only a transaction with an id gets stamps.
             self.core(engine);
         }
-        let answers = engine.forward().ask(locks, op, self.member());
+        let sent = away::send(engine, locks, op, self.member());
         // The next check finds an abort again.
-        let waits = answers.outcome().is_none() && self.publish(engine).is_ok();
+        let waits = sent.answers.outcome().is_none() && self.publish(engine).is_ok();
         let renewal = waits.then(|| engine.transactions().begin_confirming(self.core(engine)));
         Some(Asked {
-            answers,
-            first,
+            sent,
             renewal,
             is_last: op != Op::Check,
         })
     }
 
-    /// Asks them, and blocks for their verdicts.
-    pub(super) fn confirm_away(&mut self, engine: &Engine, op: Op) -> Result<(), TransactionError> {
+    /// Asks them, and waits for their verdicts.
+    pub(super) async fn confirm_away(
+        &mut self,
+        engine: &Engine,
+        op: Op,
+        wait: Wait,
+    ) -> Result<(), TransactionError> {
         let mut round = self.ask_away(engine, op);
         while let Some(asked) = round {
-            let outcome = away::wait(engine, &asked.answers, Some(asked.first));
+            let outcome = asked.sent.outcome(engine, wait).await;
             round = self.take_verdicts(engine, &asked, &outcome)?;
         }
         Ok(())
@@ -114,7 +117,7 @@ impl State {
         };
         away.group(outcome);
         stale.retain(|&(key, token)| self.token_of(key) == Some(token));
-        if let Some(next) = self.ask_for(engine, stale, Op::Check) {
+        if let Some(next) = self.ask_for(engine, &stale, Op::Check) {
             return Ok(Some(Asked {
                 is_last: true,
                 ..next
@@ -185,7 +188,7 @@ impl State {
         self.core = None;
         self.locks.truncate(0);
         // It has nothing to release.
-        let _ = self.end(engine, false);
+        let _ = self.end(engine, Wait::Skip);
     }
 
     /// Leaves the locks to a part, and returns its id.

@@ -375,6 +375,19 @@ impl SpaceLock<'_> {
     pub fn wait_timeout(self, timeout: Duration) -> Result<FencingToken, AcquireError> {
         self.0.wait(Some(timeout))
     }
+
+    /// Like [`Transaction::try_lock_range`], but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    ///
+    /// # Errors
+    ///
+    /// Those of that method.
+    ///
+    /// # Cancel safety
+    ///
+    /// May be dropped at any time. A lock that was granted stays with the transaction.
+    pub async fn try_async(mut self) -> Result<FencingToken, AcquireError> {
+        self.0.try_async().await
+    }
 }
 
 impl Future for SpaceLock<'_> {

@@ -12,12 +12,14 @@
 
 use std::time::Duration;
 
+use scopeguard::ScopeGuard;
+
 use super::checks::Away;
 use super::list::{FEW, Lock, LockList};
 use super::savepoint::Mark;
 use crate::engine::{Engine, KeyWatch, Member, Op};
 use crate::error::TransactionError;
-use crate::manager::away;
+use crate::manager::away::{self, Sent, Wait, blocking};
 use crate::queue::{Acquired, Age, LockName, Phase, TransactionCore};
 use crate::sync::{Arc, MODELLED};
 use crate::types::{Key, Mode};
@@ -432,13 +434,22 @@ impl State {
     }
 
     /// Releases the lock at that place. One that was not in force stays in the list, so that the transaction fails.
-    pub(super) fn unlock(&mut self, engine: &Engine, place: usize) -> Result<(), TransactionError> {
+    pub(super) async fn unlock(
+        &mut self,
+        engine: &Engine,
+        place: usize,
+        wait: Wait,
+    ) -> Result<(), TransactionError> {
         let lock = *self.locks.at(place);
         self.unpublish(place);
         let released = match self.release(engine, &lock, &mut engine.time.now()) {
             Err(TransactionError::Moved { .. }) => {
-                let outcome = away::ask(engine, &[lock.name()], RELEASE, self.member());
-                outcome.of_transaction().map(drop)
+                let sent = away::send(engine, &[lock.name()], RELEASE, self.member());
+                // The release goes on if the caller is cancelled, so no later request may be answered with this lock.
+                let cancelled = scopeguard::guard(&mut *self, |state| state.forget(place));
+                let released = sent.of_transaction(engine, wait).await;
+                ScopeGuard::into_inner(cancelled);
+                released
             }
             released => released,
         };
@@ -577,16 +588,16 @@ impl State {
         self.locks.places().is_empty() && self.core.is_none() && self.rare.is_none()
     }
 
-    /// Ends the transaction, and releases all locks. Fails unless each was in force until now. Only a caller that
-    /// `asks` for that waits for other nodes.
+    /// Ends the transaction, and releases all locks. Fails unless each was in force until now. The caller blocks for other
+    /// nodes, or skips that wait.
     #[inline]
-    pub(super) fn end(&mut self, engine: &Engine, asks: bool) -> Result<(), TransactionError> {
+    pub(super) fn end(&mut self, engine: &Engine, wait: Wait) -> Result<(), TransactionError> {
         if self.core.is_some() || self.rare.is_some() || engine.is_closed() {
-            return self.end_slow(engine, 0, asks);
+            return self.end_slow(engine, 0, wait);
         }
         let next = self.release_unchanged(engine, 0, engine.time.now());
         if next < self.locks.places().len() {
-            return self.end_slow(engine, next, asks);
+            return self.end_slow(engine, next, wait);
         }
         self.locks.clear();
         Ok(())
@@ -598,11 +609,25 @@ impl State {
         &mut self,
         engine: &Engine,
         first: usize,
-        asks: bool,
+        wait: Wait,
     ) -> Result<(), TransactionError> {
+        let (released, sent) = self.begin_end(engine, first);
+        match sent {
+            Some(sent) => released.and(blocking(sent.of_transaction(engine, wait))),
+            None => released,
+        }
+    }
+
+    /// The same up to the wait. Returns the result here, and the calls for the locks that have left.
+    #[inline(always)]
+    pub(super) fn begin_end(
+        &mut self,
+        engine: &Engine,
+        first: usize,
+    ) -> (Result<(), TransactionError>, Option<Sent>) {
         let core = self.core.take();
         let phase = core.as_ref().map(|core| engine.transactions().end(core));
-        let (mut released, mut moved) = self.release_places(engine, first);
+        let (released, mut moved) = self.release_places(engine, first);
         self.locks.clear();
         if let Some(rare) = self.rare.take() {
             moved.extend(rare.moved);
@@ -610,20 +635,11 @@ impl State {
                 engine.interventions.unwatch(watch);
             }
         }
-        if let Some(&first) = moved.first() {
-            let member = core.map_or(Member::Owner, |core| core.member());
-            let answers = engine.forward().ask(moved, Op::Commit, member);
-            if asks {
-                released = released.and(
-                    away::wait(engine, &answers, Some(first))
-                        .of_transaction()
-                        .map(drop),
-                );
-            }
-        }
+        let member = || core.map_or(Member::Owner, |core| core.member());
+        let sent = (!moved.is_empty()).then(|| away::send(engine, &moved, Op::Commit, member()));
         match phase {
-            Some(Phase::Aborted(by)) => Err(TransactionError::Aborted { by }),
-            _ => released,
+            Some(Phase::Aborted(by)) => (Err(TransactionError::Aborted { by }), sent),
+            _ => (released, sent),
         }
     }
 

@@ -1,0 +1,268 @@
+//! Guards in tasks, whose calls the same thread has to carry. A call that blocked would never get its answer.
+
+use std::sync::mpsc::{self, Receiver};
+
+use tenure::node::Forwarded;
+use tenure::{Lease, Remedy, SessionError, TransactionError};
+
+use super::*;
+
+const PATIENCE: Duration = Duration::from_secs(5);
+
+/// Shard 0 moves from `home` to `next`, and shard 1 stays.
+struct Link {
+    home: Node,
+    next: Node,
+    clock: ManualClock,
+    calls: Receiver<Forwarded>,
+}
+
+impl Link {
+    fn new() -> Self {
+        let ((home, clock), (network, calls)) = (two_shards(), mpsc::channel());
+        home.forward_with(PATIENCE, move |call| _ = network.send(call));
+        Self {
+            next: node(BY_CALLER, &clock),
+            home,
+            clock,
+            calls,
+        }
+    }
+
+    fn hand_over(&self) {
+        move_shard(&self.home, &self.next, 0, 2);
+    }
+
+    fn deliver(&self, calls: impl IntoIterator<Item = Forwarded>) {
+        for call in calls {
+            let answer = self.next.receive(call.bytes()).unwrap().unwrap();
+            self.home.receive(&answer).unwrap();
+        }
+    }
+
+    /// Runs a call that has to yield until its answers have come.
+    fn run<T>(&self, call: impl Future<Output = T> + Send) -> T {
+        let mut task = Task::pending(call);
+        loop {
+            let wakes = task.wakes();
+            self.deliver(self.calls.try_iter());
+            assert!(task.wakes() > wakes, "the answer wakes the task");
+            if let Some(result) = task.poll() {
+                return result;
+            }
+        }
+    }
+
+    fn pass(&self, time: Duration) {
+        self.clock.advance(time);
+        self.home.advance();
+        self.next.advance();
+    }
+}
+
+#[test]
+fn a_task_renews_weakens_and_releases_a_moved_lease() {
+    let link = Link::new();
+    let mut lease = link.home.shard(0).try_acquire("row", 1, TTL).unwrap();
+    link.hand_over();
+    link.run(lease.renew_async(2 * TTL)).unwrap();
+    link.run(lease.downgrade_async()).unwrap();
+    let holder = link.next.shard(0).holder("row").unwrap().unwrap();
+    assert_eq!((holder.mode, holder.remaining), (Mode::Shared, 2 * TTL));
+    assert_eq!(
+        (link.run(lease.release_async()), link.next.len()),
+        (Ok(()), 0)
+    );
+}
+
+#[test]
+fn a_task_goes_on_with_a_moved_transaction() {
+    let link = Link::new();
+    let (key, space) = (
+        link.home.shard(1).key("here"),
+        link.home.space(link.home.shard(1).key("index")),
+    );
+    let mut transaction = link.home.shard(0).transaction(1, TTL);
+    let handle = transaction.handle();
+    for row in ["kept", "seen"] {
+        transaction.try_lock(row, Mode::Exclusive).unwrap();
+    }
+    link.hand_over();
+    let other = link.home.try_acquire(key, 2, TTL).unwrap();
+    let refused = link.run(transaction.lock(key, Mode::Shared).try_async());
+    assert!(matches!(refused, Err(AcquireError::Held { .. })));
+    drop(other);
+    link.run(transaction.lock(key, Mode::Shared).try_async())
+        .unwrap();
+    link.run(
+        transaction
+            .lock_range(&space, 1..9, Mode::Shared)
+            .try_async(),
+    )
+    .unwrap();
+    link.pass(20 * SECOND);
+    link.run(transaction.keep_alive_async()).unwrap();
+    link.pass(20 * SECOND);
+    link.run(handle.keep_alive_async()).unwrap();
+    link.pass(20 * SECOND);
+    assert_eq!(
+        (link.run(transaction.unlock_async("seen")), link.next.len()),
+        (Ok(true), 1)
+    );
+    link.run(transaction.prepare_async()).unwrap();
+    link.run(transaction.commit_async()).unwrap();
+    assert!(link.home.is_empty() && link.next.is_empty());
+}
+
+#[test]
+fn a_task_keeps_and_ends_a_moved_session_and_a_set_of_leases() {
+    let link = Link::new();
+    let session = link.home.shard(0).session(1, TTL).unwrap();
+    session.try_acquire("row").unwrap().detach();
+    let all = link
+        .home
+        .shard(0)
+        .acquire_all(["a", "b"], 2, TTL)
+        .wait()
+        .unwrap();
+    link.hand_over();
+    for _ in 0..3 {
+        link.pass(20 * SECOND);
+        link.run(session.keep_alive_async()).unwrap();
+        link.run(all.renew_async(TTL)).unwrap();
+    }
+    assert_eq!(
+        (link.run(all.release_async()), link.next.len()),
+        (Ok(()), 1)
+    );
+    assert_eq!(
+        (link.run(session.close_async()), link.next.len()),
+        (Ok(()), 0)
+    );
+}
+
+/// I1.
+#[test]
+fn a_task_learns_of_a_loss_on_the_next_node() {
+    let link = Link::new();
+    let lease = link.home.shard(0).try_acquire("a", 1, TTL).unwrap();
+    let all = link
+        .home
+        .shard(0)
+        .acquire_all(["b", "c"], 2, TTL)
+        .wait()
+        .unwrap();
+    let mut transaction = link.home.shard(0).transaction(3, TTL);
+    transaction.try_lock("d", Mode::Exclusive).unwrap();
+    link.hand_over();
+    for key in ["a", "b", "d"] {
+        link.next.shard(0).revoke(key).unwrap();
+    }
+    let further = transaction.lock(link.home.shard(1).key("e"), Mode::Shared);
+    let remedies = [
+        link.run(further.try_async()).unwrap_err().remedy(),
+        link.run(transaction.prepare_async()).unwrap_err().remedy(),
+        link.run(transaction.commit_async()).unwrap_err().remedy(),
+        link.run(lease.renew_async(TTL)).unwrap_err().remedy(),
+        link.run(lease.release_async()).unwrap_err().remedy(),
+    ];
+    assert_eq!(remedies, [Remedy::Over; 5]);
+    assert_eq!(link.run(all.release_async()), Err(SessionError::Over));
+}
+
+#[test]
+fn a_task_stops_waiting_after_the_patience_and_its_call_goes_on() {
+    let link = Link::new();
+    let mut transaction = link.home.shard(0).transaction(1, TTL);
+    transaction.try_lock("row", Mode::Exclusive).unwrap();
+    link.hand_over();
+    let mut commit = Task::pending(transaction.commit_async());
+    link.pass(PATIENCE / 2);
+    assert_eq!(commit.poll(), None);
+    link.pass(PATIENCE / 2);
+    assert_eq!(commit.wakes(), 1);
+    assert!(matches!(
+        commit.poll(),
+        Some(Err(TransactionError::Moved { .. }))
+    ));
+    link.deliver(link.calls.try_iter());
+    assert!(link.next.is_empty());
+}
+
+#[test]
+fn a_cancelled_end_still_frees_the_keys() {
+    fn cancel(call: impl Future, is_polled: bool) {
+        drop(if is_polled {
+            Task::pending(call)
+        } else {
+            Task::new(call)
+        });
+    }
+    for is_polled in [false, true] {
+        let link = Link::new();
+        let shard = link.home.shard(0);
+        let lease = shard.try_acquire("a", 1, TTL).unwrap();
+        let all = shard.acquire_all(["b", "c"], 2, TTL).wait().unwrap();
+        let (mut transaction, session) =
+            (shard.transaction(3, TTL), shard.session(4, TTL).unwrap());
+        transaction.try_lock("d", Mode::Exclusive).unwrap();
+        transaction.try_lock("e", Mode::Exclusive).unwrap();
+        session.try_acquire("f").unwrap().detach();
+        link.hand_over();
+        cancel(transaction.unlock_async("e"), is_polled);
+        assert_eq!(transaction.token("e").is_none(), is_polled);
+        cancel(lease.release_async(), is_polled);
+        cancel(all.release_async(), is_polled);
+        cancel(transaction.commit_async(), is_polled);
+        cancel(session.close_async(), is_polled);
+        link.deliver(link.calls.try_iter());
+        assert!(link.next.is_empty());
+    }
+}
+
+#[test]
+fn an_awaited_call_is_ready_at_once_without_a_move() {
+    fn now<T, E: std::fmt::Debug>(call: impl Future<Output = Result<T, E>>) -> T {
+        Task::new(call).poll().expect("ready").unwrap()
+    }
+    let locks = LockManager::builder()
+        .clock(ManualClock::new())
+        .build()
+        .unwrap();
+    let lease = locks.try_acquire("a", 1, SECOND).unwrap();
+    now(lease.renew_async(TTL));
+    assert_eq!(lease.remaining(), TTL);
+    now(lease.release_async());
+    let mut transaction = locks.transaction(1, TTL);
+    now(transaction.lock("a", Mode::Exclusive).try_async());
+    now(transaction.commit_async());
+    let session = locks.session(1, TTL).unwrap();
+    session.try_acquire("a").unwrap().detach();
+    assert_eq!(now(session.keep_alive_async()), session.deadline());
+    now(session.close_async());
+    assert!(locks.is_empty());
+}
+
+/// Takes real time: the batch blocks for its answers.
+#[test]
+fn a_batch_of_releases_shares_one_round_trip() {
+    let (link, (network, calls)) = (Link::new(), mpsc::channel());
+    link.home
+        .forward_with(10 * TTL, move |call| _ = network.send(call));
+    let acquire = |row: u32| link.home.shard(row % 2).try_acquire(row, 1, TTL).unwrap();
+    let leases: Vec<_> = (0..100).map(acquire).collect();
+    link.hand_over();
+    link.next.shard(0).revoke(6_u32).unwrap();
+    std::thread::scope(|scope| {
+        let batch = scope.spawn(|| Lease::release_many(leases));
+        let sent: Vec<_> = (0..50)
+            .map_while(|_| calls.recv_timeout(TTL).ok())
+            .collect();
+        link.deliver(sent);
+        link.home.stop_forwarding();
+        let answers = batch.join().unwrap();
+        let failed: Vec<_> = (0..100).filter(|&row| answers[row].is_err()).collect();
+        assert_eq!(failed, [6]);
+    });
+    assert!(link.home.is_empty() && link.next.is_empty());
+}
