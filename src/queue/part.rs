@@ -138,10 +138,20 @@ impl Part {
     /// What the steps that stand ask of a lock, if any of its steps was rolled back. The inner `None` is nothing.
     #[expect(clippy::option_option, reason = "three outcomes")]
     pub(crate) fn mode_after_rollback(&self, key: Key) -> Option<Option<Mode>> {
-        let steps = self.steps.get(&key)?;
-        let standing = || steps.iter().filter(|(step, _)| !self.is_undone(*step));
-        (standing().count() < steps.len())
-            .then(|| standing().map(|(_, mode)| *mode).reduce(Mode::join))
+        let mut steps = self.steps.get(&key)?.iter();
+        steps
+            .any(|(step, _)| self.is_undone(*step))
+            .then(|| self.standing_mode(key))
+    }
+
+    /// What the steps that stand ask of a lock.
+    pub(crate) fn standing_mode(&self, key: Key) -> Option<Mode> {
+        let standing = self
+            .steps
+            .get(&key)?
+            .iter()
+            .filter(|(step, _)| !self.is_undone(*step));
+        standing.map(|(_, mode)| *mode).reduce(Mode::join)
     }
 
     /// Whether all steps of a lock were rolled back.

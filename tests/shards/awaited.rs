@@ -141,6 +141,19 @@ fn a_task_keeps_and_ends_a_moved_session_and_a_set_of_leases() {
     );
 }
 
+#[test]
+fn the_next_node_knows_the_id_when_a_detach_returns() {
+    let link = Link::new();
+    let mut transaction = link.home.shard(0).transaction(1, TTL);
+    let token = transaction.try_lock("row", Mode::Exclusive).unwrap();
+    link.hand_over();
+    let part = link
+        .next
+        .transaction_by_id(link.run(transaction.detach_async()), TTL);
+    let committed = part.commit([(link.next.shard(0).key("row"), token)]).now();
+    assert_eq!((committed, link.next.len()), (Some(Ok(())), 0));
+}
+
 /// I1.
 #[test]
 fn a_task_learns_of_a_loss_on_the_next_node() {

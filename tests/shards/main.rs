@@ -16,6 +16,7 @@ mod spaces;
 #[path = "../common/task.rs"]
 mod task;
 mod terms;
+mod unseen;
 
 use std::time::Duration;
 

@@ -171,6 +171,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             self.check_epoch(epoch, source)?;
             let frozen = all.get_mut(span).filter(|it| it.has_all_keys);
             let frozen = frozen.ok_or(ShardError::OutOfMemory)?;
+            self.engine.transactions().withdraw_unseen(span);
             self.engine
                 .shards
                 .has_exported

@@ -14,7 +14,8 @@ use super::parts::check_not_aborted;
 use crate::engine::forward::{Call, Op};
 use crate::engine::ticks::ENDLESS;
 use crate::error::TransactionError;
-use crate::queue::{LockName, Phase, Published, TransactionCore, fingerprint};
+use crate::queue::{LockName, Phase, Published, TransactionCore, Waiter, fingerprint};
+use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::{HolderId, Interval, Key, Mode};
 
@@ -92,6 +93,18 @@ impl TransactionCore {
         locks.dedup();
         locks.retain(|it| part.mode_after_rollback(it.0).is_some());
         locks
+    }
+
+    /// Its request for a new lock on that key, if that waits.
+    fn waiter_for(&self, key: Key) -> Option<Arc<Waiter>> {
+        self.waiter()
+            .filter(|waiter| waiter.key() == key && waiter.request.upgrade.is_none())
+    }
+
+    /// The mode of a listed lock on which the coordinator counts, if it has steps. A request that waits for it does not count.
+    fn mode_by_id(&self, key: Key) -> Option<Mode> {
+        let mode = self.state.lock().part.as_ref()?.standing_mode(key);
+        mode.filter(|_| self.waiter_for(key).is_none())
     }
 
     /// Lists the token of a part's upgrade that was granted, and that its task has not seen yet.
@@ -172,6 +185,15 @@ impl<L: Layout> TransactionHandler<'_, L> {
         if let Some(part) = state.part.as_mut().filter(|_| is_listed) {
             part.add_steps(call.lock.0, &call.steps);
         }
+        drop(state);
+        // A request by id has overtaken the call, and would wait for its own transaction.
+        if call.op == Op::Detach
+            && is_listed
+            && let Some(waiter) = core.waiter_for(call.lock.0)
+        {
+            let refusal = self.engine.shards().departure_at(Some(&call.position));
+            self.engine.waits().fail(&waiter, refusal.into());
+        }
     }
 
     fn apply_forwarded(
@@ -192,6 +214,15 @@ impl<L: Layout> TransactionHandler<'_, L> {
             _ if is_aborted => Err(lost(key, token)),
             // A rollback may have come before the steps.
             (Op::Detach, Some(own)) if own == token => self.apply_to_listed(core, lock, SETTLE),
+            // A guard's rollback may come after its `detach`, and after a request by id that has got this very lock (I1).
+            (Op::Release { .. } | Op::Weaken(_), Some(own)) if own == token => {
+                let op = match (op, core.mode_by_id(key)) {
+                    (_, None) => op,
+                    (Op::Weaken(mode), Some(needed)) => Op::Weaken(mode.join(needed)),
+                    (_, Some(_)) => Op::Check,
+                };
+                self.apply_to_listed(core, lock, op)
+            }
             (_, Some(own)) if own == token => self.apply_to_listed(core, lock, op),
             // The sender knows only the token from before an upgrade. A guard's release means that token alone.
             (Op::Check | Op::Renew(_) | Op::Prepare | Op::Rollback(..) | Op::Commit, Some(own))

@@ -7,11 +7,12 @@ use std::time::Duration;
 use super::TransactionHandler;
 use crate::checkpoint::{Bounds, Content, Saved};
 use crate::engine::ticks::nanos;
+use crate::error::AcquireError;
 use crate::queue::{LockName, Part, Phase, Steps, TransactionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Layout;
-use crate::types::{HolderId, Mode};
+use crate::types::{FencingToken, HolderId, Mode};
 
 /// A transaction in an export.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +33,29 @@ pub(crate) struct SavedTransaction {
 }
 
 impl<L: Layout> TransactionHandler<'_, L> {
+    /// Takes back the new locks in a frozen shard that were granted to requests by id, and that their tasks have not seen.
+    /// No record would have such a lock, so on the next node the request would wait for its own grant.
+    pub(in crate::engine) fn withdraw_unseen(self, span: &Span) {
+        for core in self.engine.transactions.parts.touching(span).into_values() {
+            // The task takes its answer under this mutex.
+            let _call = core.calls.lock();
+            let waiter = core.state.lock().waiter.upgrade();
+            if let Some(waiter) = waiter.filter(|waiter| waiter.request.upgrade.is_none())
+                && let Some(granted) = waiter.untaken()
+                && let (key, token) = (waiter.key(), granted.token)
+                && self
+                    .span_of((key, token))
+                    .is_some_and(|own| own.overlaps(span))
+            {
+                // An error says that it is over.
+                let _ = self.release(key, token);
+                let token = FencingToken::granted(token);
+                // The grant has woken the task.
+                waiter.answer(Err(AcquireError::Moved { token }));
+            }
+        }
+    }
+
     /// The records of the transactions with a lock in the content, and of the parts that have touched the shard.
     pub(in crate::engine) fn export(self, span: &Span, content: &Content) -> Vec<SavedTransaction> {
         let mut by_owner = BTreeMap::<u64, Vec<LockName>>::new();

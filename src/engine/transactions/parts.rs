@@ -187,11 +187,15 @@ impl<L: Layout> TransactionHandler<'_, L> {
 
     /// The same for all shards of a lock.
     pub(crate) fn touch_lock(self, id: HolderId, lock: LockName) {
-        match self.engine.forward().route_of(lock, Op::Check) {
-            Some((_, Some(range))) => self.engine.transactions.parts.touch(id, &range),
-            Some((position, None)) => self.touch(id, &position),
-            None => {}
+        if let Some(span) = self.span_of(lock) {
+            self.engine.transactions.parts.touch(id, &span);
         }
+    }
+
+    /// A span that overlaps all shards of a lock. `None` if its position is forgotten.
+    pub(super) fn span_of(self, lock: LockName) -> Option<Span> {
+        let (position, range) = self.engine.forward().route_of(lock, Op::Check)?;
+        range.or_else(|| self.engine.shards().span_at(&position))
     }
 
     /// Runs a call for the part; see the head of this file.

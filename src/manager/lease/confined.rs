@@ -123,14 +123,20 @@ impl Lease<'_> {
         }
         let (engine, mode) = (self.engine.get(), Mode::Shared);
         let change = || engine.leases().weaken(&self.name(), mode);
-        let handle = if let Some(weaker) = engine.shards().for_holder(self.key, change) {
-            weaker.map_err(|unchanged| renew_error(unchanged, self.token()))?
-        } else {
-            self.ask(Op::Weaken(mode), self.member(), wait).await?;
+        let Some(weaker) = engine.shards().for_holder(self.key, change) else {
+            // Before the call: cancelled or unanswered, it goes on. So the guard must not count on its old mode (I1).
             let old = self.handle().mode::<Wide>();
-            let mode = if old.covers(mode) { mode } else { old };
-            Handle::queued(mode.code(), self.handle().entry())
+            let new = if old.covers(mode) { mode } else { old };
+            self.note((
+                self.known_deadline(),
+                Handle::queued(new.code(), self.entry()),
+            ));
+            return self
+                .ask(Op::Weaken(mode), self.member(), wait)
+                .await
+                .map(drop);
         };
+        let handle = weaker.map_err(|unchanged| renew_error(unchanged, self.token()))?;
         self.note((self.known_deadline(), handle));
         // The deadline has to be that of the new handle.
         self.current_deadline();

@@ -17,7 +17,7 @@ use std::time::Duration;
 
 use super::list::Lock;
 use super::moved::Asked;
-use super::state::State;
+use super::state::{RELEASE, State};
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, Entered, Op, SpaceCore, SpaceRequest};
 use crate::error::{AcquireError, TransactionError};
@@ -597,7 +597,14 @@ impl<'t> Asking<'t> {
         match (waiter.take(), waiter.request.upgrade) {
             (Some(Ok(acquired)), Some(_)) => _ = self.take(&acquired),
             (Some(Ok(acquired)), None) => {
-                _ = engine.transactions().release(self.key, acquired.token);
+                let released = engine.transactions().release(self.key, acquired.token);
+                if let Err(TransactionError::Moved { .. }) = released {
+                    engine.forward().ask(
+                        [(self.key, acquired.token)],
+                        RELEASE,
+                        self.state.member(),
+                    );
+                }
             }
             _ => self.state.announce_upgrade(None),
         }

@@ -46,6 +46,18 @@ impl State {
         Some(self.locks.places()[self.locks.place_of(key)?].token)
     }
 
+    /// Called once a new token is published. If its export came first, its next node knows of no automatic renewal.
+    ///
+    /// An export marks its shard, *then* reads the published locks. So it has this one, or the mark is found here.
+    #[cold]
+    pub(super) fn forward_renewals_if_left(&self, engine: &Engine, lock: LockName) {
+        if let Some(core) = &self.core
+            && engine.transactions().is_exported(lock)
+        {
+            core.state.lock().forwards_renewals = true;
+        }
+    }
+
     /// Asks the nodes of the locks that are away. `None` if there are none.
     #[inline(always)]
     pub(super) fn ask_away(&mut self, engine: &Engine, op: Op) -> Option<Asked> {
@@ -191,8 +203,15 @@ impl State {
         let _ = self.end(engine, Wait::Skip);
     }
 
-    /// Leaves the locks to a part, and returns its id.
-    pub(super) fn detach(&mut self, engine: &Engine) -> HolderId {
+    /// Leaves the locks to a part, and returns its id once the nodes of those that have left know it.
+    pub(super) async fn detach(&mut self, engine: &Engine, wait: Wait) -> HolderId {
+        let (id, sent) = self.begin_detach(engine);
+        // Calls by id find a lock that is lost.
+        sent.outcome(engine, wait).await;
+        id
+    }
+
+    fn begin_detach(&mut self, engine: &Engine) -> (HolderId, Sent) {
         let core = self.share(engine);
         let mut steps = self.steps();
         let part = Part::of_guard(&steps);
@@ -213,10 +232,16 @@ impl State {
         let has_left = |lock: &LockName| transactions.is_exported(*lock);
         let away = self.locks.from(0).map(Lock::name).filter(has_left);
         let away = away.map(|lock| (lock, steps.remove(&lock.0).unwrap_or_default()));
-        engine
+        let answers = engine
             .forward()
             .ask_with_steps(away, Op::Detach, core.member());
         self.leave_part(engine);
-        id
+        (
+            id,
+            Sent {
+                answers,
+                lock: None,
+            },
+        )
     }
 }

@@ -14,6 +14,7 @@ use super::space::{ByteRange, Shape, Space};
 use crate::engine::block_on::block_on;
 use crate::engine::{Answers, Confirming, Engine, Expected};
 use crate::error::{AcquireError, TransactionError};
+use crate::manager::away::{Wait, blocking};
 use crate::queue::TransactionCore;
 use crate::routing::ShardState;
 use crate::sync::Arc;
@@ -408,9 +409,21 @@ impl Transaction<'_> {
     /// [steps](TransactionPart::at_step) that its savepoints give: 0 before the first one, and [`Savepoint::step`] after each.
     /// From now on, name each lock by its latest token. Without further calls, they end at their deadlines.
     ///
+    /// If some have [moved](crate::Node::forward_with), it blocks until their next nodes know the id. A node that has not
+    /// answered in time may report them as lost.
+    ///
     /// [`Savepoint::step`]: super::Savepoint::step
     #[must_use = "only the id can release the locks"]
     pub fn detach(mut self) -> HolderId {
-        self.state.detach(self.engine.get())
+        blocking(self.state.detach(self.engine.get(), Wait::Block))
+    }
+
+    /// Like [`detach`](Self::detach), but awaits the answers for locks that have [moved](crate::Node::forward_with).
+    ///
+    /// # Cancel safety
+    ///
+    /// If it is dropped after a poll, no caller has the id. The locks then stay until their deadlines.
+    pub async fn detach_async(mut self) -> HolderId {
+        self.state.detach(self.engine.get(), Wait::Yield).await
     }
 }

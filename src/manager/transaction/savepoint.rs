@@ -155,9 +155,9 @@ impl Transaction<'_> {
             match engine.transactions().weaken(key, name.1, mode) {
                 Ok(handle) => state.locks.at(place).handle = handle,
                 Err(TransactionError::Moved { .. }) if engine.forward().is_on() => {
-                    engine
-                        .forward()
-                        .ask([name], Op::Weaken(mode), state.member());
+                    // With an id, so that the next node can order it against later requests by that id.
+                    let member = state.core(engine).member();
+                    engine.forward().ask([name], Op::Weaken(mode), member);
                 }
                 // The next call finds that the lock is lost, or has left.
                 Err(_) => continue,

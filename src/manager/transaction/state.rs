@@ -27,7 +27,7 @@ use crate::types::{Key, Mode};
 /// Up to so many locks are validated without a [`KeyWatch`].
 const UNWATCHED: usize = if MODELLED { 1 } else { FEW };
 
-const RELEASE: Op = Op::Release { unclean: false };
+pub(super) const RELEASE: Op = Op::Release { unclean: false };
 
 /// See the head of this file.
 #[derive(Debug, Default)]
@@ -376,7 +376,11 @@ impl State {
         if let Some(rare) = &mut self.rare {
             rare.given_up.take_if(|it| it.0 == key);
         }
-        self.check(engine)?;
+        let checked = self.check(engine);
+        if engine.shards().has_exported() {
+            self.forward_renewals_if_left(engine, (key, token));
+        }
+        checked?;
         self.prevent_waits_for(engine, (key, token))
     }
 
@@ -443,12 +447,15 @@ impl State {
         let lock = *self.locks.at(place);
         self.unpublish(place);
         let released = match self.release(engine, &lock, &mut engine.time.now()) {
-            Err(TransactionError::Moved { .. }) => {
+            Err(TransactionError::Moved { .. }) if engine.forward().is_on() => {
                 let sent = away::send(engine, &[lock.name()], RELEASE, self.member());
-                // The release goes on if the caller is cancelled, so no later request may be answered with this lock.
-                let cancelled = scopeguard::guard(&mut *self, |state| state.forget(place));
+                // Cancelled or unanswered, the release goes on. So no later request may be answered with this lock (I1).
+                let given_up = scopeguard::guard(&mut *self, |state| state.forget(place));
                 let released = sent.of_transaction(engine, wait).await;
-                ScopeGuard::into_inner(cancelled);
+                if let Err(TransactionError::Moved { .. }) = released {
+                    return released;
+                }
+                ScopeGuard::into_inner(given_up);
                 released
             }
             released => released,
