@@ -10,8 +10,12 @@ use std::task::Waker;
 
 use foldhash::fast::RandomState;
 
-use super::LockName;
+use super::{BySpan, LockName};
+use crate::routing::Span;
 use crate::types::{Interval, Key, Mode, OwnerId};
+
+/// So many released locks go with each shard of a part. That spares a small transaction the index.
+const UNINDEXED: usize = 16;
 
 /// The steps at which a lock was asked for, each with its mode.
 pub(crate) type Steps = Vec<(u64, Mode)>;
@@ -27,6 +31,10 @@ pub(crate) struct Part {
     undone: BTreeMap<u64, u64>,
     /// The [`fingerprint`]s of the locks that the transaction has given up while they were in force.
     pub(crate) released: HashSet<u64, RandomState>,
+    /// Those of them that go with each shard: the first few, and those whose position was not known.
+    released_anywhere: Vec<u64>,
+    /// The others go only with their own shards.
+    released_by_span: Option<Box<BySpan<u64>>>,
     /// For those among them that are ranges in several shards: the pieces of which that is not known yet.
     pub(crate) unreleased: HashMap<u64, Vec<Interval>, RandomState>,
     /// The first lock that a commit has found lost.
@@ -99,10 +107,8 @@ impl Part {
     }
 
     pub(crate) fn is_undone(&self, step: u64) -> bool {
-        self.undone
-            .range(..=step)
-            .next_back()
-            .is_some_and(|(_, &end)| step < end)
+        let before = self.undone.range(..=step).next_back();
+        before.is_some_and(|(_, &end)| step < end)
     }
 
     pub(crate) fn undone(&self) -> Vec<Range<u64>> {
@@ -112,10 +118,11 @@ impl Part {
             .collect()
     }
 
-    /// Notes that these steps are rolled back.
-    pub(crate) fn undo(&mut self, mut steps: Range<u64>) {
-        if steps.is_empty() {
-            return;
+    /// Notes that these steps are rolled back. False if that was known.
+    pub(crate) fn undo(&mut self, mut steps: Range<u64>) -> bool {
+        let before = self.undone.range(..=steps.start).next_back();
+        if steps.is_empty() || before.is_some_and(|(_, &end)| steps.end <= end) {
+            return false;
         }
         while let Some((&start, &end)) = self.undone.range(..=steps.end).next_back()
             && end >= steps.start
@@ -124,6 +131,7 @@ impl Part {
             steps = start.min(steps.start)..end.max(steps.end);
         }
         self.undone.insert(steps.start, steps.end);
+        true
     }
 
     /// The keys that were asked for at these steps.
@@ -172,9 +180,37 @@ impl Part {
             .map_or(&[], Vec::as_slice)
     }
 
-    /// Notes that the lock with that fingerprint was released, but for these pieces.
-    pub(crate) fn add_released(&mut self, lock: u64, mut rest: Vec<Interval>) {
-        if !self.released.insert(lock) {
+    /// Whether [`add_released`](Self::add_released) has a use for a span.
+    pub(crate) fn indexes_released(&self) -> bool {
+        self.released.len() >= UNINDEXED
+    }
+
+    /// The sorted fingerprints of the released locks that may have been in that span.
+    pub(crate) fn released_in(&self, span: &Span) -> Vec<u64> {
+        let mut released = self.released_anywhere.clone();
+        released.extend(
+            self.released_by_span
+                .iter()
+                .flat_map(|index| index.overlapping(span)),
+        );
+        released.sort_unstable();
+        released.dedup();
+        released
+    }
+
+    /// Notes that the lock with that fingerprint was released in that span, but for these pieces.
+    pub(crate) fn add_released(&mut self, lock: u64, span: Option<&Span>, mut rest: Vec<Interval>) {
+        let span = span.filter(|_| self.indexes_released());
+        let is_new = self.released.insert(lock);
+        match span {
+            Some(span) => self
+                .released_by_span
+                .get_or_insert_default()
+                .insert(span, lock),
+            None if is_new => self.released_anywhere.push(lock),
+            None => {}
+        }
+        if !is_new {
             let before = self.unreleased.remove(&lock).unwrap_or_default();
             let common = |piece| before.iter().filter_map(move |it| it.within(piece));
             rest = rest.iter().flat_map(common).collect();

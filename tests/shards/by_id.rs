@@ -598,3 +598,31 @@ fn the_old_node_keeps_and_checks_a_lock_that_was_upgraded_on_the_new_one() {
         "{prepared:?}"
     );
 }
+
+#[test]
+fn a_shard_takes_along_only_its_share_of_what_a_large_transaction_has_released() {
+    let net = Net::new(BY_CALLER, 0);
+    (1..64).for_each(|shard| net[0].open(shard, 1).unwrap());
+    let lock_shard = |shard| {
+        let key = |row: u64| net[0].shard(shard).key(row);
+        let lock = |row, mode| (key(row), part(&net[0], 1).try_lock(key(row), mode).unwrap());
+        let both = |row| [lock(row, Mode::Shared), lock(row, Mode::Exclusive)];
+        (0..10).flat_map(both).collect::<Vec<_>>()
+    };
+    let locks: Vec<_> = (0..64_u32).map(lock_shard).collect();
+    part(&net[0], 1).commit(locks.concat()).wait().unwrap();
+    for (from, to, epoch) in [(0, 1, 2), (1, 2, 3)] {
+        for (shard, locks) in (0..).zip(&locks) {
+            net[from].freeze(shard).unwrap();
+            let export = net[from].export(shard, epoch).unwrap();
+            assert!(
+                export.to_bytes().len() < 1_000,
+                "{}",
+                export.to_bytes().len()
+            );
+            net[to].import(&export, epoch).unwrap();
+            net[from].close(shard).unwrap();
+            assert_eq!(part(&net[to], 1).commit(locks.clone()).now(), Some(Ok(())));
+        }
+    }
+}

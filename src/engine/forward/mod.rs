@@ -29,6 +29,7 @@ mod receive;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::hash::{BuildHasher, RandomState};
+use std::ops::Bound;
 use std::sync::Weak;
 use std::time::Duration;
 
@@ -36,11 +37,12 @@ pub(crate) use self::call::{Answers, Call, Failure, Member, Op, Outcome, Stamp, 
 pub(crate) use self::receipts::Receipt;
 use self::receipts::Receipts;
 use super::Engine;
-use crate::queue::{LockName, Steps};
+use crate::queue::{IntervalIndex, LockName, Steps};
 use crate::routing::Span;
 use crate::sync::wake::{call_each, discard, run_unless_postponed};
 use crate::sync::{Arc, Mutex};
 use crate::table::Layout;
+use crate::types::{Interval, Mode};
 
 /// A call that has had no verdict for so long is given up.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -71,6 +73,8 @@ struct Calls {
     by_number: BTreeMap<u64, Pending>,
     /// Ticks and numbers.
     due: BTreeSet<(u64, u64)>,
+    /// The numbers by the positions of their locks. The mode there means nothing.
+    by_position: IntervalIndex<u64>,
     count: u64,
     /// The tick of the next alarm.
     alarm: Option<u64>,
@@ -121,6 +125,12 @@ impl fmt::Debug for Outbox {
 }
 
 impl Pending {
+    fn positions(&self) -> Interval {
+        let point = Bound::Included(self.call.position.as_slice());
+        let range = self.end.as_ref().filter(|range| !range.is_empty());
+        range.map_or_else(|| Interval::of_bytes(point, point), Span::positions)
+    }
+
     fn finish(self, result: Result<u64, Failure>) {
         if let Some(answers) = self.answers.upgrade() {
             answers.note(self.call.lock, result);
@@ -131,13 +141,16 @@ impl Pending {
 
 impl Calls {
     fn insert(&mut self, pending: Pending) {
-        self.due.insert((pending.due, pending.call.number));
-        self.by_number.insert(pending.call.number, pending);
+        let number = pending.call.number;
+        self.due.insert((pending.due, number));
+        (self.by_position).insert(Mode::Exclusive, &pending.positions(), number, number);
+        self.by_number.insert(number, pending);
     }
 
     fn remove(&mut self, number: u64) -> Option<Pending> {
         let pending = self.by_number.remove(&number)?;
         self.due.remove(&(pending.due, number));
+        (self.by_position).remove(Mode::Exclusive, &pending.positions(), number);
         Some(pending)
     }
 
@@ -296,9 +309,9 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         let tick = time.tick_of(time.now());
         let mut calls = engine.outbox.calls.lock();
         let busy = SILENCE_PER_CALL * u32::try_from(calls.by_number.len()).unwrap_or(u32::MAX);
-        let mut sent = vec![];
+        let (Calls { by_number, due, .. }, mut sent) = (&mut *calls, vec![]);
         for &number in numbers {
-            let Some(mut pending) = calls.remove(number) else {
+            let Some(pending) = by_number.get_mut(&number) else {
                 continue;
             };
             let silence = if pending.tries == 0 {
@@ -307,9 +320,10 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
                 LONGEST_PAUSE
             };
             let silence = pending.call.pause(silence) + busy;
+            due.remove(&(pending.due, number));
             (pending.due, pending.tries) = (time.after(tick, silence), pending.tries + 1);
             sent.push((Arc::clone(&courier), pending.call.clone()));
-            calls.insert(pending);
+            due.insert((pending.due, number));
         }
         drop(calls);
         sent.retain(|(_, call)| {
@@ -346,13 +360,15 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
     /// Tries the calls for a shard again that has just thawed, arrived or left.
     pub(in crate::engine) fn hurry(self, span: &Span) {
         self.repeat(|calls| {
-            let all = calls.by_number.iter();
-            all.filter(|it| {
-                span.has(&it.1.call.position)
-                    || it.1.end.as_ref().is_some_and(|end| end.overlaps(span))
-            })
-            .map(|it| *it.0)
-            .collect()
+            let mut numbers = vec![];
+            calls
+                .by_position
+                .find(u64::MAX, &span.positions(), |number| {
+                    numbers.push(number);
+                    None::<()>
+                });
+            numbers.sort_unstable();
+            numbers
         });
     }
 

@@ -65,6 +65,22 @@ impl SessionCore {
         );
     }
 
+    /// Its leases in an export, sorted. Takes time in the number of those that have moved or of the export's, whichever is lower.
+    fn moved_among(&self, content: &Content) -> Vec<LockName> {
+        let moved = &self.book.lock().moved;
+        if moved.len() < content.leases.len() {
+            let is_exported = |lease: &LockName| {
+                content
+                    .leases
+                    .binary_search_by_key(lease, Saved::place)
+                    .is_ok()
+            };
+            return moved.iter().copied().filter(is_exported).collect();
+        }
+        let exported = content.by_lease().map(|entries| entries[0].place());
+        exported.filter(|lease| moved.contains(lease)).collect()
+    }
+
     pub(crate) fn moved(&self) -> Vec<LockName> {
         self.book.lock().moved.iter().copied().collect()
     }
@@ -252,14 +268,9 @@ impl<L: Layout> SessionHandler<'_, L> {
                 cores.insert(id, core);
             }
         }
-        let is_exported = |lease: &LockName| {
-            let found = content.leases.binary_search_by_key(lease, Saved::place);
-            found.is_ok()
-        };
         let save = |(id, core): (HolderId, Arc<SessionCore>)| {
             let remaining = time.until(core.until(), now);
-            let mut leases = core.moved();
-            leases.retain(is_exported);
+            let leases = core.moved_among(content);
             let kept_for = time.until(time.after(core.deadline(), core.ttl), now);
             // One that has expired here may be kept alive elsewhere.
             (!remaining.is_zero() || core.was_closed()).then_some(SavedSession {

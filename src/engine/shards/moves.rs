@@ -19,7 +19,7 @@ use crate::queue::{LockName, Numbering};
 use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
 use crate::sync::Ordering;
 use crate::table::Layout;
-use crate::types::{Key, Loss};
+use crate::types::{HolderId, Key, Loss};
 
 /// What the freeze of a shard has found. No other key of it can get a lease or a queue.
 #[derive(Debug, Default)]
@@ -27,6 +27,8 @@ pub(super) struct Frozen {
     keys: Vec<Key>,
     /// For how long the lease of each exported key with a name may last.
     lasting: Vec<(Key, Duration)>,
+    /// The exported locks that guards have taken, by transaction.
+    guarded: Vec<(HolderId, Vec<LockName>)>,
     /// The sweep has ended.
     has_all_keys: bool,
 }
@@ -222,6 +224,8 @@ impl<L: Layout> NodeHandler<'_, L> {
         let transferred = std::mem::take(&mut saver.transferred);
         let entries = std::mem::take(&mut saver.numberings);
         let content = saver.finish();
+        let transactions = engine.transactions().export(span, &content);
+        frozen.guarded = transactions.iter().map(SavedTransaction::guarded).collect();
         Exported {
             span: span.clone(),
             epochs,
@@ -229,7 +233,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             transferred,
             holders: Holders {
                 labels,
-                transactions: engine.transactions().export(span, &content),
+                transactions,
                 sessions: engine
                     .sessions()
                     .export(span, &content, sessions.into_values()),
@@ -282,9 +286,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         for key in self.fetching(&frozen.keys) {
             self.evict(key, loss);
         }
-        if is_exported {
-            self.engine.transactions().forget_guarded(span);
-        }
+        self.engine.transactions().forget_guarded(&frozen.guarded);
         self.engine.forward().hurry(span);
     }
 
@@ -362,8 +364,8 @@ impl<L: Layout> NodeHandler<'_, L> {
                 (it.gate, it.is_imported, it.exported_for) = (open, true, 0);
             });
         });
-        for (saved, core) in parts {
-            transactions.settle_import(saved, &core);
+        for (saved, part) in parts {
+            transactions.settle_import(saved, &part);
         }
         for (saved, core) in joined {
             sessions.settle_import(saved, &core);

@@ -14,7 +14,8 @@ use super::parts::check_not_aborted;
 use crate::engine::forward::{Call, Op};
 use crate::engine::ticks::ENDLESS;
 use crate::error::TransactionError;
-use crate::queue::{LockName, Phase, Published, TransactionCore, Waiter, fingerprint};
+use crate::queue::{LockName, Part, Phase, Published, TransactionCore, Waiter, fingerprint};
+use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::{HolderId, Interval, Key, Mode};
@@ -35,11 +36,11 @@ impl Published {
         self.locks.get(&key) == Some(&token)
     }
 
-    /// Lists a lock of a part, in place of an earlier one of its key.
-    pub(crate) fn list(&mut self, (key, token): LockName) {
+    /// Lists a lock of a part, in place of an earlier one of its key. That was in the `span`, if it is known.
+    pub(crate) fn list(&mut self, (key, token): LockName, span: Option<&Span>) {
         let old = self.locks.insert(key, token);
         if let Some(old) = old.filter(|&old| old != token) {
-            self.note_released((key, old), vec![]);
+            self.note_released((key, old), span, vec![]);
         }
     }
 
@@ -53,9 +54,9 @@ impl Published {
     }
 
     /// Takes out a lock that was given up, but for these pieces on other nodes.
-    fn note_released(&mut self, lock: LockName, rest: Vec<Interval>) {
+    fn note_released(&mut self, lock: LockName, span: Option<&Span>, rest: Vec<Interval>) {
         if let Some(part) = &mut self.part {
-            part.add_released(fingerprint(lock), rest);
+            part.add_released(fingerprint(lock), span, rest);
             self.unlist(lock);
         }
     }
@@ -115,7 +116,7 @@ impl TransactionCore {
         {
             let mut state = self.state.lock();
             if state.part.is_some() && state.lists((waiter.key(), old)) {
-                state.list((waiter.key(), new.token));
+                state.list((waiter.key(), new.token), None);
             }
         }
     }
@@ -162,7 +163,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
         let mut state = core.state.lock();
         state.age = state.age.or(age);
-        state.list((key, token));
+        state.list((key, token), None);
         state.renew_at = 0;
         drop(state);
         self.link(core, (key, token));
@@ -293,6 +294,14 @@ impl<L: Layout> TransactionHandler<'_, L> {
         op: Op,
     ) -> Result<u64, TransactionError> {
         let spaces = self.engine.spaces();
+        // Before the release, which may drop its name or its bounds.
+        let is_large = core
+            .state
+            .lock()
+            .part
+            .as_deref()
+            .is_some_and(Part::indexes_released);
+        let span = is_large.then(|| self.span_of(lock)).flatten();
         let (released, rest) = match spaces.of(key) {
             Some(space) => self.release_in(&space, lock),
             None => (self.release(key, token), None),
@@ -307,7 +316,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let is_rolled_back = state.part.as_ref().is_some_and(|it| it.is_rolled_back(key));
         let is_checked = matches!(op, Op::Release { .. } | Op::Commit) && !is_rolled_back;
         if !(is_lost && is_checked) {
-            state.note_released(lock, rest.unwrap_or_default());
+            state.note_released(lock, span.as_ref(), rest.unwrap_or_default());
             return Ok(ENDLESS);
         }
         state.unlist(lock);
@@ -315,7 +324,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let known = state.part.as_mut().filter(|part| part.has_released(lock));
         let left = known.map(|part| {
             if let Some(rest) = rest {
-                part.add_released(fingerprint(lock), rest);
+                part.add_released(fingerprint(lock), span.as_ref(), rest);
             }
             part.rest_of(lock).to_vec()
         });

@@ -32,6 +32,21 @@ pub(crate) struct SavedTransaction {
     pub(crate) released: Vec<(u64, Vec<Bounds>)>,
 }
 
+impl SavedTransaction {
+    /// Its id, and its locks that a guard has taken.
+    pub(in crate::engine) fn guarded(&self) -> (HolderId, Vec<LockName>) {
+        let guarded = self.locks.iter().filter(|(_, steps)| steps.is_empty());
+        (self.id, guarded.map(|(lock, _)| *lock).collect())
+    }
+}
+
+/// The transaction that an import has joined a record to.
+pub(in crate::engine) struct Joined {
+    core: Arc<TransactionCore>,
+    /// The rollbacks that it has learnt of.
+    undone: Vec<Range<u64>>,
+}
+
 impl<L: Layout> TransactionHandler<'_, L> {
     /// Takes back the new locks in a frozen shard that were granted to requests by id, and that their tasks have not seen.
     /// No record would have such a lock, so on the next node the request would wait for its own grant.
@@ -83,7 +98,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
         let save = |(core, has_touched): (Arc<TransactionCore>, bool)| {
             let in_shard = by_owner.get(&core.owner).map_or(&[][..], |locks| locks);
-            self.save(&core, (in_shard, has_touched), now)
+            self.save(&core, span, (in_shard, has_touched), now)
         };
         let mut saved: Vec<_> = cores.into_values().filter_map(save).collect();
         saved.sort_by_key(|it| it.id);
@@ -94,6 +109,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
     fn save(
         self,
         core: &TransactionCore,
+        span: &Span,
         (in_shard, has_touched): (&[LockName], bool),
         now: u64,
     ) -> Option<SavedTransaction> {
@@ -114,13 +130,12 @@ impl<L: Layout> TransactionHandler<'_, L> {
         locks.sort_unstable();
         let part = state.part.as_deref();
         let steps = |key| part.and_then(|it| it.steps.get(&key)).cloned();
-        let with_rest = |&lock: &u64| {
+        let with_rest = |lock: u64| {
             let rest = part.and_then(|it| it.unreleased.get(&lock)).into_iter();
             (lock, rest.flatten().map(Bounds::of).collect())
         };
-        let released = part.iter().flat_map(|it| &it.released);
-        let mut released: Vec<_> = released.map(with_rest).collect();
-        released.sort_unstable_by_key(|it| it.0);
+        let released = part.iter().flat_map(|part| part.released_in(span));
+        let released = released.map(with_rest).collect();
         let with_steps = |lock: LockName| (lock, steps(lock.0).unwrap_or_default());
         Some(SavedTransaction {
             id: HolderId::new(core.owner, state.number),
@@ -149,7 +164,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         saved: &SavedTransaction,
         span: &Span,
         content: &Content,
-    ) -> Arc<TransactionCore> {
+    ) -> Joined {
         let (time, home) = (&self.engine.time, self.with_guard(saved.id));
         let core = home
             .clone()
@@ -162,9 +177,13 @@ impl<L: Layout> TransactionHandler<'_, L> {
         for (lock, _) in &saved.locks {
             self.link(&core, *lock);
         }
+        let mut joined = Joined {
+            core: Arc::clone(&core),
+            undone: vec![],
+        };
         // The guard knows its locks.
         if home.is_some() {
-            return Arc::clone(&core);
+            return joined;
         }
         self.engine.transactions.parts.touch(saved.id, span);
         let renewed_until = time.resumed(time.now(), nanos(saved.renewed_for));
@@ -179,9 +198,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             state.phase = Phase::Prepared;
         }
         for (lock, steps) in &saved.locks {
-            state.list(*lock);
-            // It may have less than a third of the TTL left.
-            state.renew_at = 0;
+            state.list(*lock, Some(span));
             let lease = content.leases.binary_search_by_key(lock, Saved::place);
             let is_permit = |at: usize| matches!(content.leases[at].mode, Mode::Permit { .. });
             state.has_permit |= lease.is_ok_and(is_permit);
@@ -191,25 +208,31 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
         if let Some(part) = &mut state.part {
             for (lock, rest) in &saved.released {
-                part.add_released(*lock, rest.iter().map(Bounds::interval).collect());
+                part.add_released(
+                    *lock,
+                    Some(span),
+                    rest.iter().map(Bounds::interval).collect(),
+                );
             }
-            saved.undone.iter().for_each(|it| part.undo(it.clone()));
+            joined.undone.clone_from(&saved.undone);
+            joined.undone.retain(|steps| part.undo(steps.clone()));
         }
-        drop(state);
-        Arc::clone(&core)
+        joined
     }
 
     /// What follows once the gate is open: the transaction may have ended here or there, or renews its locks.
-    pub(in crate::engine) fn settle_import(self, saved: &SavedTransaction, core: &TransactionCore) {
+    ///
+    /// It may have locks in thousands of shards. So this looks only at those that have arrived, or that the record rolls back.
+    pub(in crate::engine) fn settle_import(self, saved: &SavedTransaction, joined: &Joined) {
+        let core = &joined.core;
+        let arrived = || saved.locks.iter().map(|(lock, _)| *lock).collect();
         let is_part = core.state.lock().part.is_some();
         if is_part {
             if saved.phase == Phase::Ended {
                 self.end(core);
             }
-            self.call(core, || self.settle_part(core));
+            self.call(core, || self.settle_part(core, arrived(), &joined.undone));
         }
-        if !saved.renewed_for.is_zero() || core.state.lock().waiter.strong_count() > 0 {
-            self.renew_now(core);
-        }
+        self.renew_arrived(core, arrived());
     }
 }

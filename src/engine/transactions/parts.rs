@@ -27,8 +27,8 @@ use super::listed::SETTLE;
 use super::locks::{lost, moved};
 use crate::engine::forward::{Answers, Op};
 use crate::error::{AcquireError, TransactionError};
-use crate::queue::{LockName, Part, Phase, Published, TransactionCore};
-use crate::routing::{ShardState, Span};
+use crate::queue::{LockName, Phase, Published, TransactionCore};
+use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::HolderId;
@@ -193,7 +193,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
     }
 
     /// A span that overlaps all shards of a lock. `None` if its position is forgotten.
-    pub(super) fn span_of(self, lock: LockName) -> Option<Span> {
+    pub(crate) fn span_of(self, lock: LockName) -> Option<Span> {
         let (position, range) = self.engine.forward().route_of(lock, Op::Check)?;
         range.or_else(|| self.engine.shards().span_at(&position))
     }
@@ -330,21 +330,27 @@ impl<L: Layout> TransactionHandler<'_, L> {
         core.list_upgrade();
     }
 
-    /// Gives up the locks that have arrived after their steps were rolled back, or after an abort. Inside a
-    /// [call](Self::call).
-    pub(super) fn settle_part(self, core: &TransactionCore) {
-        let state = core.state.lock();
-        let (checked, undone) = (
-            check_running(&state),
-            state.part.as_deref().map(Part::undone),
-        );
-        drop(state);
-        let (locks, op) = match checked {
-            Ok(()) => (core.rolled_back(&undone.unwrap_or_default()), SETTLE),
-            Err(TransactionError::Aborted { by }) => (core.locks(), Op::Abort(by)),
+    /// Gives up those of these `locks` that have arrived after their steps were rolled back, or after an abort, and the locks
+    /// of the steps that are newly `undone`. Inside a [call](Self::call).
+    pub(super) fn settle_part(
+        self,
+        core: &TransactionCore,
+        mut locks: Vec<LockName>,
+        undone: &[Range<u64>],
+    ) {
+        let op = match core.check_running() {
+            Ok(()) => {
+                locks.extend(core.rolled_back(undone));
+                SETTLE
+            }
+            Err(TransactionError::Aborted { by }) => Op::Abort(by),
             // The commit is on its way.
             Err(_) => return,
         };
+        locks.sort_unstable_by_key(|&(key, token)| (token, key));
+        locks.dedup();
+        // A call may have come since the gate has opened.
+        locks.retain(|&lock| core.state.lock().lists(lock));
         // No caller waits for the result.
         let _ = self.apply_to_all(core, locks, op);
     }
@@ -363,25 +369,24 @@ impl<L: Layout> TransactionHandler<'_, L> {
 
     /// Takes the locks that have left with the shard off the lists of parts, if a guard has them. It keeps track of them
     /// itself, and may release them without a word to this node.
-    pub(in crate::engine) fn forget_guarded(self, span: &Span) {
-        for core in self.engine.transactions.parts.touching(span).into_values() {
-            let is_guarded = |state: &Published, key| {
-                state
+    pub(in crate::engine) fn forget_guarded(self, exported: &[(HolderId, Vec<LockName>)]) {
+        let spaces = self.engine.spaces();
+        let has_left = |lock: &LockName| {
+            spaces
+                .of(lock.0)
+                .is_none_or(|space| spaces.has_left(&space, *lock))
+        };
+        for (id, locks) in exported {
+            let Some(core) = self.engine.transactions.parts.get(*id) else {
+                continue;
+            };
+            for (key, _) in locks.iter().copied().filter(has_left) {
+                let mut state = core.state.lock();
+                if state
                     .part
                     .as_ref()
-                    .is_some_and(|it| !it.steps.contains_key(&key))
-            };
-            let has_left = |&(key, token): &LockName| match self.engine.spaces().of(key) {
-                Some(space) => self.engine.spaces().has_left(&space, (key, token)),
-                None => self
-                    .engine
-                    .shards()
-                    .refusal(key)
-                    .is_some_and(|it| it.state == ShardState::Closed),
-            };
-            for (key, _) in core.locks().into_iter().filter(has_left) {
-                let mut state = core.state.lock();
-                if is_guarded(&state, key) {
+                    .is_some_and(|part| !part.steps.contains_key(&key))
+                {
                     state.locks.remove(&key);
                 }
             }

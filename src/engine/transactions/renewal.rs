@@ -14,7 +14,7 @@ use crate::engine::Engine;
 use crate::engine::forward::{Answers, Op};
 use crate::engine::thread_state::ThreadState;
 use crate::error::{AcquireError, TransactionError};
-use crate::queue::{Phase, TransactionCore, Waiter};
+use crate::queue::{LockName, Phase, Published, TransactionCore, Waiter};
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::table::{Due, Layout};
@@ -126,6 +126,45 @@ impl<L: Layout> TransactionHandler<'_, L> {
         self.tend(core);
     }
 
+    /// Takes notice of locks that an import has brought. They may have less than a third of the TTL left.
+    pub(super) fn renew_arrived(self, core: &TransactionCore, locks: Vec<LockName>) {
+        let waiter = core.waiter();
+        let mut state = core.state.lock();
+        let waits = waiter.is_some() || state.confirming.strong_count() > 0;
+        let ttl = self.renewal_ttl(core, &state, waits, self.engine.time.now());
+        let is_timed = state.timer.is_some();
+        if ttl.is_none() && !locks.is_empty() && state.part.is_some() {
+            state.renew_at = 0;
+        }
+        state.was_cut_short |= ttl.is_some_and(|ttl| ttl < core.ttl);
+        // A wait may have begun since `waiter` was read, and have set its timer too late for them.
+        let may_wait = state.waiter.strong_count() > 0;
+        drop(state);
+        match ttl {
+            // The timer renews the others, and finds a loss.
+            Some(ttl) if is_timed => _ = self.renew_all(locks, ttl, |_, _| false),
+            _ if ttl.is_some() || may_wait => self.renew_now(core),
+            _ => {}
+        }
+    }
+
+    /// For how long the manager renews the locks at that clock reading, if it does.
+    fn renewal_ttl(
+        self,
+        core: &TransactionCore,
+        state: &Published,
+        waits: bool,
+        now: u64,
+    ) -> Option<Duration> {
+        let time = &self.engine.time;
+        match state.phase {
+            Phase::Aborted(_) | Phase::Ended => None,
+            _ if waits => Some(core.ttl),
+            _ if time.tick_of(now) >= state.renew_until => None,
+            _ => Some(time.until(state.renew_until, now).min(core.ttl)),
+        }
+    }
+
     /// Makes the transaction active again. Its automatic renewal may have stopped while it was aborted.
     pub(crate) fn restart(self, core: &TransactionCore) {
         let mut state = core.state.lock();
@@ -157,21 +196,15 @@ impl<L: Layout> TransactionHandler<'_, L> {
         // Read under the lock: a wait that begins later finds no timer, and takes one.
         let newest = state.waiter.upgrade();
         let waiter = newest.as_ref().filter(|it| !it.is_answered());
-        let is_running = matches!(state.phase, Phase::Active | Phase::Prepared);
         let waits = waiter.is_some() || state.confirming.strong_count() > 0;
-        if !is_running || !waits && tick >= state.renew_until {
+        let Some(ttl) = self.renewal_ttl(core, &state, waits, now) else {
             let timer = state.timer.take();
             drop(state);
             return self.stop_timer(timer);
-        }
+        };
         let is_due = tick >= state.renew_at || waits && state.was_cut_short;
         // The next node of a lock renews it by itself, but does not know of a wait here.
         let (has_permit, forwards) = (state.has_permit, state.forwards_renewals || waits);
-        let ttl = if waits {
-            core.ttl
-        } else {
-            time.until(state.renew_until, now).min(core.ttl)
-        };
         if is_due {
             state.renew_at = time.part(tick, core.ttl, 3);
             state.was_cut_short = ttl < core.ttl;

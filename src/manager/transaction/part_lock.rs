@@ -271,8 +271,10 @@ impl<'n> PartLock<'n> {
         let token = turn.state.token_of(key);
         turn.state.leave_part(engine);
 
-        let mut published = turn.core.state.lock();
         let is_new = token.is_some() && token != before;
+        let upgraded = token.filter(|_| is_new && before.is_some());
+        let span = upgraded.and_then(|token| engine.transactions().span_of((key, token)));
+        let mut published = turn.core.state.lock();
         if let Some(token) =
             token.filter(|_| is_new && !matches!(published.phase, Phase::Aborted(_)))
         {
@@ -281,7 +283,7 @@ impl<'n> PartLock<'n> {
             published
                 .locks
                 .extend(before.filter(|_| key == turn.key).map(|old| (key, old)));
-            published.list((key, token));
+            published.list((key, token), span.as_ref());
         }
         let checked = check(&published, self.part.step);
         let own = published.part.get_or_insert_default();
