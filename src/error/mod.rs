@@ -193,6 +193,10 @@ impl From<TransactionError> for AcquireError {
         match error {
             TransactionError::Lost { token, .. } => Self::Lapsed { token },
             TransactionError::Moved { token, .. } => Self::Moved { token },
+            TransactionError::Moving { .. } => Self::NotServed {
+                state: ShardState::Frozen,
+                epoch: 0,
+            },
             TransactionError::AuthorityLost => Self::AuthorityLost,
             TransactionError::OutOfMemory => Self::CapacityExceeded { capacity: 0 },
             TransactionError::Aborted { by } => Self::Aborted { by },
@@ -273,6 +277,15 @@ pub enum TransactionError {
     Unknown,
     /// Every handle of the manager was dropped, so the locks no longer protect their keys.
     Closed,
+    /// A lock is on its way from a node that [forwards](crate::Node::forward_with), and was not confirmed in time. The move may
+    /// be called off, so try again here. A commit or a release goes on.
+    #[non_exhaustive]
+    Moving {
+        /// The key of the lock.
+        key: Key,
+        /// The fencing token of the lock.
+        token: FencingToken,
+    },
 }
 
 /// The reason why a renewal failed. The lease, if there is one, is as it was.
@@ -636,6 +649,7 @@ impl fmt::Display for SessionError {
 impl fmt::Display for TransactionError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+Self::Moving { token, .. } => write!(f, "the lock with token {token} is moving to another node: try again when the move has ended"),
             Self::Lost { key, token } => write!(
                 f,
                 "the lock of token {token} on key {key} was over: undo what the transaction has \

@@ -75,7 +75,7 @@ remedies!(AcquireError, NotServed:
 remedies!(SessionError, NotServed: Retry for AuthorityLost; Over for Over | Closed);
 remedies!(TransactionError:
     Elsewhere for Moved;
-    Retry for AuthorityLost | OutOfMemory;
+    Retry for AuthorityLost | OutOfMemory | Moving;
     Over for Lost | Aborted | Ended | Unknown | Closed);
 remedies!(RenewError, NotServed:
     Retry for AuthorityLost | OutOfMemory | TokensNotReserved;

@@ -561,7 +561,11 @@ impl MultiLease<'_> {
         self.deadline_fast().unwrap_or_else(|| {
             let session = self.session();
             let time = &session.engine_ref().get().time;
-            let elsewhere = blocking(session.ask_moved(Op::Check, Wait::Block))
+            // On a node the deadline says how long all keys are safe.
+            let is_lost = || time.is_confined() && lost_token(&session).is_some();
+            let elsewhere = blocking(session.ask_moved(Op::Check, Wait::Block)).ok();
+            let elsewhere = elsewhere
+                .filter(|_| !is_lost())
                 .unwrap_or(time.tick_of(time.now()));
             session
                 .deadline()

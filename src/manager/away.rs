@@ -67,7 +67,8 @@ impl Sent {
         engine: &Engine,
         wait: Wait,
     ) -> Result<(), TransactionError> {
-        self.outcome(engine, wait).await.of_transaction().map(drop)
+        let outcome = self.outcome(engine, wait).await;
+        engine.forward().judge(&outcome).map(drop)
     }
 
     /// Waits for the verdicts for as long as the courier allows.

@@ -157,7 +157,8 @@ impl<'m> Session<'m> {
     }
 
     /// Returns the deadline of the session on the manager's clock: when it ends unless it is kept
-    /// alive, or when it was to end. Under a term it is no later than the end of that.
+    /// alive, or when it was to end. Under a term it is no later than the end of that. For leases that have left a node, go by the
+    /// result of [`keep_alive`](Self::keep_alive), which has the terms of their next nodes.
     #[must_use]
     pub fn deadline(&self) -> Timestamp {
         let engine = self.engine.get();

@@ -17,9 +17,9 @@
 //! | format 3: names that only people read, by key | as the other names |
 //! | format 3: transactions, by id | list of: id, TTL, option of age `u64`, phase, time of automatic renewal, time for which it is remembered, list of its locks, list of the steps that were rolled back (two `u64` each), list of its released locks |
 //! | (phase) | 0 active, 1 prepared, 2 aborted and an option of the owner that did it, 3 ended |
-//! | (its locks) | lock, steps |
+//! | (its locks) | lock, steps. One that the export lacks is lost |
 //! | (a released lock) | its fingerprint `u64`, list of the bounds of its pieces that may be left |
-//! | format 3: sessions, by id | list of: id, TTL, remaining, list of locks. If it was closed: id, time for which it is remembered, 0, list of locks |
+//! | format 3: sessions, by id | list of: id, TTL, remaining, list of locks. If it was closed: id, time for which it is remembered, 0, list of locks. If it has expired: the same with 1 and no lock |
 //! | format 3: leases that were entered more than once, sorted | list of: lock, number of the next entry `u64`, list of its entries |
 //! | (its entries) | number `u64`, token `u64`, 1 if it has a guard or else 0 `u8`, option of the mode if it has lapsed |
 //! | format 3: receipts of forwarded releases, sorted | list of: position as a string, the caller's node and the number of its call (two `u64`), remaining |

@@ -113,7 +113,7 @@ impl Node {
     /// Takes a [forwarded](Self::forward_with) call, and returns the answer for `receive` of its sender. Or takes such an
     /// answer, and returns `None`. It waits for nothing.
     ///
-    /// A node that does not serve the call's span changes nothing, and answers that the sender should try again. The bytes
+    /// A node that does not serve the call's span confirms nothing, and answers that the sender should try again. The bytes
     /// carry no signature: take them only from your own nodes.
     ///
     /// # Errors

@@ -9,6 +9,9 @@ use super::IntervalIndex;
 use crate::routing::Span;
 use crate::types::Mode;
 
+/// A [`SmallBySpan`] keeps so many values without their spans.
+const UNINDEXED: usize = 16;
+
 /// The spans may overlap, and a value may have several.
 #[derive(Debug)]
 pub(crate) struct BySpan<V> {
@@ -57,6 +60,49 @@ impl<V: Copy + Eq + Hash> BySpan<V> {
             found.extend(self.values.get(&number).into_iter().flatten());
             None::<()>
         });
+        found
+    }
+}
+
+/// The same for a set that is mostly small and only grows. Its first values, and those without a span, count for all spans.
+#[derive(Debug)]
+pub(crate) struct SmallBySpan<V> {
+    anywhere: Vec<V>,
+    indexed: Option<Box<BySpan<V>>>,
+}
+
+impl<V> Default for SmallBySpan<V> {
+    fn default() -> Self {
+        Self {
+            anywhere: vec![],
+            indexed: None,
+        }
+    }
+}
+
+impl<V: Copy + Ord + Hash> SmallBySpan<V> {
+    /// Whether [`insert`](Self::insert) has a use for a span.
+    pub(crate) fn is_large(&self) -> bool {
+        self.anywhere.len() >= UNINDEXED
+    }
+
+    pub(crate) fn insert(&mut self, span: Option<&Span>, value: V) {
+        match span.filter(|_| self.is_large()) {
+            Some(span) => self.indexed.get_or_insert_default().insert(span, value),
+            None => self.anywhere.push(value),
+        }
+    }
+
+    /// The values that may be in that span, sorted.
+    pub(crate) fn overlapping(&self, span: &Span) -> Vec<V> {
+        let mut found = self.anywhere.clone();
+        found.extend(
+            self.indexed
+                .iter()
+                .flat_map(|index| index.overlapping(span)),
+        );
+        found.sort_unstable();
+        found.dedup();
         found
     }
 }

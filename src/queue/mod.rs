@@ -59,7 +59,7 @@ use std::task::Waker;
 use crossbeam_utils::CachePadded;
 use foldhash::fast::RandomState;
 
-pub(crate) use self::by_span::BySpan;
+pub(crate) use self::by_span::{BySpan, SmallBySpan};
 pub(crate) use self::entries::{AutoRenewal, Entry};
 pub(crate) use self::holders::{Holder, Holders, LeaveOutcome, Numbered, Numbering, delayed};
 pub(crate) use self::light::Light;

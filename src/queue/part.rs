@@ -10,12 +10,9 @@ use std::task::Waker;
 
 use foldhash::fast::RandomState;
 
-use super::{BySpan, LockName};
+use super::{LockName, SmallBySpan};
 use crate::routing::Span;
 use crate::types::{Interval, Key, Mode, OwnerId};
-
-/// So many released locks go with each shard of a part. That spares a small transaction the index.
-const UNINDEXED: usize = 16;
 
 /// The steps at which a lock was asked for, each with its mode.
 pub(crate) type Steps = Vec<(u64, Mode)>;
@@ -27,14 +24,14 @@ pub(crate) struct Part {
     pub(crate) steps: HashMap<Key, Steps, RandomState>,
     /// The same keys by step. Some may have been given up.
     pub(crate) by_step: BTreeSet<(u64, Key)>,
+    /// The keys of its locks by shard, so that an export finds those that are lost. Some may have been given up.
+    pub(crate) keys_by_span: SmallBySpan<Key>,
     /// The steps that were rolled back: ends by starts. No two ranges meet.
     undone: BTreeMap<u64, u64>,
     /// The [`fingerprint`]s of the locks that the transaction has given up while they were in force.
     pub(crate) released: HashSet<u64, RandomState>,
-    /// Those of them that go with each shard: the first few, and those whose position was not known.
-    released_anywhere: Vec<u64>,
-    /// The others go only with their own shards.
-    released_by_span: Option<Box<BySpan<u64>>>,
+    /// The same by shard, so that an export has only its own.
+    pub(crate) released_by_span: SmallBySpan<u64>,
     /// For those among them that are ranges in several shards: the pieces of which that is not known yet.
     pub(crate) unreleased: HashMap<u64, Vec<Interval>, RandomState>,
     /// The first lock that a commit has found lost.
@@ -180,35 +177,11 @@ impl Part {
             .map_or(&[], Vec::as_slice)
     }
 
-    /// Whether [`add_released`](Self::add_released) has a use for a span.
-    pub(crate) fn indexes_released(&self) -> bool {
-        self.released.len() >= UNINDEXED
-    }
-
-    /// The sorted fingerprints of the released locks that may have been in that span.
-    pub(crate) fn released_in(&self, span: &Span) -> Vec<u64> {
-        let mut released = self.released_anywhere.clone();
-        released.extend(
-            self.released_by_span
-                .iter()
-                .flat_map(|index| index.overlapping(span)),
-        );
-        released.sort_unstable();
-        released.dedup();
-        released
-    }
-
     /// Notes that the lock with that fingerprint was released in that span, but for these pieces.
     pub(crate) fn add_released(&mut self, lock: u64, span: Option<&Span>, mut rest: Vec<Interval>) {
-        let span = span.filter(|_| self.indexes_released());
         let is_new = self.released.insert(lock);
-        match span {
-            Some(span) => self
-                .released_by_span
-                .get_or_insert_default()
-                .insert(span, lock),
-            None if is_new => self.released_anywhere.push(lock),
-            None => {}
+        if is_new || span.is_some() {
+            self.released_by_span.insert(span, lock);
         }
         if !is_new {
             let before = self.unreleased.remove(&lock).unwrap_or_default();

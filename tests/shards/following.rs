@@ -4,15 +4,6 @@ use tenure::{Remedy, TransactionError};
 
 use super::*;
 
-/// A shard for each routing that has all names.
-fn nets() -> [(Net, Span); 2] {
-    let shards = [
-        (Routing::Hashed { slots: 4 }, Span::from(0..4)),
-        (Routing::Ranges, Span::keys("", "")),
-    ];
-    shards.map(|(routing, shard)| (Net::new(routing, &shard), shard))
-}
-
 #[test]
 fn a_lease_is_renewed_weakened_and_released_after_two_moves() {
     for (net, shard) in nets() {
@@ -415,4 +406,88 @@ fn a_renewal_that_is_lost_is_sent_again_within_a_short_ttl() {
     pass(ttl / 4);
     pass(ttl / 2);
     assert!(lease.is_live());
+}
+
+/// I3.
+#[test]
+fn heartbeats_keep_locks_through_a_second_move_that_is_called_off() {
+    for (net, shard) in nets() {
+        let lease = net[0].try_acquire(LONG_NAME, 1, TTL).unwrap();
+        let (session, mut transaction) =
+            (net[0].session(2, TTL).unwrap(), net[0].transaction(3, TTL));
+        let by_id = |at: usize| {
+            net[at]
+                .session_by_id(tenure::HolderId::new(4, 1), TTL)
+                .unwrap()
+        };
+        session.try_acquire("a").unwrap().detach();
+        by_id(0).try_acquire("b").unwrap().detach();
+        transaction.try_lock("c", Mode::Exclusive).unwrap();
+        transaction
+            .try_lock_range(&net[0].space("index"), 1..9, Mode::Shared)
+            .unwrap();
+        net.hand_over(&shard, 0, 1);
+        net[1].freeze(&shard).unwrap();
+        net[1].export(&shard, 20).unwrap();
+        let confirmed = || {
+            [
+                lease.renew(TTL).is_ok(),
+                session.keep_alive().is_ok(),
+                by_id(1).keep_alive().is_ok(),
+                transaction.keep_alive().is_ok(),
+            ]
+        };
+        for _ in 0..10 {
+            net.pass(10, || ());
+            assert_eq!(confirmed(), [false; 4]);
+        }
+        net[1].thaw(&shard, 21).unwrap();
+        assert_eq!((confirmed(), net.lens()), ([true; 4], [0, 5, 0]));
+    }
+}
+
+#[test]
+fn a_restart_during_an_export_frees_a_range_at_the_thaw() {
+    for (net, shard) in nets() {
+        let mut transaction = net[0].transaction(1, TTL);
+        transaction
+            .try_lock_range(&net[0].space("index"), 1..9, Mode::Shared)
+            .unwrap();
+        net[0].freeze(&shard).unwrap();
+        net[0].export(&shard, 2).unwrap();
+        transaction.restart();
+        net[0].thaw(&shard, 3).unwrap();
+        assert_eq!(net.lens(), [0; 3]);
+    }
+}
+
+#[test]
+fn a_transaction_is_told_to_try_again_while_its_move_may_be_called_off() {
+    let net = Net::new(BY_CALLER, 0);
+    net[0].open(1, 1).unwrap();
+    let mut transaction = net[0].shard(0).transaction(1, TTL);
+    transaction.try_lock("row", Mode::Exclusive).unwrap();
+    net[0].freeze(0).unwrap();
+    net[0].export(0, 2).unwrap();
+    let remedies = [
+        transaction.keep_alive().unwrap_err().remedy(),
+        transaction
+            .try_lock(net[0].shard(1).key("row"), Mode::Shared)
+            .unwrap_err()
+            .remedy(),
+        transaction.prepare().unwrap_err().remedy(),
+    ];
+    assert_eq!(remedies, [Remedy::Retry; 3]);
+}
+
+/// I1.
+#[test]
+fn a_set_that_has_lost_a_moved_lease_promises_no_more_time() {
+    for (net, shard) in nets() {
+        let all = net[0].acquire_all([LONG_NAME, "b"], 1, TTL).wait().unwrap();
+        net.hand_over(&shard, 0, 1);
+        assert!(all.deadline() > net[0].now());
+        net[1].revoke(LONG_NAME).unwrap();
+        assert!(all.deadline() <= net[0].now());
+    }
 }

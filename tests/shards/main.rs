@@ -9,6 +9,7 @@ mod following;
 mod frozen;
 mod index;
 mod limits;
+mod losses;
 mod names;
 mod net;
 mod routing;
@@ -61,4 +62,13 @@ fn move_shard(from: &Node, to: &Node, span: impl Into<Span>, epoch: u64) {
 
 fn not_served(state: ShardState, epoch: u64) -> AcquireError {
     AcquireError::NotServed { state, epoch }
+}
+
+/// A shard for each routing that has all names.
+fn nets() -> [(Net, Span); 2] {
+    let shards = [
+        (Routing::Hashed { slots: 4 }, Span::from(0..4)),
+        (Routing::Ranges, Span::keys("", "")),
+    ];
+    shards.map(|(routing, shard)| (Net::new(routing, &shard), shard))
 }

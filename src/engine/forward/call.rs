@@ -5,11 +5,10 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use crate::engine::ticks::ENDLESS;
-use crate::error::TransactionError;
 use crate::queue::{LockName, Steps};
 use crate::sync::wake::wake_one;
 use crate::sync::{Arc, Mutex};
-use crate::types::{FencingToken, HolderId, Mode, OwnerId};
+use crate::types::{HolderId, Mode, OwnerId};
 
 /// What a holder asks of one lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -86,7 +85,7 @@ pub(crate) enum Verdict {
         next: Option<Vec<u8>>,
         stamp: Option<Stamp>,
     },
-    /// The receiver does not serve the position now. Nothing was changed.
+    /// The receiver does not serve the position now. Only a renewal may have had an effect.
     Later,
 }
 
@@ -118,17 +117,6 @@ impl Outcome {
         };
         let worst = self.failed.iter().min_by_key(weight);
         worst.map_or(Ok(self.until), |failed| Err(*failed))
-    }
-
-    pub(crate) fn of_transaction(&self) -> Result<u64, TransactionError> {
-        self.result().map_err(|((key, token), failure)| {
-            let token = FencingToken::granted(token);
-            match failure {
-                Failure::Over => TransactionError::Lost { key, token },
-                Failure::Aborted(by) => TransactionError::Aborted { by },
-                Failure::Unanswered => TransactionError::Moved { key, token },
-            }
-        })
     }
 }
 

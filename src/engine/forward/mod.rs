@@ -37,12 +37,13 @@ pub(crate) use self::call::{Answers, Call, Failure, Member, Op, Outcome, Stamp, 
 pub(crate) use self::receipts::Receipt;
 use self::receipts::Receipts;
 use super::Engine;
+use crate::error::TransactionError;
 use crate::queue::{IntervalIndex, LockName, Steps};
 use crate::routing::Span;
 use crate::sync::wake::{call_each, discard, run_unless_postponed};
 use crate::sync::{Arc, Mutex};
 use crate::table::Layout;
-use crate::types::{Interval, Mode};
+use crate::types::{FencingToken, Interval, Mode};
 
 /// A call that has had no verdict for so long is given up.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -259,6 +260,27 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
             self.give_up_after(ttl / 3, &answers, lock);
         }
         answers
+    }
+
+    /// Whether the shard in which the lock begins is known to be closed here.
+    pub(crate) fn is_elsewhere(self, lock: LockName) -> bool {
+        let route = self.route_of(lock, Op::Check);
+        route.is_some_and(|(position, _)| self.engine.shards().is_closed_at(&position))
+    }
+
+    /// What a transaction makes of the verdicts: the first tick at which one of the locks may end.
+    pub(crate) fn judge(self, outcome: &Outcome) -> Result<u64, TransactionError> {
+        outcome.result().map_err(|(lock, failure)| {
+            let (key, token) = (lock.0, FencingToken::granted(lock.1));
+            match failure {
+                Failure::Over => TransactionError::Lost { key, token },
+                Failure::Aborted(by) => TransactionError::Aborted { by },
+                Failure::Unanswered if self.is_on() && !self.is_elsewhere(lock) => {
+                    TransactionError::Moving { key, token }
+                }
+                Failure::Unanswered => TransactionError::Moved { key, token },
+            }
+        })
     }
 
     /// Ends the wait for these verdicts after that time. Those that are missing then count against the lock.

@@ -14,7 +14,28 @@ use crate::table::{BY_TOKEN, Layout, Name, Unrenewed};
 
 impl<L: Layout> ForwardHandler<'_, L> {
     pub(crate) fn receive(self, call: &Call) -> Verdict {
-        self.receive_if_here(call).unwrap_or(Verdict::Later)
+        self.receive_if_here(call).unwrap_or_else(|| {
+            self.prolong_copy(call);
+            Verdict::Later
+        })
+    }
+
+    /// Lets a heartbeat prolong the copy of a lock in a shard that is exported, and may thaw. It confirms nothing.
+    fn prolong_copy(self, call: &Call) {
+        let (engine, transactions) = (self.engine, self.engine.transactions().in_part());
+        if !matches!(call.op, Op::Renew(_)) || engine.shards().is_closed_at(&call.position) {
+            return;
+        }
+        let Member::Transaction { id, .. } = call.member else {
+            self.apply(call);
+            return;
+        };
+        // It may have been upgraded by its id.
+        let (key, token) = call.lock;
+        let newest = transactions
+            .known_part(id)
+            .and_then(|core| core.token_of(key));
+        let _ = transactions.apply_to_lock((key, newest.unwrap_or(0).max(token)), call.op, None);
     }
 
     /// `None` unless the call's shard is open here, or is frozen and not exported.

@@ -20,13 +20,16 @@ use crate::sync::wake::wake_all;
 use crate::table::{BY_TOKEN, Ended, Layout, Unrenewed};
 use crate::types::{HolderId, Key, Loss};
 
+/// The time that is left of a session that has expired. Unlike a close, that does not end it on other nodes.
+const EXPIRED: Duration = Duration::from_nanos(1);
+
 /// A session with an id, in an export.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct SavedSession {
     pub(crate) id: HolderId,
-    /// If it was closed, for how long it is still remembered.
+    /// If it is over, for how long it is still remembered.
     pub(crate) ttl: Duration,
-    /// Zero if it was closed.
+    /// Zero if it was closed. [`EXPIRED`], without a lease, if it has expired.
     pub(crate) remaining: Duration,
     /// Its leases in the shard, sorted.
     pub(crate) leases: Vec<LockName>,
@@ -184,7 +187,13 @@ impl<L: Layout> SessionHandler<'_, L> {
                 .shards()
                 .calling(|| (!engine.shards().is_exported(key)).then(apply))
             {
-                None => away.push(lease),
+                None => {
+                    if let Op::Renew(_) = op {
+                        // Its copy, for the case of a thaw.
+                        let _ = apply();
+                    }
+                    away.push(lease);
+                }
                 // The shard has thawed, and the session holds the lease again.
                 Some(Err(Unrenewed::InSession)) => _ = core.book.lock().moved.remove(&lease),
                 Some(Err(Unrenewed::Ended(_))) => core.lose_moved(lease),
@@ -272,19 +281,19 @@ impl<L: Layout> SessionHandler<'_, L> {
             let remaining = time.until(core.until(), now);
             let leases = core.moved_among(content);
             let kept_for = time.until(time.after(core.deadline(), core.ttl), now);
-            // One that has expired here may be kept alive elsewhere.
-            (!remaining.is_zero() || core.was_closed()).then_some(SavedSession {
+            let (ttl, remaining, leases) = match remaining {
+                Duration::ZERO if core.was_closed() => (kept_for, remaining, leases),
+                Duration::ZERO => (kept_for, EXPIRED, vec![]),
+                _ => (core.ttl, remaining, leases),
+            };
+            SavedSession {
                 id,
-                ttl: if remaining.is_zero() {
-                    kept_for
-                } else {
-                    core.ttl
-                },
+                ttl,
                 remaining,
                 leases,
-            })
+            }
         };
-        cores.into_iter().filter_map(save).collect()
+        cores.into_iter().map(save).collect()
     }
 
     /// Joins a record to its session here. The leases are there, and the gate is still closed.
@@ -294,11 +303,13 @@ impl<L: Layout> SessionHandler<'_, L> {
         span: &Span,
     ) -> Option<Arc<SessionCore>> {
         let (time, now) = (&self.engine.time, self.engine.time.now());
-        // An id is remembered for a TTL after its deadline. So each takes half of the time that is left of a closed one.
+        // An id is remembered for a TTL after its deadline. So each takes half of the time that is left of an ended one.
         let half = (saved.ttl / 2).max(time.shortest_ttl());
-        let (ttl, remaining) = match saved.remaining {
-            Duration::ZERO => (half, half),
-            remaining => (saved.ttl, remaining),
+        let has_expired = saved.remaining == EXPIRED && saved.leases.is_empty();
+        let (ttl, remaining) = if has_expired || saved.remaining.is_zero() {
+            (half, half)
+        } else {
+            (saved.ttl, saved.remaining)
         };
         let (tick, deadline) = (time.tick_of(now), time.resumed(now, nanos(remaining))?);
         // Without a lease in the shard, the session here has no reason to last longer.
@@ -308,8 +319,13 @@ impl<L: Layout> SessionHandler<'_, L> {
         };
         let known = self.engine.sessions.by_id.get(saved.id);
         let core = known.filter(|core| stays(core)).or_else(|| {
-            let new = self.open_until(saved.id.owner(), ttl, deadline, false);
-            Some(self.give_id(saved.id, &new.ok()?, stays))
+            let new = self
+                .open_until(saved.id.owner(), ttl, deadline, false)
+                .ok()?;
+            if has_expired {
+                self.end(&new, true);
+            }
+            Some(self.give_id(saved.id, &new, stays))
         })?;
         // Before the gate opens, or a late request would be granted.
         if saved.remaining.is_zero() && !core.was_closed() {

@@ -209,6 +209,12 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         refusal().unwrap_or(NotServed { state, epoch: 0 })
     }
 
+    /// Whether no shard at that position is open or frozen here.
+    pub(crate) fn is_closed_at(self, position: &[u8]) -> bool {
+        let state = || Some(self.node()?.routes.map().find(position)?.gate.state());
+        state().is_none_or(|state| state == ShardState::Closed)
+    }
+
     /// A number that is the same only as long as no shard has changed.
     #[inline]
     pub(crate) fn openings(self) -> u64 {

@@ -437,19 +437,19 @@ impl<L: Layout> NodeHandler<'_, L> {
         if !export.keys().all(is_inside) || !ranges.iter().all(fits) {
             return Err(ShardError::malformed("a key is outside of the span"));
         }
-        let has = |owner: u64, lock: &(Key, u64)| {
-            let lease = leases
-                .binary_search_by_key(lock, Saved::place)
-                .map(|at| leases[at].owner);
-            let range = || {
-                ranges
-                    .binary_search_by_key(lock, SavedRange::name)
-                    .map(|at| ranges[at].owner)
-            };
-            lease.or_else(|_| range()) == Ok(owner)
+        // A lock that is missing or was transferred is lost.
+        let may_have = |owner: u64, lock: &(Key, u64)| {
+            let lease = leases.binary_search_by_key(lock, Saved::place).ok();
+            let range = ranges.binary_search_by_key(lock, SavedRange::name).ok();
+            lease.is_none_or(|at| {
+                leases[at].owner == owner || export.transferred.binary_search(lock).is_ok()
+            }) && range.is_none_or(|at| ranges[at].owner == owner || ranges[at].was_transferred)
         };
-        let is_held =
-            |it: &SavedTransaction| it.locks.iter().all(|(lock, _)| has(it.id.owner().0, lock));
+        let is_held = |it: &SavedTransaction| {
+            it.locks
+                .iter()
+                .all(|(lock, _)| may_have(it.id.owner().0, lock))
+        };
         let is_leased = |lease| leases.binary_search_by_key(lease, Saved::place).is_ok();
         if !export.holders.transactions.iter().all(is_held)
             || !export
@@ -460,7 +460,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                 .all(is_leased)
         {
             return Err(ShardError::malformed(
-                "a transaction or a session has a lock that is not there",
+                "a transaction or a session has a lock that is not its own",
             ));
         }
         let is_numbered = |(lease, numbering): &(LockName, Numbering)| {

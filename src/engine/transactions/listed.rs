@@ -14,7 +14,7 @@ use super::parts::check_not_aborted;
 use crate::engine::forward::{Call, Op};
 use crate::engine::ticks::ENDLESS;
 use crate::error::TransactionError;
-use crate::queue::{LockName, Part, Phase, Published, TransactionCore, Waiter, fingerprint};
+use crate::queue::{LockName, Phase, Published, TransactionCore, Waiter, fingerprint};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Layout;
@@ -36,9 +36,12 @@ impl Published {
         self.locks.get(&key) == Some(&token)
     }
 
-    /// Lists a lock of a part, in place of an earlier one of its key. That was in the `span`, if it is known.
+    /// Lists a lock of a part, in place of an earlier one of its key. It is in the `span`, if that is known.
     pub(crate) fn list(&mut self, (key, token): LockName, span: Option<&Span>) {
         let old = self.locks.insert(key, token);
+        if let (None, Some(part)) = (old, &mut self.part) {
+            part.keys_by_span.insert(span, key);
+        }
         if let Some(old) = old.filter(|&old| old != token) {
             self.note_released((key, old), span, vec![]);
         }
@@ -63,6 +66,19 @@ impl Published {
 
     pub(super) fn has_released(&self, lock: LockName) -> bool {
         self.part.as_ref().is_some_and(|it| it.has_released(lock))
+    }
+
+    /// Whether it counts on that lock, under that token or the one of an upgrade.
+    pub(super) fn counts_on(&self, lock @ (key, token): LockName) -> bool {
+        self.locks.get(&key).is_some_and(|&own| {
+            (own == token || own > token && self.has_released(lock))
+                && !self.has_given_up((key, own))
+        })
+    }
+
+    /// Whether it lists that lock, or has released it.
+    pub(super) fn knows(&self, lock: LockName) -> bool {
+        self.lists(lock) || self.has_released(lock)
     }
 
     /// A part still lists a lock that it has given up on another node.
@@ -136,7 +152,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         } else {
             let _call = core.calls.lock();
             self.touch(id, &call.position);
-            self.adopt(&core, age, call.lock);
+            self.adopt(&core, (id, age), call.lock);
             self.follow(&core, call);
             self.apply_forwarded(&core, call.lock, call.op)
         };
@@ -151,19 +167,27 @@ impl<L: Layout> TransactionHandler<'_, L> {
     }
 
     /// Lists a lock that has come without its transaction, because that had not published it.
-    fn adopt(self, core: &TransactionCore, age: Option<u64>, (key, token): LockName) {
+    fn adopt(
+        self,
+        core: &TransactionCore,
+        (id, age): (HolderId, Option<u64>),
+        (key, token): LockName,
+    ) {
+        // A range still names the guard that has given it up by a restart.
+        let own = [core.id, self.id_of_guard(id)];
         if core.token_of(key).is_some_and(|own| own >= token)
             || core.state.lock().has_released((key, token))
             || self.find_own(key, token, core.owner).is_err()
             || self
                 .publisher(core.owner, (key, token))
-                .is_some_and(|other| other.id != core.id)
+                .is_some_and(|other| !own.contains(&other.id))
         {
             return;
         }
+        let span = self.span_of((key, token));
         let mut state = core.state.lock();
         state.age = state.age.or(age);
-        state.list((key, token), None);
+        state.list((key, token), span.as_ref());
         state.renew_at = 0;
         drop(state);
         self.link(core, (key, token));
@@ -300,7 +324,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             .lock()
             .part
             .as_deref()
-            .is_some_and(Part::indexes_released);
+            .is_some_and(|part| part.released_by_span.is_large());
         let span = is_large.then(|| self.span_of(lock)).flatten();
         let (released, rest) = match spaces.of(key) {
             Some(space) => self.release_in(&space, lock),
@@ -319,7 +343,6 @@ impl<L: Layout> TransactionHandler<'_, L> {
             state.note_released(lock, span.as_ref(), rest.unwrap_or_default());
             return Ok(ENDLESS);
         }
-        state.unlist(lock);
         // Another node may have released it, or a piece of its range, before that shard came here.
         let known = state.part.as_mut().filter(|part| part.has_released(lock));
         let left = known.map(|part| {
@@ -329,13 +352,14 @@ impl<L: Layout> TransactionHandler<'_, L> {
             part.rest_of(lock).to_vec()
         });
         drop(state);
-        if left.is_some_and(|left| !spaces.answers_for(&left)) {
-            return Ok(ENDLESS);
+        let was_released = left.is_some_and(|left| !spaces.answers_for(&left));
+        let mut state = core.state.lock();
+        match (op, &mut state.part) {
+            // It stays listed, so that a repeated commit finds the loss too: by an earlier token, or on the next node.
+            (Op::Commit, Some(part)) if !was_released => _ = part.lost.get_or_insert(lock),
+            _ => state.unlist(lock),
         }
-        if let (Op::Commit, Some(part)) = (op, &mut core.state.lock().part) {
-            part.lost.get_or_insert(lock);
-        }
-        Err(lost(key, token))
+        was_released.then_some(ENDLESS).ok_or(lost(key, token))
     }
 
     /// Before a request for that key: takes out a lock that was given up on another node. Fails if its shard is not back.

@@ -157,9 +157,14 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         core
     }
 
+    /// The [`TransactionCore::id`] that a guard on this node would have, if it has or had that id in the cluster.
+    fn id_of_guard(self, id: HolderId) -> u64 {
+        (id.number() ^ self.engine.outbox.origin()) & ((1 << ID_BITS) - 1)
+    }
+
     /// The transaction with that id, if its guard is on this node.
     pub(crate) fn with_guard(self, id: HolderId) -> Option<Arc<TransactionCore>> {
-        let own = (id.number() ^ self.engine.outbox.origin()) & ((1 << ID_BITS) - 1);
+        let own = self.id_of_guard(id);
         let core = self.engine.transactions.get(id.owner().0, own)?;
         let state = core.state.lock();
         let has_guard = state.number == id.number() && state.part.is_none();

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::TransactionHandler;
+use super::parts::check_not_aborted;
 use crate::checkpoint::{Bounds, Content, Saved};
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
@@ -25,7 +26,7 @@ pub(crate) struct SavedTransaction {
     pub(crate) renewed_for: Duration,
     /// For how long it is remembered without a lock and without a further call.
     pub(crate) kept_for: Duration,
-    /// Its locks in the shard, sorted.
+    /// Its locks in the shard, sorted. Those that the export lacks are lost.
     pub(crate) locks: Vec<(LockName, Steps)>,
     pub(crate) undone: Vec<Range<u64>>,
     /// Sorted; see [`Part::released`](crate::queue::Part). Each with its pieces that may be left.
@@ -105,6 +106,39 @@ impl<L: Layout> TransactionHandler<'_, L> {
         saved
     }
 
+    /// The locks in the span on which a coordinator counts, and that are not among the live ones `in_shard`. The next node has
+    /// to know them, or it would take the transaction for sound, and grant an upgrade as a new lock (I1).
+    fn lost_in(self, core: &TransactionCore, span: &Span, in_shard: &[LockName]) -> Vec<LockName> {
+        let state = core.state.lock();
+        let Some(part) = state
+            .part
+            .as_ref()
+            .filter(|_| check_not_aborted(&state).is_ok())
+        else {
+            return vec![];
+        };
+        let listed = |key| Some((key, *state.locks.get(&key)?));
+        let mut lost: Vec<_> = part
+            .keys_by_span
+            .overlapping(span)
+            .into_iter()
+            .filter_map(listed)
+            .collect();
+        lost.retain(|&lock| {
+            in_shard.binary_search(&lock).is_err()
+                && part.standing_mode(lock.0).is_some()
+                && !part.has_released(lock)
+        });
+        // The node keeps the way to each lock of a running part, until the lock is over.
+        let is_running = state.phase != Phase::Ended;
+        drop(state);
+        lost.retain(|&lock| {
+            self.span_of(lock)
+                .map_or(is_running, |own| own.overlaps(span))
+        });
+        lost
+    }
+
     /// Takes time in the number of the transaction's locks or of the sorted ones `in_shard`, whichever is lower.
     fn save(
         self,
@@ -115,6 +149,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
     ) -> Option<SavedTransaction> {
         let _call = core.calls.lock();
         core.list_upgrade();
+        let lost = self.lost_in(core, span, in_shard);
         let (time, state) = (&self.engine.time, core.state.lock());
         let mut locks: Vec<LockName> = if state.locks.len() < in_shard.len() {
             let own = state.locks.iter().map(|(&key, &token)| (key, token));
@@ -124,9 +159,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
             let is_own = |(key, token): &&LockName| state.locks.get(key) == Some(token);
             in_shard.iter().filter(is_own).copied().collect()
         };
-        if locks.is_empty() && !has_touched {
+        let has_live_locks = !locks.is_empty();
+        if !has_live_locks && !has_touched {
             return None;
         }
+        locks.extend(lost);
         locks.sort_unstable();
         let part = state.part.as_deref();
         let steps = |key| part.and_then(|it| it.steps.get(&key)).cloned();
@@ -134,7 +171,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
             let rest = part.and_then(|it| it.unreleased.get(&lock)).into_iter();
             (lock, rest.flatten().map(Bounds::of).collect())
         };
-        let released = part.iter().flat_map(|part| part.released_in(span));
+        let released = part
+            .iter()
+            .flat_map(|part| part.released_by_span.overlapping(span));
         let released = released.map(with_rest).collect();
         let with_steps = |lock: LockName| (lock, steps(lock.0).unwrap_or_default());
         Some(SavedTransaction {
@@ -146,9 +185,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 .map_or(state.phase, Phase::Aborted),
             renewed_for: time.until(state.renew_until, now),
             kept_for: match part {
-                Some(part) if locks.is_empty() => {
-                    time.until(part.kept_until.saturating_sub(1), now)
-                }
+                Some(part) if !has_live_locks => time.until(part.kept_until.saturating_sub(1), now),
                 Some(part) => time.until(part.kept_until, now).max(core.ttl),
                 None => core.ttl,
             },
@@ -198,6 +235,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
             state.phase = Phase::Prepared;
         }
         for (lock, steps) in &saved.locks {
+            if state.locks.get(&lock.0).is_some_and(|&own| own > lock.1) {
+                continue;
+            }
+            // Only the record can say whether an earlier lock of the key was upgraded, or lost.
+            state.locks.remove(&lock.0);
             state.list(*lock, Some(span));
             let lease = content.leases.binary_search_by_key(lock, Saved::place);
             let is_permit = |at: usize| matches!(content.leases[at].mode, Mode::Permit { .. });

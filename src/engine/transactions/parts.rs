@@ -1,7 +1,7 @@
 //! Transactions by id: the part of each that is on this node (`queue/part.rs`).
 //!
 //! A part is made by the first call that names its id, or by an import. It lists each lock until it has released it. So a
-//! lock that has left stays listed, and calls for it are forwarded.
+//! lock that has left stays listed, and calls for it are forwarded. So does a lock that is lost, on each later node of its shard.
 //!
 //! | the part | a lock | keep-alive, prepare, rollback | commit | abort |
 //! |---|---|---|---|---|
@@ -18,6 +18,7 @@
 //! a lock gives both up only while it waits. An export and an import take that mutex too. So each of them finds the others
 //! complete.
 
+use std::collections::BTreeSet;
 use std::ops::Range;
 use std::slice;
 use std::time::Duration;
@@ -28,7 +29,7 @@ use super::locks::{lost, moved};
 use crate::engine::forward::{Answers, Op};
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{LockName, Phase, Published, TransactionCore};
-use crate::routing::Span;
+use crate::routing::{ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::HolderId;
@@ -64,8 +65,10 @@ impl TransactionCore {
 }
 
 /// A lock that is unknown where it should be was lost with its node.
-fn check_expected(state: &Published, expected: &[Expected]) -> Result<(), TransactionError> {
-    let is_known = |lock: LockName| state.lists(lock) || state.has_released(lock);
+fn check_expected(
+    expected: &[Expected],
+    is_known: impl Fn(LockName) -> bool,
+) -> Result<(), TransactionError> {
     let unknown = || expected.iter().filter(|(lock, _)| !is_known(*lock));
     match unknown().find(|(_, is_here)| *is_here).or(unknown().next()) {
         Some(&((key, token), true)) => Err(lost(key, token)),
@@ -152,18 +155,31 @@ impl<L: Layout> TransactionHandler<'_, L> {
             return;
         };
         let tick = time.tick_of(time.precise_now());
-        let locks = core.locks().into_iter();
+        let locks = core.locks();
+        // Until the next check, for the way to a lock that has left.
+        for &(key, _) in &locks {
+            self.engine.shards().keep_name(key, core.ttl);
+        }
         let last = locks
-            .filter_map(|(key, token)| self.deadline(key, token))
+            .iter()
+            .filter_map(|&(key, token)| self.deadline(key, token))
             .max();
+        if let (Some(last), Some(part)) = (last, &mut core.state.lock().part) {
+            part.kept_until = part.kept_until.max(last + 1);
+        }
         let needed_until = |state: &Published| {
             let (part, is_running) = (state.part.as_ref(), check_running(state).is_ok());
             let remembers = is_running && part.is_some_and(|it| !it.released.is_empty());
             let is_busy = part.is_some_and(|it| it.asking.is_some())
                 || state.renew_until > tick && (remembers || is_running && !state.locks.is_empty());
-            let busy = is_busy.then_some(tick).into_iter().chain(last);
             let kept = part.map_or(0, |it| it.kept_until);
-            busy.map(|it| time.after(it + 1, core.ttl))
+            // Its locks last as long as it is kept. A late call has to find that they are lost.
+            let has_locks = is_running && !state.locks.is_empty();
+            let ends = is_busy
+                .then_some(tick + 1)
+                .into_iter()
+                .chain(has_locks.then_some(kept));
+            ends.map(|end| time.after(end, core.ttl))
                 .fold(kept, u64::max)
         };
         let mut until = 0;
@@ -174,7 +190,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         if parts.remove(id, is_idle) {
             self.end(&core);
         } else if until < time.last_tick() {
-            self.forget_at(id, until);
+            self.forget_at(id, until.min(time.after(tick + 1, core.ttl)));
         }
     }
 
@@ -185,15 +201,19 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
     }
 
-    /// The same for all shards of a lock.
-    pub(crate) fn touch_lock(self, id: HolderId, lock: LockName) {
-        if let Some(span) = self.span_of(lock) {
+    /// The same for all shards of a lock that its guard has left to it.
+    pub(crate) fn touch_lock(self, (id, core): (HolderId, &TransactionCore), lock: LockName) {
+        let span = self.span_of(lock);
+        if let Some(part) = &mut core.state.lock().part {
+            part.keys_by_span.insert(span.as_ref(), lock.0);
+        }
+        if let Some(span) = span {
             self.engine.transactions.parts.touch(id, &span);
         }
     }
 
     /// A span that overlaps all shards of a lock. `None` if its position is forgotten.
-    pub(crate) fn span_of(self, lock: LockName) -> Option<Span> {
+    pub(super) fn span_of(self, lock: LockName) -> Option<Span> {
         let (position, range) = self.engine.forward().route_of(lock, Op::Check)?;
         range.or_else(|| self.engine.shards().span_at(&position))
     }
@@ -221,6 +241,27 @@ impl<L: Layout> TransactionHandler<'_, L> {
         result.map(|()| answers)
     }
 
+    /// Without a courier, a coordinator that names locks has the others that have left confirmed by their next nodes.
+    fn answerable(self, mut locks: Vec<LockName>, expected: &[Expected]) -> Vec<LockName> {
+        if self.engine.shards().has_exported()
+            && !expected.is_empty()
+            && !self.engine.forward().is_on()
+        {
+            let named: BTreeSet<_> = expected.iter().map(|((key, _), _)| key).collect();
+            locks.retain(|&lock| named.contains(&lock.0) || !self.has_left(lock));
+        }
+        locks
+    }
+
+    /// Whether all shards of an exported lock have closed here.
+    fn has_left(self, lock @ (key, _): LockName) -> bool {
+        let (spaces, shards) = (self.engine.spaces(), self.engine.shards());
+        match spaces.of(key) {
+            Some(space) => spaces.has_left(&space, lock),
+            None => shards.is_exported(key) && shards.departure(key).state == ShardState::Closed,
+        }
+    }
+
     pub(crate) fn keep_part_alive(self, core: &TransactionCore) -> Confirming {
         self.call(core, || {
             core.check_running()?;
@@ -232,10 +273,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
         self.call(core, || {
             let mut state = core.state.lock();
             check_running(&state)?;
-            check_expected(&state, expected)?;
+            check_expected(expected, |lock| state.counts_on(lock))?;
             state.phase = Phase::Prepared;
             drop(state);
-            self.apply_to_all(core, core.standing_locks(), Op::Prepare)
+            let locks = self.answerable(core.standing_locks(), expected);
+            self.apply_to_all(core, locks, Op::Prepare)
         })
     }
 
@@ -244,7 +286,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             let checked = {
                 let state = core.state.lock();
                 check_not_aborted(&state)?;
-                check_expected(&state, expected)
+                check_expected(expected, |lock| state.knows(lock))
             };
             // These two errors change nothing, so that the call can be repeated.
             if let Err(elsewhere @ TransactionError::Moved { .. }) = checked {
@@ -263,7 +305,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
             let (given_up, standing) = core.locks().into_iter().partition(is_given_up);
             // The rollback of these may not have reached their nodes. Their loss does not matter.
             let _ = self.apply_to_all(core, given_up, Op::Commit);
-            let committed = self.apply_to_all(core, standing, Op::Commit);
+            let committed =
+                self.apply_to_all(core, self.answerable(standing, expected), Op::Commit);
             let first = core.state.lock().part.as_ref().and_then(|part| part.lost);
             first.map_or(checked, |(key, token)| Err(lost(key, token)))?;
             committed
@@ -370,17 +413,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
     /// Takes the locks that have left with the shard off the lists of parts, if a guard has them. It keeps track of them
     /// itself, and may release them without a word to this node.
     pub(in crate::engine) fn forget_guarded(self, exported: &[(HolderId, Vec<LockName>)]) {
-        let spaces = self.engine.spaces();
-        let has_left = |lock: &LockName| {
-            spaces
-                .of(lock.0)
-                .is_none_or(|space| spaces.has_left(&space, *lock))
-        };
         for (id, locks) in exported {
             let Some(core) = self.engine.transactions.parts.get(*id) else {
                 continue;
             };
-            for (key, _) in locks.iter().copied().filter(has_left) {
+            for (key, _) in locks.iter().copied().filter(|&lock| self.has_left(lock)) {
                 let mut state = core.state.lock();
                 if state
                     .part

@@ -215,8 +215,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
             return;
         }
         let renewed = self.keep_alive(core, ttl, forwards);
-        let known = renewed
-            .and_then(|(_, answers)| answers.outcome().map_or(Ok(0), |it| it.of_transaction()));
+        let known = renewed.and_then(|(_, answers)| {
+            answers
+                .outcome()
+                .map_or(Ok(0), |it| self.engine.forward().judge(&it))
+        });
         let has_left = |key| {
             self.engine
                 .shards()

@@ -95,7 +95,7 @@ impl TransactionHandle {
         outcome.failed.retain(|&((key, token), failure)| {
             failure != Failure::Over || core.token_of(key) == Some(token)
         });
-        let elsewhere = Some(outcome.of_transaction()?).filter(|&until| until != ENDLESS);
+        let elsewhere = Some(engine.forward().judge(&outcome)?).filter(|&until| until != ENDLESS);
         let first = first.into_iter().chain(elsewhere).min();
         Ok(first.map(|tick| self.engine.time.start_of(tick)))
     }

@@ -76,7 +76,7 @@ impl<'m> Transaction<'m> {
     ///
     /// # Errors
     ///
-    /// Those of [`commit`](Self::commit), for this lock. It then counts as lost. After `Moved` on a node that
+    /// Those of [`commit`](Self::commit), for this lock. It then counts as lost. After `Moving` or `Moved` on a node that
     /// [forwards](crate::Node::forward_with), the release goes on and the transaction no longer has the lock. It is then unknown
     /// whether the lock was in force.
     ///

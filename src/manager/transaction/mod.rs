@@ -289,7 +289,9 @@ impl Transaction<'_> {
             Some(sent.outcome(engine, wait).await)
         };
         let first = first.and_then(|first| {
-            let elsewhere = elsewhere.map(|it| it.of_transaction()).transpose()?;
+            let elsewhere = elsewhere
+                .map(|it| engine.forward().judge(&it))
+                .transpose()?;
             Ok(first.into_iter().chain(elsewhere).min())
         });
         let first = first.map_err(|lost| state.explain(engine, lost))?;
@@ -423,7 +425,8 @@ impl Transaction<'_> {
     /// or written under it may be out of date: undo it, and begin again. A fenced resource has rejected such
     /// writes if another owner was faster. [`TransactionError::AuthorityLost`] if a term had lapsed, so that another
     /// manager may have granted a key. On a node, [`TransactionError::Moved`] if no lock is known to be lost, but the next
-    /// node of one has not answered. The error names only one such lock: without forwarding, copy [`tokens`](Self::tokens)
+    /// node of one has not answered, or [`TransactionError::Moving`] during that move.
+    /// The error names only one such lock: without forwarding, copy [`tokens`](Self::tokens)
     /// before the call. [`TransactionError::Closed`] if every handle of the manager was dropped.
     #[inline(always)]
     pub fn commit(mut self) -> Result<(), TransactionError> {

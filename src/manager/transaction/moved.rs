@@ -120,7 +120,7 @@ impl State {
         asked: &Asked,
         outcome: &Outcome,
     ) -> Result<Option<Asked>, TransactionError> {
-        outcome.of_transaction()?;
+        engine.forward().judge(outcome)?;
         let away = &mut self.rare().away;
         let mut stale = if asked.is_last {
             vec![]
@@ -227,7 +227,7 @@ impl State {
         let transactions = engine.transactions();
         transactions.add_part(id, &core, core.ttl);
         for lock in self.locks.from(0) {
-            transactions.touch_lock(id, lock.name());
+            transactions.touch_lock((id, &core), lock.name());
         }
         let has_left = |lock: &LockName| transactions.is_exported(*lock);
         let away = self.locks.from(0).map(Lock::name).filter(has_left);

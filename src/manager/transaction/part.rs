@@ -217,7 +217,7 @@ impl<'n> TransactionPart<'n> {
 
     /// Makes each lock of the part last for the TTL from now. Call it about three times in a TTL.
     ///
-    /// If another node has not answered after a third of the TTL, the result is [`Moved`](TransactionError::Moved). The other
+    /// If another node has not answered after a third of the TTL, the result is `Moving` or `Moved`. The other
     /// locks were kept alive all the same.
     ///
     /// It knows nothing of locks that a crash has lost, or that had ended a TTL before the part's latest lock. Only
@@ -262,8 +262,13 @@ impl<'n> TransactionPart<'n> {
             let is_closed = shards
                 .refusal(key)
                 .is_some_and(|it| it.state == ShardState::Closed);
-            let is_elsewhere =
-                key.space_of_lock().is_none() && (is_closed || shards.is_exported(key));
+            let is_elsewhere = match key.space_of_lock() {
+                Some(_) => {
+                    engine.spaces().of(key).is_some()
+                        && engine.forward().is_elsewhere((key, token.get()))
+                }
+                None => is_closed || shards.is_exported(key),
+            };
             ((key, token.get()), !is_elsewhere)
         };
         locks.into_iter().map(expect).collect()
@@ -272,7 +277,8 @@ impl<'n> TransactionPart<'n> {
     /// Checks that all locks of the part are in force, and ends the time in which it takes locks or can be wounded.
     ///
     /// Pass the `locks` that this node should have, with their tokens: those that it has granted, or those whose keys it
-    /// serves now. Only so can it tell that a crash has lost one. The key of a range is that of [`Space::key`].
+    /// serves now. Only so can it tell that a crash has lost one. Pass the token from before an upgrade too: after a crash,
+    /// the upgrade is granted as a new lock. The key of a range is that of [`Space::key`].
     ///
     /// # Errors
     ///
@@ -295,7 +301,7 @@ impl<'n> TransactionPart<'n> {
     ///
     /// # Errors
     ///
-    /// Those of that method. After [`AuthorityLost`](TransactionError::AuthorityLost) and
+    /// Those of that method. After [`AuthorityLost`](TransactionError::AuthorityLost), [`Moving`](TransactionError::Moving) and
     /// [`Moved`](TransactionError::Moved), repeat the call.
     pub fn commit<K: ToKey>(
         &self,
@@ -348,7 +354,7 @@ impl Confirmation {
     #[must_use]
     pub fn now(&self) -> Option<Result<(), TransactionError>> {
         match &self.confirming {
-            Ok(answers) => Some(answers.outcome()?.of_transaction().map(drop)),
+            Ok(answers) => Some(self.engine.forward().judge(&answers.outcome()?).map(drop)),
             Err(error) => Some(Err(*error)),
         }
     }
@@ -383,7 +389,7 @@ impl Confirmation {
         let answers = self.confirming.as_ref().map_err(|error| *error)?;
         answers
             .poll(context)
-            .map(|it| it.of_transaction().map(drop))
+            .map(|it| self.engine.forward().judge(&it).map(drop))
     }
 }
 
@@ -407,7 +413,7 @@ impl Transaction<'_> {
     ///
     /// It keeps its age, its renewal and its prepared state. Its locks count as taken at the
     /// [steps](TransactionPart::at_step) that its savepoints give: 0 before the first one, and [`Savepoint::step`] after each.
-    /// From now on, name each lock by its latest token. Without further calls, they end at their deadlines.
+    /// Their tokens from before earlier upgrades are no longer known. Without further calls, they end at their deadlines.
     ///
     /// If some have [moved](crate::Node::forward_with), it blocks until their next nodes know the id. A node that has not
     /// answered in time may report them as lost.

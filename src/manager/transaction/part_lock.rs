@@ -272,8 +272,8 @@ impl<'n> PartLock<'n> {
         turn.state.leave_part(engine);
 
         let is_new = token.is_some() && token != before;
-        let upgraded = token.filter(|_| is_new && before.is_some());
-        let span = upgraded.and_then(|token| engine.transactions().span_of((key, token)));
+        let position = self.position.as_deref().filter(|_| is_new);
+        let span = position.and_then(|position| engine.shards().span_at(position));
         let mut published = turn.core.state.lock();
         if let Some(token) =
             token.filter(|_| is_new && !matches!(published.phase, Phase::Aborted(_)))

@@ -452,7 +452,9 @@ impl State {
                 // Cancelled or unanswered, the release goes on. So no later request may be answered with this lock (I1).
                 let given_up = scopeguard::guard(&mut *self, |state| state.forget(place));
                 let released = sent.of_transaction(engine, wait).await;
-                if let Err(TransactionError::Moved { .. }) = released {
+                if let Err(TransactionError::Moved { .. } | TransactionError::Moving { .. }) =
+                    released
+                {
                     return released;
                 }
                 ScopeGuard::into_inner(given_up);

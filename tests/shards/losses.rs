@@ -1,0 +1,127 @@
+//! A holder by id learns of a loss on whichever node it asks (I1).
+
+use tenure::{FencingToken, HolderId, Remedy, SessionError, TransactionError, TransactionPart};
+
+use super::*;
+
+fn part(node: &Node) -> TransactionPart<'_> {
+    node.transaction_by_id(HolderId::new(1, 1), TTL)
+}
+
+fn is_lost(call: &tenure::Confirmation) -> bool {
+    matches!(call.now(), Some(Err(TransactionError::Lost { .. })))
+}
+
+#[test]
+fn a_loss_moves_with_its_shard_until_it_is_rolled_back() {
+    for others in [0, 100_u64] {
+        for (net, shard) in nets() {
+            for row in 0..others {
+                part(&net[0]).try_lock(row, Mode::Shared).unwrap();
+            }
+            let token = part(&net[0])
+                .at_step(1)
+                .try_lock(LONG_NAME, Mode::Shared)
+                .unwrap();
+            net[0].revoke(LONG_NAME).unwrap();
+            for (from, to) in [(0, 1), (1, 2)] {
+                net.hand_over(&shard, from, to);
+                assert!(is_lost(&part(&net[to]).keep_alive()));
+                let upgrade = part(&net[to])
+                    .at_step(2)
+                    .try_lock(LONG_NAME, Mode::Exclusive);
+                assert_eq!(upgrade, Err(AcquireError::Lapsed { token }));
+            }
+            part(&net[2]).rollback(1..3).wait().unwrap();
+            assert_eq!(part(&net[2]).keep_alive().now(), Some(Ok(())));
+        }
+    }
+}
+
+#[test]
+fn the_token_from_before_an_upgrade_is_lost_with_the_upgraded_lock() {
+    for (net, shard) in nets() {
+        let first = [(
+            LONG_NAME,
+            part(&net[0]).try_lock(LONG_NAME, Mode::Shared).unwrap(),
+        )];
+        net.hand_over(&shard, 0, 1);
+        part(&net[1]).try_lock(LONG_NAME, Mode::Exclusive).unwrap();
+        let _next = net[1].replace(LONG_NAME, 2, TTL).unwrap();
+        net.hand_over(&shard, 1, 2);
+        assert!(is_lost(&part(&net[0]).prepare(first)) && is_lost(&part(&net[2]).prepare(first)));
+        for at in [2, 0, 0] {
+            assert!(is_lost(&part(&net[at]).commit(first)));
+        }
+    }
+}
+
+#[test]
+fn a_lock_that_has_expired_is_not_upgraded() {
+    for (net, _) in nets() {
+        let token = part(&net[0]).try_lock(LONG_NAME, Mode::Shared).unwrap();
+        net.pass(59, || ());
+        assert_eq!(
+            part(&net[0]).try_lock(LONG_NAME, Mode::Exclusive),
+            Err(AcquireError::Lapsed { token })
+        );
+        net.pass(65, || ());
+        assert_eq!(
+            part(&net[0]).keep_alive().now(),
+            Some(Err(TransactionError::Unknown))
+        );
+    }
+}
+
+#[test]
+fn a_lock_that_was_rolled_back_is_not_prepared() {
+    for (net, _) in nets() {
+        let token = part(&net[0]).try_lock(LONG_NAME, Mode::Exclusive).unwrap();
+        part(&net[0]).rollback(0..1).wait().unwrap();
+        assert!(is_lost(&part(&net[0]).prepare([(LONG_NAME, token)])));
+    }
+}
+
+#[test]
+fn a_move_revives_no_session_that_has_expired() {
+    for (net, shard) in nets() {
+        let session = |at: usize| net[at].session_by_id(HolderId::new(1, 1), TTL).unwrap();
+        session(0).try_acquire(LONG_NAME).unwrap().detach();
+        net.pass(31, || ());
+        for (from, to) in [(0, 1), (1, 2)] {
+            net.hand_over(&shard, from, to);
+            assert_eq!(session(to).keep_alive(), Err(SessionError::Over));
+        }
+    }
+}
+
+#[test]
+fn a_range_is_not_lost_on_a_node_that_has_yet_to_import_it() {
+    let net = Net::new(Routing::Hashed { slots: 1 }, 0);
+    let token = part(&net[0])
+        .try_lock_range(&net[0].space("index"), 1..9, Mode::Shared)
+        .unwrap();
+    let space = net[1].space("index");
+    let prepare = || part(&net[1]).prepare([(space.key(1..9), token)]).wait();
+    assert_eq!(prepare().unwrap_err().remedy(), Remedy::Elsewhere);
+    net.hand_over(0, 0, 1);
+    assert_eq!(prepare(), Ok(()));
+}
+
+#[test]
+fn without_forwarding_each_node_confirms_the_locks_that_it_has() {
+    let (home, clock) = two_shards();
+    let next = node(BY_CALLER, &clock);
+    let [left, stays]: [(_, FencingToken); 2] = [0, 1].map(|shard| {
+        let key = home.shard(shard).key("row");
+        (key, part(&home).try_lock(key, Mode::Exclusive).unwrap())
+    });
+    move_shard(&home, &next, 0, 2);
+    let both = part(&home).prepare([left, stays]).wait();
+    assert_eq!(both.unwrap_err().remedy(), Remedy::Elsewhere);
+    for (node, lock) in [(&home, stays), (&next, left)] {
+        part(node).prepare([lock]).wait().unwrap();
+        part(node).commit([lock]).wait().unwrap();
+        assert!(node.is_empty());
+    }
+}
