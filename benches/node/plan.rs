@@ -6,7 +6,7 @@ use std::env;
 pub(crate) struct Plan {
     /// Everything runs once and small. The figures mean nothing.
     pub(crate) test: bool,
-    /// `--runs=N`: how often a member joins.
+    /// `--runs=N`: how often a member joins, and a node hands over many shards.
     pub(crate) runs: Option<u32>,
     words: Vec<String>,
 }

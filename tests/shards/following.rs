@@ -491,3 +491,28 @@ fn a_set_that_has_lost_a_moved_lease_promises_no_more_time() {
         assert!(all.deadline() <= net[0].now());
     }
 }
+
+/// I3. The last one publishes its lock between two exports.
+#[test]
+fn many_transactions_of_one_owner_move_with_shards_that_freeze_together() {
+    let (home, clock) = two_shards();
+    let next = node(BY_CALLER, &clock);
+    home.open(2, 1).unwrap();
+    let begin = |row: u32| {
+        let mut transaction = home.shard(row % 3).transaction(1, TTL);
+        transaction.try_lock(row, Mode::Exclusive).unwrap();
+        transaction
+    };
+    let mut renewed: Vec<_> = (0..50).map(|row| begin(row).auto_renew(10 * TTL)).collect();
+    let (mut last, spans) = (Some(begin(50)), [0, 1, 2].map(Span::from));
+    home.freeze_all(&spans).unwrap();
+    for span in &spans {
+        next.import(&home.export(span, 2).unwrap(), 2).unwrap();
+        renewed.extend(last.take().map(|last| last.auto_renew(10 * TTL)));
+    }
+    for _ in 0..100 {
+        clock.advance(SECOND);
+        next.advance();
+    }
+    assert_eq!(next.len(), renewed.len());
+}

@@ -14,6 +14,7 @@ use super::NodeHandler;
 use crate::checkpoint::{Content, Saved, SavedRange};
 use crate::engine::checkpoint::{Saver, import};
 use crate::engine::observe::Surveyed;
+use crate::engine::transactions::Publishers;
 use crate::engine::{Receipt, SavedSession, SavedTransaction};
 use crate::queue::{LockName, Numbering};
 use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
@@ -29,6 +30,8 @@ pub(super) struct Frozen {
     lasting: Vec<(Key, Duration)>,
     /// The exported locks that guards have taken, by transaction.
     guarded: Vec<(HolderId, Vec<LockName>)>,
+    /// Shared with the shards that have frozen with it, if there are any.
+    publishers: Option<Arc<Publishers>>,
     /// The sweep has ended.
     has_all_keys: bool,
 }
@@ -104,8 +107,13 @@ impl<L: Layout> NodeHandler<'_, L> {
     pub(crate) fn freeze(self, spans: &[Span]) -> Result<(), ShardError> {
         self.change(|all| {
             let spans = self.sorted(spans, &[ShardState::Open])?;
+            let publishers = (spans.len() > 1).then(Arc::default);
             for span in &spans {
-                all.insert(span.clone(), Frozen::default());
+                let frozen = Frozen {
+                    publishers: publishers.clone(),
+                    ..Frozen::default()
+                };
+                all.insert(span.clone(), frozen);
                 self.shut(span, ShardState::Frozen);
             }
             self.find_keys(all, &spans)
@@ -224,7 +232,10 @@ impl<L: Layout> NodeHandler<'_, L> {
         let transferred = std::mem::take(&mut saver.transferred);
         let entries = std::mem::take(&mut saver.numberings);
         let content = saver.finish();
-        let transactions = engine.transactions().export(span, &content);
+        let transactions =
+            engine
+                .transactions()
+                .export(span, &content, frozen.publishers.as_deref());
         frozen.guarded = transactions.iter().map(SavedTransaction::guarded).collect();
         Exported {
             span: span.clone(),

@@ -7,12 +7,13 @@
 //! | `renewal.rs` | the timer that renews the locks during a wait, or automatically |
 //! | `locks.rs` | operations on one lock, be it a key's or a space's |
 //! | `parts.rs`, `listed.rs` | on a node: calls by id; calls for one lock of a part |
-//! | `moves.rs` | exports and imports |
+//! | `moves.rs`, `publishers.rs` | exports and imports |
 
 mod listed;
 mod locks;
 mod moves;
 mod parts;
+mod publishers;
 mod renewal;
 
 use std::collections::BTreeMap;
@@ -23,6 +24,7 @@ use crossbeam_utils::CachePadded;
 pub(crate) use self::locks::Whereabouts;
 pub(crate) use self::moves::SavedTransaction;
 pub(crate) use self::parts::{Confirming, Expected};
+pub(super) use self::publishers::Publishers;
 use super::Engine;
 use super::forward::{Answers, Member, Op};
 use super::shards::ById;

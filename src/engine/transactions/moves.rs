@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
-use super::TransactionHandler;
 use super::parts::check_not_aborted;
+use super::{Publishers, TransactionHandler};
 use crate::checkpoint::{Bounds, Content, Saved};
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
@@ -73,18 +73,21 @@ impl<L: Layout> TransactionHandler<'_, L> {
     }
 
     /// The records of the transactions with a lock in the content, and of the parts that have touched the shard.
-    pub(in crate::engine) fn export(self, span: &Span, content: &Content) -> Vec<SavedTransaction> {
+    pub(in crate::engine) fn export(
+        self,
+        span: &Span,
+        content: &Content,
+        hints: Option<&Publishers>,
+    ) -> Vec<SavedTransaction> {
         let mut by_owner = BTreeMap::<u64, Vec<LockName>>::new();
         for lease in content.by_lease().map(|it| &it[0]) {
             by_owner.entry(lease.owner).or_default().push(lease.place());
         }
         let parts = self.engine.transactions.parts.touching(span).into_values();
         let mut cores: BTreeMap<u64, _> = parts.map(|core| (core.id, (core, true))).collect();
-        // A lease does not know its transaction, so all of its owner's are asked. The lock of a space does.
-        for &owner in by_owner.keys() {
-            let stripe = self.engine.transactions.stripe(owner);
-            for (&(_, id), core) in stripe.cores.range((owner, 0)..=(owner, u64::MAX)) {
-                cores.entry(id).or_insert_with(|| (Arc::clone(core), false));
+        for (&owner, leases) in &by_owner {
+            for core in self.engine.transactions.publishers(owner, leases, hints) {
+                cores.entry(core.id).or_insert((core, false));
             }
         }
         let now = self.engine.time.now();
