@@ -54,9 +54,10 @@ impl Node {
     /// locks. It may deliver at once, but should not wait for a network. It must not own a clone of this node, which would
     /// then never be dropped.
     ///
-    /// A call that returns a result blocks its thread for the answer: for one round trip, or until the move has ended. After
-    /// `patience` of real time it fails with `NotServed` or `Moved`, as it does at once without forwarding, and may still take
-    /// effect. A renewal or keep-alive fails so after a third of its TTL, so that the next one comes in time. A drop never blocks.
+    /// A call that returns a result waits for the answer: for one round trip, or until the move has ended. It blocks its thread,
+    /// unless it is a form for tasks, such as [`commit_async`](crate::Transaction::commit_async). After `patience` it fails with
+    /// `NotServed`, `Moving` or `Moved`, and may still take effect. That is real time for a thread, and the node's clock for a
+    /// task. A renewal or keep-alive fails so after a third of its TTL, so that the next one comes in time. A drop never waits.
     ///
     /// # Examples
     ///

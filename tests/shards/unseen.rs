@@ -160,3 +160,23 @@ fn a_request_by_id_that_overtakes_the_detach_of_its_guard_does_not_wait_for_itse
     assert_eq!(upgrade.poll().unwrap().unwrap_err().remedy(), Remedy::Retry);
     assert!(part.try_lock("row", Mode::Exclusive).unwrap() > old);
 }
+
+#[test]
+fn an_end_by_id_that_overtakes_the_detach_of_its_guard_frees_the_key() {
+    for commits in [false, true] {
+        let net = Net::new(HASHED, 0);
+        let mut transaction = net[0].transaction(1, TTL);
+        let token = transaction.try_lock("row", Mode::Exclusive).unwrap();
+        net.hand_over(0, 0, 1);
+        net.cut(true);
+        let part = net[1].transaction_by_id(transaction.detach(), TTL);
+        let end = if commits {
+            part.commit([("row", token)])
+        } else {
+            part.abort()
+        };
+        assert_eq!(end.now(), Some(Ok(())));
+        net.replay();
+        assert_eq!(net.lens(), [0; 3]);
+    }
+}

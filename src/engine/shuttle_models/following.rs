@@ -212,3 +212,62 @@ fn shuttle_a_stamp_hides_no_loss() {
         );
     });
 }
+
+/// I3: the export has the lock with its transaction, or the guard's node forwards the renewals.
+#[test]
+fn shuttle_a_lock_that_is_granted_during_its_export_is_renewed() {
+    check(|| {
+        let (a, b) = (World::node(), World::without_shards());
+        a.forward_to([&b, &b]);
+        let earlier = a.hold(LONG).0;
+        let mut work = a.locks.transaction(2, 3 * TICK).auto_renew(LONG);
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        let mut lock = Box::pin(work.lock(KEY, Mode::Exclusive));
+        assert!(lock.as_mut().poll(&mut context).is_pending());
+        drop(earlier);
+        let next = Arc::clone(&b);
+        let mover = a.spawn(move |a| a.hand_over(&next, 2));
+        let early = lock.as_mut().poll(&mut context);
+        join(mover);
+        a.repeat_calls();
+        let answer = if early.is_ready() {
+            early
+        } else {
+            lock.as_mut().poll(&mut context)
+        };
+        assert!(
+            matches!(answer, std::task::Poll::Ready(Ok(_))),
+            "{answer:?}"
+        );
+        drop(lock);
+        for world in [&b, &a].repeat(6) {
+            world.clock.advance(TICK);
+            world.locks.advance();
+        }
+        assert!(b.locks.holder(KEY).is_some());
+    });
+}
+
+/// The task takes its grant before the export, or the export takes it back. No courier is needed.
+#[test]
+fn shuttle_a_grant_by_id_moves_with_its_part_or_not_at_all() {
+    check(|| {
+        let (a, b) = (World::node(), World::without_shards());
+        let earlier = toss().then(|| a.hold(LONG).0);
+        let mut context = std::task::Context::from_waker(std::task::Waker::noop());
+        let mut lock = Box::pin(a.part().lock(KEY, Mode::Exclusive));
+        if earlier.is_some() {
+            assert!(lock.as_mut().poll(&mut context).is_pending());
+        }
+        drop(earlier);
+        let next = Arc::clone(&b);
+        let mover = a.spawn(move |a| a.hand_over(&next, 2));
+        let first = lock.as_mut().poll(&mut context);
+        join(mover);
+        let again = b
+            .part()
+            .try_lock(KEY, Mode::Exclusive)
+            .expect("it is free, or its own");
+        assert!(!matches!(first, std::task::Poll::Ready(Ok(token)) if token != again));
+    });
+}

@@ -167,7 +167,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
     }
 
     /// Lists a lock that has come without its transaction, because that had not published it.
-    fn adopt(
+    pub(super) fn adopt(
         self,
         core: &TransactionCore,
         (id, age): (HolderId, Option<u64>),
@@ -191,6 +191,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         state.renew_at = 0;
         drop(state);
         self.link(core, (key, token));
+        if let Some(span) = span {
+            self.engine.transactions.parts.touch(id, &span);
+        }
     }
 
     /// Does to the part what the forwarded call has done on its own node.
@@ -230,11 +233,16 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let state = core.state.lock();
         let (listed, has_released) = (state.locks.get(&key).copied(), state.has_released(lock));
         let is_aborted = check_not_aborted(&state).is_err();
+        let has_ended = state.phase == Phase::Ended;
         drop(state);
         match (op, listed) {
             // A piece of a range or a late grant may be left that the abort has not seen.
             (Op::Abort(_) | Op::Release { .. } | Op::Commit, _) if is_aborted => {
                 self.give_up(core, lock, Op::Abort(None))
+            }
+            // The end has overtaken it.
+            (Op::Detach, Some(own)) if own == token && (is_aborted || has_ended) => {
+                self.give_up(core, lock, op)
             }
             _ if is_aborted => Err(lost(key, token)),
             // A rollback may have come before the steps.

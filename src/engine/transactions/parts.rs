@@ -241,6 +241,17 @@ impl<L: Layout> TransactionHandler<'_, L> {
         result.map(|()| answers)
     }
 
+    /// Lists the live locks that a coordinator names before the `detach` of their guard has arrived.
+    fn adopt_expected(self, core: &TransactionCore, expected: &[Expected]) {
+        if !self.engine.shards().has_exported() || core.check_running().is_err() {
+            return;
+        }
+        let id = HolderId::new(core.owner, core.state.lock().number);
+        for &(lock, _) in expected.iter().filter(|(_, is_here)| *is_here) {
+            self.adopt(core, (id, None), lock);
+        }
+    }
+
     /// Without a courier, a coordinator that names locks has the others that have left confirmed by their next nodes.
     fn answerable(self, mut locks: Vec<LockName>, expected: &[Expected]) -> Vec<LockName> {
         if self.engine.shards().has_exported()
@@ -271,6 +282,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
 
     pub(crate) fn prepare_part(self, core: &TransactionCore, expected: &[Expected]) -> Confirming {
         self.call(core, || {
+            self.adopt_expected(core, expected);
             let mut state = core.state.lock();
             check_running(&state)?;
             check_expected(expected, |lock| state.counts_on(lock))?;
@@ -283,6 +295,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
 
     pub(crate) fn commit_part(self, core: &TransactionCore, expected: &[Expected]) -> Confirming {
         self.call(core, || {
+            self.adopt_expected(core, expected);
             let checked = {
                 let state = core.state.lock();
                 check_not_aborted(&state)?;

@@ -416,7 +416,7 @@ impl Transaction<'_> {
     /// Their tokens from before earlier upgrades are no longer known. Without further calls, they end at their deadlines.
     ///
     /// If some have [moved](crate::Node::forward_with), it blocks until their next nodes know the id. A node that has not
-    /// answered in time may report them as lost.
+    /// answered in time learns it later, or from the locks that `prepare` and `commit` name.
     ///
     /// [`Savepoint::step`]: super::Savepoint::step
     #[must_use = "only the id can release the locks"]
