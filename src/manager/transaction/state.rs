@@ -268,12 +268,11 @@ impl State {
             // Only the lock of its own key: the one that it has had, or has just got.
             let own = request.token.map_or(request.listed, |_| 0);
             let lock = self.locks.places().get(own);
-            return lock.map_or(Ok(()), |it| {
-                engine
-                    .transactions()
-                    .owned_until(it.key, it.token)
-                    .map(drop)
-            });
+            return match lock.map(|lock| engine.transactions().owned_until(lock.key, lock.token)) {
+                // An export that has begun since the grant waits for this call, and will have the lock with its part.
+                Some(Err(TransactionError::Moved { .. })) if request.token.is_none() => Ok(()),
+                checked => checked.transpose().map(drop),
+            };
         }
         if self.locks.len() > UNWATCHED {
             let watch = &mut self.rare().watch;
