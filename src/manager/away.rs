@@ -44,7 +44,7 @@ pub(super) fn blocking<T>(call: impl Future<Output = T>) -> T {
 }
 
 /// The calls of one request that have been forwarded.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(super) struct Sent {
     pub(super) answers: Arc<Answers>,
     /// A verdict that is missing counts against this lock.
@@ -60,17 +60,30 @@ pub(super) fn send(engine: &Engine, locks: &[LockName], op: Op, member: Member) 
     }
 }
 
-impl Sent {
-    /// Whether all locks were in force, as a transaction says it.
-    pub(super) async fn of_transaction(
-        &self,
-        engine: &Engine,
-        wait: Wait,
-    ) -> Result<(), TransactionError> {
-        let outcome = self.outcome(engine, wait).await;
-        engine.forward().judge(&outcome).map(drop)
+/// Whether the locks of all these calls were in force, as a transaction says it.
+pub(super) async fn confirm(
+    engine: &Engine,
+    calls: &[Sent],
+    wait: Wait,
+) -> Result<(), TransactionError> {
+    for sent in calls {
+        let outcome = sent.outcome(engine, wait).await;
+        engine.forward().judge(&outcome)?;
     }
+    Ok(())
+}
 
+/// The same for a caller that does not yield. Not inlined: the future would enlarge the frame of each commit.
+#[inline(never)]
+pub(super) fn confirm_now(
+    engine: &Engine,
+    calls: &[Sent],
+    wait: Wait,
+) -> Result<(), TransactionError> {
+    blocking(confirm(engine, calls, wait))
+}
+
+impl Sent {
     /// Waits for the verdicts for as long as the courier allows.
     pub(super) async fn outcome(&self, engine: &Engine, wait: Wait) -> Outcome {
         if let Some(outcome) = self.answers.outcome() {

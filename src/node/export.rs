@@ -21,7 +21,7 @@
 //! | (a released lock) | its fingerprint `u64`, list of the bounds of its pieces that may be left |
 //! | format 3: sessions, by id | list of: id, TTL, remaining, list of locks. If it was closed: id, time for which it is remembered, 0, list of locks. If it has expired: the same with 1 and no lock |
 //! | format 3: leases that were entered more than once, sorted | list of: lock, number of the next entry `u64`, list of its entries |
-//! | (its entries) | number `u64`, token `u64`, 1 if it has a guard or else 0 `u8`, option of the mode if it has lapsed |
+//! | (its entries) | number `u64` (even if it is the first, or of a session), token `u64`, 1 if it has a guard or else 0 `u8`, option of the mode if it has lapsed |
 //! | format 3: receipts of forwarded releases, sorted | list of: position as a string, the caller's node and the number of its call (two `u64`), remaining |
 
 use std::fmt;

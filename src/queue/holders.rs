@@ -12,7 +12,7 @@ use super::light::{self, Light, Lights};
 use super::waiter::Waiter;
 use crate::queue::{Request, SessionCore, Signal};
 use crate::sync::Arc;
-use crate::table::{BY_TOKEN, FIRST_ENTRY};
+use crate::table::{BY_TOKEN, FIRST_ENTRY, MAX_ENTRIES};
 use crate::types::{KINDS, Loss, Mode, are_compatible};
 
 /// From this many leases on, an index finds what is due. Fewer are searched one by one.
@@ -179,7 +179,7 @@ impl Holder {
 
     /// Whether the lease may be entered once more.
     pub(crate) fn has_room(&self) -> bool {
-        self.entries.has_room()
+        self.entries.has_room() && self.next_number + 2 < MAX_ENTRIES
     }
 
     /// The entry with that number, if its guard is still good; see `entries.rs`.
@@ -247,8 +247,12 @@ impl Holder {
                 self.kept_until = self.kept_until.max(until).max(lapsed.min_until);
             }
         }
-        let number = self.next_number;
-        self.next_number += 1;
+        // See `session_entries`.
+        let number = match self.session {
+            Some(_) => self.next_number.next_multiple_of(2),
+            None => self.next_number | 1,
+        };
+        self.next_number = number + 1;
         self.entries.insert(number, entry);
         self.update(now);
         number
@@ -271,12 +275,11 @@ impl Holder {
         self.take_out(number, now)
     }
 
-    /// Makes one release leave an entry that stands for several acquisitions. Only the first entry can.
-    pub(crate) fn count_once(&mut self) {
-        let first = self.entries.iter().next().map(|(number, _)| number);
-        if let Some(number) = first {
-            self.entries.change(number, |entry| entry.times = 1);
-        }
+    /// The entries that end with the session of a lease that has moved. Its next node does not know that session, and lets its
+    /// owner enter the lease without one. So the numbers tell them apart: those of a session's entries are even.
+    pub(crate) fn session_entries(&self) -> Vec<u64> {
+        let numbers = self.entries.iter().map(|(number, _)| number);
+        numbers.filter(|number| number.is_multiple_of(2)).collect()
     }
 
     /// Called when a panic drops the guard of an entry. Work of the holder may still be under way, so the

@@ -37,7 +37,7 @@
 //! A thread holds at most one lock of each kind. On a node, the lock of a call by id comes before all of these
 //! ([`TransactionCore::calls`]).
 
-mod by_span;
+mod by_position;
 mod entries;
 mod holders;
 mod light;
@@ -59,7 +59,7 @@ use std::task::Waker;
 use crossbeam_utils::CachePadded;
 use foldhash::fast::RandomState;
 
-pub(crate) use self::by_span::{BySpan, SmallBySpan};
+pub(crate) use self::by_position::ByPosition;
 pub(crate) use self::entries::{AutoRenewal, Entry};
 pub(crate) use self::holders::{Holder, Holders, LeaveOutcome, Numbered, Numbering, delayed};
 pub(crate) use self::light::Light;

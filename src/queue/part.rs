@@ -10,8 +10,7 @@ use std::task::Waker;
 
 use foldhash::fast::RandomState;
 
-use super::{LockName, SmallBySpan};
-use crate::routing::Span;
+use super::{ByPosition, LockName};
 use crate::types::{Interval, Key, Mode, OwnerId};
 
 /// The steps at which a lock was asked for, each with its mode.
@@ -24,14 +23,14 @@ pub(crate) struct Part {
     pub(crate) steps: HashMap<Key, Steps, RandomState>,
     /// The same keys by step. Some may have been given up.
     pub(crate) by_step: BTreeSet<(u64, Key)>,
-    /// The keys of its locks by shard, so that an export finds those that are lost. Some may have been given up.
-    pub(crate) keys_by_span: SmallBySpan<Key>,
+    /// The keys of its locks by position, so that an export finds those that are lost. Some may have been given up.
+    pub(crate) keys_by_position: ByPosition<Key>,
     /// The steps that were rolled back: ends by starts. No two ranges meet.
     undone: BTreeMap<u64, u64>,
     /// The [`fingerprint`]s of the locks that the transaction has given up while they were in force.
     pub(crate) released: HashSet<u64, RandomState>,
-    /// The same by shard, so that an export has only its own.
-    pub(crate) released_by_span: SmallBySpan<u64>,
+    /// The same by position, so that an export has only its own.
+    pub(crate) released_by_position: ByPosition<u64>,
     /// For those among them that are ranges in several shards: the pieces of which that is not known yet.
     pub(crate) unreleased: HashMap<u64, Vec<Interval>, RandomState>,
     /// The first lock that a commit has found lost.
@@ -177,11 +176,16 @@ impl Part {
             .map_or(&[], Vec::as_slice)
     }
 
-    /// Notes that the lock with that fingerprint was released in that span, but for these pieces.
-    pub(crate) fn add_released(&mut self, lock: u64, span: Option<&Span>, mut rest: Vec<Interval>) {
+    /// Notes that the lock with that fingerprint was released at these positions, but for these pieces.
+    pub(crate) fn add_released(
+        &mut self,
+        lock: u64,
+        positions: Option<&Interval>,
+        mut rest: Vec<Interval>,
+    ) {
         let is_new = self.released.insert(lock);
-        if is_new || span.is_some() {
-            self.released_by_span.insert(span, lock);
+        if is_new || positions.is_some() {
+            self.released_by_position.insert(positions, lock);
         }
         if !is_new {
             let before = self.unreleased.remove(&lock).unwrap_or_default();

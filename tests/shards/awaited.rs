@@ -221,7 +221,10 @@ fn a_cancelled_end_still_frees_the_keys() {
         transaction.try_lock("d", Mode::Exclusive).unwrap();
         transaction.try_lock("e", Mode::Exclusive).unwrap();
         session.try_acquire("f").unwrap().detach();
+        let mut detached = shard.transaction(5, TTL);
+        detached.try_lock("g", Mode::Exclusive).unwrap();
         link.hand_over();
+        cancel(detached.detach_async(), is_polled);
         cancel(transaction.unlock_async("e"), is_polled);
         assert_eq!(transaction.token("e").is_none(), is_polled);
         cancel(lease.release_async(), is_polled);

@@ -601,8 +601,7 @@ fn the_old_node_keeps_and_checks_a_lock_that_was_upgraded_on_the_new_one() {
 
 #[test]
 fn a_shard_takes_along_only_its_share_of_what_a_large_transaction_has_released() {
-    let net = Net::new(BY_CALLER, 0);
-    (1..64).for_each(|shard| net[0].open(shard, 1).unwrap());
+    let net = Net::new(BY_CALLER, 0..64);
     let lock_shard = |shard| {
         let key = |row: u64| net[0].shard(shard).key(row);
         let lock = |row, mode| (key(row), part(&net[0], 1).try_lock(key(row), mode).unwrap());
@@ -611,7 +610,12 @@ fn a_shard_takes_along_only_its_share_of_what_a_large_transaction_has_released()
     };
     let locks: Vec<_> = (0..64_u32).map(lock_shard).collect();
     part(&net[0], 1).commit(locks.concat()).wait().unwrap();
-    for (from, to, epoch) in [(0, 1, 2), (1, 2, 3)] {
+    for shard in 0..63 {
+        net[0]
+            .split(shard, shard + 1..64, u64::from(shard) + 2)
+            .unwrap();
+    }
+    for (from, to, epoch) in [(0, 1, 100), (1, 2, 101)] {
         for (shard, locks) in (0..).zip(&locks) {
             net[from].freeze(shard).unwrap();
             let export = net[from].export(shard, epoch).unwrap();

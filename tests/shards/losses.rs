@@ -125,3 +125,36 @@ fn without_forwarding_each_node_confirms_the_locks_that_it_has() {
         assert!(node.is_empty());
     }
 }
+
+#[test]
+fn a_guard_that_is_detached_after_a_move_takes_its_loss_along() {
+    for (net, shard) in nets() {
+        let mut transaction = net[0].transaction(1, TTL);
+        let token = transaction.try_lock(LONG_NAME, Mode::Shared).unwrap();
+        net.hand_over(&shard, 0, 1);
+        net[1].revoke(LONG_NAME).unwrap();
+        let part = net[1].transaction_by_id(transaction.detach(), TTL);
+        assert_eq!(
+            part.try_lock(LONG_NAME, Mode::Exclusive),
+            Err(AcquireError::Lapsed { token })
+        );
+    }
+}
+
+#[test]
+fn a_node_does_not_take_a_long_key_for_lost_that_has_left_it_long_ago() {
+    for seconds in [60, 90, 120, 150] {
+        let (low, high) = (Span::keys("", "m"), Span::keys("m", ""));
+        let net = Net::new(Routing::Ranges, &low);
+        net[0].open(&high, 1).unwrap();
+        for key in [LONG_NAME, "z"] {
+            part(&net[0]).try_lock(key, Mode::Exclusive).unwrap();
+        }
+        part(&net[0]).rollback(1..2).wait().unwrap();
+        net.hand_over(&low, 0, 1);
+        net.hand_over(&low, 1, 0);
+        net.pass(seconds, || part(&net[0]).keep_alive().wait().unwrap());
+        net.hand_over(&high, 0, 1);
+        assert_eq!(part(&net[1]).keep_alive().now(), Some(Ok(())));
+    }
+}

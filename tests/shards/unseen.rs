@@ -180,3 +180,95 @@ fn an_end_by_id_that_overtakes_the_detach_of_its_guard_frees_the_key() {
         assert_eq!(net.lens(), [0; 3]);
     }
 }
+
+/// I1.
+#[test]
+fn an_unlock_that_was_not_answered_hides_no_loss() {
+    for is_lost in [false, true] {
+        let net = Net::new(HASHED, 0);
+        let mut transaction = net[0].transaction(1, TTL);
+        transaction.try_lock("row", Mode::Exclusive).unwrap();
+        net.hand_over(0, 0, 1);
+        if is_lost {
+            net[1].revoke("row").unwrap();
+        }
+        net.cut(true);
+        assert!(transaction.unlock("row").is_err() && transaction.prepare().is_err());
+        net.replay();
+        let results = [
+            transaction.unlock("row").map(drop),
+            transaction.prepare(),
+            transaction.commit(),
+        ];
+        assert_eq!(
+            results.map(|result| result.err().map(|error| error.remedy())),
+            [is_lost.then_some(Remedy::Over); 3]
+        );
+    }
+}
+
+/// I1.
+#[test]
+fn a_late_downgrade_leaves_a_lease_that_a_transaction_has_resumed() {
+    let net = Net::new(HASHED, 0);
+    let mut lease = net[0].try_acquire("row", 1, TTL).unwrap();
+    net.hand_over(0, 0, 1);
+    net.cut(true);
+    assert!(lease.downgrade().is_err());
+    let mut transaction = net[1].transaction(1, TTL);
+    transaction.resume([(lease.key(), lease.detach())]).unwrap();
+    transaction.try_lock("row", Mode::Exclusive).unwrap();
+    net.replay();
+    assert!(net[1].acquire("row", 2, TTL).shared().try_now().is_err());
+}
+
+/// I1.
+#[test]
+fn a_repeated_downgrade_does_not_undo_an_upgrade_that_has_kept_the_token() {
+    let net = Net::new(HASHED, 0);
+    let [mut one, other] =
+        [(); 2].map(|()| net[0].acquire("row", 1, TTL).reentrant().try_now().unwrap());
+    net.hand_over(0, 0, 1);
+    one.downgrade().unwrap();
+    net.hand_over(0, 1, 0);
+    one.upgrade(TTL).wait().unwrap();
+    net.replay();
+    drop(other);
+    assert!(net[0].acquire("row", 2, TTL).shared().try_now().is_err());
+}
+
+/// I1.
+#[test]
+fn the_close_of_a_session_leaves_an_entry_that_its_owner_has_added_on_the_next_node() {
+    for entries in 1..4 {
+        let net = Net::new(HASHED, 0);
+        let session = net[0].session(1, TTL).unwrap();
+        for _ in 0..entries {
+            session
+                .acquire("row")
+                .reentrant()
+                .try_now()
+                .unwrap()
+                .detach();
+        }
+        net.hand_over(0, 0, 1);
+        let own = net[1].acquire("row", 1, TTL).reentrant().try_now().unwrap();
+        net.hand_over(0, 1, 2);
+        session.close().unwrap();
+        assert_eq!((own.release(), net.lens()), (Ok(()), [0; 3]));
+    }
+}
+
+#[test]
+fn a_lock_that_is_cancelled_before_another_node_has_answered_is_not_held() {
+    let net = Net::new(BY_CALLER, 0);
+    net[0].open(1, 1).unwrap();
+    let mut transaction = net[0].shard(0).transaction(1, TTL);
+    transaction.try_lock("row", Mode::Exclusive).unwrap();
+    net.hand_over(0, 0, 1);
+    net.cut(true);
+    drop(Task::pending(
+        transaction.lock(net[0].shard(1).key("row"), Mode::Exclusive),
+    ));
+    assert_eq!((transaction.len(), net.lens()), (1, [0, 1, 0]));
+}

@@ -44,7 +44,7 @@ pub(crate) enum Op {
     Release {
         unclean: bool,
     },
-    /// The session has ended, and with it all entries.
+    /// The session has ended, and with it its entries.
     Close {
         unclean: bool,
     },

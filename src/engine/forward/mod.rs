@@ -125,11 +125,17 @@ impl fmt::Debug for Outbox {
     }
 }
 
+/// All positions of a lock, by the result of [`ForwardHandler::route_of`].
+fn positions(first: &[u8], range: Option<&Span>) -> Interval {
+    let point = || Interval::of_bytes(Bound::Included(first), Bound::Included(first));
+    range
+        .filter(|range| !range.is_empty())
+        .map_or_else(point, Span::positions)
+}
+
 impl Pending {
     fn positions(&self) -> Interval {
-        let point = Bound::Included(self.call.position.as_slice());
-        let range = self.end.as_ref().filter(|range| !range.is_empty());
-        range.map_or_else(|| Interval::of_bytes(point, point), Span::positions)
+        positions(&self.call.position, self.end.as_ref())
     }
 
     fn finish(self, result: Result<u64, Failure>) {
@@ -262,6 +268,12 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         answers
     }
 
+    /// Where a lock is among the spans. `None` if that is forgotten.
+    pub(crate) fn positions_of(self, lock: LockName) -> Option<Interval> {
+        let (first, range) = self.route_of(lock, Op::Check)?;
+        Some(positions(&first, range.as_ref()))
+    }
+
     /// Whether the shard in which the lock begins is known to be closed here.
     pub(crate) fn is_elsewhere(self, lock: LockName) -> bool {
         let route = self.route_of(lock, Op::Check);
@@ -382,13 +394,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
     /// Tries the calls for a shard again that has just thawed, arrived or left.
     pub(in crate::engine) fn hurry(self, span: &Span) {
         self.repeat(|calls| {
-            let mut numbers = vec![];
-            calls
-                .by_position
-                .find(u64::MAX, &span.positions(), |number| {
-                    numbers.push(number);
-                    None::<()>
-                });
+            let mut numbers = calls.by_position.overlapping(&span.positions());
             numbers.sort_unstable();
             numbers
         });

@@ -1,5 +1,6 @@
 //! A repeated call does no harm, since it names its entry. But a repeated release would find the entry gone, and say that the
 //! lock was lost. So a node keeps a *receipt* for each release, for longer than a sender repeats a call. It moves with the shard.
+//! A downgrade gets one too: an entry may have its old mode back under the same token, if another entry has kept that mode.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::table::Layout;
 
 const LIFE: Duration = PATIENCE.saturating_mul(2);
 
-/// Names a call that has released a lock in force.
+/// Names a call that has released or downgraded a lock in force.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Receipt {
     pub(crate) position: Arc<[u8]>,
@@ -33,7 +34,9 @@ impl<L: Layout> ForwardHandler<'_, L> {
     pub(super) fn apply_once(self, call: &Call) -> Option<Result<u64, Failure>> {
         match (call.op, call.member) {
             // The part of a transaction with an id remembers its commit.
-            (Op::Release { .. }, _) | (Op::Commit, Member::Owner) => {}
+            (Op::Release { .. }, _)
+            | (Op::Commit, Member::Owner)
+            | (Op::Weaken(_), Member::Guard(_)) => {}
             _ => return self.apply(call),
         }
         let receipt = Receipt {

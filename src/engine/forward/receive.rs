@@ -6,6 +6,7 @@
 //! [`ShardHandler::calling`]: crate::engine::shards::ShardHandler::calling
 
 use super::{Call, Failure, ForwardHandler, Member, Op, Stamp, Verdict};
+use crate::engine::Seen;
 use crate::engine::ticks::{ENDLESS, nanos};
 use crate::error::TransactionError;
 use crate::queue::LockName;
@@ -141,12 +142,22 @@ impl<L: Layout> ForwardHandler<'_, L> {
                 }
             }
             Op::Weaken(mode) => {
-                // A lease that is over is found below.
-                let _ = leases.weaken(&name, mode);
+                // A transaction may have resumed the lease since, and count on its mode (I1).
+                let resumer = |seen: Seen| {
+                    engine
+                        .transactions()
+                        .publisher(seen.contents.owner, (key, token))
+                };
+                if leases.find(&name, now).and_then(resumer).is_none() {
+                    // A lease that is over is found below.
+                    let _ = leases.weaken(&name, mode);
+                }
                 deadline()
             }
             Op::Release { unclean } => leases.release_remote(&name, unclean).map(|()| ENDLESS),
-            Op::Close { unclean } => leases.release_all_entries(&name, unclean).map(|()| ENDLESS),
+            Op::Close { unclean } => leases
+                .release_session_entries(&name, unclean)
+                .map(|()| ENDLESS),
             Op::Detach => {
                 engine.queues().unguard_entry(&name);
                 deadline()

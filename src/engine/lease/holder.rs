@@ -105,8 +105,8 @@ impl<L: Layout> LeaseHandler<'_, L> {
         self.release_by_key(name, self.engine.time.now())
     }
 
-    /// The same for all entries, whose session has ended.
-    pub(in crate::engine) fn release_all_entries(
+    /// The same for the entries of a session that has ended.
+    pub(in crate::engine) fn release_session_entries(
         self,
         name: &Name,
         unclean: bool,
@@ -114,10 +114,16 @@ impl<L: Layout> LeaseHandler<'_, L> {
         if self.owned_until(name).is_none() {
             return Err(Ended::Expired);
         }
-        self.release_remote(name, unclean)?;
-        while self.release_remote(name, unclean).is_ok() {
-            self.engine.queues().count_entries_once(name);
+        let entries = self
+            .engine
+            .queues()
+            .read_holder(name, |holder| Some(holder.session_entries()));
+        for entry in entries.unwrap_or_else(|| vec![FIRST_ENTRY]) {
+            // An error says that it has ended before.
+            let _ = self.release_remote(&Name { entry, ..*name }, unclean);
         }
-        Ok(())
+        // An export that has just begun refuses the release of an entry.
+        let is_exported = self.engine.shards().is_exported(name.key);
+        (!is_exported).then_some(()).ok_or(Ended::Expired)
     }
 }

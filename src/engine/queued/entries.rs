@@ -38,13 +38,6 @@ impl<L: Layout> QueueHandler<'_, L> {
         });
     }
 
-    /// See [`Holder::count_once`].
-    pub(in crate::engine) fn count_entries_once(self, name: &Name) {
-        self.change_lease(name, |queued| {
-            queued.queue.holders.change(name.token, Holder::count_once);
-        });
-    }
-
     /// Notes that the entry has no guard any more. The entry stays, and can be left by token.
     #[inline]
     pub(crate) fn unguard(self, handle: Handle, key: Key, token: u64) {

@@ -178,7 +178,9 @@ impl<L: Layout> SessionHandler<'_, L> {
         for lease @ (key, token) in core.moved() {
             let (name, now) = (engine.name(key, token), engine.time.now());
             let apply = || match op {
-                Op::Close { unclean } => leases.release_all_entries(&name, unclean).or(Ok(())),
+                Op::Close { unclean } => leases
+                    .release_session_entries(&name, unclean)
+                    .map_err(Unrenewed::Ended),
                 _ if leases.owned_until(&name).is_none() => Err(Unrenewed::Ended(Ended::Expired)),
                 Op::Renew(_) => leases.renew_by_key(&name, core.deadline(), now).map(drop),
                 _ => Ok(()),
@@ -193,6 +195,9 @@ impl<L: Layout> SessionHandler<'_, L> {
                         let _ = apply();
                     }
                     away.push(lease);
+                }
+                Some(Err(_)) if matches!(op, Op::Close { .. }) => {
+                    away.extend(engine.shards().is_exported(key).then_some(lease))
                 }
                 // The shard has thawed, and the session holds the lease again.
                 Some(Err(Unrenewed::InSession)) => _ = core.book.lock().moved.remove(&lease),
@@ -344,7 +349,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             let name = engine.name(key, token);
             // An error says that the lease is over.
             if core.was_closed() || saved.remaining.is_zero() {
-                let _ = engine.leases().release_all_entries(&name, false);
+                let _ = engine.leases().release_session_entries(&name, false);
             } else {
                 let _ = engine.leases().renew_by_key(&name, core.deadline(), now);
             }

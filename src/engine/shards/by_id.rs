@@ -10,11 +10,11 @@ use std::hash::BuildHasher;
 
 use foldhash::fast::{FixedState, RandomState};
 
-use crate::queue::BySpan;
+use crate::queue::IntervalIndex;
 use crate::routing::Span;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
-use crate::types::HolderId;
+use crate::types::{HolderId, Mode};
 
 const STRIPES: usize = if MODELLED { 1 } else { 16 };
 
@@ -25,8 +25,50 @@ pub(in crate::engine) struct ById<T>([Mutex<Stripe<T>>; STRIPES]);
 #[derive(Debug)]
 struct Stripe<T> {
     holders: HashMap<HolderId, (Arc<T>, HashSet<Span, RandomState>), RandomState>,
-    /// By the span that a shard had when they touched it.
-    touched: BySpan<HolderId>,
+    touched: Touched,
+}
+
+/// The ids, by the span that a shard had when they touched it. Such spans may overlap.
+#[derive(Debug, Default)]
+struct Touched {
+    /// Each span has a number, which the index finds by its positions. The mode there means nothing.
+    numbers: BTreeMap<Span, u64>,
+    index: IntervalIndex<u64>,
+    ids: BTreeMap<u64, HashSet<HolderId, RandomState>>,
+}
+
+impl Touched {
+    fn insert(&mut self, span: &Span, id: HolderId) {
+        let number = *self.numbers.entry(span.clone()).or_insert_with(|| {
+            let number = self.ids.last_key_value().map_or(0, |it| it.0 + 1);
+            (self.index).insert(Mode::Exclusive, &span.positions(), number, number);
+            number
+        });
+        self.ids.entry(number).or_default().insert(id);
+    }
+
+    fn remove(&mut self, span: &Span, id: HolderId) {
+        if let Some(&number) = self.numbers.get(span)
+            && let Some(ids) = self.ids.get_mut(&number)
+            && ids.remove(&id)
+            && ids.is_empty()
+        {
+            self.numbers.remove(span);
+            self.ids.remove(&number);
+            (self.index).remove(Mode::Exclusive, &span.positions(), number);
+        }
+    }
+
+    /// An id may come several times.
+    fn overlapping(&self, span: &Span) -> Vec<HolderId> {
+        let numbers = self.index.overlapping(&span.positions());
+        numbers
+            .iter()
+            .filter_map(|number| self.ids.get(number))
+            .flatten()
+            .copied()
+            .collect()
+    }
 }
 
 impl<T> Default for ById<T> {
@@ -34,7 +76,7 @@ impl<T> Default for ById<T> {
         Self(std::array::from_fn(|_| {
             Mutex::new(Stripe {
                 holders: HashMap::default(),
-                touched: BySpan::default(),
+                touched: Touched::default(),
             })
         }))
     }

@@ -15,7 +15,6 @@ use crate::engine::forward::{Call, Op};
 use crate::engine::ticks::ENDLESS;
 use crate::error::TransactionError;
 use crate::queue::{LockName, Phase, Published, TransactionCore, Waiter, fingerprint};
-use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::{HolderId, Interval, Key, Mode};
@@ -36,14 +35,14 @@ impl Published {
         self.locks.get(&key) == Some(&token)
     }
 
-    /// Lists a lock of a part, in place of an earlier one of its key. It is in the `span`, if that is known.
-    pub(crate) fn list(&mut self, (key, token): LockName, span: Option<&Span>) {
+    /// Lists a lock of a part, in place of an earlier one of its key.
+    pub(crate) fn list(&mut self, (key, token): LockName, positions: Option<&Interval>) {
         let old = self.locks.insert(key, token);
         if let (None, Some(part)) = (old, &mut self.part) {
-            part.keys_by_span.insert(span, key);
+            part.keys_by_position.insert(positions, key);
         }
         if let Some(old) = old.filter(|&old| old != token) {
-            self.note_released((key, old), span, vec![]);
+            self.note_released((key, old), positions, vec![]);
         }
     }
 
@@ -57,9 +56,9 @@ impl Published {
     }
 
     /// Takes out a lock that was given up, but for these pieces on other nodes.
-    fn note_released(&mut self, lock: LockName, span: Option<&Span>, rest: Vec<Interval>) {
+    fn note_released(&mut self, lock: LockName, positions: Option<&Interval>, rest: Vec<Interval>) {
         if let Some(part) = &mut self.part {
-            part.add_released(fingerprint(lock), span, rest);
+            part.add_released(fingerprint(lock), positions, rest);
             self.unlist(lock);
         }
     }
@@ -184,15 +183,28 @@ impl<L: Layout> TransactionHandler<'_, L> {
         {
             return;
         }
-        let span = self.span_of((key, token));
+        let positions = self.engine.forward().positions_of((key, token));
         let mut state = core.state.lock();
         state.age = state.age.or(age);
-        state.list((key, token), span.as_ref());
+        state.list((key, token), positions.as_ref());
         state.renew_at = 0;
         drop(state);
         self.link(core, (key, token));
-        if let Some(span) = span {
-            self.engine.transactions.parts.touch(id, &span);
+        self.touch_lock(id, (key, token));
+    }
+
+    /// Lists a lock that was lost before its guard's `detach` has arrived, so that calls by id find the loss (I1).
+    fn adopt_lost(self, core: &TransactionCore, call: &Call) {
+        let (key, token) = call.lock;
+        let is_lost = self.owned_until(key, token) == Err(lost(key, token));
+        let shard = self
+            .engine
+            .shards()
+            .span_at(&call.position)
+            .map(|span| span.positions());
+        let mut state = core.state.lock();
+        if is_lost && !state.locks.contains_key(&key) && !state.has_released(call.lock) {
+            state.list(call.lock, shard.as_ref());
         }
     }
 
@@ -202,6 +214,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             Op::Abort(by) => _ = self.abort_and_ask(core, by),
             // The caller finds a wound.
             Op::Commit => _ = self.end_part(core),
+            Op::Detach => self.adopt_lost(core, call),
             Op::Rollback(first, end) => self.undo(core, first..end),
             _ => {}
         }
@@ -332,8 +345,10 @@ impl<L: Layout> TransactionHandler<'_, L> {
             .lock()
             .part
             .as_deref()
-            .is_some_and(|part| part.released_by_span.is_large());
-        let span = is_large.then(|| self.span_of(lock)).flatten();
+            .is_some_and(|part| part.released_by_position.is_large());
+        let positions = is_large
+            .then(|| self.engine.forward().positions_of(lock))
+            .flatten();
         let (released, rest) = match spaces.of(key) {
             Some(space) => self.release_in(&space, lock),
             None => (self.release(key, token), None),
@@ -348,14 +363,14 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let is_rolled_back = state.part.as_ref().is_some_and(|it| it.is_rolled_back(key));
         let is_checked = matches!(op, Op::Release { .. } | Op::Commit) && !is_rolled_back;
         if !(is_lost && is_checked) {
-            state.note_released(lock, span.as_ref(), rest.unwrap_or_default());
+            state.note_released(lock, positions.as_ref(), rest.unwrap_or_default());
             return Ok(ENDLESS);
         }
         // Another node may have released it, or a piece of its range, before that shard came here.
         let known = state.part.as_mut().filter(|part| part.has_released(lock));
         let left = known.map(|part| {
             if let Some(rest) = rest {
-                part.add_released(fingerprint(lock), span.as_ref(), rest);
+                part.add_released(fingerprint(lock), positions.as_ref(), rest);
             }
             part.rest_of(lock).to_vec()
         });

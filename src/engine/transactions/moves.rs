@@ -122,7 +122,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         };
         let listed = |key| Some((key, *state.locks.get(&key)?));
         let mut lost: Vec<_> = part
-            .keys_by_span
+            .keys_by_position
             .overlapping(span)
             .into_iter()
             .filter_map(listed)
@@ -176,7 +176,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         };
         let released = part
             .iter()
-            .flat_map(|part| part.released_by_span.overlapping(span));
+            .flat_map(|part| part.released_by_position.overlapping(span));
         let released = released.map(with_rest).collect();
         let with_steps = |lock: LockName| (lock, steps(lock.0).unwrap_or_default());
         Some(SavedTransaction {
@@ -227,6 +227,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
         self.engine.transactions.parts.touch(saved.id, span);
         let renewed_until = time.resumed(time.now(), nanos(saved.renewed_for));
+        let shard = span.positions();
+        let locate = |(lock, _): &(LockName, Steps)| self.engine.forward().positions_of(*lock);
+        let positions: Vec<_> = saved.locks.iter().map(locate).collect();
         let mut state = core.state.lock();
         state.age = state.age.or(saved.age);
         if !saved.renewed_for.is_zero() {
@@ -237,13 +240,18 @@ impl<L: Layout> TransactionHandler<'_, L> {
         if matches!(saved.phase, Phase::Prepared | Phase::Ended) && state.phase == Phase::Active {
             state.phase = Phase::Prepared;
         }
-        for (lock, steps) in &saved.locks {
-            if state.locks.get(&lock.0).is_some_and(|&own| own > lock.1) {
+        for ((lock, steps), positions) in saved.locks.iter().zip(&positions) {
+            // A lost lock whose position its last node had forgotten may be of another shard, or have a successor here.
+            let is_foreign = lock.0.space_of_lock().is_none()
+                && positions
+                    .as_ref()
+                    .is_some_and(|own| own.within(&shard).is_none());
+            if is_foreign || state.locks.get(&lock.0).is_some_and(|&own| own > lock.1) {
                 continue;
             }
             // Only the record can say whether an earlier lock of the key was upgraded, or lost.
             state.locks.remove(&lock.0);
-            state.list(*lock, Some(span));
+            state.list(*lock, positions.as_ref().or(Some(&shard)));
             let lease = content.leases.binary_search_by_key(lock, Saved::place);
             let is_permit = |at: usize| matches!(content.leases[at].mode, Mode::Permit { .. });
             state.has_permit |= lease.is_ok_and(is_permit);
@@ -255,7 +263,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             for (lock, rest) in &saved.released {
                 part.add_released(
                     *lock,
-                    Some(span),
+                    Some(&shard),
                     rest.iter().map(Bounds::interval).collect(),
                 );
             }

@@ -117,7 +117,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             &self.engine.transactions.parts.insert(id, core, |_| true),
         );
         if is_new {
-            self.forget_at(id, until);
+            self.forget_at(id, until, core.ttl);
         }
         is_new
     }
@@ -143,7 +143,10 @@ impl<L: Layout> TransactionHandler<'_, L> {
         until
     }
 
-    fn forget_at(self, id: HolderId, tick: u64) {
+    /// Checks the part at that tick, and within a TTL: the check also keeps the names of its keys.
+    fn forget_at(self, id: HolderId, tick: u64, ttl: Duration) {
+        let time = &self.engine.time;
+        let tick = tick.min(time.after(time.tick_of(time.precise_now()) + 1, ttl));
         let forget =
             move |engine: &crate::engine::Engine<L>| engine.transactions().forget_if_idle(id);
         self.engine.expiry().alarm(tick, forget);
@@ -190,7 +193,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         if parts.remove(id, is_idle) {
             self.end(&core);
         } else if until < time.last_tick() {
-            self.forget_at(id, until.min(time.after(tick + 1, core.ttl)));
+            self.forget_at(id, until, core.ttl);
         }
     }
 
@@ -201,13 +204,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
     }
 
-    /// The same for all shards of a lock that its guard has left to it.
-    pub(crate) fn touch_lock(self, (id, core): (HolderId, &TransactionCore), lock: LockName) {
-        let span = self.span_of(lock);
-        if let Some(part) = &mut core.state.lock().part {
-            part.keys_by_span.insert(span.as_ref(), lock.0);
-        }
-        if let Some(span) = span {
+    /// The same for all shards of a lock.
+    pub(crate) fn touch_lock(self, id: HolderId, lock: LockName) {
+        if let Some(span) = self.span_of(lock) {
             self.engine.transactions.parts.touch(id, &span);
         }
     }

@@ -582,8 +582,14 @@ impl<'t> Asking<'t> {
     #[cold]
     fn give_up(&mut self) {
         let engine = self.engine;
-        let Step::Waiting(waiter) = std::mem::replace(&mut self.step, Step::Done) else {
-            return;
+        let waiter = match std::mem::replace(&mut self.step, Step::Done) {
+            Step::Waiting(waiter) => waiter,
+            // No caller has its token.
+            Step::Confirming(confirming) => {
+                let _ = self.state.release_from(engine, confirming.places);
+                return;
+            }
+            Step::New | Step::Done => return,
         };
         self.state.set_given_up(self.key, waiter.number());
         if engine.is_closed() {
@@ -614,7 +620,7 @@ impl<'t> Asking<'t> {
 impl Drop for Asking<'_> {
     #[inline(always)]
     fn drop(&mut self) {
-        if let Step::Waiting(_) = self.step {
+        if let Step::Waiting(_) | Step::Confirming(_) = self.step {
             self.give_up();
         }
     }

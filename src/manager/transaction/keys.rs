@@ -77,8 +77,8 @@ impl<'m> Transaction<'m> {
     /// # Errors
     ///
     /// Those of [`commit`](Self::commit), for this lock. It then counts as lost. After `Moving` or `Moved` on a node that
-    /// [forwards](crate::Node::forward_with), the release goes on and the transaction no longer has the lock. It is then unknown
-    /// whether the lock was in force.
+    /// [forwards](crate::Node::forward_with), the release goes on and the transaction no longer has the lock. A repeated call,
+    /// `prepare` and `commit` tell whether it was in force.
     ///
     /// # Examples
     ///
@@ -112,7 +112,10 @@ impl<'m> Transaction<'m> {
 
     async fn unlock_with(&mut self, key: Key, wait: Wait) -> Result<bool, TransactionError> {
         let Some(place) = self.state.locks.place_of(key) else {
-            return Ok(false);
+            return self
+                .state
+                .confirm_unlock(self.engine.get(), key, wait)
+                .await;
         };
         self.state.unlock(self.engine.get(), place, wait).await?;
         Ok(true)

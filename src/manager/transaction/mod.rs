@@ -408,6 +408,7 @@ impl Transaction<'_> {
                 }
             });
             state.check(engine)?;
+            away::confirm(engine, state.unlocking(), wait).await?;
             state.confirm_away(engine, Op::Prepare, wait).await?;
             ScopeGuard::into_inner(undo);
         }
@@ -444,11 +445,12 @@ impl Transaction<'_> {
     /// Dropping it is like dropping the transaction.
     pub async fn commit_async(mut self) -> Result<(), TransactionError> {
         let engine = self.engine.get();
-        let (released, sent) = self.state.begin_end(engine, 0);
-        match sent {
-            Some(sent) => released.and(sent.of_transaction(engine, Wait::Yield).await),
-            None => released,
-        }
+        let mut sent = vec![];
+        let released = self.state.end_with(engine, 0, |calls| {
+            sent = calls;
+            Ok(())
+        });
+        released.and(away::confirm(engine, &sent, Wait::Yield).await)
     }
 }
 

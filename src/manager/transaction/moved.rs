@@ -5,6 +5,8 @@
 
 use std::iter::successors;
 
+use scopeguard::ScopeGuard;
+
 use super::list::Lock;
 use super::state::State;
 use crate::engine::{Engine, Member, Op, Outcome};
@@ -112,6 +114,27 @@ impl State {
         Ok(())
     }
 
+    /// The forwarded releases of `unlock` that are not known to have found their locks in force.
+    pub(super) fn unlocking(&self) -> &[Sent] {
+        self.rare.as_ref().map_or(&[], |rare| &rare.unlocking)
+    }
+
+    /// Waits for that of the key. False if there is none.
+    pub(super) async fn confirm_unlock(
+        &mut self,
+        engine: &Engine,
+        key: Key,
+        wait: Wait,
+    ) -> Result<bool, TransactionError> {
+        let is_of_key = |sent: &Sent| sent.lock.is_some_and(|lock| lock.0 == key);
+        let Some(at) = self.unlocking().iter().position(is_of_key) else {
+            return Ok(false);
+        };
+        away::confirm(engine, &self.unlocking()[at..=at], wait).await?;
+        self.rare().unlocking.swap_remove(at);
+        Ok(true)
+    }
+
     /// Fails unless the locks on other nodes were in force, and those here have outlasted the wait for that. Returns the second
     /// round, if the check needs one (`checks.rs`).
     pub(super) fn take_verdicts(
@@ -205,16 +228,25 @@ impl State {
 
     /// Leaves the locks to a part, and returns its id once the nodes of those that have left know it.
     pub(super) async fn detach(&mut self, engine: &Engine, wait: Wait) -> HolderId {
+        // A caller that is cancelled does not learn the id.
+        let abort = scopeguard::guard(self.share(engine), |core| {
+            _ = engine.transactions().abort_part(&core)
+        });
         let (id, sent) = self.begin_detach(engine);
         // Calls by id find a lock that is lost.
         sent.outcome(engine, wait).await;
+        ScopeGuard::into_inner(abort);
         id
     }
 
     fn begin_detach(&mut self, engine: &Engine) -> (HolderId, Sent) {
         let core = self.share(engine);
         let mut steps = self.steps();
-        let part = Part::of_guard(&steps);
+        let mut part = Part::of_guard(&steps);
+        for lock in self.locks.from(0) {
+            let positions = engine.forward().positions_of(lock.name());
+            part.keys_by_position.insert(positions.as_ref(), lock.key);
+        }
         let rare = self.rare();
         let (age, is_prepared) = (rare.age.given, rare.is_prepared);
         let mut published = core.state.lock();
@@ -227,7 +259,7 @@ impl State {
         let transactions = engine.transactions();
         transactions.add_part(id, &core, core.ttl);
         for lock in self.locks.from(0) {
-            transactions.touch_lock((id, &core), lock.name());
+            transactions.touch_lock(id, lock.name());
         }
         let has_left = |lock: &LockName| transactions.is_exported(*lock);
         let away = self.locks.from(0).map(Lock::name).filter(has_left);

@@ -428,7 +428,7 @@ impl Transaction<'_> {
     ///
     /// # Cancel safety
     ///
-    /// If it is dropped after a poll, no caller has the id. The locks then stay until their deadlines.
+    /// Dropping it releases the locks, since no caller has the id.
     pub async fn detach_async(mut self) -> HolderId {
         self.state.detach(self.engine.get(), Wait::Yield).await
     }

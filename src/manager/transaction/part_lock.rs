@@ -272,8 +272,8 @@ impl<'n> PartLock<'n> {
         turn.state.leave_part(engine);
 
         let is_new = token.is_some() && token != before;
-        let position = self.position.as_deref().filter(|_| is_new);
-        let span = position.and_then(|position| engine.shards().span_at(position));
+        let new = token.filter(|_| is_new);
+        let positions = new.and_then(|token| engine.forward().positions_of((key, token)));
         let mut published = turn.core.state.lock();
         if let Some(token) =
             token.filter(|_| is_new && !matches!(published.phase, Phase::Aborted(_)))
@@ -283,7 +283,7 @@ impl<'n> PartLock<'n> {
             published
                 .locks
                 .extend(before.filter(|_| key == turn.key).map(|old| (key, old)));
-            published.list((key, token), span.as_ref());
+            published.list((key, token), positions.as_ref());
         }
         let checked = check(&published, self.part.step);
         let own = published.part.get_or_insert_default();

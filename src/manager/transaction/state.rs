@@ -19,7 +19,7 @@ use super::list::{FEW, Lock, LockList};
 use super::savepoint::Mark;
 use crate::engine::{Engine, KeyWatch, Member, Op};
 use crate::error::TransactionError;
-use crate::manager::away::{self, Sent, Wait, blocking};
+use crate::manager::away::{self, Sent, Wait};
 use crate::queue::{Acquired, Age, LockName, Phase, TransactionCore};
 use crate::sync::{Arc, MODELLED};
 use crate::types::{Key, Mode};
@@ -68,6 +68,8 @@ pub(super) struct Rare {
     pub(super) moved: Vec<LockName>,
     /// The locks that a check has found on other nodes (`moved.rs`).
     pub(super) away: Away,
+    /// See [`State::unlocking`].
+    pub(super) unlocking: Vec<Sent>,
     /// There if the state is that of one request of a part.
     pub(super) request: Option<OfPart>,
     /// The key and the number of the wait that it has given up, until it waits again or gets that key.
@@ -449,8 +451,11 @@ impl State {
             Err(TransactionError::Moved { .. }) if engine.forward().is_on() => {
                 let sent = away::send(engine, &[lock.name()], RELEASE, self.member());
                 // Cancelled or unanswered, the release goes on. So no later request may be answered with this lock (I1).
-                let given_up = scopeguard::guard(&mut *self, |state| state.forget(place));
-                let released = sent.of_transaction(engine, wait).await;
+                let given_up = scopeguard::guard(&mut *self, |state| {
+                    state.forget(place);
+                    state.rare().unlocking.push(sent.clone());
+                });
+                let released = away::confirm(engine, std::slice::from_ref(&sent), wait).await;
                 if let Err(TransactionError::Moved { .. } | TransactionError::Moving { .. }) =
                     released
                 {
@@ -619,36 +624,51 @@ impl State {
         first: usize,
         wait: Wait,
     ) -> Result<(), TransactionError> {
-        let (released, sent) = self.begin_end(engine, first);
-        match sent {
-            Some(sent) => released.and(blocking(sent.of_transaction(engine, wait))),
-            None => released,
-        }
+        self.end_with(engine, first, |sent| away::confirm_now(engine, &sent, wait))
     }
 
-    /// The same up to the wait. Returns the result here, and the calls for the locks that have left.
+    /// The same with a function that takes the calls to other nodes, if there may be any.
     #[inline(always)]
-    pub(super) fn begin_end(
+    pub(super) fn end_with(
         &mut self,
         engine: &Engine,
         first: usize,
-    ) -> (Result<(), TransactionError>, Option<Sent>) {
+        confirm: impl FnOnce(Vec<Sent>) -> Result<(), TransactionError>,
+    ) -> Result<(), TransactionError> {
         let core = self.core.take();
         let phase = core.as_ref().map(|core| engine.transactions().end(core));
-        let (released, mut moved) = self.release_places(engine, first);
+        let (mut released, moved) = self.release_places(engine, first);
         self.locks.clear();
+        if self.rare.is_some() || !moved.is_empty() {
+            released = released.and(confirm(self.end_rare(engine, core.as_deref(), moved)));
+        }
+        match phase {
+            Some(Phase::Aborted(by)) => Err(TransactionError::Aborted { by }),
+            _ => released,
+        }
+    }
+
+    /// Drops the rare part, and forwards the commit of the locks that have `moved`. Returns all calls that are out.
+    #[inline(never)]
+    fn end_rare(
+        &mut self,
+        engine: &Engine,
+        core: Option<&TransactionCore>,
+        mut moved: Vec<LockName>,
+    ) -> Vec<Sent> {
+        let mut sent = vec![];
         if let Some(rare) = self.rare.take() {
+            sent = rare.unlocking;
             moved.extend(rare.moved);
             if let Some(watch) = &rare.watch {
                 engine.interventions.unwatch(watch);
             }
         }
-        let member = || core.map_or(Member::Owner, |core| core.member());
-        let sent = (!moved.is_empty()).then(|| away::send(engine, &moved, Op::Commit, member()));
-        match phase {
-            Some(Phase::Aborted(by)) => (Err(TransactionError::Aborted { by }), sent),
-            _ => (released, sent),
+        if !moved.is_empty() {
+            let member = core.map_or(Member::Owner, TransactionCore::member);
+            sent.push(away::send(engine, &moved, Op::Commit, member));
         }
+        sent
     }
 
     /// Releases all locks, and leaves the transaction as new but for its age and its options.

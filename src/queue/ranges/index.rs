@@ -173,6 +173,16 @@ impl<V: Copy> Index<V> {
         }
     }
 
+    /// The values of all intervals that overlap this one.
+    pub(crate) fn overlapping(&self, interval: &Interval) -> Vec<V> {
+        let mut found = vec![];
+        self.find(u64::MAX, interval, |value| {
+            found.push(value);
+            None::<()>
+        });
+        found
+    }
+
     /// Shows the values of the intervals that overlap this one, in these kinds of modes, until `look` returns something.
     pub(crate) fn find<R>(
         &self,
