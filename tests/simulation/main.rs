@@ -67,6 +67,7 @@ const EVENTS: &[&str] = &[
     "grant to a waiter",
     "wait cancelled",
     "waiter follows its shard",
+    "several wakers panic",
 ];
 
 thread_local! {
@@ -105,7 +106,12 @@ fn check(script: &Script, subject: Subject) -> Result<Notes, String> {
     thread::spawn(move || {
         FAILURE.set(Some(String::new()));
         let result = panic::catch_unwind(|| simulator::run(&script, subject));
-        sender.send(result.map_err(|_| FAILURE.take().unwrap_or_default()))
+        sender.send(result.map_err(|payload| {
+            // The hook does not see the panic of a waker.
+            let seen = FAILURE.take().filter(|failure| !failure.is_empty());
+            seen.or_else(|| payload.downcast_ref::<&str>().map(ToString::to_string))
+                .unwrap_or_default()
+        }))
     });
     receiver
         .recv_timeout(PATIENCE)

@@ -6,7 +6,7 @@
 //! | `spec.rs`, `waits.rs` | the specification of locks, and of requests |
 //! | `cluster.rs`, `shards.rs` | the nodes, their terms and their network; what the consensus does with them |
 //! | `world.rs`, `compare.rs` | time and waiters; the comparison of a subject with the specification |
-//! | `leases.rs`, `groups.rs`, `transactions.rs` | the callers |
+//! | `leases.rs`, `groups.rs`, `transactions.rs`, `wakers.rs` | the callers |
 //! | `replica.rs` | the steps that a `Replica` has commands for |
 //!
 //! # What a move excuses
@@ -47,6 +47,7 @@ mod spec;
 mod task;
 mod transactions;
 mod waits;
+mod wakers;
 mod world;
 
 use std::collections::BTreeSet;

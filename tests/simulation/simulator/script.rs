@@ -44,6 +44,7 @@ pub(crate) struct Setting {
     pub(crate) max_waiters_per_key: Option<usize>,
     /// A subscriber keeps all calls off the fast path.
     pub(crate) has_subscriber: bool,
+    pub(crate) wakers_panic: bool,
     pub(crate) hash_seed: u8,
 }
 
@@ -322,6 +323,7 @@ impl Decoder<'_> {
             max_leases: self.one_in(5).then_some(4),
             max_waiters_per_key: self.one_in(6).then_some(2),
             has_subscriber: self.one_in(4),
+            wakers_panic: self.one_in(4),
             hash_seed: self.below(256) as u8,
         }
     }

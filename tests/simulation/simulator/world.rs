@@ -17,6 +17,7 @@ use super::spec::Spec;
 use super::task::Task;
 use super::transactions::LateLock;
 use super::waits::{Answer, Event, Request};
+use super::wakers::with_panicking_waker;
 use super::{Notes, Subject};
 
 pub(crate) type Reply = Result<(FencingToken, Option<Lease<'static>>), AcquireError>;
@@ -271,8 +272,11 @@ impl World {
         self.record(None, answer);
     }
 
-    /// Makes a call that may wait, and returns whether it does.
-    pub(crate) fn submit(&mut self, request: Request, step: Step, call: Call) {
+    /// Makes a call that may wait.
+    pub(crate) fn submit(&mut self, request: Request, step: Step, mut call: Call) {
+        if self.spec.setting.wakers_panic {
+            call = with_panicking_waker(call);
+        }
         let (task, node) = (Task::new(call), self.node_of(request.target));
         self.waiters.insert(
             request.caller,
@@ -385,6 +389,10 @@ impl World {
             );
             events.extend(event);
         }
+        self.note_if(
+            self.spec.setting.wakers_panic && events.len() > 1,
+            "several wakers panic",
+        );
         events
     }
 
