@@ -158,3 +158,16 @@ fn a_timeout_of_zero_closes_no_cycle() {
     );
     assert!(waits.poll().is_none());
 }
+
+#[test]
+fn of_two_upgrades_of_permits_the_younger_gives_way() {
+    let (manager, _clock) = manual();
+    let [mut old, mut young] = [1, 2].map(|age| {
+        let mut transaction = manager.transaction(age, HOUR).with_age(age);
+        transaction.try_lock("k", Mode::Permit { of: 2 }).unwrap();
+        transaction
+    });
+    let mut younger = Task::pending(young.lock("k", Exclusive));
+    let _older = Task::pending(old.lock("k", Exclusive));
+    assert!(is_deadlock(&younger.poll()));
+}

@@ -169,9 +169,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             let held = request
                 .upgrade
                 .and_then(|token| self.queue.holders.get(token));
-            let mut modes = held.map(|it| it.mode).into_iter().chain([request.mode]);
-            self.engine.detector.chooses_for(request)
-                && !modes.any(|mode| matches!(mode, Mode::Permit { .. }))
+            let wanted = held.map_or(request.mode, |it| it.mode.join(request.mode));
+            self.engine.detector.chooses_for(request) && !matches!(wanted, Mode::Permit { .. })
         };
         let other = &self.queue.deadlocked_upgrader(request)?.request;
         (!(is_searched(request) && is_searched(other))).then_some(other.plain.owner)
