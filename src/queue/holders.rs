@@ -219,9 +219,12 @@ impl Holder {
 
     /// Whether the entry of a guard may last beyond that tick.
     pub(crate) fn may_go_on(&self, number: u64, now: u64) -> bool {
-        let number = self.entries.named(number, now);
-        let entry = number.and_then(|number| self.entries.get(number));
-        entry.is_some_and(|entry| entry.cap > now)
+        self.cap_of(number, now).is_some_and(|cap| cap > now)
+    }
+
+    /// The tick beyond which the entry of a guard can't last.
+    pub(crate) fn cap_of(&self, number: u64, now: u64) -> Option<u64> {
+        Some(self.entries.get(self.entries.named(number, now)?)?.cap)
     }
 
     /// Whether a caller still has the lease: by its token, or by the guard of an entry that is good.

@@ -251,3 +251,21 @@ fn a_downgraded_lease_lets_sharers_in_and_nobody_else() {
         assert_idle(&manager);
     }
 }
+
+/// I8. Another entry keeps the lease, so no lease ends at that tick.
+#[test]
+fn an_upgrade_lapses_at_the_max_hold_of_its_entry() {
+    let (manager, clock) = manual();
+    let read = |owner| manager.acquire("k", owner, ms(1_000)).shared().reentrant();
+    let _readers = [1, 2].map(|owner| read(owner).try_now().unwrap());
+    let mut entry = read(1).auto_renew(ms(10)).try_now().unwrap();
+    let mut upgrade = Task::pending(entry.upgrade(ms(1_000)));
+    let mut behind = Task::pending(read(3));
+    (0..11).for_each(|_| pass(&manager, &clock, 1));
+    assert_eq!((upgrade.wakes(), behind.wakes()), (1, 1));
+    assert!(matches!(
+        upgrade.poll(),
+        Some(Err(AcquireError::Lapsed { .. }))
+    ));
+    assert!(matches!(behind.poll(), Some(Ok(_))));
+}

@@ -262,6 +262,12 @@ impl<L: Layout> LockedQueue<'_, L> {
     pub(super) fn serve_upgraders(&mut self, now: u64) -> Served {
         for waiter in self.queue.upgraders_to_try() {
             let Some(answer) = self.try_upgrade(&waiter.request, now) else {
+                // Other entries may keep the lease beyond this one's `max_hold`. Then nothing else is due at its end.
+                let lease = self.queue.upgraded_by(&waiter.request);
+                let cap = lease.and_then(|it| it.cap_of(waiter.request.entry, self.thread.now));
+                if let Some(cap) = cap.filter(|&cap| cap < self.engine.time.last_tick()) {
+                    self.set_timer_by(cap);
+                }
                 continue;
             };
             let error = answer.as_ref().err();
