@@ -269,3 +269,20 @@ fn an_upgrade_lapses_at_the_max_hold_of_its_entry() {
     ));
     assert!(matches!(behind.poll(), Some(Ok(_))));
 }
+
+/// The old token still names the lease after the upgrade, since another entry has it.
+#[test]
+fn a_reentrant_waiter_that_an_upgrade_does_not_cover_is_told_of_the_deadlock() {
+    let (manager, _clock) = manual();
+    let ask = |owner| manager.acquire("k", owner, ms(1_000)).reentrant();
+    let [mut first, _second, other] = [1, 1, 2].map(|owner| ask(owner).shared().try_now().unwrap());
+    let mut upgrade = Task::pending(first.upgrade_to(Mode::SharedIntentionExclusive, ms(1_000)));
+    let _before = Task::pending(ask(3));
+    let mut writer = Task::pending(ask(1));
+    drop(other);
+    assert!(matches!(upgrade.poll(), Some(Ok(_))));
+    assert!(matches!(
+        writer.poll(),
+        Some(Err(AcquireError::Deadlock { .. }))
+    ));
+}

@@ -127,11 +127,9 @@ impl<L: Layout> LockedQueue<'_, L> {
                     Served::Wants(want) => return Some(want),
                     Served::No => return None,
                 };
-                let failed = answer.is_err();
                 self.answer(&waiter, answer, now);
-                if failed {
-                    self.admit_reentrants(waiter.request.plain.owner, now);
-                }
+                // Also after a grant: while the upgrade was in the queue, they could still hope to enter its lease.
+                self.admit_reentrants(waiter.request.plain.owner, now);
                 continue;
             }
             let head = Arc::clone(self.queue.head()?);
