@@ -743,7 +743,7 @@ impl LockManager {
         live.then(|| Holder::of(&self.engine, seen, now))
     }
 
-    /// What others may be told of a live lease: as much as its term covers, and nothing if it is exported.
+    /// What others may be told of a live lease: as much as its term covers, and nothing if all of it is exported.
     #[inline]
     fn confirmed(&self, holder: Holder) -> Option<Holder> {
         let (engine, time) = (&*self.engine, &self.engine.time);
@@ -754,7 +754,9 @@ impl LockManager {
         let until = engine
             .authority()
             .confirm(lock, time.tick_of(holder.deadline.as_nanos()))?;
-        (!engine.transactions().in_part().is_exported(lock)).then(|| Holder {
+        let is_here = !engine.transactions().in_part().is_exported(lock)
+            || engine.spaces().has_piece_of(lock);
+        is_here.then(|| Holder {
             deadline: time.start_of(until),
             remaining: holder.remaining.saturating_sub(
                 holder

@@ -116,3 +116,19 @@ fn a_space_that_has_been_in_many_shards_keeps_its_locks_and_waiters() {
     move_shard(&from, &to, hundreds(2, 3), 3);
     assert_eq!(to.shard(hundreds(2, 3)).stats().leases, 1);
 }
+
+#[test]
+fn a_range_is_listed_until_all_of_it_is_exported() {
+    let node = node(Routing::Ranges, &ManualClock::new());
+    node.open(hundreds(0, 2), 1).unwrap();
+    let (mut transaction, space) = (node.transaction(1, TTL), node.space("index"));
+    transaction
+        .try_lock_range(&space, 50..150, Mode::Exclusive)
+        .unwrap();
+    node.split(hundreds(0, 1), hundreds(1, 2), 2).unwrap();
+    for (half, listed) in [(hundreds(0, 1), 1), (hundreds(1, 2), 0)] {
+        node.freeze(&half).unwrap();
+        node.export(&half, 3).unwrap();
+        assert_eq!(node.iter().count(), listed);
+    }
+}

@@ -165,6 +165,16 @@ impl<L: Layout> SpaceHandler<'_, L> {
         node.is_some_and(|node| pieces.iter().any(|it| is_here(node.routes, it)))
     }
 
+    /// Whether the lock is a range with a piece that this node answers for, whatever became of the others.
+    pub(crate) fn has_piece_of(self, name: LockName) -> bool {
+        self.of(name.0).is_some_and(|space| {
+            self.with(&space, |locked| {
+                let lock = locked.ranges().and(locked.state.table.get(name));
+                lock.is_some_and(|lock| self.answers_for(lock.intervals()))
+            })
+        })
+    }
+
     /// The number of locks and of waiters in the span.
     pub(crate) fn count(self, span: &Span) -> (usize, usize) {
         let (mut locks, mut waiters) = (0, 0);
