@@ -274,3 +274,24 @@ fn a_waiter_that_was_granted_before_a_move_and_is_cancelled_after_it_leaves_noth
     drop(waiter);
     assert!(net[1].is_empty());
 }
+
+#[test]
+fn a_waiter_for_a_free_permit_of_a_frozen_shard_is_in_no_deadlock() {
+    let (clock, permit) = (ManualClock::new(), Mode::Permit { of: 2 });
+    let node = node(BY_CALLER, &clock);
+    node.open(0, 1).unwrap();
+    let [pool, row] = ["pool", "row"].map(|name| node.shard(0).key(name));
+    let [mut first, mut second, mut third] = [1, 2, 3].map(|owner| node.transaction(owner, TTL));
+    first.try_lock(pool, permit).unwrap();
+    second.try_lock(pool, permit).unwrap();
+    third.try_lock(row, Mode::Exclusive).unwrap();
+    let mut for_row = Task::pending(second.lock(row, Mode::Exclusive));
+    let mut for_permit = Task::pending(third.lock(pool, permit));
+    node.freeze(0).unwrap();
+    first.commit().unwrap();
+    clock.advance(TTL / 2);
+    node.advance();
+    node.thaw(0, 2).unwrap();
+    assert!(matches!(for_permit.poll(), Some(Ok(_))));
+    assert!(for_row.poll().is_none());
+}

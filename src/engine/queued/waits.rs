@@ -250,7 +250,15 @@ impl<L: Layout> LockedQueue<'_, L> {
         let ahead = queue.firsts_ahead_of(waiter).take_while(|_| follows);
         for behind in [None].into_iter().chain(ahead.map(Some)) {
             let request = &behind.unwrap_or(waiter).request;
-            let (kinds, own) = self.excluded_by(request, !matches!(what, Ask::Cycles));
+            let with_permits = match (&what, request.mode) {
+                (Ask::Cycles, _) => false,
+                // With a permit to spare, it waits for something else, such as a thaw.
+                (Ask::Knots, Mode::Permit { of }) => {
+                    in_table.len() + queue.holders.len() >= of as usize
+                }
+                _ => true,
+            };
+            let (kinds, own) = self.excluded_by(request, with_permits);
             let kinds = kinds & !named;
             if kinds == 0 {
                 continue;
