@@ -67,6 +67,18 @@ const EVENTS: &[&str] = &[
     "grant to a waiter",
     "wait cancelled",
     "waiter follows its shard",
+    "heartbeat in a compared freeze",
+    "release in a compared freeze",
+    "commit in a compared freeze",
+    "move after a compared freeze",
+    "waiter outlasts a compared freeze",
+    "acquire_all after a wait",
+    "acquire_all starts over",
+    "acquire_all keeps a key beyond its TTL",
+    "acquire_all loses its shard",
+    "place for a waiter",
+    "permit in a transaction",
+    "cycle through a permit",
     "several wakers panic",
 ];
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use tenure::{AcquireError, Checkpoint, FencingToken, Holder, ManualClock};
+use tenure::{AcquireError, Checkpoint, FencingToken, Holder, ManualClock, Mode};
 
 use super::Subject;
 use super::cluster::builder;
-use super::layout::{KEYS, Target, ms, ticks};
-use super::script::Caller;
+use super::layout::{KEYS, NODES, Target, ms, ticks};
+use super::script::{Caller, Terms};
 use super::spec::{Delay, Kind, Lock, State};
 use super::waits::{Answer, Event, Request};
 use super::world::World;
@@ -30,20 +30,24 @@ impl World {
         let lost = self.poll_watches();
         let seen = self.observe();
         let late = self.poll_woken();
-        // Nothing wakes an upgrade whose entry ends before its lease does, nor the waiters behind it.
-        let is_excused = late
-            .iter()
-            .any(|event| matches!(event, Event::Answered(Caller::Lease(_), Answer::Over)));
         assert!(
-            late.is_empty() || is_excused,
+            late.is_empty(),
             "it took a look at the locks to wake a waiter (I8)"
         );
-        events.extend(late);
+
+        let delays = self.delays_before_releases(&events);
         self.keep_upgraded(&events);
         self.resolve_doubts(&seen);
+        for (key, earliest) in delays {
+            self.spec.delays[key].earliest = earliest;
+        }
         events.extend(self.wounds(&events));
         if !events.is_empty() {
             self.spec.stranded = self.stranded();
+            self.note_shortages(&events);
+            if self.subject == Subject::Moves && self.spec.may_choose_a_wound() {
+                self.comparable.get_or_insert(self.history.len());
+            }
             let next = self.spec.explain(&events);
             let (requests, locks) = (&self.spec.requests, &self.spec.locks);
             self.spec = next.unwrap_or_else(|| {
@@ -55,8 +59,12 @@ impl World {
         self.compare(&seen);
         self.spec.ended = 0;
         self.check_watches(&lost);
+        if self.subject == Subject::Moves && self.thaw_for_waiters().is_some() {
+            return self.settle(vec![]);
+        }
         self.update_slots();
         self.spec.assert_all_answered();
+        self.spec.check_shortages();
         let has_entries = self
             .spec
             .locks
@@ -75,6 +83,26 @@ impl World {
         self.react();
     }
 
+    fn note_shortages(&mut self, events: &[Event]) {
+        for event in events {
+            if let &Event::Answered(caller, answer) = event
+                && let Some(&request) = self.spec.request(caller)
+            {
+                let is_granted = matches!(answer, Answer::Granted(_));
+                let is_permit = matches!(
+                    (caller, request.mode),
+                    (Caller::Group(_), Mode::Permit { .. })
+                );
+                self.note_if(is_granted && request.is_in_line, "place for a waiter");
+                self.note_if(is_granted && is_permit, "permit in a transaction");
+                self.note_if(
+                    answer == Answer::Deadlock && request.due.is_some(),
+                    "cycle through a permit",
+                );
+            }
+        }
+    }
+
     fn observe(&mut self) -> Seen {
         let mut seen = Seen::default();
         for (node, host) in self.cluster.hosts.iter().enumerate() {
@@ -90,19 +118,44 @@ impl World {
                 assert!(live.is_none(), "node {node} reports the expiry of {live:?}");
             }
         }
+        let lists: [_; NODES] = Default::default();
         for &target in &self.asked {
             let units = self
                 .spec
                 .units_of(target)
                 .iter()
-                .filter(|unit| unit.state == State::Served);
+                .filter(|unit| unit.serves_holders());
             for node in units.map(|unit| unit.node).collect::<BTreeSet<_>>() {
-                let holders = self.holders(target, node);
+                let holders = self.holders(target, node, &lists[node]);
                 seen.0
                     .extend(holders.into_iter().map(|holder| (node, target, holder)));
             }
         }
         seen
+    }
+
+    /// A waiter may join a lease just before its unconfirmed release arrives and begins a delay.
+    fn delays_before_releases(&self, events: &[Event]) -> Vec<(usize, u64)> {
+        let delay = |event: &Event| {
+            let &Event::Answered(caller, Answer::Granted(_)) = event else {
+                return None;
+            };
+            let request = self.spec.request(caller)?;
+            let Target::Key(key) = request.target else {
+                return None;
+            };
+            let joins = |lock: &Lock| {
+                lock.target == request.target
+                    && lock.doubt.may_end
+                    && !request.excludes(lock.cover, lock.mode())
+            };
+            self.spec
+                .locks
+                .iter()
+                .any(joins)
+                .then(|| (key, self.spec.delays[key].earliest))
+        };
+        events.iter().filter_map(delay).collect()
     }
 
     /// The grant of an upgrade shows that an unconfirmed renewal has kept its lock.
@@ -128,7 +181,7 @@ impl World {
         for at in 0..self.spec.locks.len() {
             let lock = &self.spec.locks[at];
             let unit = self.spec.units[lock.unit];
-            if unit.state != State::Served || lock.doubt.renewal == 0 || self.spec.is_listed(lock) {
+            if !unit.serves_holders() || lock.doubt.renewal == 0 || self.spec.is_listed(lock) {
                 continue;
             }
             let keys = self.cluster.hosts[unit.node].locks.snapshot().into_iter();
@@ -227,6 +280,20 @@ impl World {
 
     fn compare(&mut self, seen: &Seen) {
         let (now, units) = (self.spec.now, self.spec.units);
+        // A node lists its piece of a range while another piece moves, unless the term of that one is over.
+        for lock in &self.spec.locks {
+            let unit = units[lock.unit];
+            if !self.spec.is_listed(lock)
+                && unit.serves_holders()
+                && !lock.doubt.may_end
+                && self.spec.setting.terms != Terms::OfShards
+            {
+                assert!(
+                    seen.find(unit.node, lock).is_some(),
+                    "a piece is not listed: {lock:?}"
+                );
+            }
+        }
         for lock in self
             .spec
             .locks
@@ -394,6 +461,8 @@ impl World {
                     .spec
                     .lock(lock.id)
                     .is_some_and(|first| first.unit == lock.unit))
+                // No caller knows of the keys of an unfinished `acquire_all`.
+                .filter(|lock| lock.group.is_none() || lock.group != self.gathering())
                 .count()
         );
         let clock = ManualClock::new();

@@ -1,10 +1,10 @@
 //! Callers that hold several locks together: sessions, transactions and `acquire_all`, by guard or by id.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::ops::Range;
 use std::rc::Rc;
 
-use tenure::{Acquire, HolderId, Mode, MultiLease, Session, Transaction};
+use tenure::{Acquire, HolderId, MultiLease, Session, Transaction};
 
 use super::Subject;
 use super::layout::{Target, ttl};
@@ -20,6 +20,8 @@ pub(crate) enum Handle {
     Transaction(Rc<RefCell<Transaction<'static>>>),
     Session(Session<'static>),
     Set(MultiLease<'static>),
+    /// An `acquire_all` that has not returned, with room for its result.
+    Gathering(Rc<Cell<Option<MultiLease<'static>>>>),
     Id(HolderId),
 }
 
@@ -249,67 +251,6 @@ impl World {
         )
     }
 
-    /// Polls `acquire_all` once: it gets all keys, or leaves nothing behind.
-    pub(crate) fn acquire_all(&mut self, keys: [usize; 2], length: u64) -> Option<()> {
-        let (targets, group) = (keys.map(Target::Key), self.spec.next_id());
-        let node = self.node_of(targets[0]);
-        let is_here = targets
-            .iter()
-            .all(|&target| self.spec.is_served(target) && self.is_on(target, node));
-        (self.clients[SET].is_none() && is_here && self.spec.setting.max_leases.is_none())
-            .then_some(())?;
-        let requests = targets.map(|target| Request {
-            owner: self.owner_of(SET),
-            group: Some(group),
-            ..self
-                .spec
-                .new_request(Caller::Group(SET), target, Mode::Exclusive, length)
-        });
-        let names = keys.map(|key| &self.cluster.layout.names[key]);
-        let call =
-            self.cluster.hosts[node]
-                .locks
-                .acquire_all(names, self.owner_of(SET), ttl(length));
-        let set = Task::new(call.into_owned()).poll().and_then(Result::ok);
-        let tokens = set.as_ref().map_or(vec![], |set| set.tokens().to_vec());
-        let Some(set) = set else {
-            assert!(
-                requests
-                    .iter()
-                    .any(|request| self.spec.is_kept_out(&Request {
-                        group: None,
-                        ..*request
-                    })),
-                "acquire_all waits for nothing"
-            );
-            return Some(());
-        };
-        self.add_client(
-            SET,
-            (group, node),
-            Handle::Set(set),
-            Begin {
-                ttl: length,
-                age: 0,
-                max_hold: 0,
-                by_id: false,
-            },
-        );
-        self.client(SET).targets = targets.to_vec();
-        self.asked.extend(targets);
-        for (key, token) in tokens {
-            let request = requests
-                .iter()
-                .find(|request| self.cluster.layout.keys[&request.target] == key)?;
-            self.spec
-                .grant(request, token.get())
-                .expect("acquire_all gets only free keys");
-            self.record(Some(request), Answer::Granted(token.get()));
-        }
-        self.note("acquire_all");
-        Some(())
-    }
-
     pub(crate) fn call_group(&mut self, at: usize, call: GroupCall) -> Option<()> {
         self.clients[at].as_ref()?;
         match call {
@@ -340,6 +281,7 @@ impl World {
             Handle::Transaction(guard) => Answer::of(guard.borrow().keep_alive()),
             Handle::Session(guard) => Answer::of(guard.keep_alive()),
             Handle::Set(guard) => Answer::of(guard.renew(ttl(length))),
+            Handle::Gathering(_) => return,
             // A node may not know of a loss on another one, and would open the session anew.
             Handle::Id(_) if is_live == Some(false) => return self.finish_group(at, true),
             &Handle::Id(id) if kind == Kind::Session => {
@@ -382,6 +324,9 @@ impl World {
                 .lock(member.id)
                 .is_some_and(|lock| self.spec.units[lock.unit].state == State::Frozen);
             self.note_if(is_frozen, "heartbeat during a freeze");
+            self.note_frozen("heartbeat in a compared freeze", |lock| {
+                lock.id == member.id
+            });
         }
         // After a heartbeat during a lapse, the deadline of a session is not specified.
         if answer == Answer::Over || kind == Kind::Session && answer != Answer::Done && has_lapse {
@@ -394,7 +339,9 @@ impl World {
     /// Drops or aborts the group, and its wait.
     pub(crate) fn abandon(&mut self, at: usize) {
         if self.stop_waiting(Caller::Group(at)).is_some() {
-            self.client(at).has_waited = false;
+            if let Some(client) = &mut self.clients[at] {
+                client.has_waited = false;
+            }
             self.settle(vec![]);
         }
         if self.clients[at].is_some() {
@@ -449,9 +396,13 @@ impl World {
             }
             Handle::Session(guard) => Some(Answer::of(guard.close())),
             Handle::Set(guard) => Some(Answer::of(guard.release())),
+            Handle::Gathering(_) => None,
         };
         if let Some(answer) = answer {
             self.judge_release(answer, is_live, reach);
+            self.note_frozen("commit in a compared freeze", |lock| {
+                kind == Kind::Transaction && lock.group == Some(id)
+            });
             let has_moved =
                 self.spec.locks_of(id).any(|lock| lock.has_moved) && answer == Answer::Done;
             self.note_if(
@@ -544,6 +495,7 @@ impl World {
 
     /// What callers do by themselves, so that their locks do not depend on when a node renews or tells them.
     pub(crate) fn react(&mut self) {
+        self.gather();
         for at in 0..SET {
             let Some(client) = &self.clients[at] else {
                 continue;

@@ -95,12 +95,6 @@ impl World {
         })
     }
 
-    /// A waiter for a place within `max_keys` is not specified.
-    pub(crate) fn may_wait(&self, target: Target) -> bool {
-        self.spec.is_served(target)
-            && (self.subject != Subject::Manager || self.spec.setting.max_leases.is_none())
-    }
-
     #[expect(clippy::too_many_lines, reason = "each option of an acquisition")]
     pub(crate) fn acquire(&mut self, at: usize, acquisition: Acquisition) -> Option<()> {
         let Acquisition {
@@ -115,7 +109,7 @@ impl World {
             || self.leases[at]
                 .as_ref()
                 .is_some_and(|slot| slot.unpolled.is_some());
-        (!is_busy).then_some(())?;
+        (!is_busy && !self.is_left_out(target)).then_some(())?;
         let (node, name) = (self.node_of(target), self.cluster.layout.names[key].clone());
         let locks = self.cluster.hosts[node].locks.clone();
         let mut request = Request {
@@ -180,9 +174,8 @@ impl World {
         if style == Style::Replace && self.spec.setting.max_leases.is_some() {
             style = Style::Try;
         }
-        request.may_wait = matches!(style, Style::Wait | Style::Abandon)
-            && self.may_wait(target)
-            && !(is_permit && options.is_reentrant);
+        request.may_wait =
+            matches!(style, Style::Wait | Style::Abandon) && !(is_permit && options.is_reentrant);
         if style == Style::Replace {
             self.spec.revoke(key);
             self.spec.delays[key] = Delay::default();
@@ -337,6 +330,7 @@ impl World {
                 } else {
                     drop(guard);
                 }
+                self.note_frozen("release in a compared freeze", |lock| lock.id == ids.0);
                 self.release_entry(&slot, is_confirmed);
                 self.note_if(
                     is_confirmed && !is_local && lock.is_some(),
@@ -406,7 +400,7 @@ impl World {
         (!covers(held, mode)
             && !matches!(held, Mode::Permit { .. })
             && !is_upgrading
-            && self.may_wait(target))
+            && self.spec.is_served(target))
         .then_some(())?;
         let (owner, group) = lock.map_or((0, None), |lock| (lock.owner, lock.group));
         let request = self
@@ -437,6 +431,7 @@ impl World {
     pub(crate) fn call_by_token(&mut self, from: usize, call: TokenCall) -> Option<()> {
         let slot = self.leases[self.find_slot(from, |slot| slot.token.is_some())?].as_ref()?;
         let (target, token, id) = (Target::Key(slot.key), slot.token?, slot.lock);
+        (!self.is_left_out(target)).then_some(())?;
         let (node, lock) = (self.node_of(target), self.spec.lock(id).cloned());
         let (locks, name) = (
             &self.cluster.hosts[node].locks,

@@ -3,30 +3,35 @@
 //! | file | job |
 //! |---|---|
 //! | `script.rs`, `layout.rs` | the steps of a run; its keys and spans |
-//! | `spec.rs`, `waits.rs` | the specification of locks, and of requests |
+//! | `spec.rs`, `waits.rs`, `shortages.rs` | the specification of locks, and of requests |
 //! | `cluster.rs`, `shards.rs` | the nodes, their terms and their network; what the consensus does with them |
 //! | `world.rs`, `compare.rs` | time and waiters; the comparison of a subject with the specification |
-//! | `leases.rs`, `groups.rs`, `transactions.rs`, `wakers.rs` | the callers |
+//! | `leases.rs`, `groups.rs`, `sets.rs`, `transactions.rs`, `wakers.rs` | the callers |
 //! | `replica.rs` | the steps that a `Replica` has commands for |
 //!
 //! # What a move excuses
 //!
-//! [`Subject::Moves`] and [`Subject::Still`] have to give the same answers, with tokens compared by their order. The
-//! moves of that run take no time, and these are the only excuses:
+//! [`Subject::Moves`] and [`Subject::Still`] have to give the same answers, with tokens compared by their order. A
+//! freeze of that run lasts for any number of steps and ticks. These are the only excuses:
 //!
+//! - No time passes between an export and its import or thaw. An import would add it to each lock.
+//! - A frozen shard refuses new requests and calls by token. They are left out of both runs.
+//! - A frozen shard answers no waiter. It is thawed in the tick in which one is due an answer.
 //! - A guard gets new locks, upgrades and downgrades only on its own node. A range is asked for within one shard, and
 //!   `acquire_all` on one node. Other such calls are left out of both runs, and such waits are cancelled before the move.
 //! - A wait renews its transaction's range when a piece of it arrives. That renewal may have to be repeated after the old
 //!   node has closed the shard, and so come late. Such a wait is cancelled too.
 //! - A waiter is told `NotServed` when the old node closes the shard. It asks the new node, in the old order.
 //! - No node sees a cycle that spans several, and without ages the victim of a cycle is not specified. A lock that
-//!   would close such a cycle is left out. If one forms in another way, the comparison ends there.
+//!   would close such a cycle is left out. If one forms in another way, the comparison ends there. So it is with a
+//!   cycle through a permit, which a timer finds.
+//! - It is not specified which of several younger holders of permits is wounded. The comparison ends there too.
 //!
 //! # What a fault excuses
 //!
 //! - The time between export and import is added to each lock. The locks of a transaction or session that has moved
 //!   may last for up to a TTL from any later moment.
-//! - A call is unconfirmed only if a shard that it touches is frozen, a term has lapsed, or messages are lost. It may
+//! - A call is unconfirmed only if a shard that it touches is exported, a term has lapsed, or messages are lost. It may
 //!   then take effect at any later time, and a forwarded release has to.
 //! - A waiter of a shard that has moved, and is not closed yet, may make another request the victim of a cycle.
 //! - A crash or a takeover ends the locks and delays of its shards.
@@ -40,7 +45,9 @@ mod leases;
 mod lock_modes;
 mod replica;
 pub(crate) mod script;
+mod sets;
 mod shards;
+mod shortages;
 mod spec;
 #[allow(dead_code, reason = "other tests use more of it")]
 #[path = "../../common/task.rs"]

@@ -32,6 +32,7 @@ pub(crate) enum Terms {
 }
 
 #[derive(Clone, Copy, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "independent options")]
 pub(crate) struct Setting {
     pub(crate) routing: Routing,
     pub(crate) terms: Terms,
@@ -169,7 +170,7 @@ pub(crate) enum Step {
     LiftDelay(usize),
     Cancel(Caller),
     OpenSession(usize, usize, Begin),
-    AcquireAll([usize; 2], u64),
+    AcquireAll([usize; 3], u64),
     /// The last field says whether the call may wait.
     Lock(usize, Begin, Target, Mode, bool),
     Group(usize, GroupCall),
@@ -196,6 +197,8 @@ struct Decoder<'b> {
     bytes: &'b [u8],
     /// Few keys make for many conflicts.
     keys: Vec<usize>,
+    /// Transactions mostly ask for permits of the first key.
+    has_semaphore: bool,
 }
 
 impl Script {
@@ -203,8 +206,10 @@ impl Script {
         let mut decoder = Decoder {
             bytes,
             keys: vec![],
+            has_semaphore: false,
         };
         let setting = decoder.setting();
+        decoder.has_semaphore = decoder.one_in(3);
         decoder.keys = (0..2 + decoder.below(5))
             .map(|_| decoder.below(KEYS))
             .collect();
@@ -278,6 +283,23 @@ impl Decoder<'_> {
                     ..
                 },
             ) => vec![Step::OpenSession(session, key, self.begin()), step],
+            Step::AcquireAll(..) => vec![Step::Group(SET, GroupCall::Finish), step], // Two transactions take a permit and another key in opposite orders.
+            Step::Lock(slot, begin, semaphore, permit @ Mode::Permit { .. }, _)
+                if self.one_in(4) =>
+            {
+                let (other, key) = (
+                    (slot + 1) % TRANSACTIONS.len(),
+                    Target::Key(self.below(KEYS)),
+                );
+                let lock = |slot| Step::Lock(slot, begin, key, Mode::Exclusive, true);
+                vec![
+                    step,
+                    lock(other),
+                    lock(slot),
+                    Step::Lock(other, begin, semaphore, permit, true),
+                    Step::Pass(11),
+                ]
+            }
             Step::Leap(slot) => {
                 let calls = [
                     Step::Guard(slot, GuardCall::Renew(7)),
@@ -405,7 +427,7 @@ impl Decoder<'_> {
             28 => Step::Revoke(self.key()),
             29 => Step::LiftDelay(self.key()),
             30..32 => Step::Cancel(Caller::Lease(slot)),
-            32 => Step::AcquireAll([self.key(), self.key()], self.ttl()),
+            32 | 38 => Step::AcquireAll([self.key(), self.key(), self.key()], self.ttl()),
             33..37 => Step::Group(group, GroupCall::KeepAlive),
             37 => Step::Group(group, self.pick(&[GroupCall::Finish, GroupCall::Abort])),
             _ => Step::Look,
@@ -442,7 +464,15 @@ impl Decoder<'_> {
                 );
             }
         };
-        Step::Lock(slot, self.begin(), target, self.mode(), !self.one_in(4))
+        let mode = match target {
+            Target::Key(key) if self.has_semaphore && key == self.keys[0] && !self.one_in(6) => {
+                Mode::Permit {
+                    of: self.pick(&[1, 1, 2, 2, 3]),
+                }
+            }
+            _ => self.mode(),
+        };
+        Step::Lock(slot, self.begin(), target, mode, !self.one_in(4))
     }
 
     fn shard_step(&mut self) -> Step {

@@ -7,9 +7,10 @@ use tenure::node::Export;
 
 use super::Subject;
 use super::cluster::{Shard, Stage, Term};
-use super::layout::{NODES, Target, ms};
+use super::layout::{NODES, Target, UNITS, ms};
 use super::script::{Change, Link, Step, Terms};
-use super::spec::{Delay, State};
+use super::sets::GATHERER;
+use super::spec::{Delay, Lock, State};
 use super::waits::Request;
 use super::world::World;
 
@@ -23,14 +24,23 @@ impl World {
         let (is_open, span) = (stage == Stage::Open, self.cluster.span(at));
         let other = |to| if to == node { (to + 1) % NODES } else { to };
         match change {
+            Change::Move { stages: ..4, .. } if is_open && !is_faulty => self.move_on(at, node),
             Change::Move { to, stages } => {
                 if !is_faulty {
                     self.cancel_waiters(|world, request| {
                         world.is_in(request.target, &units) && !world.can_follow(request.caller)
+                            || request.caller == GATHERER
+                                && world
+                                    .wanted_keys()
+                                    .iter()
+                                    .any(|&key| world.is_in(key, &units))
                             || world.node_of(request.target) == other(to)
                                 && world.has_range_across(request, &units)
                     });
                 }
+                self.note_frozen("move after a compared freeze", |lock| {
+                    units.contains(&lock.unit)
+                });
                 for _ in 0..if is_faulty { stages } else { 4 } {
                     self.move_on(at, other(to));
                     if self.cluster.shards[at].stage == Stage::Open {
@@ -41,6 +51,8 @@ impl World {
             Change::CallOff { exports } => {
                 if is_open {
                     (0..=usize::from(exports)).for_each(|_| self.move_on(at, node));
+                } else if exports && !is_faulty {
+                    self.move_on(at, node);
                 }
                 self.thaw(at)?;
             }
@@ -263,6 +275,53 @@ impl World {
             .any(|request| self.is_in(request.target, &units));
         self.note_if(has_waiters, "move with waiters called off");
         Some(())
+    }
+
+    /// Calls off a move as soon as a waiter would have had its answer without the freeze.
+    pub(crate) fn thaw_for_waiters(&mut self) -> Option<()> {
+        let is_frozen = |&unit: &usize| self.spec.units[unit].state == State::Frozen;
+        (0..UNITS).find(is_frozen)?;
+        let mut open = self.spec.clone();
+        open.units
+            .iter_mut()
+            .for_each(|unit| unit.state = State::Served);
+        let due = open
+            .requests
+            .iter()
+            .filter(|request| open.fault_of(request).is_some());
+        // An `acquire_all` that was granted a key is about to ask for the others.
+        let next = self
+            .wanted_keys()
+            .iter()
+            .filter(|_| open.request(GATHERER).is_none());
+        let unit = due
+            .map(|request| &request.target)
+            .chain(next)
+            .flat_map(|target| target.units(open.setting.routing))
+            .find(is_frozen)?;
+        let (at, epoch) = (self.cluster.shard_of(unit), self.cluster.next_epoch());
+        self.cluster
+            .node(open.units[unit].node)
+            .thaw(self.cluster.span(at), epoch)
+            .unwrap();
+        self.cluster.shards[at].stage = Stage::Open;
+        self.publish();
+        self.note("waiter outlasts a compared freeze");
+        Some(())
+    }
+
+    /// Whether a new request or a call by token has to be left out, since only the run with moves would refuse it.
+    pub(crate) fn is_left_out(&self, target: Target) -> bool {
+        self.subject == Subject::Moves && !self.spec.is_served(target)
+    }
+
+    /// Notes a call for these locks if one is frozen, in a run that is compared.
+    pub(crate) fn note_frozen(&mut self, event: &'static str, which: impl Fn(&Lock) -> bool) {
+        let is_frozen = |lock: &Lock| which(lock) && self.is_left_out(lock.target);
+        self.note_if(
+            self.comparable.is_none() && self.spec.locks.iter().any(is_frozen),
+            event,
+        );
     }
 
     /// Opens a shard without its locks.

@@ -136,6 +136,10 @@ pub(crate) struct Spec {
     pub(crate) delays: [Delay; KEYS],
     /// The locks that the present call has ended. A waiter may meet the limit before all of them have gone.
     pub(crate) ended: usize,
+    /// The points at which the present call may have ended a lock or a delay.
+    pub(crate) vacated: u16,
+    /// Requests wait in a line for places. At the limit of a shard they fail instead.
+    pub(crate) has_line: bool,
     /// The highest token of each key and position.
     pub(crate) highest: [u64; KEYS + POSITIONS],
 }
@@ -155,9 +159,14 @@ impl Entry {
 }
 
 impl Unit {
-    /// Whether that node has the unit's locks, and does not serve them.
+    /// Whether its node serves the holders of its locks. A frozen shard does until its export.
+    pub(crate) fn serves_holders(&self) -> bool {
+        matches!(self.state, State::Served | State::Frozen)
+    }
+
+    /// Whether that node has the unit's locks, and does not serve their holders.
     pub(crate) fn is_kept_by(&self, node: usize) -> bool {
-        self.former == Some(node) || self.node == node && self.state != State::Served
+        self.former == Some(node) || self.node == node && !self.serves_holders()
     }
 }
 
@@ -196,6 +205,8 @@ impl Spec {
             stranded: vec![],
             delays: Default::default(),
             ended: 0,
+            vacated: 0,
+            has_line: false,
             highest: Default::default(),
         }
     }
@@ -243,21 +254,19 @@ impl Spec {
             .all(|unit| unit.state == State::Served)
     }
 
-    /// Whether its holder may get a confirmation. A frozen shard can give one until its export.
+    /// Whether its holder may get a confirmation.
     pub(crate) fn may_confirm(&self, target: Target) -> bool {
-        self.units_of(target)
-            .iter()
-            .all(|unit| matches!(unit.state, State::Served | State::Frozen))
+        self.units_of(target).iter().all(Unit::serves_holders)
     }
 
     /// Whether its holder has to get a confirmation. A divided range may have to wait for the close of the old shard.
     pub(crate) fn must_confirm(&self, target: Target) -> bool {
         let units = self.units_of(target);
-        self.is_served(target)
+        self.may_confirm(target)
             && (units.len() == 1 || units.iter().all(|unit| unit.former.is_none()))
     }
 
-    /// Whether the node of this lock lists it. It does not list a range while another piece of it is not served.
+    /// Whether the node of this lock tells its state. Calls for a range wait while another piece of it is not served.
     pub(crate) fn is_listed(&self, lock: &Lock) -> bool {
         !self
             .units_of(lock.target)
@@ -305,6 +314,7 @@ impl Spec {
     /// Ends these locks, cleanly or uncleanly at that tick.
     pub(crate) fn end(&mut self, unclean: Option<u64>, which: impl Fn(&Lock) -> bool) {
         for lock in self.locks.extract_if(.., |lock| which(lock)) {
+            self.vacated |= lock.cover;
             self.ended += usize::from(!self.requests.is_empty());
             if let Target::Key(key) = lock.target {
                 let until = |end: &dyn Fn(&Entry) -> Option<u64>| {
@@ -352,9 +362,9 @@ impl Spec {
     pub(crate) fn expire(&mut self) {
         let (now, units) = (self.now, self.units);
         let is_running = |lock: &Lock| match units[lock.unit].state {
-            State::Served => true,
+            State::Served | State::Frozen => true,
             State::Exported(_) => false,
-            _ => !lock.is_in_doubt(),
+            State::Lapsed => !lock.is_in_doubt(),
         };
         for lock in self
             .locks

@@ -197,6 +197,7 @@ impl World {
             self.spec.units_of(target),
         );
         (!self.waiters.contains_key(&caller)
+            && !self.is_left_out(target)
             && units.iter().all(|unit| unit.shard == units[0].shard))
         .then_some(())?;
         if self.clients[at].is_none() {
@@ -240,7 +241,7 @@ impl World {
             group: Some(id),
             upgrades: own.as_ref().map(|lock| (lock.id, lock.entries[0].id)),
             // A wait that was given up would get its old place back, but only on its old node.
-            may_wait: waits && self.may_wait(target) && !is_given_up,
+            may_wait: waits && self.spec.is_served(target) && !is_given_up,
             passes: Some(own.is_some()),
             may_be_unconfirmed: self.subject == Subject::Faults
                 && (waits || !reach.must_confirm)
@@ -581,10 +582,14 @@ impl World {
         let (id, forwards) = (client.group, self.spec.setting.forwards);
         let is_certain = |target: &Target| self.reach_of_group(client, &[*target]).must_confirm;
         let certain: Vec<_> = client.targets.iter().copied().filter(is_certain).collect();
+        let present = self.spec.groups[&id].members.clone();
         let mode = |id| {
-            kept.iter()
-                .find(|member| member.id == id)
-                .map(|member| member.mode)
+            let among = |members: &[Member]| Some(members.iter().find(|it| it.id == id)?.mode);
+            match among(kept)? {
+                // A permit that was made exclusive stays exclusive.
+                Mode::Permit { .. } => among(&present),
+                mode => Some(mode),
+            }
         };
         for lock in self.spec.locks_of(id).filter(|lock| !lock.doubt.may_end) {
             match (

@@ -31,6 +31,10 @@ pub(crate) struct Request {
     pub(crate) passes: Option<bool>,
     /// The caller's node may be unable to confirm its other locks.
     pub(crate) may_be_unconfirmed: bool,
+    /// After the last call it lacked only a place.
+    pub(crate) is_in_line: bool,
+    /// It waits in vain, and has to be refused by that tick.
+    pub(crate) due: Option<u64>,
 }
 
 /// An answer, without the details that differ between subjects.
@@ -104,13 +108,13 @@ pub(crate) enum Event {
 
 /// Which waits count, where the subject may choose.
 #[derive(Clone, Copy, PartialEq)]
-enum Waits {
+pub(crate) enum Waits {
     Certain,
     Possible,
 }
 
 impl Request {
-    fn excludes(&self, cover: u16, mode: Mode) -> bool {
+    pub(crate) fn excludes(&self, cover: u16, mode: Mode) -> bool {
         self.target.cover() & cover != 0 && !may_be_beside(self.mode, mode)
     }
 }
@@ -137,6 +141,8 @@ impl Spec {
             may_wait: false,
             passes: Some(false),
             may_be_unconfirmed: false,
+            is_in_line: false,
+            due: None,
         }
     }
 
@@ -187,12 +193,12 @@ impl Spec {
             .next()
     }
 
-    fn transaction(&self, group: Option<u64>) -> Option<u64> {
+    pub(crate) fn transaction(&self, group: Option<u64>) -> Option<u64> {
         group.filter(|group| self.groups[group].kind == Kind::Transaction)
     }
 
     /// Whether the request is that of the lock's holder.
-    fn holds(&self, request: &Request, lock: &Lock) -> bool {
+    pub(crate) fn holds(&self, request: &Request, lock: &Lock) -> bool {
         request.upgrades.is_some_and(|(id, _)| id == lock.id)
             || self
                 .transaction(request.group)
@@ -200,7 +206,7 @@ impl Spec {
     }
 
     /// The locks that exclude a request (I1).
-    fn holders_against(&self, request: &Request) -> Vec<&Lock> {
+    pub(crate) fn holders_against(&self, request: &Request) -> Vec<&Lock> {
         let others = self
             .locks
             .iter()
@@ -214,7 +220,7 @@ impl Spec {
 
     /// The requests that come first (I7). The waiters of a key take turns, after its upgrades. In a space, only those
     /// count that exclude it.
-    fn waiters_before(&self, request: &Request, waits: Waits) -> Vec<&Request> {
+    pub(crate) fn waiters_before(&self, request: &Request, waits: Waits) -> Vec<&Request> {
         let is_before = |other: &&Request| match request.target {
             _ if other.id == request.id || request.passes.unwrap_or(waits == Waits::Certain) => {
                 false
@@ -257,7 +263,7 @@ impl Spec {
     }
 
     /// Whether the shard is at its limit. The subject may or may not count delays and divided ranges.
-    fn is_full(&self, request: &Request, waits: Waits) -> bool {
+    pub(crate) fn is_full(&self, request: &Request, waits: Waits) -> bool {
         let shard = self.units_of(request.target)[0].shard;
         let locks = self
             .locks
@@ -294,7 +300,10 @@ impl Spec {
     ) -> bool {
         let (mut next, mut seen) = (vec![start], BTreeSet::new());
         while let Some(from) = next.pop() {
-            let holders = self.holders_against(from);
+            let mut holders = self.holders_against(from);
+            // Any holder of a permit may make room.
+            holders
+                .retain(|lock| waits == Waits::Possible || from.excludes(lock.cover, lock.mode()));
             let of_holders = self
                 .requests
                 .iter()
@@ -310,7 +319,11 @@ impl Spec {
     /// Whether a request is in a cycle whose victim depends on where the shards are.
     pub(crate) fn is_in_unspecified_cycle(&self, start: &Request) -> bool {
         let node = |request: &Request| self.units_of(request.target)[0].node;
-        let is_foreign = |other: &Request| node(other) != node(start) || !self.setting.has_ages;
+        let is_foreign = |other: &Request| {
+            node(other) != node(start)
+                || !self.setting.has_ages
+                || matches!(other.mode, Mode::Permit { .. })
+        };
         let is_in_cycle = |request: &Request| self.is_in_cycle(request, Waits::Possible, |_| true);
         is_in_cycle(start)
             && self
@@ -364,6 +377,18 @@ impl Spec {
         } else if request.target.is_key() {
             // It also waits for the holders that keep out the waiters before it.
             holders.extend(before.iter().flat_map(|other| self.holders_against(other)));
+            // A waiter for a permit may count all holders, even if it lacks only its turn or a place.
+            if before
+                .iter()
+                .chain([&request])
+                .any(|it| matches!(it.mode, Mode::Permit { .. }))
+            {
+                holders.extend(
+                    self.locks
+                        .iter()
+                        .filter(|lock| lock.target == request.target),
+                );
+            }
         }
         let groups = holders
             .iter()
@@ -390,6 +415,20 @@ impl Spec {
         self.setting.prevention == Some(Prevention::WoundWait) && self.requests.iter().any(wounds)
     }
 
+    /// Whether a waiter for a permit may wound any of several transactions. It stops when it has room.
+    pub(crate) fn may_choose_a_wound(&self) -> bool {
+        self.setting.prevention == Some(Prevention::WoundWait)
+            && self.requests.iter().any(|request| {
+                request.may_wait
+                    && matches!(request.mode, Mode::Permit { .. })
+                    && self.is_kept_out(request)
+                    && self
+                        .forbidden(request, Waits::Possible)
+                        .windows(2)
+                        .any(|pair| pair[0] != pair[1])
+            })
+    }
+
     /// A wound ends the locks on one node at once. The others may follow.
     fn wound(&mut self, group: u64) {
         self.group(group).is_aborted = true;
@@ -403,7 +442,8 @@ impl Spec {
         if self.enterable(request).next().is_some() {
             return self.enter(request, token);
         }
-        let is_full = request.upgrades.is_none() && self.is_full(request, Waits::Certain);
+        let is_full = request.upgrades.is_none()
+            && (self.is_full(request, Waits::Certain) || self.passes_line(request));
         let is_kept_out =
             self.is_blocked(request, Waits::Certain) || self.is_delayed(request, Waits::Certain);
         (self.is_served(request.target) && !is_full && !is_kept_out).then_some(())?;
@@ -498,6 +538,7 @@ impl Spec {
         let goes_on = |other: &&Request| other.group.is_none_or(|it| self.groups.contains_key(&it));
         all.requests.extend(self.stranded.iter().filter(goes_on));
         all.is_in_cycle(request, Waits::Possible, is_older)
+            && all.stuck(Waits::Possible, |_| true).contains(&request.id)
     }
 
     fn waiters_of(&self, target: Target) -> impl Iterator<Item = &Request> {
@@ -534,7 +575,9 @@ impl Spec {
                     && self.locks.iter().any(|lock| lock.token == token)
             }
             Answer::Delayed => !request.may_wait && self.is_delayed(request, Waits::Possible),
-            Answer::Full => self.is_full(request, Waits::Possible),
+            Answer::Full => {
+                self.is_full(request, Waits::Possible) && !self.waits_for_place(request)
+            }
             Answer::QueueFull => self
                 .setting
                 .max_waiters_per_key
@@ -587,52 +630,61 @@ impl Spec {
             .iter()
             .filter(|request| self.is_served(request.target))
         {
-            let node = |request: &Request| self.units_of(request.target)[0].node;
-            let is_seen = |other: &Request| match self.transaction(other.group) {
-                Some(_) => {
-                    self.transaction(request.group).is_some()
-                        && node(other) == node(request)
-                        && self.is_served(other.target)
-                }
-                None => {
-                    other.upgrades.is_some()
-                        && request.upgrades.is_some()
-                        && other.target == request.target
-                }
-            };
-            let is_lease = matches!(request.caller, Caller::Lease(_));
-            let queued = self
-                .waiters_of(request.target)
-                .filter(|other| other.upgrades.is_none() && other.target.is_key());
-            let fault = if !self.is_kept_out(request) || self.enterable(request).next().is_some() {
-                "for nothing"
-            } else if is_seen(request) && self.is_in_cycle(request, Waits::Certain, is_seen) {
-                "in a cycle"
-            } else if self.is_barred(request)
-                && self
-                    .waiters_of(request.target)
-                    .all(|other| other.upgrades.is_none())
-            {
-                "for its own lease"
-            } else if !self.forbidden(request, Waits::Certain).is_empty() {
-                "against the rule of prevention"
-            } else if is_lease
-                && request
-                    .group
-                    .is_none_or(|group| self.groups[&group].renewal == 0)
-                && self.has_lapsed(request)
-            {
-                "after the end of its lease or session"
-            } else if self
-                .setting
-                .max_waiters_per_key
-                .is_some_and(|limit| queued.count() > limit)
-            {
-                "in a full queue"
-            } else {
-                continue;
-            };
-            panic!("a request waits {fault}: {request:?}");
+            if let Some(fault) = self.fault_of(request) {
+                panic!("a request waits {fault}: {request:?}");
+            }
         }
+    }
+
+    /// Why a request should not be waiting.
+    pub(crate) fn fault_of(&self, request: &Request) -> Option<&'static str> {
+        let node = |request: &Request| self.units_of(request.target)[0].node;
+        let is_seen = |other: &Request| match self.transaction(other.group) {
+            Some(_) => {
+                self.transaction(request.group).is_some()
+                    && node(other) == node(request)
+                    && self.is_served(other.target)
+            }
+            None => {
+                other.upgrades.is_some()
+                    && request.upgrades.is_some()
+                    && other.target == request.target
+            }
+        };
+        let is_lease = matches!(request.caller, Caller::Lease(_));
+        let queued = self
+            .waiters_of(request.target)
+            .filter(|other| other.upgrades.is_none() && other.target.is_key());
+        let fault = if !self.is_kept_out(request) && !self.lacks_only_a_place(request)
+            || self.enterable(request).next().is_some()
+        {
+            "for nothing"
+        } else if is_seen(request) && self.is_in_cycle(request, Waits::Certain, is_seen) {
+            "in a cycle"
+        } else if self.is_barred(request)
+            && self
+                .waiters_of(request.target)
+                .all(|other| other.upgrades.is_none())
+        {
+            "for its own lease"
+        } else if !self.forbidden(request, Waits::Certain).is_empty() {
+            "against the rule of prevention"
+        } else if is_lease
+            && request
+                .group
+                .is_none_or(|group| self.groups[&group].renewal == 0)
+            && self.has_lapsed(request)
+        {
+            "after the end of its lease or session"
+        } else if self
+            .setting
+            .max_waiters_per_key
+            .is_some_and(|limit| queued.count() > limit)
+        {
+            "in a full queue"
+        } else {
+            return None;
+        };
+        Some(fault)
     }
 }

@@ -1,5 +1,6 @@
 //! A subject with its callers, beside the specification: the steps, the time and the waiters.
 
+use std::cell::OnceCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::future::Future;
 use std::mem::ManuallyDrop;
@@ -13,6 +14,7 @@ use super::groups::Client;
 use super::layout::{Target, UNITS};
 use super::leases::Slot;
 use super::script::{Caller, GroupCall, GuardCall, LEASES, LONG, Link, SET, Setting, Step, Style};
+use super::sets::GATHERER;
 use super::spec::Spec;
 use super::task::Task;
 use super::transactions::LateLock;
@@ -32,7 +34,14 @@ pub(crate) struct Waiter {
     /// The step that asks again.
     step: Step,
     /// Its shard is served elsewhere, and its node has yet to say so.
-    is_stranded: bool,
+    pub(crate) is_stranded: bool,
+}
+
+impl Waiter {
+    pub(crate) fn poll(&mut self) -> Option<Reply> {
+        self.wakes = self.task.wakes();
+        self.task.poll()
+    }
 }
 
 /// A step that was not skipped, with all answers that callers got during it.
@@ -94,6 +103,7 @@ impl World {
             answers: vec![],
             notes: Notes::new(),
         });
+        world.spec.has_line = subject == Subject::Manager && setting.max_leases.is_some();
         for &step in steps {
             world.apply(step);
         }
@@ -122,6 +132,7 @@ impl World {
             }
             Step::Guard(slot, call) => self.call_guard(slot, call)?,
             Step::Token(slot, call) => self.call_by_token(slot, call)?,
+            Step::Revoke(key) if self.is_left_out(Target::Key(key)) => return None,
             Step::Revoke(key) => self.revoke(key),
             Step::LiftDelay(key) => self.lift_delay(key)?,
             Step::Cancel(caller) => self.cancel(caller)?,
@@ -272,8 +283,7 @@ impl World {
         self.record(None, answer);
     }
 
-    /// Makes a call that may wait.
-    pub(crate) fn submit(&mut self, request: Request, step: Step, mut call: Call) {
+    pub(crate) fn add_waiter(&mut self, request: Request, step: Step, mut call: Call) {
         if self.spec.setting.wakers_panic {
             call = with_panicking_waker(call);
         }
@@ -289,6 +299,11 @@ impl World {
                 is_stranded: false,
             },
         );
+    }
+
+    /// Makes a call that may wait.
+    pub(crate) fn submit(&mut self, request: Request, step: Step, call: Call) {
+        self.add_waiter(request, step, call);
         self.asked.insert(request.target);
         self.spec.ask(request);
         let event = self.poll(request.caller);
@@ -298,8 +313,7 @@ impl World {
 
     fn poll(&mut self, caller: Caller) -> Option<Event> {
         let waiter = self.waiters.get_mut(&caller)?;
-        waiter.wakes = waiter.task.wakes();
-        let (reply, request) = (waiter.task.poll(), waiter.request);
+        let (reply, request) = (waiter.poll(), waiter.request);
         if let (Caller::Group(slot), None | Some(Err(_)), Subject::Faults) =
             (caller, &reply, self.subject)
             && let Some(token) = self.untold_grant(&request)
@@ -319,6 +333,17 @@ impl World {
                 .map(|reply| reply.0)
                 .map_err(Clone::clone),
         );
+        if caller == GATHERER {
+            let node = self.waiters[&caller].node;
+            let has_left = self.wanted_keys().iter().any(|&key| !self.is_on(key, node));
+            let own = self
+                .spec
+                .requests
+                .iter_mut()
+                .rfind(|it| it.caller == caller)?;
+            own.may_be_unconfirmed = has_left;
+            self.end_gathering();
+        }
         self.waiters.remove(&caller);
         self.record(Some(&request), answer);
         if let (Caller::Lease(slot), Some(Ok((token, guard)))) = (caller, reply) {
@@ -330,7 +355,11 @@ impl World {
     /// The token of a lock that the node has granted for this request, whatever it has told the caller.
     pub(crate) fn untold_grant(&self, request: &Request) -> Option<u64> {
         let holders = self
-            .holders(request.target, self.node_of(request.target))
+            .holders(
+                request.target,
+                self.node_of(request.target),
+                &OnceCell::new(),
+            )
             .into_iter();
         let highest = self.spec.highest[*request.target.points().start()];
         let is_told = |token| {
@@ -349,15 +378,24 @@ impl World {
             .find(|&token| !is_told(token))
     }
 
-    pub(crate) fn holders(&self, target: Target, node: usize) -> Vec<Holder> {
+    /// `list` keeps all locks of the node for the next call, if they had to be read.
+    pub(crate) fn holders(
+        &self,
+        target: Target,
+        node: usize,
+        list: &OnceCell<Vec<Holder>>,
+    ) -> Vec<Holder> {
         let (locks, layout) = (&self.cluster.hosts[node].locks, &self.cluster.layout);
+        let is_open = self.is_on(target, node) && self.spec.is_served(target);
         match target {
-            Target::Key(key) => locks.holders(&layout.names[key]),
-            Target::Range(..) if self.is_on(target, node) => locks.holders(layout.keys[&target]),
-            // The key of a divided range names no shard.
-            Target::Range(..) => locks
+            Target::Key(key) if is_open => locks.holders(&layout.names[key]),
+            Target::Range(..) if is_open => locks.holders(layout.keys[&target]),
+            // The key of a divided range names no shard, and a frozen shard answers no call by key.
+            _ => list
+                .get_or_init(|| locks.iter().collect())
                 .iter()
                 .filter(|holder| holder.key == layout.keys[&target])
+                .copied()
                 .collect(),
         }
     }
@@ -378,9 +416,15 @@ impl World {
             let event = is_abandoned
                 .then(|| self.leave_unpolled(caller))
                 .flatten()
+                .or_else(|| {
+                    let grant = (caller == GATHERER).then(|| self.gathered_key())??;
+                    // `gather` polls it, however often it is woken until then.
+                    self.waiters.get_mut(&caller)?.wakes = usize::MAX;
+                    Some(grant)
+                })
                 .or_else(|| self.poll(caller));
             assert!(
-                event.is_some() || self.subject.has_moves(),
+                event.is_some() || self.subject.has_moves() || caller == GATHERER,
                 "only an answer wakes a waiter (I7)"
             );
             self.note_if(
@@ -410,7 +454,9 @@ impl World {
     pub(crate) fn stop_waiting(&mut self, caller: Caller) -> Option<()> {
         let request = self.waiters.remove(&caller)?.request;
         self.spec.withdraw(caller);
-        if let Caller::Group(slot) = caller {
+        if caller == GATHERER {
+            self.end_gathering();
+        } else if let Caller::Group(slot) = caller {
             self.clients[slot].as_mut()?.given_up = Some(request.target);
         }
         Some(())
@@ -432,6 +478,20 @@ impl World {
 
     /// Takes the waiters of these units out of the specification: another node serves them from now on.
     pub(crate) fn strand(&mut self, units: &Range<usize>) {
+        // An export leaves out the keys of an unfinished `acquire_all`.
+        if let Some(group) = self.gathering() {
+            let loses_key = self
+                .spec
+                .locks_of(group)
+                .any(|lock| units.contains(&lock.unit));
+            self.spec.end(None, |lock| {
+                lock.group == Some(group) && units.contains(&lock.unit)
+            });
+            // Otherwise it would start over at the close, in the midst of the other answers.
+            if loses_key && !self.is_in(self.wanted_keys()[0], units) {
+                self.stop_waiting(GATHERER);
+            }
+        }
         while let Some(request) = self
             .spec
             .requests
@@ -463,6 +523,8 @@ impl World {
             .filter(is_sent_away)
             .map(|waiter| {
                 (
+                    // The close has freed its other keys.
+                    waiter.request.caller != GATHERER,
                     waiter.request.upgrades.is_none(),
                     waiter.request.id,
                     waiter.request.caller,
@@ -497,7 +559,10 @@ impl World {
                 answer == Answer::Unconfirmed || is_excused,
                 "a close answers a waiter {answer:?}"
             );
-            if let (Caller::Group(slot), Answer::Aborted | Answer::Over) = (caller, answer) {
+            if caller == GATHERER {
+                self.end_gathering();
+                self.note("acquire_all loses its shard");
+            } else if let (Caller::Group(slot), Answer::Aborted | Answer::Over) = (caller, answer) {
                 self.abandon(slot);
             } else if can_follow && self.perform(waiter.step).is_some() {
                 self.note("waiter follows its shard");
@@ -509,8 +574,19 @@ impl World {
 
     /// Time passes, the terms are renewed, and the wheels turn.
     fn pass(&mut self, ticks: u64) {
+        // It is not specified whether an `acquire_all` keeps its keys through a lapse. A stranded one is not polled.
+        let mut units = self
+            .wanted_keys()
+            .iter()
+            .flat_map(|key| key.units(self.spec.setting.routing));
+        if units.any(|unit| self.cluster.term_end(unit) <= self.spec.now + ticks)
+            || self.waiters.get(&GATHERER).is_some_and(|it| it.is_stranded)
+        {
+            self.abandon(SET);
+        }
         self.keep_waiting_transactions_alive();
         self.move_clocks(ticks);
+        self.keep_gathered_keys();
         self.settle(vec![]);
     }
 
