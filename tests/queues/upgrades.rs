@@ -251,3 +251,38 @@ fn a_downgraded_lease_lets_sharers_in_and_nobody_else() {
         assert_idle(&manager);
     }
 }
+
+/// I8. Another entry keeps the lease, so no lease ends at that tick.
+#[test]
+fn an_upgrade_lapses_at_the_max_hold_of_its_entry() {
+    let (manager, clock) = manual();
+    let read = |owner| manager.acquire("k", owner, ms(1_000)).shared().reentrant();
+    let _readers = [1, 2].map(|owner| read(owner).try_now().unwrap());
+    let mut entry = read(1).auto_renew(ms(10)).try_now().unwrap();
+    let mut upgrade = Task::pending(entry.upgrade(ms(1_000)));
+    let mut behind = Task::pending(read(3));
+    (0..11).for_each(|_| pass(&manager, &clock, 1));
+    assert_eq!((upgrade.wakes(), behind.wakes()), (1, 1));
+    assert!(matches!(
+        upgrade.poll(),
+        Some(Err(AcquireError::Lapsed { .. }))
+    ));
+    assert!(matches!(behind.poll(), Some(Ok(_))));
+}
+
+/// The old token still names the lease after the upgrade, since another entry has it.
+#[test]
+fn a_reentrant_waiter_that_an_upgrade_does_not_cover_is_told_of_the_deadlock() {
+    let (manager, _clock) = manual();
+    let ask = |owner| manager.acquire("k", owner, ms(1_000)).reentrant();
+    let [mut first, _second, other] = [1, 1, 2].map(|owner| ask(owner).shared().try_now().unwrap());
+    let mut upgrade = Task::pending(first.upgrade_to(Mode::SharedIntentionExclusive, ms(1_000)));
+    let _before = Task::pending(ask(3));
+    let mut writer = Task::pending(ask(1));
+    drop(other);
+    assert!(matches!(upgrade.poll(), Some(Ok(_))));
+    assert!(matches!(
+        writer.poll(),
+        Some(Err(AcquireError::Deadlock { .. }))
+    ));
+}

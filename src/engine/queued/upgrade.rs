@@ -169,9 +169,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             let held = request
                 .upgrade
                 .and_then(|token| self.queue.holders.get(token));
-            let mut modes = held.map(|it| it.mode).into_iter().chain([request.mode]);
-            self.engine.detector.chooses_for(request)
-                && !modes.any(|mode| matches!(mode, Mode::Permit { .. }))
+            let wanted = held.map_or(request.mode, |it| it.mode.join(request.mode));
+            self.engine.detector.chooses_for(request) && !matches!(wanted, Mode::Permit { .. })
         };
         let other = &self.queue.deadlocked_upgrader(request)?.request;
         (!(is_searched(request) && is_searched(other))).then_some(other.plain.owner)
@@ -263,6 +262,12 @@ impl<L: Layout> LockedQueue<'_, L> {
     pub(super) fn serve_upgraders(&mut self, now: u64) -> Served {
         for waiter in self.queue.upgraders_to_try() {
             let Some(answer) = self.try_upgrade(&waiter.request, now) else {
+                // Other entries may keep the lease beyond this one's `max_hold`. Then nothing else is due at its end.
+                let lease = self.queue.upgraded_by(&waiter.request);
+                let cap = lease.and_then(|it| it.cap_of(waiter.request.entry, self.thread.now));
+                if let Some(cap) = cap.filter(|&cap| cap < self.engine.time.last_tick()) {
+                    self.set_timer_by(cap);
+                }
                 continue;
             };
             let error = answer.as_ref().err();
