@@ -158,3 +158,17 @@ fn a_node_does_not_take_a_long_key_for_lost_that_has_left_it_long_ago() {
         assert_eq!(part(&net[1]).keep_alive().now(), Some(Ok(())));
     }
 }
+
+#[test]
+fn a_range_that_has_expired_before_its_detach_is_lost_on_the_next_node() {
+    for (net, shard) in nets() {
+        let (mut transaction, space) = (net[0].transaction(1, TTL), net[0].space("index"));
+        transaction
+            .try_lock_range(&space, 1..9, Mode::Shared)
+            .unwrap();
+        net.pass(31, || ());
+        let (id, _space) = (transaction.detach(), net[1].space("index"));
+        net.hand_over(&shard, 0, 1);
+        assert!(is_lost(&net[1].transaction_by_id(id, TTL).keep_alive()));
+    }
+}

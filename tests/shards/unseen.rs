@@ -272,3 +272,19 @@ fn a_lock_that_is_cancelled_before_another_node_has_answered_is_not_held() {
     ));
     assert_eq!((transaction.len(), net.lens()), (1, [0, 1, 0]));
 }
+
+#[test]
+fn a_request_by_id_that_is_refused_does_not_stop_the_late_rollback_of_its_guard() {
+    let net = Net::new(HASHED, 0);
+    let _reader = net[0].acquire("row", 2, TTL).shared().try_now().unwrap();
+    let mut transaction = net[0].transaction(1, TTL).with_age(1);
+    let savepoint = transaction.savepoint();
+    transaction.try_lock("row", Mode::Shared).unwrap();
+    net.hand_over(0, 0, 1);
+    net.cut(true);
+    transaction.rollback_to(savepoint);
+    let part = net[1].transaction_by_id(transaction.detach(), TTL);
+    assert!(part.try_lock("row", Mode::Exclusive).is_err());
+    net.replay();
+    assert_eq!(net.lens(), [0, 1, 0]);
+}

@@ -35,6 +35,15 @@ impl Published {
         self.locks.get(&key) == Some(&token)
     }
 
+    /// Whether a part has a lock on that key that only a guard has asked for.
+    pub(crate) fn is_guarded(&self, key: Key) -> bool {
+        self.locks.contains_key(&key)
+            && self
+                .part
+                .as_ref()
+                .is_some_and(|part| !part.steps.contains_key(&key))
+    }
+
     /// Lists a lock of a part, in place of an earlier one of its key.
     pub(crate) fn list(&mut self, (key, token): LockName, positions: Option<&Interval>) {
         let old = self.locks.insert(key, token);

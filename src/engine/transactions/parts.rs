@@ -29,7 +29,7 @@ use super::locks::{lost, moved};
 use crate::engine::forward::{Answers, Op};
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{LockName, Phase, Published, TransactionCore};
-use crate::routing::{ShardState, Span};
+use crate::routing::{Routing, ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::HolderId;
@@ -206,7 +206,10 @@ impl<L: Layout> TransactionHandler<'_, L> {
 
     /// The same for all shards of a lock.
     pub(crate) fn touch_lock(self, id: HolderId, lock: LockName) {
-        if let Some(span) = self.span_of(lock) {
+        // A lock whose name or bounds are forgotten is lost. Any shard may have had it.
+        let routing = self.engine.shards().node().map(|node| node.routes.routing);
+        let all = || (routing == Some(Routing::Ranges)).then(|| Span::keys("", ""));
+        if let Some(span) = self.span_of(lock).or_else(all) {
             self.engine.transactions.parts.touch(id, &span);
         }
     }
@@ -431,11 +434,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             };
             for (key, _) in locks.iter().copied().filter(|&lock| self.has_left(lock)) {
                 let mut state = core.state.lock();
-                if state
-                    .part
-                    .as_ref()
-                    .is_some_and(|part| !part.steps.contains_key(&key))
-                {
+                if state.is_guarded(key) {
                     state.locks.remove(&key);
                 }
             }

@@ -148,11 +148,20 @@ impl<'n> PartLock<'n> {
             None => self.find_part().inspect_err(|_| self.wish = None)?,
         };
         self.part.engine.transactions().call(&core, || {
+            let key = self.wish.as_ref().map(|wish| wish.key);
+            let guarded = key.filter(|&key| core.state.lock().is_guarded(key));
             if let Some(token) = ready!(self.take_turn(&core, waker)?) {
                 return Poll::Ready(Ok(token));
             }
             let answer = ready!(self.ask(ask).unwrap_or(Poll::Pending));
-            Poll::Ready(self.finish(answer))
+            let answer = self.finish(answer);
+            // Refused at once, it leaves the lock to its guard, whose release may be on its way.
+            if let Some(key) = guarded.filter(|_| answer.is_err())
+                && let Some(part) = &mut core.state.lock().part
+            {
+                part.steps.remove(&key);
+            }
+            Poll::Ready(answer)
         })
     }
 
