@@ -516,3 +516,23 @@ fn many_transactions_of_one_owner_move_with_shards_that_freeze_together() {
     }
     assert_eq!(next.len(), renewed.len());
 }
+
+#[test]
+fn a_range_that_has_lost_one_piece_frees_the_other() {
+    let (all, middle) = (Span::keys("", ""), 50_u64.to_be_bytes());
+    let (net, (low, high)) = (
+        Net::new(Routing::Ranges, &all),
+        all.split_at_key(middle).unwrap(),
+    );
+    let mut transaction = net[0].transaction(1, TTL);
+    transaction
+        .try_lock_range(&net[0].space("index"), 10..90, Mode::Exclusive)
+        .unwrap();
+    net[0].split(&low, &high, 2).unwrap();
+    net.hand_over(&low, 0, 1);
+    net.hand_over(&high, 0, 2);
+    net[1].close(&low).unwrap();
+    net[0].open(&low, 20).unwrap();
+    assert_eq!(transaction.commit().unwrap_err().remedy(), Remedy::Over);
+    assert_eq!(net.lens(), [0; 3]);
+}

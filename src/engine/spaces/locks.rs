@@ -240,7 +240,16 @@ impl<L: Layout> SpaceHandler<'_, L> {
                 return (owned, None);
             };
             let rest = (!own.has_left()).then(|| own.missing());
-            locked.end(name, Loss::Released);
+            // A range that has lost one piece may have others on other nodes. Their release has to find the way.
+            if owned.is_err()
+                && !in_part
+                && self.engine.forward().is_on()
+                && locked.is_exported_in(&own.whole)
+            {
+                locked.leave_route(name, Loss::Released, own.deadline);
+            } else {
+                locked.end(name, Loss::Released);
+            }
             (owned, rest)
         })
     }

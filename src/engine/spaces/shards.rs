@@ -332,15 +332,20 @@ impl<L: Layout> LockedSpace<'_, L> {
         if until <= self.thread.now || !self.state.table.get(name).is_some_and(is_needed) {
             return false;
         }
+        self.leave_route(name, Loss::Expired, until);
+        true
+    }
+
+    /// Ends what this node has of a lock, and keeps its bounds until that tick.
+    pub(super) fn leave_route(&mut self, name: LockName, loss: Loss, until: u64) {
         let Some(mut lock) = self.state.table.remove(name) else {
-            return false;
+            return;
         };
         if !lock.has_left() {
-            self.report_end(name, &mut lock, Loss::Expired);
+            self.report_end(name, &mut lock, loss);
         }
         (lock.parts, lock.deadline) = (Some(vec![]), until);
         self.state.table.insert(name, lock);
-        true
     }
 
     fn waiters_in(&self, span: &Span) -> Vec<Arc<Waiter>> {

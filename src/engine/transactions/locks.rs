@@ -264,6 +264,16 @@ impl<L: Layout> TransactionHandler<'_, L> {
         (released.map_err(gone(key, token)).and(confirmed), rest)
     }
 
+    /// Whether a range that its release has found lost may have pieces on other nodes.
+    #[cold]
+    pub(crate) fn has_rest(self, lock: LockName) -> bool {
+        let spaces = self.engine.spaces();
+        self.engine.forward().is_on()
+            && spaces
+                .of(lock.0)
+                .is_some_and(|space| spaces.has_left(&space, lock))
+    }
+
     fn release_lease(self, key: Key, token: u64) -> Result<(), TransactionError> {
         let engine = self.engine;
         let release = || {

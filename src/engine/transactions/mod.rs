@@ -258,11 +258,9 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         }
         // Any other error says that the lock is over.
         let whole = self.engine.transactions();
-        locks.retain(|&(key, token)| {
-            matches!(
-                whole.release(key, token),
-                Err(TransactionError::Moved { .. })
-            )
+        locks.retain(|&(key, token)| match whole.release(key, token) {
+            Err(TransactionError::Moved { .. }) => true,
+            released => released.is_err() && whole.has_rest((key, token)),
         });
         // A part lists them until they are released, so that a repeated abort waits for that.
         let mut state = core.state.lock();

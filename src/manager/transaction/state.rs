@@ -585,11 +585,15 @@ impl State {
             match self.release(engine, lock, &mut now) {
                 Ok(()) => {}
                 Err(TransactionError::Moved { .. }) => moved.push(lock.name()),
-                // A loss says more than a lapse.
-                Err(lost) if released == Err(TransactionError::AuthorityLost) => {
-                    released = Err(lost);
+                Err(lost) => {
+                    // A loss says more than a lapse.
+                    if matches!(released, Ok(()) | Err(TransactionError::AuthorityLost)) {
+                        released = Err(lost);
+                    }
+                    if engine.transactions().has_rest(lock.name()) {
+                        moved.push(lock.name());
+                    }
                 }
-                Err(lost) => released = released.and(Err(lost)),
             }
         }
         (released, moved)

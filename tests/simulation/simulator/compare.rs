@@ -242,6 +242,17 @@ impl World {
         };
         let wounded = self.spec.locks.iter().filter(is_unexplained);
         let wounded: Vec<_> = wounded.map(|lock| lock.group).collect();
+        // If it has no other lock, nothing shows whether the wound or the release has come first.
+        let gone = self
+            .spec
+            .locks
+            .iter()
+            .filter(|lock| lock.is_missing && lock.doubt.may_end);
+        for group in gone.filter_map(|lock| lock.group).collect::<Vec<_>>() {
+            if self.subject == Subject::Faults && self.spec.may_be_wounded(group) {
+                self.spec.group(group).may_be_over = true;
+            }
+        }
         self.spec.end(None, |lock| {
             lock.is_missing && lock.doubt.may_end && !wounded.contains(&lock.group)
         });

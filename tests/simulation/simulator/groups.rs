@@ -106,6 +106,7 @@ impl World {
             is_prepared: false,
             is_aborted: false,
             has_ended: false,
+            may_be_over: false,
         };
         self.spec.groups.insert(group, state);
         self.clients[at] = Some(Client {
@@ -153,7 +154,7 @@ impl World {
         let is_live = if self.spec.is_over(client.group) {
             Some(false)
         } else {
-            is_certain.then_some(true)
+            (is_certain && !group.may_be_over).then_some(true)
         };
         // A lease of a session that may have been released no longer counts.
         let counted: Vec<_> = locks

@@ -34,7 +34,9 @@
 //! - A call is unconfirmed only if a shard that it touches is exported, a term has lapsed, or messages are lost. It may
 //!   then take effect at any later time, and a forwarded release has to.
 //! - A waiter of a shard that has moved, and is not closed yet, may make another request the victim of a cycle.
-//! - A crash or a takeover ends the locks and delays of its shards.
+//! - A crash or a takeover ends the locks and delays of its shards. It also loses their memory of rollbacks by id, so the node
+//!   that has granted such a lock may report it as lost.
+//! - A transaction may be wounded for a lock whose release has not arrived.
 
 mod cluster;
 mod compare;

@@ -331,6 +331,19 @@ impl World {
             .clone()
             .for_each(|unit| self.spec.wipe(unit));
         self.late = None;
+        let (units, routing) = (&self.cluster.shards[at].units, self.spec.setting.routing);
+        for client in self
+            .clients
+            .iter()
+            .flatten()
+            .filter(|client| client.id().is_some() && !client.savepoints.is_empty())
+        {
+            let mut asked = client
+                .targets
+                .iter()
+                .flat_map(|target| target.units(routing));
+            self.spec.group(client.group).may_be_over |= asked.any(|unit| units.contains(&unit));
+        }
         let epoch = self.cluster.next_epoch();
         self.cluster
             .node(to)

@@ -92,6 +92,8 @@ pub(crate) struct Group {
     pub(crate) is_aborted: bool,
     /// Its caller has gone. Some of its locks may be left.
     pub(crate) has_ended: bool,
+    /// A lock that it has given up may have cost it its life: see "What a fault excuses".
+    pub(crate) may_be_over: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq)]

@@ -642,6 +642,8 @@ impl World {
         };
         (node != client.node && are_closed && have_left && !self.spec.locks.iter().any(is_leaving))
             .then_some(())?;
+        // Without forwarding, `take_moved` also has the locks that a rollback could not release. They may be over.
+        (old.tokens().count() == members.len()).then_some(())?;
         let (moved, locks) = (old.take_moved(), &self.cluster.hosts[node].locks);
         let mut new = locks.transaction(owner, ttl(length)).into_owned();
         let savepoint = Some(new.savepoint());

@@ -408,7 +408,7 @@ impl Spec {
         groups.flatten().filter(is_forbidden).collect()
     }
 
-    fn may_be_wounded(&self, group: u64) -> bool {
+    pub(crate) fn may_be_wounded(&self, group: u64) -> bool {
         let wounds = |request: &Request| {
             request.may_wait && self.forbidden(request, Waits::Possible).contains(&group)
         };
