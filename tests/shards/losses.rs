@@ -172,3 +172,37 @@ fn a_range_that_has_expired_before_its_detach_is_lost_on_the_next_node() {
         assert!(is_lost(&net[1].transaction_by_id(id, TTL).keep_alive()));
     }
 }
+
+#[test]
+fn a_prepare_checks_a_lock_of_whose_upgrade_another_shard_has_told_its_node() {
+    let net = Net::new(BY_CALLER, 0);
+    net[1].open(1, 1).unwrap();
+    let [key, other] = [0, 1].map(|shard| net[0].shard(shard).key("row"));
+    let first = [(key, part(&net[0]).try_lock(key, Mode::Shared).unwrap())];
+    net.hand_over(0, 0, 1);
+    for key in [key, other] {
+        part(&net[1]).try_lock(key, Mode::Exclusive).unwrap();
+    }
+    net.hand_over(1, 1, 0);
+    assert_eq!(part(&net[0]).prepare(first).now(), Some(Ok(())));
+    net[1].revoke(key).unwrap();
+    assert!(is_lost(&part(&net[0]).prepare(first)));
+}
+
+#[test]
+fn a_detach_that_comes_after_the_commit_hides_no_loss() {
+    for (net, shard) in nets() {
+        let mut transaction = net[0].transaction(1, TTL);
+        let lock = [(
+            LONG_NAME,
+            transaction.try_lock(LONG_NAME, Mode::Shared).unwrap(),
+        )];
+        net.hand_over(&shard, 0, 1);
+        net[1].revoke(LONG_NAME).unwrap();
+        net.cut(true);
+        let part = net[1].transaction_by_id(transaction.detach(), TTL);
+        assert!(is_lost(&part.commit(lock)));
+        net.replay();
+        assert!(is_lost(&part.commit(lock)));
+    }
+}

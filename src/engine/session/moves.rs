@@ -197,7 +197,7 @@ impl<L: Layout> SessionHandler<'_, L> {
                     away.push(lease);
                 }
                 Some(Err(_)) if matches!(op, Op::Close { .. }) => {
-                    away.extend(engine.shards().is_exported(key).then_some(lease))
+                    away.extend(engine.shards().is_exported(key).then_some(lease));
                 }
                 // The shard has thawed, and the session holds the lease again.
                 Some(Err(Unrenewed::InSession)) => _ = core.book.lock().moved.remove(&lease),

@@ -80,7 +80,10 @@ impl Published {
     pub(super) fn counts_on(&self, lock @ (key, token): LockName) -> bool {
         self.locks.get(&key).is_some_and(|&own| {
             (own == token || own > token && self.has_released(lock))
-                && !self.has_given_up((key, own))
+                && !self
+                    .part
+                    .as_ref()
+                    .is_some_and(|part| part.is_rolled_back(key))
         })
     }
 
@@ -264,7 +267,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             }
             // The end has overtaken it.
             (Op::Detach, Some(own)) if own == token && (is_aborted || has_ended) => {
-                self.give_up(core, lock, op)
+                self.give_up(core, lock, Op::Commit)
             }
             _ if is_aborted => Err(lost(key, token)),
             // A rollback may have come before the steps.

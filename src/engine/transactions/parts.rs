@@ -289,8 +289,13 @@ impl<L: Layout> TransactionHandler<'_, L> {
             check_running(&state)?;
             check_expected(expected, |lock| state.counts_on(lock))?;
             state.phase = Phase::Prepared;
+            // A named lock that another node has released may have been upgraded there.
+            let named = expected
+                .iter()
+                .filter_map(|&((key, _), _)| Some((key, *state.locks.get(&key)?)));
+            let mut locks: Vec<_> = named.filter(|&lock| state.has_given_up(lock)).collect();
             drop(state);
-            let locks = self.answerable(core.standing_locks(), expected);
+            locks.extend(self.answerable(core.standing_locks(), expected));
             self.apply_to_all(core, locks, Op::Prepare)
         })
     }

@@ -230,7 +230,7 @@ impl State {
     pub(super) async fn detach(&mut self, engine: &Engine, wait: Wait) -> HolderId {
         // A caller that is cancelled does not learn the id.
         let abort = scopeguard::guard(self.share(engine), |core| {
-            _ = engine.transactions().abort_part(&core)
+            _ = engine.transactions().abort_part(&core);
         });
         let (id, sent) = self.begin_detach(engine);
         // Calls by id find a lock that is lost.

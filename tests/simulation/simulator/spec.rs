@@ -78,6 +78,7 @@ pub(crate) struct Member {
 
 /// A transaction, a session, or the result of `acquire_all`.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Group {
     pub(crate) kind: Kind,
     pub(crate) owner: u64,
