@@ -20,7 +20,8 @@ mkdir -p "$tree"
 git ls-files -z --cached --others --exclude-standard | xargs -0 cp --parents -t "$tree"
 patches=$(find tests/teeth -name '*.patch' | sort)
 for patch in $patches; do
-    if ! patch --quiet --strip=1 --directory="$tree" <"$patch" >"$log" 2>&1; then
+    # With fuzz, a patch whose lines have changed may land in another function.
+    if ! patch --quiet --fuzz=0 --strip=1 --directory="$tree" <"$patch" >"$log" 2>&1; then
         echo "FAIL $(basename "$patch" .patch) does not apply"
         exit 1
     fi
