@@ -280,7 +280,7 @@ fn a_reentrant_waiter_that_an_upgrade_does_not_cover_is_told_of_the_deadlock() {
     let _before = Task::pending(ask(3));
     let mut writer = Task::pending(ask(1));
     drop(other);
-    assert!(matches!(upgrade.poll(), Some(Ok(_))));
+    assert!(matches!(upgrade.poll(), Some(Ok(()))));
     assert!(matches!(
         writer.poll(),
         Some(Err(AcquireError::Deadlock { .. }))
