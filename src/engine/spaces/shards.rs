@@ -291,8 +291,17 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     /// The tick at which the first own term of the shards with these intervals ends.
+    #[inline]
     pub(super) fn term_over(&self, intervals: &[Interval]) -> u64 {
-        let Some(routes) = self.routes().filter(|_| self.engine.time.has_shard_terms()) else {
+        if self.engine.time.has_shard_terms() {
+            self.term_over_slow(intervals)
+        } else {
+            ENDLESS
+        }
+    }
+
+    fn term_over_slow(&self, intervals: &[Interval]) -> u64 {
+        let Some(routes) = self.routes() else {
             return ENDLESS;
         };
         if routes.routing != Routing::Ranges {

@@ -140,20 +140,20 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
     /// Makes the shared part of a transaction. None of its locks was granted before the clock reading `begun`.
     pub(crate) fn register(self, owner: u64, ttl: Duration, begun: u64) -> Arc<TransactionCore> {
         let time = &self.engine.time;
-        let mut published = Published {
-            renew_at: time.part(time.tick_of(begun), ttl, 3),
-            ..Published::default()
-        };
+        let renew_at = time.part(time.tick_of(begun), ttl, 3);
         let mut stripe = self.engine.transactions.stripe(owner);
         stripe.begun += 1;
         let id = stripe.begun << STRIPE_BITS | Transactions::index(owner);
-        published.number = id ^ self.engine.outbox.origin();
         let core = Arc::new(TransactionCore {
             id,
             calls: Mutex::new(()),
             owner,
             ttl,
-            state: Mutex::new(published),
+            state: Mutex::new(Published {
+                number: id ^ self.engine.outbox.origin(),
+                renew_at,
+                ..Published::default()
+            }),
         });
         stripe.cores.insert((owner, core.id), Arc::clone(&core));
         core

@@ -427,6 +427,7 @@ impl State {
             return Ok(());
         }
         let is_light = lock.handle.queued_code().is_some()
+            && lock.key.space_of_lock().is_none()
             && engine.leases().is_sure(lock.key, *now)
             && engine.queues().release_light(lock.key, lock.token);
         let released = if is_light {
@@ -631,7 +632,7 @@ impl State {
         self.end_with(engine, first, |sent| away::confirm_now(engine, &sent, wait))
     }
 
-    /// The same with a function that takes the calls to other nodes, if there may be any.
+    /// The same with a function that takes the calls to other nodes, if there are any.
     #[inline(always)]
     pub(super) fn end_with(
         &mut self,
@@ -644,7 +645,10 @@ impl State {
         let (mut released, moved) = self.release_places(engine, first);
         self.locks.clear();
         if self.rare.is_some() || !moved.is_empty() {
-            released = released.and(confirm(self.end_rare(engine, core.as_deref(), moved)));
+            let sent = self.end_rare(engine, core.as_deref(), moved);
+            if !sent.is_empty() {
+                released = released.and(confirm(sent));
+            }
         }
         match phase {
             Some(Phase::Aborted(by)) => Err(TransactionError::Aborted { by }),
