@@ -278,7 +278,7 @@ pub enum TransactionError {
     /// Every handle of the manager was dropped, so the locks no longer protect their keys.
     Closed,
     /// A lock is on its way from a node that [forwards](crate::Node::forward_with), and was not confirmed in time. The move may
-    /// be called off, so try again here. A commit or a release goes on.
+    /// be called off, or the next node does not serve the lock yet, so try again here. A commit or a release goes on.
     #[non_exhaustive]
     Moving {
         /// The key of the lock.

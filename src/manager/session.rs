@@ -311,9 +311,9 @@ impl<'m> Session<'m> {
         let lock = self.core.book.lock().moved.first().copied();
         let outcome = Sent { answers, lock }.outcome(engine, wait).await;
         let mut unanswered = None;
-        for (lease, failure) in outcome.failed {
+        for &(lease, failure) in &outcome.failed {
             if failure == Failure::Unanswered {
-                unanswered = Some(engine.shards().departure(lease.0));
+                unanswered = Some(engine.forward().refusal(&outcome, lease.0));
             } else if notes_losses {
                 self.core.lose_moved(lease);
             }

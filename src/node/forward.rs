@@ -50,9 +50,9 @@ impl Node {
     /// back to `receive` of this one.
     ///
     /// Calls and answers may be lost, repeated, late or sent to a wrong node, also to this one. The node sends a call again
-    /// until it has an answer, for five minutes at most. `send` runs on the caller's thread or the driver's, outside all
-    /// locks. It may deliver at once, but should not wait for a network. It must not own a clone of this node, which would
-    /// then never be dropped.
+    /// until it has an answer, or has heard nothing for five minutes. `send` runs on the caller's thread or the driver's,
+    /// outside all locks. It may deliver at once, but should not wait for a network. It must not own a clone of this node,
+    /// which would then never be dropped.
     ///
     /// A call that returns a result waits for the answer: for one round trip, or until the move has ended. It blocks its thread,
     /// unless it is a form for tasks, such as [`commit_async`](crate::Transaction::commit_async). After `patience` it fails with

@@ -3,7 +3,7 @@
 use std::sync::mpsc::{self, Receiver};
 
 use tenure::node::Forwarded;
-use tenure::{Lease, Remedy, SessionError, TransactionError};
+use tenure::{Builder, Lease, Prevention, Remedy, SessionError, TransactionError};
 
 use super::*;
 
@@ -19,11 +19,20 @@ struct Link {
 
 impl Link {
     fn new() -> Self {
-        let ((home, clock), (network, calls)) = (two_shards(), mpsc::channel());
+        Self::with(|node, _| node)
+    }
+
+    fn with(options: fn(NodeBuilder, Builder) -> NodeBuilder) -> Self {
+        let (clock, (network, calls)) = (ManualClock::new(), mpsc::channel());
+        let locks = || LockManager::builder().clock(clock.clone());
+        let build = || options(builder(BY_CALLER, &clock), locks()).build();
+        let (home, next) = (build().unwrap(), build().unwrap());
+        home.open(0, 1).unwrap();
+        home.open(1, 1).unwrap();
         home.forward_with(PATIENCE, move |call| _ = network.send(call));
         Self {
-            next: node(BY_CALLER, &clock),
             home,
+            next,
             clock,
             calls,
         }
@@ -281,4 +290,112 @@ fn a_batch_of_releases_shares_one_round_trip() {
         assert_eq!(failed, [6]);
     });
     assert!(link.home.is_empty() && link.next.is_empty());
+}
+
+/// Otherwise an older transaction would wait for it on one node, and it would wait for that one on another.
+#[test]
+fn a_transaction_whose_prepare_was_cancelled_can_be_wounded_or_waits_nowhere() {
+    for round_trips in 0..2 {
+        let link =
+            Link::with(|node, locks| node.locks(locks.deadlock_prevention(Prevention::WoundWait)));
+        let mut young = link.home.shard(0).transaction(2, TTL).with_age(2);
+        young.try_lock("row", Mode::Exclusive).unwrap();
+        link.hand_over();
+        let mut prepare = Task::pending(young.prepare_async());
+        for _ in 0..round_trips {
+            link.deliver(link.calls.try_iter());
+            assert_eq!(prepare.poll(), None);
+        }
+        drop(prepare);
+        link.deliver(link.calls.try_iter());
+
+        let mut old = link.next.shard(0).transaction(1, TTL).with_age(1);
+        let has_wounded = Task::new(old.lock("row", Mode::Exclusive)).poll().is_some();
+        assert_eq!(has_wounded, round_trips == 0);
+        if !has_wounded {
+            let further = young.lock(link.home.shard(1).key("other"), Mode::Shared);
+            assert_eq!(Task::new(further).poll(), Some(Err(AcquireError::Prepared)));
+            link.run(young.prepare_async()).unwrap();
+            link.run(young.commit_async()).unwrap();
+        }
+    }
+}
+
+/// I5.
+#[test]
+fn a_heartbeat_that_a_release_has_overtaken_promises_no_more_than_the_ttl() {
+    let link = Link::new();
+    let mut transaction = link.home.shard(0).transaction(1, TTL);
+    let handle = transaction.handle();
+    transaction.try_lock("row", Mode::Exclusive).unwrap();
+    link.hand_over();
+    let mut heartbeat = Task::pending(handle.keep_alive_async());
+    let late: Vec<_> = link.calls.try_iter().collect();
+    transaction.restart();
+    link.deliver(link.calls.try_iter());
+    let other = link.home.shard(1).key("other");
+    transaction.try_lock(other, Mode::Exclusive).unwrap();
+    link.deliver(late);
+    assert_eq!(heartbeat.poll(), Some(Ok(transaction.deadline())));
+}
+
+fn with_long_terms() -> Link {
+    let link = Link::with(|node, _| node.with_shard_terms());
+    extend_term(&link.home, 0);
+    extend_term(&link.home, 1);
+    link
+}
+
+fn extend_term(node: &Node, shard: u32) {
+    let until = node.now().saturating_add(100 * TTL);
+    node.extend_shard_term(shard, until).unwrap();
+}
+
+#[test]
+fn a_late_release_frees_its_lease_although_the_key_was_shared_anew() {
+    let link = with_long_terms();
+    let mut transaction = link.home.shard(0).transaction(1, TTL).with_age(1);
+    let start = transaction.savepoint();
+    transaction.try_lock("row", Mode::Shared).unwrap();
+    link.hand_over();
+    transaction.rollback_to(start);
+    let late: Vec<_> = link.calls.try_iter().collect();
+    // The shard comes back without a term, so the release has to wait.
+    move_shard(&link.next, &link.home, 0, 3);
+    extend_term(&link.home, 0);
+    transaction.try_lock("row", Mode::Shared).unwrap();
+    move_shard(&link.home, &link.next, 0, 4);
+    extend_term(&link.next, 0);
+    assert_eq!(link.next.len(), 2);
+    link.deliver(late);
+    assert_eq!(link.next.len(), 1);
+    link.run(transaction.commit_async()).unwrap();
+    assert!(link.next.is_empty());
+}
+
+#[test]
+fn a_holder_is_told_to_try_again_while_the_next_node_has_no_term() {
+    let link = with_long_terms();
+    let shard = link.home.shard(0);
+    let lease = shard.try_acquire("a", 1, TTL).unwrap();
+    let session = shard.session(2, TTL).unwrap();
+    session.try_acquire("b").unwrap().detach();
+    let mut transaction = shard.transaction(3, TTL);
+    transaction.try_lock("c", Mode::Exclusive).unwrap();
+    link.hand_over();
+    let mut heartbeats = (
+        Task::pending(lease.renew_async(TTL)),
+        Task::pending(session.keep_alive_async()),
+        Task::pending(transaction.keep_alive_async()),
+    );
+    link.deliver(link.calls.try_iter());
+    link.pass(PATIENCE);
+    let remedies = [
+        heartbeats.0.poll().unwrap().unwrap_err().remedy(),
+        heartbeats.1.poll().unwrap().unwrap_err().remedy(),
+        heartbeats.2.poll().unwrap().unwrap_err().remedy(),
+    ];
+    assert_eq!(remedies, [Remedy::Retry; 3]);
+    extend_term(&link.next, 0);
+    link.run(transaction.keep_alive_async()).unwrap();
 }

@@ -206,3 +206,48 @@ fn a_detach_that_comes_after_the_commit_hides_no_loss() {
         assert!(is_lost(&part.commit(lock)));
     }
 }
+
+#[test]
+fn a_lock_that_was_rolled_back_is_no_loss_for_a_node_that_has_passed_it_on() {
+    let net = Net::new(BY_CALLER, 0);
+    net[1].open(1, 1).unwrap();
+    let (row, other) = (net[0].shard(0).key("row"), net[1].shard(1).key("other"));
+    part(&net[0]).try_lock(row, Mode::Exclusive).unwrap();
+    net.hand_over(0, 0, 1);
+    net.hand_over(0, 1, 2);
+    assert_eq!(part(&net[0]).rollback(0..1).now(), Some(Ok(())));
+    net.hand_over(0, 2, 0);
+    let second = part(&net[1]).at_step(1);
+    let token = second.try_lock(other, Mode::Exclusive).unwrap();
+    assert_eq!(second.keep_alive().now(), Some(Ok(())));
+    assert_eq!(second.prepare([(other, token)]).now(), Some(Ok(())));
+    assert_eq!(second.commit([(other, token)]).now(), Some(Ok(())));
+}
+
+/// Without its space, the key of a range hashes to any slot.
+#[test]
+fn a_node_without_the_space_of_a_range_answers_for_it() {
+    for is_aborted in [false, true] {
+        let net = Net::new(Routing::Hashed { slots: 64 }, 0..64);
+        let own = net[0].slot_of("index").unwrap();
+        net[0].close(0..64).unwrap();
+        for slot in 0..64 {
+            net[if slot == own { 0 } else { 2 }].open(slot, 2).unwrap();
+        }
+        for slot in (0..64).filter(|&slot| slot != own) {
+            net.hand_over(slot, 2, 1);
+        }
+        let space = net[0].space("index");
+        let locked = part(&net[0]).try_lock_range(&space, 1..9, Mode::Exclusive);
+        locked.unwrap();
+        net.hand_over(own, 0, 1);
+        assert_eq!(part(&net[1]).abort().now(), Some(Ok(())));
+        net.hand_over(own, 1, 2);
+        if is_aborted {
+            assert_eq!(part(&net[0]).abort().now(), Some(Ok(())));
+        } else {
+            let kept = part(&net[0]).keep_alive().now();
+            assert_eq!(kept.unwrap().unwrap_err().remedy(), Remedy::Over);
+        }
+    }
+}

@@ -103,6 +103,8 @@ pub(crate) struct Outcome {
     /// The first tick at which one of the locks that are in force may end.
     pub(crate) until: u64,
     pub(crate) failed: Vec<(LockName, Failure)>,
+    /// A receiver has said [`Verdict::Later`]. So the calls get through, and the holder is to try again, not to go elsewhere.
+    pub(crate) was_put_off: bool,
     /// The locks of checks, each with the tick until which it is safe. It has a stamp if all its pieces have the same.
     pub(crate) checked: BTreeMap<LockName, (u64, Option<Stamp>)>,
 }
@@ -139,6 +141,7 @@ impl Answers {
         let outcome = Outcome {
             until: ENDLESS,
             failed: vec![],
+            was_put_off: false,
             checked: BTreeMap::new(),
         };
         Arc::new(Self(Mutex::new(State {
@@ -159,6 +162,10 @@ impl Answers {
             Ok(until) => outcome.until = outcome.until.min(until),
             Err(failure) => outcome.failed.push((lock, failure)),
         }
+    }
+
+    pub(super) fn note_later(&self) {
+        self.0.lock().outcome.was_put_off = true;
     }
 
     pub(super) fn note_check(&self, lock: LockName, until: u64, stamp: Option<Stamp>) {

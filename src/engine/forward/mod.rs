@@ -39,11 +39,11 @@ use self::receipts::Receipts;
 use super::Engine;
 use crate::error::TransactionError;
 use crate::queue::{IntervalIndex, LockName, Steps};
-use crate::routing::Span;
+use crate::routing::{NotServed, ShardState, Span};
 use crate::sync::wake::{call_each, discard, run_unless_postponed};
 use crate::sync::{Arc, Mutex};
 use crate::table::Layout;
-use crate::types::{FencingToken, Interval, Mode};
+use crate::types::{FencingToken, Interval, Key, Mode};
 
 /// A call that has had no verdict for so long is given up.
 const PATIENCE: Duration = Duration::from_secs(300);
@@ -287,12 +287,23 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
             match failure {
                 Failure::Over => TransactionError::Lost { key, token },
                 Failure::Aborted(by) => TransactionError::Aborted { by },
-                Failure::Unanswered if self.is_on() && !self.is_elsewhere(lock) => {
+                Failure::Unanswered
+                    if self.is_on() && (outcome.was_put_off || !self.is_elsewhere(lock)) =>
+                {
                     TransactionError::Moving { key, token }
                 }
                 Failure::Unanswered => TransactionError::Moved { key, token },
             }
         })
+    }
+
+    /// What the holder of a lease is told if its call has no verdict.
+    pub(crate) fn refusal(self, outcome: &Outcome, key: Key) -> NotServed {
+        let mut refusal = self.engine.shards().departure(key);
+        if outcome.was_put_off && self.is_on() {
+            refusal.state = ShardState::Frozen;
+        }
+        refusal
     }
 
     /// Ends the wait for these verdicts after that time. Those that are missing then count against the lock.
@@ -441,8 +452,12 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
                 let pause = FIRST_PAUSE * (1 << pending.tries.saturating_sub(1).min(7));
                 let pause = pending.call.pause(pause.min(LONGEST_PAUSE));
                 (pending.heard, pending.due) = (tick, time.after(tick, pause).max(tick + 1));
+                let answers = pending.answers.upgrade();
                 calls.insert(pending);
                 drop(calls);
+                if let Some(answers) = answers {
+                    answers.note_later();
+                }
                 return self.set_alarm();
             }
         };

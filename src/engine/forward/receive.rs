@@ -81,7 +81,7 @@ impl<L: Layout> ForwardHandler<'_, L> {
     /// The tick until which the lock lasts, or why it does not. `None` if that can't be said now.
     pub(super) fn apply(self, call: &Call) -> Option<Result<u64, Failure>> {
         let (engine, lock, op) = (self.engine, call.lock, call.op);
-        let transactions = engine.transactions().in_part();
+        let transactions = engine.transactions().for_call(call);
         let result = match call.member {
             Member::Guard(entry) => return self.apply_to_lease(lock, entry, op),
             Member::Session(id) => {

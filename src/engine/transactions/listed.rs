@@ -259,6 +259,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let (listed, has_released) = (state.locks.get(&key).copied(), state.has_released(lock));
         let is_aborted = check_not_aborted(&state).is_err();
         let has_ended = state.phase == Phase::Ended;
+        let is_rolled_back = state.part.as_ref().is_some_and(|it| it.is_rolled_back(key));
         drop(state);
         match (op, listed) {
             // A piece of a range or a late grant may be left that the abort has not seen.
@@ -281,6 +282,12 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 };
                 self.apply_to_listed(core, lock, op)
             }
+            // Another node has carried out the rollback, and the sender has not heard of it.
+            (Op::Check | Op::Renew(_) | Op::Prepare, Some(own))
+                if own == token && has_released && is_rolled_back =>
+            {
+                Ok(self.after_release(op))
+            }
             (_, Some(own)) if own == token => self.apply_to_listed(core, lock, op),
             // The sender knows only the token from before an upgrade. A guard's release means that token alone.
             (Op::Check | Op::Renew(_) | Op::Prepare | Op::Rollback(..) | Op::Commit, Some(own))
@@ -295,8 +302,19 @@ impl<L: Layout> TransactionHandler<'_, L> {
             {
                 self.give_up(core, lock, op)
             }
-            _ if has_released || matches!(op, Op::Rollback(..)) => Ok(ENDLESS),
+            _ if has_released || matches!(op, Op::Rollback(..)) => Ok(self.after_release(op)),
+            // The guard has shared the key anew while this release was on its way, so the part lists only that lease.
+            (Op::Release { .. }, Some(_)) => self.apply_to_lock(lock, op, None),
             _ => Err(lost(key, token)),
+        }
+    }
+
+    /// The answer for a lock that the transaction has given up. That of a heartbeat has to hold for the locks taken since.
+    fn after_release(self, op: Op) -> u64 {
+        let time = &self.engine.time;
+        match op {
+            Op::Renew(ttl) => time.after(time.tick_of(time.now()), ttl),
+            _ => ENDLESS,
         }
     }
 

@@ -58,7 +58,16 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 engine.spaces().owned(&space, (key, token), self.in_part),
                 Err(Gone::NotServed(_))
             ),
-            None => engine.shards().is_exported(key),
+            None => !self.in_space && engine.shards().is_exported(key),
+        }
+    }
+
+    /// The error for a key that is in no space here, and that routes to an exported shard.
+    fn left(self, key: Key, token: u64) -> TransactionError {
+        if self.in_space {
+            lost(key, token)
+        } else {
+            moved(key, token)
         }
     }
 
@@ -81,7 +90,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
         let until = || engine.leases().owned_until(&self.name(key, token));
         let until = engine.shards().for_holder(key, until);
-        until.ok_or(moved(key, token))?.ok_or(lost(key, token))
+        until.ok_or(self.left(key, token))?.ok_or(lost(key, token))
     }
 
     /// The lock, if it is on this node as far as its shards are, and a transaction of that owner may take it over.
@@ -198,7 +207,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 None => self.renew_slow(&name, deadline, now),
             };
             let renewed = engine.shards().for_holder(key, renew);
-            renewed.unwrap_or(Err(moved(key, token)))
+            renewed.unwrap_or(Err(self.left(key, token)))
         };
         let until = self.confirm((key, token), renewed?)?;
         // A manager that has lost its reservation promises nothing new.
@@ -239,7 +248,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             engine.leases().weaken(&name, mode).ok()
         };
         let weaker = engine.shards().for_holder(key, change);
-        weaker.ok_or(moved(key, token))?.ok_or(lost(key, token))
+        weaker.ok_or(self.left(key, token))?.ok_or(lost(key, token))
     }
 
     /// Releases a lock that no fast path has released. Fails unless it was in force until now.
@@ -286,7 +295,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         released.map_err(|unreleased| match unreleased {
             Unreleased::Ended(_) => lost(key, token),
             Unreleased::Lapsed => TransactionError::AuthorityLost,
-            Unreleased::Exported => moved(key, token),
+            Unreleased::Exported => self.left(key, token),
         })
     }
 

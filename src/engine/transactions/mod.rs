@@ -26,7 +26,7 @@ pub(crate) use self::moves::SavedTransaction;
 pub(crate) use self::parts::{Confirming, Expected};
 pub(super) use self::publishers::Publishers;
 use super::Engine;
-use super::forward::{Answers, Member, Op};
+use super::forward::{Answers, Call, Member, Op};
 use super::shards::ById;
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{LockName, Phase, Published, TransactionCore};
@@ -119,6 +119,8 @@ pub(crate) struct TransactionHandler<'e, L: Layout> {
     engine: &'e Engine<L>,
     /// A range counts as far as this node has it: the call is a forwarded one, and goes on to its other shards.
     in_part: bool,
+    /// That call is for a lock in a space. If the node has dropped the space, the key says nothing about the lock's shard.
+    in_space: bool,
 }
 
 impl<'e, L: Layout> TransactionHandler<'e, L> {
@@ -127,6 +129,7 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         Self {
             engine,
             in_part: false,
+            in_space: false,
         }
     }
 
@@ -134,6 +137,19 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         Self {
             in_part: true,
             ..self
+        }
+    }
+
+    /// The handler for a forwarded call.
+    pub(in crate::engine) fn for_call(self, call: &Call) -> Self {
+        let (key, node) = (call.lock.0, self.engine.shards().node());
+        // A raw key may have the same form. Its call goes to the key's own position.
+        let is_own = |position: &[u8]| position == call.position;
+        let in_space = key.space_of_lock().is_some()
+            && node.and_then(|node| node.routes.at(key, None, is_own)) != Some(true);
+        Self {
+            in_space,
+            ..self.in_part()
         }
     }
 

@@ -25,9 +25,12 @@ impl Lease<'_> {
     async fn ask(&self, op: Op, member: Member, wait: Wait) -> Result<u64, RenewError> {
         let engine = self.engine.get();
         let sent = away::send(engine, &[self.lock_name()], op, member);
-        match sent.outcome(engine, wait).await.result() {
+        let outcome = sent.outcome(engine, wait).await;
+        match outcome.result() {
             Ok(until) => Ok(until),
-            Err((_, Failure::Unanswered)) => Err(engine.shards().departure(self.key).into()),
+            Err(((key, _), Failure::Unanswered)) => {
+                Err(engine.forward().refusal(&outcome, key).into())
+            }
             Err(_) => Err(RenewError::Expired {
                 token: self.token(),
             }),
@@ -231,9 +234,12 @@ impl Release {
             Self::Done(result) => return result,
             Self::Forwarded(sent) => sent,
         };
-        match sent.outcome(engine, wait).await.result() {
+        let outcome = sent.outcome(engine, wait).await;
+        match outcome.result() {
             Ok(_) => Ok(()),
-            Err(((key, _), Failure::Unanswered)) => Err(engine.shards().departure(key).into()),
+            Err(((key, _), Failure::Unanswered)) => {
+                Err(engine.forward().refusal(&outcome, key).into())
+            }
             Err(((_, token), _)) => Err(ReleaseError::Expired {
                 token: FencingToken::granted(token),
             }),

@@ -26,8 +26,6 @@ mod state;
 use std::fmt;
 use std::time::Duration;
 
-use scopeguard::ScopeGuard;
-
 pub use self::handle::TransactionHandle;
 pub use self::keys::TransactionLock;
 use self::list::Lock;
@@ -366,7 +364,9 @@ impl Transaction<'_> {
     ///
     /// # Errors
     ///
-    /// Those of [`commit`](Self::commit). Nothing changes then.
+    /// Those of [`commit`](Self::commit). Nothing changes then, with one exception. Locks that have moved are checked in one
+    /// round trip, and prepared in a second. If that one fails, the transaction takes no further lock: call this again, or
+    /// [`restart`](Self::restart).
     pub fn prepare(&mut self) -> Result<(), TransactionError> {
         blocking(self.prepare_with(Wait::Block))
     }
@@ -391,28 +391,25 @@ impl Transaction<'_> {
             state.share(engine);
         }
         state.check(engine)?;
-        let mut before = Phase::Active;
+        if engine.shards().has_exported() {
+            // First a check that changes nothing: no call takes the prepared state back from another node.
+            away::confirm(engine, state.unlocking(), wait).await?;
+            state.confirm_away(engine, Op::Check, wait).await?;
+        }
         if let Some(core) = &state.core {
             let mut published = core.state.lock();
             if let Phase::Aborted(by) = published.phase {
                 return Err(TransactionError::Aborted { by });
             }
-            before = std::mem::replace(&mut published.phase, Phase::Prepared);
+            published.phase = Phase::Prepared;
         }
+        // Also if an error follows. A transaction that some node would not wound must wait nowhere, or it could close a cycle.
+        state.set_prepared();
         // An export reads the phase after it has marked its shard. So it has the new one, or this check finds the mark.
         if engine.shards().has_exported() {
-            let undo = scopeguard::guard(state.share(engine), |core| {
-                let mut published = core.state.lock();
-                if published.phase == Phase::Prepared {
-                    published.phase = before;
-                }
-            });
             state.check(engine)?;
-            away::confirm(engine, state.unlocking(), wait).await?;
             state.confirm_away(engine, Op::Prepare, wait).await?;
-            ScopeGuard::into_inner(undo);
         }
-        state.set_prepared();
         Ok(())
     }
 

@@ -238,7 +238,8 @@ impl<'n> TransactionPart<'n> {
     ///
     /// To return to a savepoint, pass the steps from there up to the next one that you will use. Later requests at these
     /// steps fail, and a late rollback leaves later steps alone. Send it to each node that was asked at these steps, or to
-    /// those that have their keys now.
+    /// those that have their keys now. These remember it for three TTLs without a call. After so long a silence, a node that was
+    /// not told may report the lock as [`Lost`](TransactionError::Lost).
     ///
     /// # Errors
     ///
@@ -279,6 +280,8 @@ impl<'n> TransactionPart<'n> {
     /// Pass the `locks` that this node should have, with their tokens: those that it has granted, or those whose keys it
     /// serves now. Only so can it tell that a crash has lost one. Pass the token from before an upgrade too: after a crash,
     /// the upgrade is granted as a new lock. The key of a range is that of [`Space::key`].
+    ///
+    /// It may take effect although it fails. So from the first call on, ask no node for a further lock.
     ///
     /// # Errors
     ///
