@@ -26,7 +26,8 @@ use crate::routing::{NotServed, ShardState};
 pub enum Remedy {
     /// Ask the node that serves the key now. Only that one knows whether a lock is in force.
     Elsewhere,
-    /// Try again later. A lock that you hold may still be in force, but do not count on it until a call succeeds.
+    /// Try again later. A lock that you hold may still be in force, but do not count on it until a call succeeds. After a
+    /// commit or a close that has consumed its guard, it means that the locks are given up, but were not confirmed.
     Retry,
     /// The lock, the session or the transaction is over. Stop the work under it, and begin again.
     Over,

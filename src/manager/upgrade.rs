@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use super::acquire::State;
 use crate::engine::Entered;
 use crate::engine::block_on::block_on;
-use crate::error::AcquireError;
+use crate::error::{AcquireError, Remedy};
 use crate::manager::Lease;
 use crate::manager::away::Wait;
 use crate::queue::{Acquired, PlainRequest, Request};
@@ -119,7 +119,7 @@ impl Upgrading {
                 }
                 Err(error) => {
                     self.state = State::Done;
-                    return Poll::Ready(Err(error));
+                    return Poll::Ready(Err(explain(lease, error)));
                 }
             }
         }
@@ -129,7 +129,7 @@ impl Upgrading {
         match waiter.poll(context) {
             Poll::Ready(answer) => {
                 self.state = State::Done;
-                Poll::Ready(learn(lease, answer, self.wait))
+                Poll::Ready(learn(lease, answer, self.wait).map_err(|error| explain(lease, error)))
             }
             Poll::Pending => Poll::Pending,
         }
@@ -170,6 +170,23 @@ impl Upgrading {
         }
         self.state = State::Done;
     }
+}
+
+/// A shard that was closed without an export has ended the lease, so no other node has it.
+fn explain(lease: &Lease<'_>, error: AcquireError) -> AcquireError {
+    let (shards, key) = (lease.engine_ref().get().shards(), lease.key());
+    let is_closed = || {
+        shards
+            .check(key)
+            .is_err_and(|refusal| refusal.remedy() != Remedy::Retry)
+    };
+    if matches!(error, AcquireError::NotServed { .. })
+        && shards.for_holder(key, is_closed) == Some(true)
+    {
+        let token = lease.token();
+        return AcquireError::Lapsed { token };
+    }
+    error
 }
 
 /// Takes the waiter's answer. If the stronger lease is over by now, the old one is over as well, and

@@ -399,3 +399,39 @@ fn a_holder_is_told_to_try_again_while_the_next_node_has_no_term() {
     extend_term(&link.next, 0);
     link.run(transaction.keep_alive_async()).unwrap();
 }
+
+#[test]
+fn heartbeats_keep_locks_through_a_long_time_without_a_term_on_either_node() {
+    for has_moved in [false, true] {
+        let link = Link::with(|node, _| node.with_shard_terms());
+        let until = link.home.now().saturating_add(SECOND);
+        link.home.extend_shard_term(0, until).unwrap();
+        let shard = link.home.shard(0);
+        let lease = shard.try_acquire("a", 1, TTL).unwrap();
+        let session = shard.session(2, TTL).unwrap();
+        session.try_acquire("b").unwrap().detach();
+        let mut transaction = shard.transaction(3, TTL);
+        transaction.try_lock("c", Mode::Exclusive).unwrap();
+        if has_moved {
+            link.hand_over();
+        }
+        for _ in 0..9 {
+            link.pass(TTL / 3);
+            let confirmed = [
+                matches!(Task::new(lease.renew_async(TTL)).poll(), Some(Ok(_))),
+                matches!(Task::new(session.keep_alive_async()).poll(), Some(Ok(_))),
+                matches!(
+                    Task::new(transaction.keep_alive_async()).poll(),
+                    Some(Ok(_))
+                ),
+            ];
+            assert_eq!(confirmed, [false; 3]);
+            link.deliver(link.calls.try_iter());
+        }
+        let owner = if has_moved { &link.next } else { &link.home };
+        extend_term(owner, 0);
+        for key in ["a", "b", "c"] {
+            assert!(owner.shard(0).holder(key).unwrap().is_some(), "{key}");
+        }
+    }
+}

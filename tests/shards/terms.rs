@@ -1,6 +1,6 @@
 //! The term of a node, and those of its shards.
 
-use tenure::{Loss, Remedy, SessionError, TransactionError, ValidateError};
+use tenure::{HolderId, Loss, Remedy, SessionError, TransactionError, ValidateError};
 
 use super::*;
 
@@ -238,4 +238,40 @@ fn a_lock_keeps_its_ttl_through_a_thaw_and_two_moves() {
     move_shard(b, a, 0, 3);
     extend(60);
     assert_eq!(left(), [TTL; 2]);
+}
+
+#[test]
+fn a_node_without_a_term_still_says_which_shards_and_locks_it_does_not_have() {
+    for (routing, shard) in [
+        (Routing::Hashed { slots: 4 }, Span::from(0..4)),
+        (Routing::Ranges, Span::keys("", "")),
+    ] {
+        let clock = ManualClock::new();
+        let node = builder(routing, &clock).with_term().build().unwrap();
+        node.extend_term(node.now().saturating_add(SECOND));
+        node.open(&shard, 1).unwrap();
+        let shared = node.acquire(LONG_NAME, 1, TTL).shared();
+        let mut lease = shared.try_now().unwrap();
+        node.close(&shard).unwrap();
+        for _ in 0..2 {
+            let (space, mut transaction) = (node.space("index"), node.transaction(2, TTL));
+            let part = node.transaction_by_id(HolderId::new(3, 1), TTL);
+            let errors = [
+                node.try_acquire(LONG_NAME, 2, TTL).err(),
+                node.acquire(LONG_NAME, 2, TTL).wait().err(),
+                node.acquire_all([LONG_NAME, "b"], 2, TTL).wait().err(),
+                transaction.try_lock(LONG_NAME, Mode::Shared).err(),
+                transaction.try_lock_range(&space, 1..9, Mode::Shared).err(),
+                part.try_lock(LONG_NAME, Mode::Shared).err(),
+            ];
+            let closed = Some(not_served(ShardState::Closed, 1));
+            assert!(errors.iter().all(|error| *error == closed), "{errors:?}");
+            assert_eq!(lease.renew(TTL).unwrap_err().remedy(), Remedy::Over);
+            assert_eq!(
+                lease.upgrade(TTL).wait().unwrap_err().remedy(),
+                Remedy::Over
+            );
+            clock.advance(2 * SECOND);
+        }
+    }
 }

@@ -16,13 +16,13 @@ use crate::table::{BY_TOKEN, Layout, Name, Unrenewed};
 impl<L: Layout> ForwardHandler<'_, L> {
     pub(crate) fn receive(self, call: &Call) -> Verdict {
         self.receive_if_here(call).unwrap_or_else(|| {
-            self.prolong_copy(call);
+            self.prolong_unconfirmed(call);
             Verdict::Later
         })
     }
 
-    /// Lets a heartbeat prolong the copy of a lock in a shard that is exported, and may thaw. It confirms nothing.
-    fn prolong_copy(self, call: &Call) {
+    /// Lets a heartbeat prolong a lock whose shard may serve again: it is exported and may thaw, or has no term yet.
+    fn prolong_unconfirmed(self, call: &Call) {
         let (engine, transactions) = (self.engine, self.engine.transactions().in_part());
         if !matches!(call.op, Op::Renew(_)) || engine.shards().is_closed_at(&call.position) {
             return;
@@ -54,7 +54,11 @@ impl<L: Layout> ForwardHandler<'_, L> {
                 .then(|| record.span.end().to_vec());
             drop(map);
             let now = time.precise_now();
-            if engine.is_closed() || term <= time.tick_of(now) {
+            if engine.is_closed() {
+                return Some(Verdict::Later);
+            }
+            if term <= time.tick_of(now) {
+                self.prolong_unconfirmed(call);
                 return Some(Verdict::Later);
             }
             let left = |until: u64| time.nanos_until(until.min(term).min(time.last_tick()), now);

@@ -52,7 +52,8 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
             Ok(deadline) if plain.at_least <= MAX_AT_LEAST => deadline,
             refused => {
                 thread_state::put(state);
-                return Err(Denied::Other(plain.refused(refused.err())));
+                let error = self.engine.shards().refuse(plain, refused.err());
+                return Err(Denied::Other(error));
             }
         };
         if self.engine.observers.is_on() {

@@ -68,7 +68,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         let waits =
             may_wait && bad == Some(BadTtl::NoAuthority) && engine.authority.is_awaited_by(request);
         if bad.is_some() && !waits || plain.at_least > MAX_AT_LEAST {
-            return Err(Denied::Other(plain.refused(bad)));
+            return Err(Denied::Other(engine.shards().refuse(plain, bad)));
         }
         if let Mode::Permit { of } = request.mode
             && !(1..=MAX_PERMITS).contains(&of)

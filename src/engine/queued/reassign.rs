@@ -87,7 +87,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             .deadline(plain.key, engine.time.now(), plain.ttl)
             .err();
         if bad.is_some() || plain.at_least > MAX_AT_LEAST {
-            return Err(plain.refused(bad));
+            return Err(engine.shards().refuse(plain, bad));
         }
         let (key, hash) = (plain.key, engine.table.hash(plain.key));
         let acquired = engine.with(engine.time.now(), |thread| {

@@ -65,7 +65,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             .deadline(plain.key, engine.time.now(), plain.ttl)
         {
             Err(BadTtl::NoAuthority) if engine.authority.is_awaited_by(request) => {}
-            Err(bad) => return Err(plain.refused(Some(bad))),
+            Err(bad) => return Err(engine.shards().refuse(plain, Some(bad))),
             Ok(_) => {}
         }
         debug_assert!(plain.at_least <= MAX_AT_LEAST, "an upgrade asks for none");

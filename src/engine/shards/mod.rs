@@ -46,7 +46,9 @@ pub(crate) use self::served::Awaited;
 use self::served::Awaiting;
 use super::Engine;
 use super::thread_state::{self, ThreadState};
+use super::ticks::BadTtl;
 use crate::error::AcquireError;
+use crate::queue::PlainRequest;
 use crate::routing::{NotServed, Routes, Routing, ShardState, Span};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering, facade};
@@ -140,6 +142,18 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         match self.check(key) {
             Err(refusal) if self.is_nameless(key, refusal) => Err(AcquireError::Unroutable),
             checked => Ok(checked?),
+        }
+    }
+
+    /// The error of a request that is refused before a look at its key. A caller that should ask another node is told that,
+    /// whatever the term of this one is.
+    #[cold]
+    pub(super) fn refuse(self, plain: &PlainRequest, bad: Option<BadTtl>) -> AcquireError {
+        match (bad, self.check(plain.key)) {
+            (Some(BadTtl::NoAuthority), Err(refusal)) if refusal.state == ShardState::Closed => {
+                refusal.into()
+            }
+            _ => plain.refused(bad),
         }
     }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{LockedSpace, SpaceCore, SpaceHandler};
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Denied, Entered};
-use crate::error::AcquireError;
+use crate::error::{AcquireError, Remedy};
 use crate::queue::{Acquired, LockName, RangeAsk, RangeLock, Request, Waiter};
 use crate::routing::ShardState;
 use crate::sync::Arc;
@@ -93,6 +93,13 @@ impl<L: Layout> LockedSpace<'_, L> {
         let waits_for_authority = *may_wait && engine.authority.is_awaited_by(request);
         match self.deadline(ask, plain.ttl) {
             Err(BadTtl::NoAuthority) if waits_for_authority => {}
+            // A caller that should ask another node is told that.
+            Err(BadTtl::NoAuthority) => {
+                return Err(match self.gate(&ask.interval, false) {
+                    Err(error) if error.remedy() == Remedy::Elsewhere => error,
+                    _ => AcquireError::AuthorityLost,
+                });
+            }
             Err(bad) => return Err(plain.refused(Some(bad))),
             Ok(_) => {}
         }

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use super::{Lease, bad_ttl, release_error, renew_error};
+use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, Failure, Member, Op, Unreleased};
 use crate::error::{ReleaseError, RenewError};
 use crate::manager::away::{self, Sent, Wait, blocking};
@@ -79,7 +80,13 @@ impl Lease<'_> {
                 .time
                 .renewal(now, ttl)
                 .map_err(|bad| bad_ttl(ttl, bad))?;
-            let deadline = engine.authority().deadline(self.key, now, ttl);
+            let deadline = match engine.authority().deadline(self.key, now, ttl) {
+                // The term may be back in time, and the lease may be over whatever the term is.
+                Err(BadTtl::NoAuthority) if engine.shards().is_node() => {
+                    engine.time.deadline_of(now, ttl)
+                }
+                deadline => deadline,
+            };
             let deadline = deadline.map_err(|bad| bad_ttl(ttl, bad))?;
             let is_quiet = !engine.observers.is_on();
             let renewed = match is_quiet.then(|| engine.renew_fast(self.handle(), &name, &wanted)) {
