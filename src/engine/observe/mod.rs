@@ -121,8 +121,8 @@ impl Observers {
         for stream in &*streams {
             if stream.is_left() {
                 gone = true;
-            } else {
-                wakes.extend(stream.push(events.clone()));
+            } else if let Some(waker) = stream.push(events.clone()) {
+                wakes.push(waker);
             }
         }
         if gone {
