@@ -8,7 +8,7 @@ use crate::types::Timestamp;
 /// # Terms
 ///
 /// A *term* is the time for which no other node can be given the shards: your own lease on them. While it has lapsed,
-/// nothing is granted, renewed or confirmed. Calls fail with `AuthorityLost`, guards are not live, and waiters wait on. So a
+/// nothing is granted or confirmed. Calls fail with `AuthorityLost`, guards are not live, and waiters wait on. So a
 /// successor that waits for the end of your lease meets no live lock, even if this process is paused.
 ///
 /// A term does not shorten locks. Each lasts for its TTL, and is live again once the term is renewed.
