@@ -41,6 +41,7 @@ struct Server {
 struct Data {
     log: BTreeMap<u64, Vec<u8>>,
     sessions: BTreeMap<SessionId, Session>,
+    streams: BTreeMap<SessionId, BTreeMap<u64, Vec<u8>>>,
 }
 
 struct Session {
@@ -182,6 +183,45 @@ impl Store for Memory {
             .appended
             .wait_while_for(&mut data, has_no_news, timeout);
         !has_no_news(&mut data)
+    }
+
+    fn keeps_journals(&self) -> bool {
+        true
+    }
+
+    fn append_record(
+        &self,
+        session: SessionId,
+        number: u64,
+        record: &[u8],
+        keep_from: u64,
+    ) -> Result<(), StoreError> {
+        let mut data = self.data()?;
+        data.session(session)?;
+        let stream = data.streams.entry(session).or_default();
+        if stream.range(number..).next().is_none() {
+            *stream = stream.split_off(&keep_from);
+            stream.insert(number, record.to_vec());
+        }
+        Ok(())
+    }
+
+    fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
+        let data = self.data()?;
+        let stream = data.streams.get(&session).into_iter();
+        Ok(stream
+            .flat_map(|stream| stream.range((Excluded(after), Unbounded)))
+            .map(|(number, record)| (*number, record.clone()))
+            .collect())
+    }
+
+    fn streams(&self) -> Result<Vec<SessionId>, StoreError> {
+        Ok(self.data()?.streams.keys().copied().collect())
+    }
+
+    fn remove_stream(&self, session: SessionId) -> Result<(), StoreError> {
+        self.data()?.streams.remove(&session);
+        Ok(())
     }
 }
 

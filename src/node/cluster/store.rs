@@ -1,22 +1,24 @@
-//! What a cluster needs from a store: sessions that expire, one short log, and blobs.
+//! What a cluster needs from a store: sessions that expire, one short log, blobs, and streams.
 
 use std::error::Error;
 use std::fmt;
 use std::thread;
 use std::time::Duration;
 
-/// The most bytes in one entry of the log, or in one blob: 1 MiB.
+/// The most bytes in one entry of the log, one blob, or one record of a stream: 1 MiB.
 pub const MAX_VALUE: usize = 1 << 20;
 
 /// The shared, durable state of one [`Cluster`](super::Cluster).
 ///
-/// A store keeps three things, and never looks into their bytes:
+/// A store keeps four things, and never looks into their bytes:
 ///
 /// - **Sessions.** Each member has one. It ends when it is not kept alive for a term.
 /// - **A log** of entries with the indexes 1, 2, 3, and so on. It has the members, the shards, their owners and their
 ///   epochs. One entry can change any number of shards. Members remove old entries, so the log stays short.
 /// - **Blobs**, which carry the leases of a shard from one member to the next, and the calls of guards whose locks
 ///   have moved. They end with their session.
+/// - **Streams** of records, which are the journals of the members' locks. A stream belongs to one session, is durable, and
+///   outlives the session. Streams are optional: see [`keeps_journals`](Self::keeps_journals).
 ///
 /// # Rules for an implementation
 ///
@@ -25,7 +27,8 @@ pub const MAX_VALUE: usize = 1 << 20;
 ///    effect, or may take effect later. Members cope with both, and try again. A store may also retry any call itself.
 /// 3. A member calls from two threads of its own, and never from an async runtime. It also drops the store there.
 ///    [`keep_alive`](Self::keep_alive) must not wait behind a slow call of the other thread. A store should start no
-///    thread, and should connect at its first call, so that its constructor does not block.
+///    thread, and should connect at its first call, so that its constructor does not block. A member with a journal has a
+///    third thread for [`append_record`](Self::append_record). That call and the others must not wait behind each other.
 /// 4. At rest a member calls only `keep_alive`, [`wait`](Self::wait), and [`read`](Self::read) beyond the last entry.
 ///    These calls must not make the store grow.
 /// 5. Members act on each entry that [`read`](Self::read) returns, also if its append has failed. So `read` returns only
@@ -116,6 +119,81 @@ pub trait Store: Send + Sync + 'static {
         thread::sleep(timeout);
         false
     }
+
+    /// Whether the store has streams, and so implements the four methods below. The default is `false`.
+    ///
+    /// It must not block. A store that wraps another one has to pass on all five methods.
+    fn keeps_journals(&self) -> bool {
+        false
+    }
+
+    /// Adds a record of 1 to [`MAX_VALUE`] bytes durably to the stream of a session, if that session lives.
+    ///
+    /// The holder of a durable lock waits for this call, so it should take one round trip and one sync.
+    ///
+    /// - **The check of the session and the write are one atomic step.** Once any [`read`](Self::read) has missed a session,
+    ///   its stream never gains a record. Other members rely on that when they take over its locks.
+    /// - **Numbers** are 1, 2, 3, and so on, below 2^63. A member sends a record only after the one before it has succeeded,
+    ///   and through the same store. It never uses a number for two different contents.
+    /// - **A repeat** is no error. It succeeds only when the record is durable.
+    /// - **Records below `keep_from`** are removed in the same step or later, and never before this record is durable.
+    ///   `keep_from` is at most `number`, so the last record always stays. If a late repeat brings back a removed record, the
+    ///   next record has to remove it again.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::SessionEnded`] if the session has ended. The record may have been stored just before that, as after
+    /// [`StoreError::Unavailable`]. The default returns [`StoreError::Refused`].
+    fn append_record(
+        &self,
+        session: SessionId,
+        number: u64,
+        record: &[u8],
+        keep_from: u64,
+    ) -> Result<(), StoreError> {
+        let _ = (session, number, record, keep_from);
+        Err(no_streams())
+    }
+
+    /// Reads the records above `after` that the stream of any session still has, each with its number, in rising order.
+    ///
+    /// It may stop after some MiB, so call it again until the answer is empty. It returns only records that a crash or a
+    /// failover can't undo. Records below the last `keep_from` may still be there, also with gaps.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls. The default returns `Refused`.
+    fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
+        let _ = (session, after);
+        Err(no_streams())
+    }
+
+    /// Lists the sessions that have a stream, in any order, whether they have ended or not.
+    ///
+    /// A stream whose first append has failed may be listed, and have no records.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls. The default returns `Refused`.
+    fn streams(&self) -> Result<Vec<SessionId>, StoreError> {
+        Err(no_streams())
+    }
+
+    /// Removes the stream of a session that has ended, in one atomic step. It is no error if there is none.
+    ///
+    /// # Errors
+    ///
+    /// [`StoreError::Unavailable`] or [`StoreError::Refused`], as for all calls. The default returns `Refused`.
+    fn remove_stream(&self, session: SessionId) -> Result<(), StoreError> {
+        let _ = session;
+        Err(no_streams())
+    }
+}
+
+fn no_streams() -> StoreError {
+    StoreError::refused(
+        "it keeps no journals: implement `Store::keeps_journals` and the methods for streams, or join without a journal",
+    )
 }
 
 /// The name of a session: a random number from 1 to 2^63 - 1, so that it is also a positive `i64`.
