@@ -3,6 +3,7 @@
 mod chaos;
 mod failures;
 mod file;
+mod file_streams;
 mod forwarding;
 mod members;
 mod relay;

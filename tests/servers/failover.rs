@@ -262,3 +262,38 @@ fn a_write_that_is_stored_already_waits_for_the_standby() {
     let fence = servers.standby.psql(&["SELECT fence FROM fenced_values"]);
     assert_eq!(fence, "34");
 }
+
+fn a_record_outlasts_a_failover(bypass: Bypass) {
+    let servers = Replicated::start();
+    let (writer, session) = (store(&servers), SessionId::new(7).unwrap());
+    writer.open_session(session, TERM).unwrap();
+    writer.append_record(session, 1, b"first", 0).unwrap();
+    servers.fail_over_during(Some(bypass), || {
+        writer.append_record(session, 2, b"second", 0).unwrap()
+    });
+    assert_eq!(store(&servers).records(session, 0).unwrap().len(), 2);
+}
+
+#[test]
+fn a_record_outlasts_a_failover_if_the_wait_for_the_standby_is_cancelled() {
+    a_record_outlasts_a_failover(Bypass::Cancel);
+}
+
+#[test]
+fn a_record_outlasts_a_failover_if_synchronous_commit_is_lowered() {
+    a_record_outlasts_a_failover(Bypass::Reload);
+}
+
+#[test]
+fn no_record_is_read_that_the_standby_lacks() {
+    let servers = Replicated::start();
+    let (reader, session) = (store(&servers), SessionId::new(7).unwrap());
+    reader.read(0).unwrap();
+    servers.commit_without_standby(
+        "INSERT INTO tenure_cluster_records VALUES ('orders', 7, 1, 'lost')",
+    );
+    assert_eq!(
+        servers.fail_over_during(None, || reader.records(session, 0).unwrap()),
+        []
+    );
+}

@@ -1,4 +1,4 @@
-//! The two connections of a store behind a network.
+//! The connections of a store behind a network.
 //!
 //! A member calls its store from two threads, and a keep-alive must not wait behind a slow call. So there are two lanes,
 //! each with a connection and with a runtime that the calling thread drives. The store starts no thread.
@@ -6,6 +6,8 @@
 //! A call holds one lane until it returns. It takes the lane that it prefers if that is free, else the other one: two
 //! threads never wait for each other. Keep-alives prefer the first lane, and all other calls the second. Only the first
 //! lane watches the log.
+//!
+//! A third lane is only for the appends of a journal, which has its own thread. Without a journal it never connects.
 
 use std::time::{Duration, Instant};
 
@@ -31,6 +33,7 @@ pub(super) trait Lane: Retry + Send {
 
 pub(super) struct Lanes<L> {
     lanes: [Mutex<(L, Local)>; 2],
+    journal: Mutex<(L, Local)>,
     timeout: Duration,
 }
 
@@ -38,8 +41,10 @@ impl<L: Lane> Lanes<L> {
     /// Connects to nothing yet.
     pub(super) fn new(timeout: Duration, lane: impl Fn(Duration) -> L) -> Self {
         let timeout = bounded(timeout);
+        let lane = || Mutex::new((lane(timeout), Local::default()));
         Self {
-            lanes: std::array::from_fn(|_| Mutex::new((lane(timeout), Local::default()))),
+            lanes: [lane(), lane()],
+            journal: lane(),
             timeout,
         }
     }
@@ -50,6 +55,16 @@ impl<L: Lane> Lanes<L> {
         attempt: impl AsyncFnMut(&mut L) -> Result<T, Fault> + Send,
     ) -> Result<T, StoreError> {
         self.run(1, self.timeout, attempt)
+    }
+
+    /// Like [`call`](Self::call), on the lane of the journal.
+    pub(super) fn call_for_journal<T: Send>(
+        &self,
+        attempt: impl AsyncFnMut(&mut L) -> Result<T, Fault> + Send,
+    ) -> Result<T, StoreError> {
+        let busy = || StoreError::unavailable("another thread uses the journal's connection");
+        let mut guard = self.journal.try_lock_for(self.timeout).ok_or_else(busy)?;
+        Self::run_on(&mut guard, self.timeout, attempt)
     }
 
     /// Opens a session: `prepare` is tried again and again, and `publish` once.
@@ -108,7 +123,14 @@ impl<L: Lane> Lanes<L> {
     ) -> Result<T, StoreError> {
         let busy = || StoreError::unavailable("other threads use both connections");
         let mut guard = self.take(preferred, timeout).ok_or_else(busy)?;
-        let (lane, runtime) = &mut *guard;
+        Self::run_on(&mut guard, timeout, attempt)
+    }
+
+    fn run_on<T: Send>(
+        (lane, runtime): &mut (L, Local),
+        timeout: Duration,
+        attempt: impl AsyncFnMut(&mut L) -> Result<T, Fault> + Send,
+    ) -> Result<T, StoreError> {
         lane.set_timeout(timeout);
         let answer = runtime.block_on(|| async { Ok(lane.attempts(attempt).await) });
         answer

@@ -7,7 +7,7 @@ use tenure::node::cluster::{Changes, MAX_VALUE, SessionId, Store, StoreError};
 
 use super::{Fixture, LONG, eventually};
 
-fn new_session() -> SessionId {
+pub(super) fn new_session() -> SessionId {
     SessionId::new(fastrand::u64(1..1 << 63)).unwrap()
 }
 

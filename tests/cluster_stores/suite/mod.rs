@@ -5,6 +5,7 @@ pub(crate) mod contract;
 pub(crate) mod guards;
 mod lenient;
 pub(crate) mod scenarios;
+pub(crate) mod streams;
 pub(crate) mod terms;
 
 use std::collections::BTreeMap;
@@ -45,6 +46,15 @@ macro_rules! store_tests {
             a_session_is_listed_until_it_is_closed
             a_session_ends_no_sooner_than_a_term_after_its_keep_alive
             blobs_last_until_they_are_removed_or_their_session_ends
+        );
+        $crate::suite::store_tests!($fixture, streams:
+            a_stream_outlives_its_session_until_it_is_removed
+            a_repeated_record_changes_nothing
+            old_records_are_removed_with_an_append
+            the_longest_records_and_many_short_ones_are_read_in_order
+            a_stream_gains_no_record_once_its_session_was_closed
+            a_stream_gains_no_record_once_its_session_has_expired
+            a_stream_is_read_without_gaps_while_it_grows
         );
         $crate::suite::store_tests!($fixture, scenarios:
             leases_keep_their_tokens_while_members_join_and_leave

@@ -34,6 +34,17 @@ fn is_refused(store: &impl Store, words: &str) {
     says(&error, words);
 }
 
+/// One call of each kind for streams. The stream has `number - 1` records.
+fn journals(store: &impl Store, number: u64) {
+    store.append_record(ME, number, b"record", number).unwrap();
+    assert_eq!(
+        store.records(ME, 0).unwrap(),
+        [(number, b"record".to_vec())]
+    );
+    assert_eq!(store.streams().unwrap(), [ME]);
+    store.remove_stream(SessionId::new(8).unwrap()).unwrap();
+}
+
 /// The calls of a member at rest, whose log has that many entries.
 fn rest(store: &impl Store, last: u64, rounds: u32) {
     for _ in 0..rounds {
@@ -71,6 +82,7 @@ fn a_secured_etcd_serves_behind_dead_endpoints_and_makes_no_revision_at_rest() {
     let store = store.tls(&certificates.client()).user("app", PASSWORD);
     store.open_session(ME, TERM).unwrap();
     works(&store, 1);
+    journals(&store, 1);
 
     let revision = || {
         run(async {
@@ -91,8 +103,11 @@ fn a_secured_etcd_serves_behind_dead_endpoints_and_makes_no_revision_at_rest() {
     // Until the tokens have expired.
     assert!(!store.wait(1, Duration::from_secs(3)));
     rest(&store, 1, 1);
+    // A repeat, and the reads.
+    journals(&store, 1);
     assert_eq!(revision(), before);
     works(&store, 2);
+    journals(&store, 2);
 
     let store = || {
         Etcd::new([server.tls_endpoint()], "orders")
@@ -133,6 +148,7 @@ fn a_secured_postgres_serves_a_role_that_may_create_nothing_and_fails_over() {
     setup::administer(&primary, &format!("{}{grant}", Postgres::CREATE_TABLES));
     member.open_session(ME, TERM).unwrap();
     works(&member, 1);
+    journals(&member, 1);
 
     let written = number(&primary, "SELECT (pg_current_wal_lsn() - '0/0')::bigint");
     let replayed = "SELECT (pg_last_wal_replay_lsn() - '0/0')::bigint";
@@ -148,6 +164,73 @@ fn a_secured_postgres_serves_a_role_that_may_create_nothing_and_fails_over() {
     assert!(matches!(error, StoreError::Unavailable(_)), "{error}");
     standby.promote();
     works(&member, 2);
+    journals(&member, 2);
+}
+
+#[test]
+fn tables_without_the_one_for_records_get_it_at_the_first_record() {
+    let certificates = Certificates::new();
+    let server = setup::postgres(&certificates);
+    let grant = "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO app";
+    server.psql(&[
+        Postgres::CREATE_TABLES,
+        "DROP TABLE tenure_cluster_records",
+        grant,
+    ]);
+    let config = setup::config(&[setup::port(&server)], PASSWORD);
+    let member = Postgres::new(config, "orders")
+        .unwrap()
+        .tls(&certificates.client());
+    member.open_session(ME, TERM).unwrap();
+    works(&member, 1);
+    assert_eq!(member.streams().unwrap(), []);
+    assert_eq!(member.records(ME, 0).unwrap(), []);
+    member.remove_stream(ME).unwrap();
+    let error = member.append_record(ME, 1, b"record", 0).unwrap_err();
+    assert!(matches!(error, StoreError::Refused(_)), "{error}");
+    says(&error, "CREATE_TABLES");
+
+    journals(
+        &Postgres::new(server.config().parse().unwrap(), "orders").unwrap(),
+        1,
+    );
+    server.psql(&[grant]);
+    assert_eq!(member.streams().unwrap(), [ME]);
+    journals(&member, 2);
+}
+
+/// The append has checked its session, and is slow to write. Meanwhile the term passes.
+#[test]
+fn postgres_lists_a_session_until_its_last_record_has_committed() {
+    let server = servers::Postgres::start();
+    let store = Postgres::new(server.config().parse().unwrap(), "orders")
+        .unwrap()
+        .timeout(TERM);
+    store.read(0).unwrap();
+    server.psql(&[
+        "CREATE TABLE gate AS SELECT false AS is_open",
+        "CREATE FUNCTION pass() RETURNS trigger LANGUAGE plpgsql AS
+            'BEGIN WHILE NOT (TABLE gate) LOOP PERFORM pg_sleep(0.01); END LOOP; RETURN NEW; END'",
+        "CREATE TRIGGER slow BEFORE INSERT ON tenure_cluster_records FOR EACH ROW EXECUTE FUNCTION pass()",
+    ]);
+    store.open_session(ME, TERM).unwrap();
+    scope(|scope| {
+        let append = scope.spawn(|| store.append_record(ME, 1, b"record", 0));
+        let sleeping = "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+        eventually("the append waits", || number(&server, sleeping) == 1);
+        // It holds up no other call.
+        store.keep_alive(ME, TERM).unwrap();
+        server.psql(&["UPDATE tenure_cluster_sessions SET term = '0 s'"]);
+        let sessions = store.read(0).unwrap().sessions;
+        server.psql(&["UPDATE gate SET is_open = true"]);
+        assert_eq!(sessions, [ME]);
+        append.join().unwrap().unwrap();
+    });
+    // No read has ended the session yet, so a keep-alive could still renew it.
+    let error = store.append_record(ME, 2, b"record", 0).unwrap_err();
+    assert!(matches!(error, StoreError::Unavailable(_)), "{error}");
+    assert_eq!(store.read(0).unwrap().sessions, []);
+    assert_eq!(store.records(ME, 0).unwrap().len(), 1);
 }
 
 /// The server is away for longer than the term of a member that reads, and does not renew, first.
@@ -155,6 +238,7 @@ fn a_restart_keeps_sessions_and_the_log(server: &dyn Control, store: &impl Store
     const BRIEF: Duration = Duration::from_secs(3);
     store.open_session(ME, BRIEF).unwrap();
     works(store, 1);
+    journals(store, 1);
     server.kill();
     let error = store.keep_alive(ME, BRIEF).unwrap_err();
     assert!(matches!(error, StoreError::Unavailable(_)), "{error}");
@@ -162,6 +246,8 @@ fn a_restart_keeps_sessions_and_the_log(server: &dyn Control, store: &impl Store
     server.restart();
     assert_eq!(store.read(1).unwrap().sessions, [ME]);
     works(store, 2);
+    assert_eq!(store.records(ME, 0).unwrap().len(), 1);
+    journals(store, 2);
 }
 
 #[test]
@@ -193,7 +279,7 @@ fn a_restart_of_postgres_keeps_all_and_nothing_grows_at_rest() {
     rest(&store, 2, 300);
     assert_eq!(number(&server, size), before);
     let connections = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'tenure'";
-    assert_eq!(number(&server, connections), 2);
+    assert_eq!(number(&server, connections), 3);
 }
 
 #[test]

@@ -22,6 +22,11 @@ use crate::reservation::remote::etcd::Servers;
 /// its lease, which makes no revision. The leases of moving shards, and later the calls of their guards, pass through etcd
 /// and stay in its history. So let etcd compact it: `--auto-compaction-retention=1h`.
 ///
+/// A journal takes a third connection. **Each record is a revision, and stays in the history after its removal.** So the
+/// database holds all that the journals write within the retention time, and etcd takes no writes once it reaches its quota
+/// (2 GiB by default). With a journal, use `--auto-compaction-retention=1m`. The store never compacts by itself, since that
+/// would cut the history of all other users of the etcd. Records need `--max-request-bytes` of 1.5 MiB, its default.
+///
 /// # Requirements
 ///
 /// - **Servers of version 3.4.31, 3.5.13 or later.** Older ones may end a lease although it was renewed. Then two members
@@ -142,6 +147,37 @@ impl Store for Etcd {
 
     fn wait(&self, after: u64, timeout: Duration) -> bool {
         self.lanes.wait(after, timeout)
+    }
+
+    fn keeps_journals(&self) -> bool {
+        true
+    }
+
+    fn append_record(
+        &self,
+        session: SessionId,
+        number: u64,
+        record: &[u8],
+        keep_from: u64,
+    ) -> Result<(), StoreError> {
+        let lives = self.lanes.call_for_journal(async |lane| {
+            lane.append_record(session, number, record, keep_from).await
+        })?;
+        lives.then_some(()).ok_or(StoreError::SessionEnded)
+    }
+
+    fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
+        self.lanes
+            .call(async |lane| lane.records(session, after).await)
+    }
+
+    fn streams(&self) -> Result<Vec<SessionId>, StoreError> {
+        self.lanes.call(async |lane| lane.streams().await)
+    }
+
+    fn remove_stream(&self, session: SessionId) -> Result<(), StoreError> {
+        self.lanes
+            .call(async |lane| lane.remove_stream(session).await)
     }
 }
 

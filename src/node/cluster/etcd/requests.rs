@@ -6,11 +6,15 @@
 //! | `log/<index>` | an entry | |
 //! | `sessions/<session>` | empty | the session's |
 //! | `blobs/<session>/<number>` | a blob | the session's |
+//! | `streams/<session>` | a number below which the stream has no records | |
+//! | `records/<session>/<number>` | a record | |
 //!
 //! All numbers have 16 hexadecimal digits, so keys sort by them. A session's id is also the id of its lease. The session
 //! lives while its key is there.
 //!
 //! An append is one transaction that compares `last`, so it fails if it arrives late or twice. All reads are linearizable.
+
+mod streams;
 
 use std::time::Duration;
 
@@ -30,6 +34,7 @@ pub(super) struct Requests {
     root: String,
     /// The last index that the connection's watch has told of.
     watched: u64,
+    streams: streams::Memo,
 }
 
 impl Retry for Requests {
@@ -58,6 +63,7 @@ impl Requests {
             connection: Connection::new(servers, timeout),
             root: format!("tenure-cluster/{cluster}/"),
             watched: 0,
+            streams: streams::Memo::default(),
         }
     }
 

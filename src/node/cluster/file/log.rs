@@ -9,13 +9,12 @@
 //!
 //! Writers take a lock, and replace the whole file. Readers need no lock, and at rest read only the head.
 
-use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
 use std::io::Read;
 use std::path::Path;
 use std::time::{Duration, Instant};
 use std::{fs, iter, thread};
 
-use super::{failed, if_found};
+use super::{failed, if_found, sync_ancestors, sync_directory};
 use crate::node::cluster::format::{Reader, put_bytes};
 use crate::node::cluster::{Changes, StoreError};
 use crate::reservation::ReservationError;
@@ -62,10 +61,7 @@ pub(super) fn read(path: &Path, after: u64) -> Result<Changes, StoreError> {
             .collect();
         changes.entries.reverse();
         // The writer may not have synced its rename yet. A member must not act on an entry that a power failure can undo.
-        let directory = directory_of(path);
-        System
-            .sync_directory(directory)
-            .map_err(|error| failed("sync", directory, &error))?;
+        sync_directory(directory_of(path))?;
     }
     Ok(changes)
 }
@@ -107,22 +103,6 @@ pub(super) fn append(
         .map_err(StoreError::unavailable)?;
     if !lock.is_used() {
         lock.sign().map_err(StoreError::unavailable)?;
-    }
-    Ok(())
-}
-
-/// Makes the path to a directory durable. Any member may have created a part of it.
-fn sync_ancestors(directory: &Path) -> Result<(), StoreError> {
-    for (level, ancestor) in directory.ancestors().skip(1).enumerate() {
-        match System
-            .sync_directory(ancestor)
-            .map_err(|it| (it.kind(), it))
-        {
-            Ok(()) => {}
-            // Far up there may be a directory of another user, or a file system that can't be written to.
-            Err((PermissionDenied | InvalidInput | ReadOnlyFilesystem, _)) if level > 0 => {}
-            Err((_, error)) => return Err(failed("sync", ancestor, &error)),
-        }
     }
     Ok(())
 }

@@ -2,16 +2,19 @@
 
 mod log;
 mod sessions;
+mod streams;
 
 use std::fs;
+use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
 
 use self::sessions::Sessions;
+use self::streams::Streams;
 use super::{Changes, SessionId, Store, StoreError};
-use crate::reservation::file::disk::{about, beside};
+use crate::reservation::file::disk::{Disk, System, about, beside};
 
 /// How often a waiting member reads the head of the log.
 const WAIT_POLL: Duration = Duration::from_millis(25);
@@ -24,6 +27,7 @@ const WAIT_POLL: Duration = Duration::from_millis(25);
 ///   format 1, which all later versions open. **Never remove these two**: tokens would begin anew.
 /// - `sessions`: a directory for each member, with one empty file that each keep-alive renames.
 /// - `blobs`: the exports of shards that are moving, and the calls of guards whose locks have moved.
+/// - `streams`: a directory for the journal of each member that has one. A record is appended to a file, and synced.
 ///
 /// A process that is paused in the middle of a change holds the lock. The others go on serving their shards, but no
 /// shard changes its owner until that process goes on or ends.
@@ -43,6 +47,7 @@ pub struct File {
     log: PathBuf,
     blobs: PathBuf,
     sessions: Sessions,
+    streams: Streams,
 }
 
 impl File {
@@ -55,6 +60,7 @@ impl File {
             log: directory.join("log"),
             blobs: directory.join("blobs"),
             sessions: Sessions::new(directory.join("sessions")),
+            streams: Streams::new(directory.join("streams")),
         }
     }
 
@@ -105,9 +111,7 @@ impl Store for File {
     }
 
     fn put_blob(&self, session: SessionId, number: u64, blob: &[u8]) -> Result<(), StoreError> {
-        if !self.sessions.exists(session)? {
-            return Err(StoreError::SessionEnded);
-        }
+        self.sessions.check(session)?;
         let path = self.blob_path(session, number);
         let new = beside(&path, ".tmp");
         fs::create_dir_all(&self.blobs)
@@ -142,6 +146,33 @@ impl Store for File {
             }
         }
     }
+
+    fn keeps_journals(&self) -> bool {
+        true
+    }
+
+    fn append_record(
+        &self,
+        session: SessionId,
+        number: u64,
+        record: &[u8],
+        keep_from: u64,
+    ) -> Result<(), StoreError> {
+        self.streams
+            .append(&self.sessions, session, number, record, keep_from)
+    }
+
+    fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
+        self.streams.records(&self.sessions, session, after)
+    }
+
+    fn streams(&self) -> Result<Vec<SessionId>, StoreError> {
+        self.streams.list()
+    }
+
+    fn remove_stream(&self, session: SessionId) -> Result<(), StoreError> {
+        self.streams.remove(session)
+    }
 }
 
 fn parse_session(name: &str) -> Option<SessionId> {
@@ -166,6 +197,27 @@ fn if_found<T>(what: &str, path: &Path, result: io::Result<T>) -> Result<Option<
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
         Err(error) => Err(failed(what, path, &error)),
     }
+}
+
+fn sync_directory(directory: &Path) -> Result<(), StoreError> {
+    let synced = System.sync_directory(directory);
+    synced.map_err(|error| failed("sync", directory, &error))
+}
+
+/// Makes the path to a directory durable. Any member may have created a part of it.
+fn sync_ancestors(directory: &Path) -> Result<(), StoreError> {
+    for (level, ancestor) in directory.ancestors().skip(1).enumerate() {
+        match System
+            .sync_directory(ancestor)
+            .map_err(|it| (it.kind(), it))
+        {
+            Ok(()) => {}
+            // Far up there may be a directory of another user, or a file system that can't be written to.
+            Err((PermissionDenied | InvalidInput | ReadOnlyFilesystem, _)) if level > 0 => {}
+            Err((_, error)) => return Err(failed("sync", ancestor, &error)),
+        }
+    }
+    Ok(())
 }
 
 fn failed(what: &str, path: &Path, error: &io::Error) -> StoreError {

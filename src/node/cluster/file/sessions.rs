@@ -83,6 +83,11 @@ impl Sessions {
         Ok(if_found("look at", &path, fs::metadata(&path))?.is_some())
     }
 
+    pub(super) fn check(&self, session: SessionId) -> Result<(), StoreError> {
+        let lives = self.exists(session)?;
+        lives.then_some(()).ok_or(StoreError::SessionEnded)
+    }
+
     pub(super) fn close(&self, session: SessionId) -> Result<(), StoreError> {
         let _renaming = self.renaming.lock();
         let path = self.path(session);

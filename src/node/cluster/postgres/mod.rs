@@ -13,7 +13,7 @@ use super::{Changes, SessionId, Store, StoreError};
 use crate::reservation::ConnectError;
 use crate::reservation::remote::postgres::Servers;
 
-/// The store of one cluster in `PostgreSQL`. All clusters of a schema share four tables.
+/// The store of one cluster in `PostgreSQL`. All clusters of a schema share five tables.
 ///
 /// It connects at its first call, and starts no thread. So it can be made and dropped inside an async runtime. (The
 /// look-up of a host name takes a thread while it lasts.)
@@ -22,6 +22,8 @@ use crate::reservation::remote::postgres::Servers;
 ///
 /// A member has two connections, however many shards there are. At rest it reads, and updates its one row with each
 /// keep-alive. `PostgreSQL` reuses that space without a vacuum, unless a transaction in the database stays open for long.
+///
+/// A journal takes a third connection. Each record is a row, so autovacuum has to run.
 ///
 /// # Requirements
 ///
@@ -53,6 +55,8 @@ impl Postgres {
     ///
     /// That role needs `SELECT`, `INSERT`, `UPDATE` and `DELETE` on them. They are found by the `search_path`. Never delete
     /// their rows: the epochs, and so the tokens, would begin anew.
+    ///
+    /// It leaves tables alone that are there. Run it again to add `tenure_cluster_records`, which only journals need.
     pub const CREATE_TABLES: &str = statements::CREATE_TABLES;
 
     /// The store of that cluster, in the servers of that configuration.
@@ -142,6 +146,36 @@ impl Store for Postgres {
 
     fn wait(&self, after: u64, timeout: Duration) -> bool {
         self.lanes.wait(after, timeout)
+    }
+
+    fn keeps_journals(&self) -> bool {
+        true
+    }
+
+    fn append_record(
+        &self,
+        session: SessionId,
+        number: u64,
+        record: &[u8],
+        keep_from: u64,
+    ) -> Result<(), StoreError> {
+        self.lanes.call_for_journal(async |lane| {
+            lane.append_record(session, number, record, keep_from).await
+        })?
+    }
+
+    fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
+        self.lanes
+            .call(async |lane| lane.records(session, after).await)
+    }
+
+    fn streams(&self) -> Result<Vec<SessionId>, StoreError> {
+        self.lanes.call(async |lane| lane.streams().await)
+    }
+
+    fn remove_stream(&self, session: SessionId) -> Result<(), StoreError> {
+        self.lanes
+            .call(async |lane| lane.remove_stream(session).await)
     }
 }
 

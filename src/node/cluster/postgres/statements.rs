@@ -9,6 +9,8 @@
 //!
 //! No index has the column that a keep-alive changes, so its updates stay within their page.
 
+mod streams;
+
 use std::time::Duration;
 
 use tokio_postgres::error::SqlState;
@@ -84,6 +86,8 @@ pub(super) struct Statements {
     connection: Connection,
     /// Tables that go missing later are an error, and are not made again.
     has_tables: bool,
+    /// The same for the table of records, which a schema may lack until a journal needs it.
+    has_records: bool,
     /// The last index, if it was read since the connection listens and no notification has been taken since.
     watched: Option<u64>,
 }
@@ -128,6 +132,7 @@ impl Statements {
         Self {
             connection: Connection::new(servers, purpose, timeout),
             has_tables: false,
+            has_records: false,
             watched: None,
         }
     }
@@ -166,8 +171,7 @@ impl Statements {
             .into_iter()
             .zip(entries)
             .map(|(index, entry)| Ok((unsigned(index)?, entry)));
-        let sessions = column::<Vec<i64>>(row, 3)?.into_iter();
-        let sessions = sessions.map(|id| SessionId::new(unsigned(id)?).ok_or_else(foreign_row));
+        let sessions = column::<Vec<i64>>(row, 3)?.into_iter().map(session_id);
         Ok(Changes {
             last: unsigned(column(row, 0)?)?,
             entries: entries.collect::<Result<_, Fault>>()?,
@@ -254,7 +258,7 @@ impl Statements {
         parameters: &[Parameter<'_>],
     ) -> Result<Result<Vec<Row>, Error>, Fault> {
         if !self.has_tables {
-            // The one that is created last.
+            // The last one that every cluster needs.
             self.connection
                 .create_table("tenure_cluster_blobs", CREATE_TABLES)
                 .await?;
@@ -278,6 +282,10 @@ fn signed(number: u64) -> i64 {
 
 fn unsigned(number: i64) -> Result<u64, Fault> {
     u64::try_from(number).map_err(|_| foreign_row())
+}
+
+fn session_id(number: i64) -> Result<SessionId, Fault> {
+    SessionId::new(unsigned(number)?).ok_or_else(foreign_row)
 }
 
 fn column<T: FromSqlOwned>(row: &Row, index: usize) -> Result<T, Fault> {

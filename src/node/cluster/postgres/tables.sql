@@ -23,3 +23,10 @@ CREATE TABLE IF NOT EXISTS tenure_cluster_blobs (
     PRIMARY KEY (cluster, session, number),
     FOREIGN KEY (cluster, session) REFERENCES tenure_cluster_sessions ON DELETE CASCADE
 );
+CREATE TABLE IF NOT EXISTS tenure_cluster_records (
+    cluster text,
+    session bigint,
+    number bigint,
+    record bytea NOT NULL,
+    PRIMARY KEY (cluster, session, number)
+);

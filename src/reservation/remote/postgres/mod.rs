@@ -107,17 +107,22 @@ impl Connection {
         last.map_or_else(|| Fault::Passing(reasons.join("; ")), Fault::Final)
     }
 
-    /// Runs the statement unless the table is there.
-    pub(crate) async fn create_table(&mut self, table: &str, statement: &str) -> Result<(), Fault> {
-        // Creating is not tried if there is one: it needs a privilege that is needed for nothing else.
+    pub(crate) async fn has_table(&mut self, table: &str) -> Result<bool, Fault> {
         let client = self.client().await?;
         let there = client
             .query_typed_one("SELECT to_regclass($1) IS NOT NULL", &[text(&table)])
             .await
             .and_then(|row| row.try_get(0));
-        if there.map_err(|error| self.fault(&error))? {
+        there.map_err(|error| self.fault(&error))
+    }
+
+    /// Runs the statement unless the table is there.
+    pub(crate) async fn create_table(&mut self, table: &str, statement: &str) -> Result<(), Fault> {
+        // Creating is not tried if there is one: it needs a privilege that is needed for nothing else.
+        if self.has_table(table).await? {
             return Ok(());
         }
+        let client = self.client().await?;
         let created = client.batch_execute(statement).await;
         created.map_err(|error| match error.code() {
             // Another client creates it at this moment, which `IF NOT EXISTS` doesn't cover: its row type, or

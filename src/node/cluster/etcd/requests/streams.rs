@@ -1,0 +1,140 @@
+//! The requests for streams.
+//!
+//! An append is one transaction that compares the session's key. The end of a lease deletes that key through the same log, so
+//! the two have an order. It also demands that the stream has no record from its number on, so a repeat changes nothing.
+//!
+//! etcd keeps deleted keys in its index until a compaction, and a request for a range walks over them. So no request here
+//! covers the records that were removed: the key `streams/<session>` says where the others begin.
+
+use etcd_client::{
+    Compare, CompareOp, DeleteOptions, GetOptions, KeyValue, Txn, TxnOp, TxnOpResponse,
+};
+
+use super::{Requests, digits, foreign_key, index_in, number_after};
+use crate::node::cluster::store::SessionId;
+use crate::reservation::remote::retry::Fault;
+
+/// The size that an answer with records should have. etcd can only limit their count.
+const PAGE_BYTES: usize = 4 << 20;
+const FEWEST_RECORDS: usize = 4;
+const MOST_RECORDS: usize = 128;
+
+/// What a lane remembers of its earlier requests. It only saves work.
+#[derive(Default)]
+pub(super) struct Memo {
+    /// The session of the last append, and the number below which its records are removed.
+    removed: Option<(SessionId, u64)>,
+    /// How many records the next read asks for, going by the sizes in the last one. `None` after a failure.
+    page: Option<usize>,
+}
+
+impl Requests {
+    /// Whether the session lives.
+    pub(in super::super) async fn append_record(
+        &mut self,
+        session: SessionId,
+        number: u64,
+        record: &[u8],
+        keep_from: u64,
+    ) -> Result<bool, Fault> {
+        let removed = self.streams.removed.filter(|(known, _)| *known == session);
+        let old = removed.map_or(0, |(_, below)| below);
+        let first = old.max(keep_from.min(number));
+        let key = self.record_key(session, number);
+        let mut writes = vec![
+            TxnOp::put(key.as_str(), record, None),
+            TxnOp::put(self.stream_key(session), digits(first), None),
+        ];
+        if first > old {
+            let below = DeleteOptions::new().with_range(self.record_key(session, first));
+            writes.push(TxnOp::delete(self.record_key(session, old), Some(below)));
+        }
+        let lives = Compare::create_revision(self.session_key(session), CompareOp::Greater, 0);
+        let is_new = Compare::create_revision(key, CompareOp::Equal, 0)
+            .with_range(self.records_end(session));
+        let append = Txn::new()
+            .when([lives, is_new])
+            .and_then(writes)
+            .or_else([TxnOp::get(self.session_key(session), None)]);
+        let answer = self.kv().await?.txn(append).await?;
+        if answer.succeeded() {
+            self.streams.removed = Some((session, first));
+            return Ok(true);
+        }
+        Ok(
+            matches!(&answer.op_responses()[..], [TxnOpResponse::Get(session)] if session.count() > 0),
+        )
+    }
+
+    pub(in super::super) async fn records(
+        &mut self,
+        session: SessionId,
+        after: u64,
+    ) -> Result<Vec<(u64, Vec<u8>)>, Fault> {
+        let (Some(first), Some(next)) = (self.first_record(session).await?, after.checked_add(1))
+        else {
+            return Ok(Vec::new());
+        };
+        let page = self.streams.page.take().unwrap_or(FEWEST_RECORDS);
+        let range = GetOptions::new()
+            .with_range(self.records_end(session))
+            .with_limit((page as u64).cast_signed());
+        let start = self.record_key(session, first.max(next));
+        let mut answer = self.kv().await?.get(start, Some(range)).await?;
+        let longest = answer.kvs().iter().map(|stored| stored.value().len()).max();
+        let fitting = longest.and_then(|longest| PAGE_BYTES.checked_div(longest));
+        self.streams.page = fitting.map(|count| count.clamp(FEWEST_RECORDS, MOST_RECORDS));
+        let prefix = self.records_key(session);
+        let record =
+            |stored: KeyValue| Ok((number_after(&prefix, &stored)?, stored.into_key_value().1));
+        answer.take_kvs().into_iter().map(record).collect()
+    }
+
+    pub(in super::super) async fn streams(&mut self) -> Result<Vec<SessionId>, Fault> {
+        let (prefix, all) = (self.key("streams/"), GetOptions::new().with_prefix());
+        let answer = self.kv().await?.get(prefix.as_str(), Some(all)).await?;
+        let session = |stored| {
+            SessionId::new(number_after(&prefix, stored)?).ok_or_else(|| foreign_key(stored))
+        };
+        answer.kvs().iter().map(session).collect()
+    }
+
+    pub(in super::super) async fn remove_stream(
+        &mut self,
+        session: SessionId,
+    ) -> Result<(), Fault> {
+        let Some(first) = self.first_record(session).await? else {
+            return Ok(());
+        };
+        let rest = DeleteOptions::new().with_range(self.records_end(session));
+        let remove = Txn::new().and_then([
+            TxnOp::delete(self.stream_key(session), None),
+            TxnOp::delete(self.record_key(session, first), Some(rest)),
+        ]);
+        self.kv().await?.txn(remove).await?;
+        Ok(())
+    }
+
+    /// The stream has no record below that number. `None` if there is no stream.
+    async fn first_record(&mut self, session: SessionId) -> Result<Option<u64>, Fault> {
+        let answer = self.get(self.stream_key(session)).await?;
+        answer.kvs().first().map(index_in).transpose()
+    }
+
+    fn stream_key(&self, session: SessionId) -> String {
+        self.key("streams/") + &digits(session.get())
+    }
+
+    fn records_key(&self, session: SessionId) -> String {
+        self.key("records/") + &digits(session.get()) + "/"
+    }
+
+    fn record_key(&self, session: SessionId, number: u64) -> String {
+        self.records_key(session) + &digits(number)
+    }
+
+    /// A key after all records of the session: `g` sorts after the digits.
+    fn records_end(&self, session: SessionId) -> String {
+        self.records_key(session) + "g"
+    }
+}

@@ -1,0 +1,365 @@
+//! Streams in a directory, without a lock. So a process that is paused at any point holds up no other one.
+//!
+//! A stream is a directory with the name of its session:
+//!
+//! | name | what |
+//! |---|---|
+//! | `<serial>.<after>` | a segment: records that follow the record `after`. See [`segment`] |
+//! | `open` | an empty file, until the stream is sealed |
+//! | `end.<last>` | the same file after that. Records above `last` don't count |
+//!
+//! A check of the session and a write can't be one step, so a paused writer may add a frame after its session has ended. The
+//! seal hides that frame:
+//!
+//! 1. The writer creates `open`, checks its session, writes and syncs a frame, and checks its session again. Only then has the
+//!    append succeeded, and only then are old segments removed.
+//! 2. A reader that finds the session ended reads the segments **after** that. So it sees each append that has succeeded.
+//! 3. It renames `open` to the seal. The file system lets one reader win, and all readers stop at the winner's record.
+//! 4. A reader that finds the session alive checks it again after reading. Its records are then in any later seal.
+//!
+//! A stream that is created after the end of its session stays empty, since the first check fails.
+
+mod segment;
+
+use std::collections::HashMap;
+use std::fs;
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use self::segment::{Frame, MAGIC};
+use super::sessions::Sessions;
+use super::{failed, if_found, names, parse_session, sync_ancestors, sync_directory};
+use crate::node::cluster::{SessionId, StoreError};
+use crate::reservation::file::disk::beside;
+
+const OPEN: &str = "open";
+const SEAL: &str = "end.";
+const REMOVED: &str = ".removed";
+
+/// A segment of this size gets no more frames. Old records take up to this much space, and one record more.
+const SEGMENT_BYTES: u64 = 256 << 10;
+
+/// A read starts again if another process has changed the directory under it.
+const READ_TRIES: u32 = 16;
+
+type Records = Vec<(u64, Vec<u8>)>;
+
+#[derive(Debug)]
+pub(super) struct Streams {
+    directory: PathBuf,
+    /// For each session that this store appends to. `None` before the first append, and after an error.
+    writers: Mutex<HashMap<SessionId, Arc<Mutex<Option<Writer>>>>>,
+}
+
+/// What a writer remembers, so that an append reads nothing.
+#[derive(Debug)]
+struct Writer {
+    /// The oldest first.
+    segments: Vec<Segment>,
+    /// The size of the last segment. `None` until this writer has begun one.
+    size: Option<u64>,
+    last: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Segment {
+    serial: u64,
+    after: u64,
+}
+
+/// The names in the directory of a stream.
+#[derive(Default, PartialEq)]
+struct Listing {
+    segments: Vec<Segment>,
+    seal: Option<u64>,
+}
+
+/// What the segments of a stream hold.
+struct Content {
+    records: Records,
+    last: u64,
+}
+
+/// The directory of one session's stream.
+struct Stream {
+    session: SessionId,
+    path: PathBuf,
+}
+
+impl Streams {
+    pub(super) fn new(directory: PathBuf) -> Self {
+        Self {
+            directory,
+            writers: Mutex::default(),
+        }
+    }
+
+    fn stream(&self, session: SessionId) -> Stream {
+        let path = self.directory.join(session.to_string());
+        Stream { session, path }
+    }
+
+    pub(super) fn append(
+        &self,
+        sessions: &Sessions,
+        session: SessionId,
+        number: u64,
+        record: &[u8],
+        keep_from: u64,
+    ) -> Result<(), StoreError> {
+        let frame = Frame {
+            number,
+            keep_from: keep_from.min(number),
+            record,
+        };
+        let slot = Arc::clone(self.writers.lock().entry(session).or_default());
+        let mut writer = slot.lock();
+        match self.stream(session).append(sessions, writer.take(), &frame) {
+            Ok(next) => {
+                *writer = Some(next);
+                Ok(())
+            }
+            Err(error) => {
+                self.writers.lock().remove(&session);
+                // Another member may have removed the stream under the writer.
+                sessions.check(session).and(Err(error))
+            }
+        }
+    }
+
+    pub(super) fn records(
+        &self,
+        sessions: &Sessions,
+        session: SessionId,
+        after: u64,
+    ) -> Result<Records, StoreError> {
+        let stream = self.stream(session);
+        let mut unreadable = None;
+        for _ in 0..READ_TRIES {
+            let lives = sessions.exists(session)?;
+            let listing = stream.list()?;
+            let Some(content) = stream.read(&listing, after)? else {
+                if unreadable.as_ref() == Some(&listing) {
+                    return Err(stream.damaged());
+                }
+                unreadable = Some(listing);
+                continue;
+            };
+            let is_final = match (lives, listing.seal) {
+                (true, _) => sessions.exists(session)?,
+                (false, Some(_)) => true,
+                (false, None) => stream.seal(&listing, content.last)?,
+            };
+            if is_final {
+                // The writer of a new segment, or the winner of the seal, may not have synced its name yet.
+                stream.sync()?;
+                return Ok(content.records);
+            }
+        }
+        let path = stream.path.display();
+        Err(StoreError::unavailable(format!("{path} keeps changing")))
+    }
+
+    pub(super) fn list(&self) -> Result<Vec<SessionId>, StoreError> {
+        let names = names(&self.directory)?;
+        // A member has died in `remove`, or is still there.
+        for name in names.iter().filter(|name| name.ends_with(REMOVED)) {
+            let _ = fs::remove_dir_all(self.directory.join(name));
+        }
+        Ok(names
+            .iter()
+            .filter_map(|name| parse_session(name))
+            .collect())
+    }
+
+    /// The rename makes it one step, so that no reader takes a part of the stream for all of it.
+    pub(super) fn remove(&self, session: SessionId) -> Result<(), StoreError> {
+        self.writers.lock().remove(&session);
+        let path = self.stream(session).path;
+        let removed = beside(&path, REMOVED);
+        if if_found("remove", &path, fs::rename(&path, &removed))?.is_some() {
+            sync_directory(&self.directory)?;
+            if_found("remove", &removed, fs::remove_dir_all(&removed))?;
+        }
+        Ok(())
+    }
+}
+
+impl Stream {
+    /// Step 1.
+    fn append(
+        &self,
+        sessions: &Sessions,
+        writer: Option<Writer>,
+        frame: &Frame<'_>,
+    ) -> Result<Writer, StoreError> {
+        let mut writer = writer.map_or_else(|| self.resume(sessions), Ok)?;
+        sessions.check(self.session)?;
+        // After an error the last frame may not be durable, and a second sync would not say so. A repeat writes it again.
+        if frame.number < writer.last || (frame.number == writer.last && writer.size.is_some()) {
+            return Ok(writer);
+        }
+        self.write(&mut writer, frame)?;
+        sessions.check(self.session)?;
+        while matches!(writer.segments[..], [_, next, ..] if next.after < frame.keep_from) {
+            let old = self.segment_path(writer.segments.remove(0));
+            if_found("remove", &old, fs::remove_file(&old))?;
+        }
+        Ok(writer)
+    }
+
+    /// Creates the stream, or finds its end after an error.
+    fn resume(&self, sessions: &Sessions) -> Result<Writer, StoreError> {
+        sessions.check(self.session)?;
+        let listing = self.list()?;
+        if listing.segments.is_empty() {
+            let open = self.path.join(OPEN);
+            fs::create_dir_all(&self.path)
+                .and_then(|()| fs::write(&open, []))
+                .map_err(|error| failed("create", &open, &error))?;
+            sync_directory(&self.path)?;
+            sync_ancestors(&self.path)?;
+        }
+        let content = self.read(&listing, u64::MAX)?;
+        Ok(Writer {
+            last: content.ok_or_else(|| self.damaged())?.last,
+            segments: listing.segments,
+            size: None,
+        })
+    }
+
+    fn write(&self, writer: &mut Writer, frame: &Frame<'_>) -> Result<(), StoreError> {
+        let size = writer.size.filter(|size| *size < SEGMENT_BYTES);
+        let mut bytes = Vec::new();
+        let segment = match (writer.segments.last().copied(), size) {
+            (Some(last), Some(_)) => last,
+            (last, _) => {
+                let segment = Segment {
+                    serial: last.map_or(1, |last| last.serial.saturating_add(1)),
+                    after: writer.last.min(frame.number.saturating_sub(1)),
+                };
+                writer.segments.push(segment);
+                bytes.extend(MAGIC);
+                segment
+            }
+        };
+        frame.write(self.session, &mut bytes);
+        let path = self.segment_path(segment);
+        // Opened each time: an open file would go on taking frames after its removal.
+        let mut options = fs::File::options();
+        let file = options.append(true).create_new(size.is_none()).open(&path);
+        file.and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_data()))
+            .map_err(|error| failed("write", &path, &error))?;
+        if size.is_none() {
+            sync_directory(&self.path)?;
+        }
+        writer.size = Some(size.unwrap_or(0) + bytes.len() as u64);
+        writer.last = frame.number;
+        Ok(())
+    }
+
+    fn list(&self) -> Result<Listing, StoreError> {
+        let mut listing = Listing::default();
+        for name in names(&self.path)? {
+            if let Some(last) = name.strip_prefix(SEAL) {
+                listing.seal = listing.seal.or(last.parse().ok());
+            } else if let Some((serial, after)) = name.split_once('.')
+                && let (Ok(serial), Ok(after)) = (serial.parse(), after.parse())
+            {
+                listing.segments.push(Segment { serial, after });
+            }
+        }
+        listing.segments.sort_unstable();
+        Ok(listing)
+    }
+
+    /// The durable records above `after`. `None` if some are missing: the stream is damaged, or the listing is out of date.
+    fn read(&self, listing: &Listing, after: u64) -> Result<Option<Content>, StoreError> {
+        let (segments, seal) = (&listing.segments, listing.seal.unwrap_or(u64::MAX));
+        // A segment may repeat the last record of the one before it, so the read begins one segment early.
+        let starts = || segments.iter().map(|segment| segment.after);
+        let latest = starts().rfind(|start| *start <= after.min(seal));
+        let first = starts().rposition(|start| Some(start) < latest);
+        let segments = &segments[first.unwrap_or(0)..];
+        let start = segments.first().map_or(0, |segment| segment.after);
+        let (mut records, mut last, mut keep_from) = (Vec::new(), start, 0);
+        for (index, segment) in segments.iter().enumerate() {
+            let path = self.segment_path(*segment);
+            let Some(bytes) = if_found("read", &path, fs::read(&path))? else {
+                return Ok(None);
+            };
+            let frames = segment::frames(self.session, &bytes);
+            let Some(frames) = frames.filter(|_| segment.after <= last) else {
+                return Ok(None);
+            };
+            let known = last;
+            for frame in
+                (frames.iter()).filter(|frame| frame.number > known && frame.number <= seal)
+            {
+                (last, keep_from) = (frame.number, keep_from.max(frame.keep_from));
+                if frame.number > after {
+                    records.push((frame.number, frame.record.to_vec()));
+                }
+            }
+            // The name of the next segment vouches for all frames up to its `after`.
+            if (segments.get(index + 1)).is_none_or(|next| next.after < last) {
+                sync_file(&path)?;
+            }
+        }
+        records.retain(|(number, _)| *number >= keep_from);
+        let has_start = start <= after || start < keep_from;
+        let has_end = listing.seal.is_none_or(|seal| last >= seal);
+        Ok((has_start && has_end).then_some(Content { records, last }))
+    }
+
+    /// Step 3. Whether the stream ends at `last` for good. If not, another reader may have sealed it.
+    fn seal(&self, listing: &Listing, last: u64) -> Result<bool, StoreError> {
+        let (open, seal) = (
+            self.path.join(OPEN),
+            self.path.join(format!("{SEAL}{last}")),
+        );
+        if if_found("seal", &open, fs::rename(&open, seal))?.is_some() {
+            return Ok(true);
+        }
+        // A listing can miss both names during a rename. That rename is over now.
+        match self.list()? {
+            Listing { seal: Some(_), .. } => Ok(false),
+            Listing { segments, .. } if segments.is_empty() => Ok(listing.segments.is_empty()),
+            Listing { .. } => Err(self.damaged()),
+        }
+    }
+
+    fn sync(&self) -> Result<(), StoreError> {
+        sync_directory(&self.path).or_else(|error| {
+            if self.path.exists() {
+                Err(error)
+            } else {
+                Ok(())
+            }
+        })
+    }
+
+    fn segment_path(&self, Segment { serial, after }: Segment) -> PathBuf {
+        self.path.join(format!("{serial}.{after}"))
+    }
+
+    fn damaged(&self) -> StoreError {
+        StoreError::refused(format!(
+            "{} is damaged, or is no stream of format 1: wait until its locks have expired, and then remove it",
+            self.path.display()
+        ))
+    }
+}
+
+/// The writer may have died before its own sync.
+fn sync_file(path: &Path) -> Result<(), StoreError> {
+    // Windows syncs only files that are open for writing.
+    let file = fs::File::options()
+        .read(true)
+        .write(cfg!(windows))
+        .open(path);
+    if_found("sync", path, file.and_then(|file| file.sync_data())).map(drop)
+}

@@ -1,0 +1,129 @@
+//! The statements for streams.
+//!
+//! **An append locks its session's row** `FOR KEY SHARE` until it has committed. That holds up no keep-alive. If the append has
+//! the lock first, a read skips the row and lists the session, and a close waits. If the row is deleted first, the append finds
+//! none. So a read misses a session only after its last record has committed.
+//!
+//! An append takes no lock once the term has passed, since appends in a row could keep every read from ending the session. A
+//! keep-alive may still renew that session, so the answer is not that it has ended.
+//!
+//! A repeat and a read lock a row too, so their commits wait until the standby has the records.
+
+use tokio_postgres::Row;
+use tokio_postgres::types::Type;
+
+use super::{
+    CREATE_TABLES, Parameter, Statements, column, foreign_row, int, session_id, signed, unsigned,
+};
+use crate::node::cluster::store::{SessionId, StoreError};
+use crate::reservation::remote::retry::Fault;
+
+const TABLE: &str = "tenure_cluster_records";
+
+// In each statement, `$1` is the cluster and `$2` the session.
+
+/// `$3` the number, `$4` the record, `$5` the first number to keep. Says whether it is stored, and whether the term has passed.
+const APPEND: &str = "
+    WITH live AS (
+        SELECT FROM tenure_cluster_sessions
+        WHERE cluster = $1 AND session = $2 AND greatest(renewed, pg_postmaster_start_time()) + term >= statement_timestamp()
+        FOR KEY SHARE),
+    added AS (
+        INSERT INTO tenure_cluster_records (cluster, session, number, record) SELECT $1, $2, $3, $4 FROM live
+        WHERE NOT EXISTS (SELECT FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND number > $3)
+        ON CONFLICT DO NOTHING),
+    removed AS (
+        DELETE FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND number < $5 AND EXISTS (TABLE live))
+    SELECT
+        EXISTS (TABLE live),
+        EXISTS (
+            SELECT FROM tenure_cluster_sessions
+            WHERE cluster = $1 AND session = $2 AND greatest(renewed, pg_postmaster_start_time()) + term < statement_timestamp()),
+        DURABLE";
+
+/// The records above `$3`, until they have 4 MiB.
+const RECORDS: &str = "
+    WITH confirmed AS (
+        SELECT DURABLE FROM tenure_cluster_records WHERE cluster = $1 AND session = $2
+        ORDER BY number DESC LIMIT 1 FOR KEY SHARE)
+    SELECT number, record, (TABLE confirmed) FROM (
+        SELECT number, record, sum(length(record)) OVER (ORDER BY number) - length(record) AS earlier
+        FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND number > $3 ORDER BY number LIMIT 4096) AS page
+    WHERE earlier < 4194304 ORDER BY number";
+
+const STREAMS: &str = "SELECT DISTINCT session FROM tenure_cluster_records WHERE cluster = $1";
+
+const REMOVE: &str =
+    "DELETE FROM tenure_cluster_records WHERE cluster = $1 AND session = $2 AND DURABLE";
+
+impl Statements {
+    /// The inner error is an answer, which needs no other attempt.
+    pub(in super::super) async fn append_record(
+        &mut self,
+        session: SessionId,
+        number: u64,
+        record: &[u8],
+        keep_from: u64,
+    ) -> Result<Result<(), StoreError>, Fault> {
+        if !self.has_records {
+            self.connection.create_table(TABLE, CREATE_TABLES).await?;
+            self.has_records = true;
+        }
+        let [session, keep_from, number] =
+            [session.get(), keep_from.min(number), number].map(signed);
+        let parameters = [
+            int(&session),
+            int(&number),
+            (&record, Type::BYTEA),
+            int(&keep_from),
+        ];
+        let rows = self.query(APPEND, &parameters).await?;
+        let row = rows.first().ok_or_else(foreign_row)?;
+        Ok(match (column(row, 0)?, column(row, 1)?) {
+            (true, _) => Ok(()),
+            (false, true) => Err(StoreError::unavailable(
+                "the session's term has passed: keep it alive first",
+            )),
+            (false, false) => Err(StoreError::SessionEnded),
+        })
+    }
+
+    pub(in super::super) async fn records(
+        &mut self,
+        session: SessionId,
+        after: u64,
+    ) -> Result<Vec<(u64, Vec<u8>)>, Fault> {
+        let (session, after) = (signed(session.get()), signed(after));
+        let rows = self
+            .query_records(RECORDS, &[int(&session), int(&after)])
+            .await?;
+        let record = |row| Ok((unsigned(column(row, 0)?)?, column(row, 1)?));
+        rows.iter().map(record).collect()
+    }
+
+    pub(in super::super) async fn streams(&mut self) -> Result<Vec<SessionId>, Fault> {
+        let rows = self.query_records(STREAMS, &[]).await?;
+        rows.iter().map(|row| session_id(column(row, 0)?)).collect()
+    }
+
+    pub(in super::super) async fn remove_stream(
+        &mut self,
+        session: SessionId,
+    ) -> Result<(), Fault> {
+        let session = signed(session.get());
+        self.query_records(REMOVE, &[int(&session)]).await.map(drop)
+    }
+
+    /// Only an append creates the table, so that a role without `CREATE` can go on without a journal.
+    async fn query_records(
+        &mut self,
+        statement: &str,
+        parameters: &[Parameter<'_>],
+    ) -> Result<Vec<Row>, Fault> {
+        self.has_records = self.has_records || self.connection.has_table(TABLE).await?;
+        if !self.has_records {
+            return Ok(Vec::new());
+        }
+        self.query(statement, parameters).await
+    }
+}
