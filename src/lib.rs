@@ -32,17 +32,17 @@ pub use self::clock::{Clock, CoarseClock, ManualClock, SystemClock};
 #[cfg(feature = "histograms")]
 pub use self::engine::metrics::Histograms;
 pub use self::error::{
-    AcquireError, BuildError, Cycle, LiftError, ReleaseError, Remedy, RenewError, RevokeError,
-    SessionError, TransactionError, ValidateError,
+    AcquireError, BuildError, Cycle, DurableError, LiftError, ReleaseError, Remedy, RenewError,
+    RevokeError, SessionError, TransactionError, ValidateError,
 };
 pub use self::events::{Event, EventKind, Missed};
 pub use self::fence::{Fence, Fenced, StaleToken};
 #[cfg(feature = "retry")]
 pub use self::manager::Retry;
 pub use self::manager::{
-    Acquire, AcquireAll, Builder, ByteRange, Confirmation, Events, Lease, LockManager, Lost,
-    MultiLease, PartLock, Savepoint, Session, Space, SpaceLock, Stats, Transaction,
-    TransactionHandle, TransactionLock, TransactionPart, Upgrade,
+    Acquire, AcquireAll, Builder, ByteRange, Confirmation, Durable, Events, Flush, Lease,
+    LockManager, Lost, MultiLease, PartLock, Savepoint, Session, Space, SpaceLock, Stats,
+    Transaction, TransactionHandle, TransactionLock, TransactionPart, Upgrade,
 };
 pub use self::node::{Node, Shard, ShardState};
 pub use self::snapshot::{

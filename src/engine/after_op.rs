@@ -94,6 +94,10 @@ fn follow_timers<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
             Due::Transaction { owner, id } => engine.transactions().timer_fired(thread, owner, id),
             Due::Space(number) => engine.spaces().timer_fired(thread, number),
             Due::Alarm => engine.expiry().alarm_fired(thread),
+            Due::Changes => engine
+                .journals()
+                .into_iter()
+                .for_each(|journals| journals.follow_notes(thread)),
         }
         between_keys(engine, thread);
         dues.next();

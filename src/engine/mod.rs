@@ -20,6 +20,7 @@
 //! | `checkpoint/` | | | saves and restores all leases |
 //! | `shards/` | `Shards` | `shards()` | opens, closes, moves, splits and merges the shards of a node |
 //! | `forward/` | `Outbox` | `forward()` | takes the calls of a holder to the node that has its lock |
+//! | `journal/` | `Log`, one for each journal | `journals()` | cuts and applies deltas, and takes shards over |
 //! | `registry.rs` | `Registry` | | the counters of all threads |
 //!
 //! # How an operation runs
@@ -44,6 +45,7 @@ mod expiry;
 mod forward;
 mod grant;
 mod identity;
+pub(crate) mod journal;
 mod lease;
 mod observe;
 mod queued;

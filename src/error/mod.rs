@@ -1,11 +1,13 @@
 //! Errors: one small type for each operation. Each message says what went wrong, and what to do
 //! next.
 
+mod durable;
 mod remedy;
 
 use std::fmt;
 use std::time::Duration;
 
+pub use self::durable::DurableError;
 pub use self::remedy::Remedy;
 use crate::reservation::ReservationError;
 use crate::routing::{NotServed, ShardState};
@@ -202,6 +204,7 @@ impl From<TransactionError> for AcquireError {
             TransactionError::Aborted { by } => Self::Aborted { by },
             TransactionError::Ended | TransactionError::Unknown => Self::Aborted { by: None },
             TransactionError::Closed => Self::Closed,
+            TransactionError::Stalled => Self::TimedOut,
         }
     }
 }
@@ -286,6 +289,9 @@ pub enum TransactionError {
         /// The fencing token of the lock.
         token: FencingToken,
     },
+    /// The [journal](crate::node::Journal) of a lock has committed nothing for too long, so the transaction is prepared, but not
+    /// durable. Its locks are unchanged.
+    Stalled,
 }
 
 /// The reason why a renewal failed. The lease, if there is one, is as it was.
@@ -666,7 +672,8 @@ Self::Moving { token, .. } => write!(f, "the lock with token {token} is moving t
                  the node that serves it next, which knows whether the lock is still in force"
             ),
             &Self::Aborted { by } => aborted(f, by),
-            Self::Ended => {
+            Self::Stalled => durable::stalled(f),
+Self::Ended => {
                 f.write_str("the transaction was committed or dropped: stop keeping it alive")
             }
             Self::Unknown => f.write_str(

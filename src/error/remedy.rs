@@ -1,8 +1,8 @@
 //! What a caller does after an error.
 
 use super::{
-    AcquireError, LiftError, ReleaseError, RenewError, RevokeError, SessionError, TransactionError,
-    ValidateError,
+    AcquireError, DurableError, LiftError, ReleaseError, RenewError, RevokeError, SessionError,
+    TransactionError, ValidateError,
 };
 use crate::routing::{NotServed, ShardState};
 
@@ -76,7 +76,7 @@ remedies!(AcquireError, NotServed:
 remedies!(SessionError, NotServed: Retry for AuthorityLost; Over for Over | Closed);
 remedies!(TransactionError:
     Elsewhere for Moved;
-    Retry for AuthorityLost | OutOfMemory | Moving;
+    Retry for AuthorityLost | OutOfMemory | Moving | Stalled;
     Over for Lost | Aborted | Ended | Unknown | Closed);
 remedies!(RenewError, NotServed:
     Retry for AuthorityLost | OutOfMemory | TokensNotReserved;
@@ -86,3 +86,4 @@ remedies!(ReleaseError, NotServed: Over for Expired | Closed | AuthorityLost; Fi
 remedies!(ValidateError, NotServed: Retry for AuthorityLost; Over for Expired; Fix for NeverGranted);
 remedies!(RevokeError, NotServed: Over for NotHeld);
 remedies!(LiftError, NotServed: Over for NotDelayed);
+remedies!(DurableError, NotServed: Retry for Stalled; Over for Lost | SessionOver | Closed; Fix for NoJournal);

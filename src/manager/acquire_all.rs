@@ -44,6 +44,7 @@ use crate::engine::Op;
 use crate::engine::block_on::block_on;
 use crate::engine::ticks::BadTtl;
 use crate::error::{AcquireError, RenewError, SessionError};
+use crate::manager::Durable;
 use crate::manager::Lost;
 use crate::manager::Session;
 use crate::manager::away::{Wait, blocking};
@@ -343,6 +344,10 @@ impl<'m> AcquireAll<'m> {
         {
             return Ok(None);
         }
+        // A cut leaves them out too.
+        for (key, _) in held.iter() {
+            engine.note_renewal(*key);
+        }
         // An export leaves out the keys of an unfinished set. It notes them before it looks at the session.
         let noted = session.core().moved();
         if noted
@@ -546,6 +551,21 @@ impl MultiLease<'_> {
     pub fn token(&self, key: Key) -> Option<FencingToken> {
         let at = self.held.binary_search_by_key(&key, |held| held.0).ok()?;
         Some(self.held[at].1)
+    }
+
+    /// Waits until all leases are durable, like [`Lease::durable`](crate::Lease::durable).
+    pub fn durable(&self) -> Durable {
+        let session = self.session();
+        let leases: Vec<_> = self
+            .held
+            .iter()
+            .map(|(key, token)| (*key, token.get()))
+            .collect();
+        Durable::new(
+            session.engine_ref().get(),
+            &leases,
+            session.core().deadline(),
+        )
     }
 
     /// Returns the owner that the leases were granted to.

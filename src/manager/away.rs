@@ -23,6 +23,11 @@ pub(crate) fn never_wait_on_this_thread() {
     MAY_WAIT.set(false);
 }
 
+/// Whether a call may block this thread.
+pub(super) fn may_wait() -> bool {
+    MAY_WAIT.get()
+}
+
 /// What the caller does while a verdict is missing.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Wait {
@@ -93,7 +98,7 @@ impl Sent {
         let patience = engine.forward().patience();
         let verdicts = poll_fn(|context| self.answers.poll(context));
         let outcome = match wait {
-            Wait::Block if MAY_WAIT.get() => {
+            Wait::Block if may_wait() => {
                 block_on(verdicts, Instant::now().checked_add(patience), Some(engine))
             }
             Wait::Yield if !patience.is_zero() => {

@@ -32,6 +32,7 @@ pub(crate) mod away;
 mod batch;
 pub(crate) mod builder;
 mod checkpoint;
+mod durable;
 pub(crate) mod engine_ref;
 mod events;
 mod lease;
@@ -55,6 +56,7 @@ use std::time::Duration;
 pub use self::acquire::Acquire;
 pub use self::acquire_all::{AcquireAll, MultiLease};
 pub use self::builder::Builder;
+pub use self::durable::{Durable, Flush};
 pub use self::events::Events;
 pub use self::lease::Lease;
 pub use self::lost::Lost;
@@ -453,7 +455,10 @@ impl LockManager {
             // A frozen lease is prolonged, too, although the call fails. So heartbeats keep it alive until a thaw.
             None => shards.while_open(name.key, named, || {
                 match engine.renew_by_key_fast(&name, &wanted) {
-                    Some(deadline) => Ok(deadline),
+                    Some(deadline) => {
+                        engine.note_renewal(name.key);
+                        Ok(deadline)
+                    }
                     None => lease::renew_by_key(engine, &name, deadline, now).map(|it| it.0),
                 }
             })?,

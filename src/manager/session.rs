@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use crate::engine::ticks::{BadTtl, ENDLESS};
 use crate::engine::{Answers, Failure, Op};
-use crate::error::{AcquireError, SessionError};
+use crate::error::{AcquireError, DurableError, SessionError};
 use crate::manager::Lease;
 use crate::manager::away::{Sent, Wait, blocking};
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::lost::Lost;
-use crate::manager::{Acquire, LockManager};
+use crate::manager::{Acquire, Durable, LockManager};
 use crate::queue::{PlainRequest, SessionCore, Signal, add_watch};
 use crate::routing::ShardState;
 use crate::sync::Arc;
@@ -201,6 +201,36 @@ impl<'m> Session<'m> {
         self.len() == 0
     }
 
+    /// Waits until the session's leases on this node are durable in the [journals](crate::node::Journal) of their shards, with its
+    /// last heartbeat. Takes time in their number.
+    pub fn durable(&self) -> Durable {
+        let (engine, book) = (self.engine.get(), self.core.book.lock());
+        let (mut leases, moved) = (book.all_leases(), book.moved.clone());
+        drop(book);
+        if self.core.is_over(engine.time.tick_of(engine.time.now())) && !engine.is_closed() {
+            return Durable::failed(engine, DurableError::SessionOver);
+        }
+        // One that has moved here is not taken off the list by its release.
+        let is_live = |&(key, token): &(Key, u64)| {
+            engine
+                .leases()
+                .owned_until(&engine.name(key, token))
+                .is_some()
+        };
+        leases.retain(|lease| {
+            !moved.contains(lease) || !engine.shards().is_exported(lease.0) && is_live(lease)
+        });
+        if leases.is_empty() {
+            // The caller is told to ask the node that has them now.
+            leases.extend(
+                moved
+                    .iter()
+                    .find(|(key, _)| engine.shards().is_exported(*key)),
+            );
+        }
+        Durable::new(engine, &leases, self.core.deadline())
+    }
+
     /// Makes the session and all its leases last for the TTL from now, and returns the new
     /// deadline.
     ///
@@ -278,6 +308,7 @@ impl<'m> Session<'m> {
                 .core
                 .keep_alive(time.tick_of(now), deadline)
                 .ok_or(SessionError::Over)?;
+            engine.sessions().note(&self.core);
             let elsewhere = self.ask_moved(Op::Renew(ttl), wait).await?;
             let has_all_left = elsewhere != ENDLESS && self.is_empty();
             let here = if has_all_left {

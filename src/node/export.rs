@@ -108,15 +108,7 @@ impl Export {
         let format = self.format();
         let mut out = Writer::new(MAGIC, format, 256 + PLAIN_BYTES * content.leases.len());
         out.put(self.fingerprint.to_le_bytes());
-        if let Some(slots) = span.as_slots() {
-            out.put([0]);
-            out.put(slots.start.to_le_bytes());
-            out.put(slots.end.to_le_bytes());
-        } else {
-            out.put([1]);
-            out.string(span.start());
-            out.string(span.end());
-        }
+        out.span(span);
         out.number(epochs.0);
         out.number(epochs.1);
         out.list(&content.leases, |out, entry| {
@@ -205,13 +197,7 @@ impl Writer {
         });
         self.list(&holders.entries, |out, (lease, numbering)| {
             out.lock(*lease);
-            out.number(numbering.next);
-            out.list(&numbering.entries, |out, entry| {
-                out.number(entry.number);
-                out.number(entry.token);
-                out.put([u8::from(entry.is_guarded)]);
-                out.option(entry.lapsed, |out, mode| out.mode(mode, 0));
-            });
+            out.numbering(numbering);
         });
         self.list(&holders.receipts, |out, (receipt, remaining)| {
             out.string(&receipt.position);
@@ -221,11 +207,18 @@ impl Writer {
         });
     }
 
-    fn transaction(&mut self, saved: &SavedTransaction) {
-        self.id(saved.id);
-        self.time(saved.ttl);
-        self.option(saved.age, Self::number);
-        match saved.phase {
+    pub(super) fn numbering(&mut self, numbering: &Numbering) {
+        self.number(numbering.next);
+        self.list(&numbering.entries, |out, entry| {
+            out.number(entry.number);
+            out.number(entry.token);
+            out.put([u8::from(entry.is_guarded)]);
+            out.option(entry.lapsed, |out, mode| out.mode(mode, 0));
+        });
+    }
+
+    pub(super) fn phase(&mut self, phase: Phase) {
+        match phase {
             Phase::Active => self.put([0]),
             Phase::Prepared => self.put([1]),
             Phase::Aborted(by) => {
@@ -234,6 +227,25 @@ impl Writer {
             }
             Phase::Ended => self.put([3]),
         }
+    }
+
+    pub(super) fn span(&mut self, span: &Span) {
+        if let Some(slots) = span.as_slots() {
+            self.put([0]);
+            self.put(slots.start.to_le_bytes());
+            self.put(slots.end.to_le_bytes());
+        } else {
+            self.put([1]);
+            self.string(span.start());
+            self.string(span.end());
+        }
+    }
+
+    fn transaction(&mut self, saved: &SavedTransaction) {
+        self.id(saved.id);
+        self.time(saved.ttl);
+        self.option(saved.age, Self::number);
+        self.phase(saved.phase);
         self.time(saved.renewed_for);
         self.time(saved.kept_for);
         self.list(&saved.locks, |out, (lock, steps)| {
@@ -250,12 +262,12 @@ impl Writer {
         });
     }
 
-    fn bounds(&mut self, bounds: &Bounds) {
+    pub(super) fn bounds(&mut self, bounds: &Bounds) {
         self.string(&bounds.start);
         self.option(bounds.end.as_deref(), Self::string);
     }
 
-    fn range(&mut self, range: &SavedRange) {
+    pub(super) fn range(&mut self, range: &SavedRange) {
         self.key(range.space);
         self.key(range.key);
         self.number(range.owner);
@@ -268,7 +280,7 @@ impl Writer {
         self.list(&range.parts, Self::bounds);
     }
 
-    fn entry(&mut self, entry: &Saved, was_transferred: bool) {
+    pub(super) fn entry(&mut self, entry: &Saved, was_transferred: bool) {
         self.key(entry.key);
         self.number(entry.owner);
         self.number(entry.token);
@@ -290,11 +302,7 @@ impl Writer {
 impl Reader<'_> {
     fn export(&mut self, format: u32) -> Option<Export> {
         let fingerprint = u128::from_le_bytes(self.take()?);
-        let span = match self.take()? {
-            [0] => Span::slots(self.small()?..self.small()?),
-            [1] => Span::keys(self.string()?, self.string()?),
-            _ => return None,
-        };
+        let span = self.span()?;
         let epochs = (self.number()?, self.number()?);
         let (mut leases, mut transferred) = (
             Vec::<Saved>::with_capacity(self.len() / PLAIN_BYTES),
@@ -365,7 +373,7 @@ impl Reader<'_> {
         })
     }
 
-    fn numbering(&mut self) -> Option<Numbering> {
+    pub(super) fn numbering(&mut self) -> Option<Numbering> {
         let entry = |it: &mut Self| {
             Some(Numbered {
                 number: it.number()?,
@@ -380,18 +388,30 @@ impl Reader<'_> {
         })
     }
 
+    pub(super) fn span(&mut self) -> Option<Span> {
+        match self.take()? {
+            [0] => Some(Span::slots(self.small()?..self.small()?)),
+            [1] => Some(Span::keys(self.string()?, self.string()?)),
+            _ => None,
+        }
+    }
+
+    pub(super) fn phase(&mut self) -> Option<Phase> {
+        match self.take()? {
+            [0] => Some(Phase::Active),
+            [1] => Some(Phase::Prepared),
+            [2] => Some(Phase::Aborted(self.owner()?)),
+            [3] => Some(Phase::Ended),
+            _ => None,
+        }
+    }
+
     fn transaction(&mut self) -> Option<SavedTransaction> {
         Some(SavedTransaction {
             id: self.id()?,
             ttl: self.time()?,
             age: self.option(Self::number)?,
-            phase: match self.take()? {
-                [0] => Phase::Active,
-                [1] => Phase::Prepared,
-                [2] => Phase::Aborted(self.owner()?),
-                [3] => Phase::Ended,
-                _ => return None,
-            },
+            phase: self.phase()?,
             renewed_for: self.time()?,
             kept_for: self.time()?,
             locks: self.list(|it| Some((it.lock()?, it.steps()?)))?,
@@ -401,7 +421,7 @@ impl Reader<'_> {
     }
 
     /// With whether its lease was transferred.
-    fn entry(&mut self) -> Option<(Saved, bool)> {
+    pub(super) fn entry(&mut self) -> Option<(Saved, bool)> {
         let (key, owner, token) = (self.key()?, self.number()?, self.number()?);
         let [index] = self.take()?;
         let mode = self.mode_at(index % TRANSFERRED)?;
@@ -417,14 +437,14 @@ impl Reader<'_> {
         Some((entry, index >= TRANSFERRED))
     }
 
-    fn bounds(&mut self) -> Option<Bounds> {
+    pub(super) fn bounds(&mut self) -> Option<Bounds> {
         Some(Bounds {
             start: self.string()?.to_vec(),
             end: self.option(Self::string)?.map(<[u8]>::to_vec),
         })
     }
 
-    fn range(&mut self) -> Option<SavedRange> {
+    pub(super) fn range(&mut self) -> Option<SavedRange> {
         let (space, key, owner, token) = (self.key()?, self.key()?, self.number()?, self.number()?);
         let [index] = self.take()?;
         Some(SavedRange {

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::message::{self, Message};
-use super::{Node, Routing, ShardError, Span};
+use super::{Node, ShardError, Span};
 use crate::engine::{Call, Courier};
 
 /// A call of a guard whose lock has left, for the node that has the lock now; see [`Node::forward_with`].
@@ -30,14 +30,6 @@ impl Forwarded {
     #[must_use]
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
-    }
-}
-
-/// The smallest span that has that position.
-pub(super) fn span_at(routing: Routing, position: &[u8]) -> Span {
-    match position.try_into() {
-        Ok(slot) if routing != Routing::Ranges => u32::from_be_bytes(slot).into(),
-        _ => Span::keys(position, [position, &[0]].concat()),
     }
 }
 
@@ -96,7 +88,7 @@ impl Node {
         let (fingerprint, routing) = (self.fingerprint, self.routing);
         let send = Box::new(move |call: Call| {
             send(Forwarded {
-                span: span_at(routing, &call.position),
+                span: routing.span_at(&call.position),
                 bytes: message::write_call(fingerprint, &call),
             });
         });

@@ -8,6 +8,7 @@ mod bytes;
 pub mod cluster;
 mod export;
 mod forward;
+mod journal;
 mod message;
 mod moves;
 mod served;
@@ -22,6 +23,7 @@ use std::time::Duration;
 pub use self::builder::NodeBuilder;
 pub use self::export::Export;
 pub use self::forward::Forwarded;
+pub use self::journal::{Journal, JournalShard, NextDelta, RaftEpochs};
 pub use self::served::Served;
 pub use self::shard::Shard;
 use crate::engine::{NodeHandler, ShardCounts};
@@ -188,7 +190,7 @@ impl Node {
         if self.routing != Routing::Ranges {
             return self.slot_of(key).map(Span::from);
         }
-        let alone = |bytes: &[u8]| forward::span_at(self.routing, bytes);
+        let alone = |bytes: &[u8]| self.routing.span_at(bytes);
         let routes = self.handler().routes;
         routes.at(self.key(&key), key.key_bytes(), alone)
     }

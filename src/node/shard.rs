@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::{Node, NotServed, Routing, Served, ShardInfo, ShardStats, Span};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
 use crate::manager::{
-    Acquire, AcquireAll, Lease, Lost, Session, Space, Transaction, TransactionPart,
+    Acquire, AcquireAll, Durable, Lease, Lost, Session, Space, Transaction, TransactionPart,
 };
 use crate::routing::SlotGate;
 use crate::snapshot::Holder;
@@ -294,6 +294,11 @@ impl<'n> Shard<'n> {
     /// Those of that method, and `NotServed`.
     pub fn validate(&self, key: impl ToKey, token: FencingToken) -> Result<Holder, ValidateError> {
         self.node.validate(self.inside(key), token)
+    }
+
+    /// Waits until a lease is durable, like [`Node::durable`].
+    pub fn durable(&self, key: impl ToKey, token: FencingToken) -> Durable {
+        self.node.durable(self.inside(key), token)
     }
 
     /// Gives a lease another deadline, like [`LockManager::set_ttl`](crate::LockManager::set_ttl).

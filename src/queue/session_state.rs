@@ -8,6 +8,7 @@ use foldhash::fast::RandomState;
 
 use super::session_places::Places;
 use super::{Signal, Waiter, add_weak};
+use crate::routing::Span;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
 use crate::types::{Key, Loss};
 
@@ -60,6 +61,8 @@ pub(crate) struct Book {
     pub(crate) moved: BTreeSet<(Key, u64)>,
     /// With its owner, its id in the cluster, if it has one.
     pub(crate) number: Option<u64>,
+    /// The spans that shards had when their journals read a lease of it (`engine/journal/notes.rs`).
+    pub(crate) journaled: BTreeSet<Span>,
 }
 
 impl Book {
@@ -102,11 +105,14 @@ impl Book {
     }
 
     pub(crate) fn keys(&self) -> Vec<Key> {
+        self.all_leases().into_iter().map(|(key, _)| key).collect()
+    }
+
+    /// The same with their tokens.
+    pub(crate) fn all_leases(&self) -> Vec<(Key, u64)> {
         let in_table = self.in_table.iter().map(|(lease, _)| lease);
         let all = self.held.keys().copied().chain(in_table);
-        all.chain(self.moved.iter().copied())
-            .map(|(key, _)| key)
-            .collect()
+        all.chain(self.moved.iter().copied()).collect()
     }
 
     /// From now on, the loss of one lease counts for all. False if fewer than `leases` are left already.

@@ -121,6 +121,24 @@ pub enum ShardError {
         /// What is wrong, and what to do.
         reason: &'static str,
     },
+    /// The bytes do not begin as a delta or a snapshot of a [`Journal`](crate::node::Journal) does.
+    NotADelta,
+    /// The journal lacks a delta before this one, or lacked it and has not caught up since.
+    #[non_exhaustive]
+    Gap {
+        /// The span of its shard.
+        span: Span,
+        /// Its epoch.
+        epoch: u64,
+        /// Its number in that epoch.
+        number: u64,
+    },
+    /// The shard has another journal than the call needs, or has none.
+    #[non_exhaustive]
+    OtherJournal {
+        /// Its span.
+        span: Span,
+    },
 }
 
 impl ShardError {
@@ -209,7 +227,7 @@ impl fmt::Display for ShardError {
             ),
             Self::RepeatedExport => f.write_str("the export has been imported here already: drop it"),
             Self::ForeignExport => f.write_str(
-                "the export is from another cluster: give all nodes the same name, routing, `hash_seed` and \
+                "the export or delta is from another cluster: give all nodes the same name, routing, `hash_seed` and \
                  `epoch_bits`",
             ),
             Self::WrongEpoch {
@@ -223,12 +241,22 @@ impl fmt::Display for ShardError {
             Self::NotAnExport => f.write_str("the bytes are no export: pass those of `Export::to_bytes`"),
             Self::Format { found, known } => write!(
                 f,
-                "the export has format {found}, and this version reads formats 1 to {known}: upgrade this node"
+                "the export or delta has format {found}, and this version reads formats 1 to {known}: upgrade this node"
             ),
-            Self::Damaged => f.write_str("the export is damaged or incomplete: have it sent again"),
+            Self::Damaged => f.write_str("the export or delta is damaged or incomplete: have it sent again"),
             Self::Malformed { reason } => write!(
                 f,
-                "no shard can have the content of this export ({reason}): export the shard again"
+                "no shard can have the content of this export or delta ({reason}): have its node make it again"
+            ),
+            Self::NotADelta => f.write_str("the bytes are no delta: pass those of `Journal::cut` or `Journal::snapshot`"),
+            Self::Gap { span, epoch, number } => write!(
+                f,
+                "the journal lacks what comes before delta {number} of epoch {epoch} for {span}: apply the entries of \
+                 the log in their order, or a snapshot of another replica"
+            ),
+            Self::OtherJournal { span } => write!(
+                f,
+                "the shard of {span} is not led by this journal: move it into this log first, with `snapshot_of`"
             ),
             Self::NoAuthority => f.write_str("the node's term is over: call `extend_term` first"),
             Self::NoShardTerms => f.write_str("the shards of this node have no terms: build it `with_shard_terms`"),

@@ -12,6 +12,8 @@
 //! is open, and that its epoch has a token for that counter. The lower half may only move that bound by less than 2^32.
 //!
 //! A stopped gate is that of an open shard whose own term has lapsed. Only grants see it (`engine/shards/terms.rs`).
+//! So it is with the gate of an open shard that has a *journal*: it looks stopped and frozen, so that only the grants that note
+//! their keys get through (`table/changes.rs`).
 //!
 //! # Tokens
 //!
@@ -102,6 +104,30 @@ impl Gate {
         }
     }
 
+    /// The same gate for grants, if its shard has a journal.
+    pub(super) fn journaled(self) -> Self {
+        if self.is_open() {
+            Self(self.stopped().0 | FROZEN)
+        } else {
+            self
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn is_journaled(self) -> bool {
+        self.0 & (NOT_OPEN | NOT_STOPPED | FROZEN) == NOT_OPEN | FROZEN
+    }
+
+    /// The gate for a grant that notes its key.
+    #[inline(always)]
+    pub(crate) fn noting(self) -> Self {
+        if self.is_journaled() {
+            Self(self.0 & !(NOT_OPEN | FROZEN) | NOT_STOPPED)
+        } else {
+            self
+        }
+    }
+
     /// The gate of a key whose bytes are not known.
     pub(crate) fn without_name(key: Key) -> Self {
         if key == Key::UNROUTED {
@@ -115,7 +141,7 @@ impl Gate {
     #[inline]
     pub(super) fn unstopped(self) -> Self {
         if self.0 & (NOT_OPEN | NOT_STOPPED) == NOT_OPEN && self.0 & END != 0 {
-            Self(self.0 & !NOT_OPEN | NOT_STOPPED)
+            Self(self.0 & !(NOT_OPEN | FROZEN) | NOT_STOPPED)
         } else {
             self
         }

@@ -3,9 +3,11 @@
 //! Spans never overlap. A closed shard keeps its record, so that an older epoch is refused for every part of it. A
 //! shard that opens later takes the place of the parts that it covers.
 
+use std::any::Any;
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 use std::ops::Bound;
+use std::sync::Arc;
 
 use super::quota::Quota;
 use super::{Gate, ShardError, ShardState, Span};
@@ -25,6 +27,8 @@ pub(crate) struct Record {
     term: AtomicU64,
     /// That term has lapsed, and grants are told so.
     pub(crate) is_stopped: bool,
+    /// Its journal, while it is open or frozen. The engine knows the type.
+    pub(crate) journal: Option<Arc<dyn Any + Send + Sync>>,
 }
 
 impl Record {
@@ -37,6 +41,7 @@ impl Record {
             quota: Quota::default(),
             term: AtomicU64::new(0),
             is_stopped: false,
+            journal: None,
         }
     }
 
@@ -53,6 +58,8 @@ impl Record {
     pub(super) fn grant_gate(&self) -> Gate {
         if self.is_stopped {
             self.gate.stopped()
+        } else if self.journal.is_some() {
+            self.gate.journaled()
         } else {
             self.gate
         }
@@ -64,6 +71,7 @@ impl Record {
             span: self.span.like(start, end),
             quota: Quota::default(),
             term: AtomicU64::new(0),
+            journal: None,
             ..*self
         }
     }

@@ -96,6 +96,14 @@ impl Routing {
         }
     }
 
+    /// The smallest span with that position.
+    pub(crate) fn span_at(self, position: &[u8]) -> Span {
+        match position.try_into() {
+            Ok(slot) if self != Self::Ranges => u32::from_be_bytes(slot).into(),
+            _ => Span::keys(position, [position, &[0]].concat()),
+        }
+    }
+
     /// Checks that a shard can have that span.
     pub(crate) fn check(self, span: &Span) -> Result<(), ShardError> {
         let reason = match (span.as_slots(), self) {
@@ -257,7 +265,8 @@ impl Routes {
         self.record_of(key, |record| is_here(record).then(|| record.term()))?
     }
 
-    fn record_of<R>(&self, key: Key, read: impl Fn(&Record) -> R) -> Option<R> {
+    /// Reads the record of the key's shard. `read` must take no lock.
+    pub(crate) fn record_of<R>(&self, key: Key, read: impl Fn(&Record) -> R) -> Option<R> {
         let map = self.map();
         let read = |position: &[u8]| map.find(position).map(&read);
         match self.routing {

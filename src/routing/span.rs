@@ -127,6 +127,41 @@ impl Span {
         self.keys.as_ref().map_or(&self.slots.1, |keys| &keys[1])
     }
 
+    /// The part that is in the other span too, if there is one.
+    pub(crate) fn within(&self, other: &Self) -> Option<Self> {
+        if other.contains(self) {
+            return Some(self.clone());
+        }
+        let ends = [self.end(), other.end()].into_iter();
+        let end = ends.filter(|end| !end.is_empty()).min().unwrap_or_default();
+        self.overlaps(other)
+            .then(|| self.like(self.start().max(other.start()), end))
+    }
+
+    /// The parts before and behind the other span.
+    pub(crate) fn without(&self, other: &Self) -> Vec<Self> {
+        self.without_all([other])
+    }
+
+    /// The parts that are in none of these spans, which are sorted and do not overlap.
+    pub(crate) fn without_all<'s>(
+        &'s self,
+        others: impl IntoIterator<Item = &'s Self>,
+    ) -> Vec<Self> {
+        let (mut parts, mut next) = (vec![], self.start());
+        for other in others.into_iter().filter(|other| self.overlaps(other)) {
+            if next < other.start() {
+                parts.push(self.like(next, other.start()));
+            }
+            if other.end().is_empty() || !self.has(other.end()) {
+                return parts;
+            }
+            next = other.end();
+        }
+        parts.push(self.like(next, self.end()));
+        parts
+    }
+
     /// All positions that it [has](Self::has).
     pub(crate) fn positions(&self) -> Interval {
         Interval {

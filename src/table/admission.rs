@@ -29,6 +29,8 @@ pub(crate) enum Checks<'r> {
     Inlined,
     /// The same, with a call or a lock if it takes one.
     All,
+    /// The same, and the gate of a journal lets it through. Its caller [notes](Table::note_grant) the key.
+    Noting,
 }
 
 impl<L: Layout> Table<L> {
@@ -53,6 +55,11 @@ impl<L: Layout> Table<L> {
                 self.pass(local, (ask.key, routes.fast_gate(ask.key)), counter)?
             }
             (Checks::All, Some(_)) => self.gated(local, ask.key, counter)?,
+            (Checks::Noting, Some(routes)) => {
+                let gate = self.gate_for(routes, local, ask.key, counter);
+                local.is_journaled.set(gate.is_journaled());
+                gate.noting().token(counter)?
+            }
         };
         if token < ask.at_least {
             return None;
@@ -96,7 +103,7 @@ impl<L: Layout> Table<L> {
         match (checks, &self.routes) {
             (Checks::Ungated, _) | (_, None) => true,
             _ if !self.counts_leases => true,
-            (Checks::All, Some(routes)) => routes.count(key),
+            (Checks::All | Checks::Noting, Some(routes)) => routes.count(key),
             (_, Some(routes)) => routes.count_fast(key),
         }
     }

@@ -283,7 +283,7 @@ impl<L: Layout> Table<L> {
     pub(crate) fn grant_chain(
         &self,
         local: &mut Local,
-        ask: &Ask,
+        (ask, checks): (&Ask, Checks<'_>),
         stamp: impl Fn(&Local) -> Stamp,
         is_live: impl Fn(u64) -> bool,
     ) -> ChainGrant<'_> {
@@ -291,7 +291,7 @@ impl<L: Layout> Table<L> {
             local,
             ask,
             stamp,
-            Checks::All,
+            checks,
             #[inline(always)]
             |_, bucket, word| {
                 self.walk_short::<false>(word, ask, |at, cell, state| {
@@ -406,6 +406,7 @@ impl<L: Layout> Table<L> {
                 break (granted, word, room);
             }
         };
+        self.note_change(local, ask.key);
         let mut with = Self::unwatched(local, new, ask.deadline);
         failpoint!("grant/published");
         self.tidy(&mut with, ask.hash, word, &room);
@@ -515,7 +516,7 @@ impl<L: Layout> Table<L> {
             return Ok(if self.exact { ask.at_least } else { counter });
         };
         // Rule N: after the load of the bucket.
-        let gate = self.gate_for(routes, local, ask.key, counter);
+        let gate = self.gate_for(routes, local, ask.key, counter).noting();
         let token = gate.token(counter);
         let token = token.filter(|&token| token >= ask.at_least);
         token.ok_or_else(|| Refused::Gate(gate.no_token()))

@@ -110,6 +110,14 @@ impl<L: Layout> Table<L> {
         local.array.len()
     }
 
+    /// The same for a thread that should keep its stamp while there is no newer array.
+    pub(crate) fn follow_resize(&self, local: &mut Local) {
+        let newest = self.newest();
+        if !Arc::ptr_eq(&newest, &local.array) {
+            local.see(newest);
+        }
+    }
+
     /// Tells whether any thread still keeps the array that is the newest now.
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
     pub(crate) fn watch_newest(&self) -> impl Fn() -> bool + use<L> {

@@ -114,6 +114,7 @@ impl<L: Layout> Table<L> {
         if !won {
             return false;
         }
+        self.note_change(local, contents.key);
         if reason == KILLED_EXPIRED {
             self.keep_expired(contents);
         }

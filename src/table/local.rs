@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use super::array::Array;
 use super::cell::{Contents, Stamp};
+use super::changes::Notes;
 use super::loan::Loan;
 use super::timer::Due;
 use crate::routing::LastIndex;
@@ -286,6 +287,12 @@ pub(crate) struct Local {
     pub(crate) is_limited: bool,
     /// On a node that routes by ranges.
     pub(super) ranges: LastIndex,
+    /// The keys that it has changed in shards with a journal (rule O).
+    pub(super) notes: Option<Arc<Notes>>,
+    /// They are so many that they have to be taken now.
+    pub(crate) has_many_notes: bool,
+    /// The last gate that a grant has read for [`Checks::Noting`](super::Checks::Noting) was that of a journal.
+    pub(super) is_journaled: Cell<bool>,
     pub(crate) last: LastStamp,
     /// The clock's tick, as read at the start of the operation under way.
     pub(crate) now: u64,
@@ -358,6 +365,9 @@ impl Local {
             bound: Cell::new(0),
             is_limited: false,
             ranges: LastIndex::default(),
+            notes: None,
+            has_many_notes: false,
+            is_journaled: Cell::new(false),
             last: LastStamp::default(),
             now: 0,
             moved: Vec::new(),

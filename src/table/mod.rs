@@ -63,6 +63,7 @@
 //! | L | Raise: one CAS on the bucket raises its version and leaves the chain as it is | `raise.rs` |
 //! | M | Hints in the bucket's word spare a grant and an end the walk | `bucket.rs` |
 //! | N | On a node, a grant reads its key's gate between the load of the bucket and the CAS; a sweep stops those under way | `sweep.rs`, `shard_index.rs` |
+//! | O | In a shard with a journal, a thread notes the key after each change, but for a release by rule G | `changes.rs` |
 //!
 //! `docs/architecture.md` defines all of them in full. The protocol is model-checked: `tests/model`.
 //!
@@ -86,6 +87,7 @@ mod array;
 mod bucket;
 mod cell;
 mod chain;
+mod changes;
 mod copy;
 mod expire;
 mod fetch;
@@ -299,6 +301,7 @@ pub(crate) struct Table<L: Layout> {
     /// The engine has a limit on its leases (`loan.rs`).
     needs_places: bool,
     notes: sweep::Notes,
+    changes: changes::Changes,
     shard_index: Option<Box<shard_index::ShardIndex>>,
 }
 
@@ -323,6 +326,7 @@ impl<L: Layout> Table<L> {
             counts_leases: false,
             needs_places: false,
             notes: sweep::Notes::new(),
+            changes: changes::Changes::default(),
             shard_index: None,
         })
     }

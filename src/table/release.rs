@@ -204,6 +204,7 @@ impl<L: Layout> Table<L> {
         if !bucket.change(word, word.with_head(keep)) {
             return None;
         }
+        self.note_change(local, lease.key);
         let note = || LeaseEnd::new(lease, hash, Loss::Released);
         let report = |local: &mut Local| {
             let taken = self.retire(local, (at, cell), state);

@@ -183,6 +183,7 @@ impl<L: Layout> Table<L> {
                     // Publishes the new deadline. If a kill, a freeze or another renewal comes first, this fails, and
                     // the lease is looked up again: it may be over, or a copy by now.
                     if cell.change(found.state, renewed) {
+                        self.note_change(local, name.key);
                         failpoint!("renew/after");
                         let handle = Handle {
                             state: renewed.0,

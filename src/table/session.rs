@@ -22,7 +22,7 @@ use super::cell::{
 use super::grant::{Ask, Granted};
 use super::layout::Layout;
 use super::local::Local;
-use super::{BucketWord, Contents, Handle, Head, Table};
+use super::{BucketWord, Checks, Contents, Handle, Head, Table};
 use crate::types::{Key, Mode, ModeBits};
 
 /// The widths of what the cell has in place of an owner: `[number of the session : 40 | place in its book : 21 | kind of the
@@ -126,7 +126,7 @@ impl<L: Layout> Table<L> {
     #[cold]
     #[inline(never)]
     fn grant_in_chain(&self, local: &mut Local, ask: Ask, stamp: Stamp) -> Option<Granted> {
-        self.grant_beside(local, &ask, &stamp, |_| true)
+        self.grant_beside(local, (&ask, Checks::All), &stamp, |_| true)
     }
 
     /// Who has the lease that stands where the handle points. The answer counts only if the lease still stands

@@ -22,10 +22,11 @@ impl<L: Layout> Table<L> {
     /// Grants a lease where the key has no mark, and those of its leases that there are
     /// are live and may stand beside the new one. `None` if the case is not that simple; then nothing
     /// has happened.
+    #[inline(always)]
     pub(crate) fn grant_beside(
         &self,
         local: &mut Local,
-        ask: &Ask,
+        (ask, checks): (&Ask, Checks<'_>),
         stamp: &Stamp,
         is_live: impl Fn(u64) -> bool,
     ) -> Option<Granted> {
@@ -35,7 +36,7 @@ impl<L: Layout> Table<L> {
                 local,
                 ask,
                 |_| *stamp,
-                Checks::All,
+                checks,
                 |_, _, word| {
                     let (kind, mut sharers) = (ask.mode.kind(), 0);
                     let kept = self.walk_short::<true>(word, ask, |_, cell, state| {
@@ -131,6 +132,7 @@ impl<L: Layout> Table<L> {
             // comes first, this fails, and the next round finds out which. Partner: the CAS in `put_mark`. If ours
             // comes first, the queue sees the weaker mode. If that one does, `note_weaker` finds the mark.
             if found.state.is_held() && self.cell(found.cell).change(found.state, weaker) {
+                self.note_change(local, name.key);
                 self.note_weaker(local, name.key, name.hash);
                 (found.state, found.contents.mode) = (weaker, mode.into());
                 return Ok((found, true));

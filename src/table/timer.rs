@@ -24,6 +24,8 @@ pub(crate) enum Due {
     Space(u64),
     /// The alarms of the engine.
     Alarm,
+    /// No timer: the thread has noted changes, which an alarm has to take (`changes.rs`).
+    Changes,
 }
 
 /// The kind of a timer's owner, in the cell's word for the owner.
@@ -45,7 +47,7 @@ impl<L: Layout> Table<L> {
                 (Key::from_raw(both), OF_TRANSACTION)
             }
             Due::Space(number) => (Key::from_raw(u128::from(number)), OF_SPACE),
-            Due::Alarm => (Key::from_raw(0), OF_ALARMS),
+            Due::Alarm | Due::Changes => (Key::from_raw(0), OF_ALARMS),
         };
         let cell = self.cell(at);
         cell.prepare_timer::<L>(key, kind, deadline);

@@ -64,22 +64,45 @@ impl<L: Layout> ExpiryHandler<'_, L> {
             return;
         }
         engine.with(engine.time.now(), |thread| {
-            let mut state = engine.alarms.0.lock();
-            state.count += 1;
-            let place = (tick.min(engine.time.last_tick()), state.count);
-            state.jobs.insert(place, Box::new(job));
-            self.set_alarm_timer(thread, &mut state);
+            self.alarm_within(thread, tick, job)
         });
+    }
+
+    /// The same within an operation.
+    pub(in crate::engine) fn alarm_within(
+        self,
+        thread: &mut ThreadState,
+        tick: u64,
+        job: impl FnOnce(&Engine<L>) + Send + 'static,
+    ) {
+        let mut state = self.engine.alarms.0.lock();
+        state.count += 1;
+        let place = (tick.min(self.engine.time.last_tick()), state.count);
+        state.jobs.insert(place, Box::new(job));
+        self.set_alarm_timer(thread, &mut state);
+    }
+
+    /// Runs the job when this operation is over.
+    pub(in crate::engine) fn run_after(
+        self,
+        thread: &mut ThreadState,
+        job: impl FnOnce(&Engine<L>) + Send + 'static,
+    ) {
+        thread.wakes.push(self.waker_of(Box::new(job)));
+    }
+
+    fn waker_of(self, job: Job<L>) -> Waker {
+        Waker::from(Arc::new(DueJob {
+            engine: self.engine.weak_share(),
+            job: Mutex::new(Some(job)),
+        }))
     }
 
     pub(in crate::engine) fn alarm_fired(self, thread: &mut ThreadState) {
         let mut state = self.engine.alarms.0.lock();
         let later = state.jobs.split_off(&(thread.now + 1, 0));
         for job in std::mem::replace(&mut state.jobs, later).into_values() {
-            thread.wakes.push(Waker::from(Arc::new(DueJob {
-                engine: self.engine.weak_share(),
-                job: Mutex::new(Some(job)),
-            })));
+            thread.wakes.push(self.waker_of(job));
         }
         if let Some(timer) = state.timer.take() {
             self.engine.table.stop_timer(thread, timer.cell);

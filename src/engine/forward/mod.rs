@@ -274,6 +274,12 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         Some(positions(&first, range.as_ref()))
     }
 
+    /// The smallest span that has all of the lock. `None` if its position is forgotten.
+    pub(crate) fn span_of(self, lock: LockName) -> Option<Span> {
+        let (first, range) = self.route_of(lock, Op::Check)?;
+        range.or_else(|| Some(self.engine.shards().node()?.routes.routing.span_at(&first)))
+    }
+
     /// Whether the shard in which the lock begins is known to be closed here.
     pub(crate) fn is_elsewhere(self, lock: LockName) -> bool {
         let route = self.route_of(lock, Op::Check);

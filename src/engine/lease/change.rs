@@ -63,6 +63,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
         self.engine.with(now, |thread| {
             let terms = (request.mode, deadline);
             let (lease, handle) = self.engine.table.upgrade(thread, &name, terms, tick)?;
+            self.engine.table.note_change(thread, plain.key);
             Some(Acquired {
                 handle,
                 token: lease.token,
@@ -82,6 +83,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
                 .in_event_order(thread, (name.key, name.hash), |thread| {
                     let changed = engine.table.set_deadline(thread, name, deadline, tick);
                     if changed.is_some() {
+                        engine.table.note_change(thread, name.key);
                         engine.events().emit_renewal(thread, name, deadline);
                     }
                     changed

@@ -24,6 +24,37 @@ use crate::table::Layout;
 use crate::types::{Key, Loss};
 
 impl<L: Layout> QueueHandler<'_, L> {
+    /// Shows the leases of a key to a cut, and sees to it that their releases are noted (`table/changes.rs`).
+    pub(in crate::engine) fn read_for_journal(
+        self,
+        key: Key,
+        look: &mut impl FnMut(Surveyed<'_>, u64),
+    ) {
+        let (engine, table) = (self.engine, &self.engine.table);
+        engine.with(engine.time.now(), |thread| {
+            if !table.may_have(thread, key) {
+                return;
+            }
+            let (mut locked, mut tokens) =
+                (self.lock_to_read(thread, key, table.hash(key)), vec![]);
+            locked.survey(&mut |part, now| {
+                if let Surveyed::Lease(lease) = part {
+                    tokens.push(lease.token);
+                }
+                look(part, now);
+            });
+            drop(locked);
+            let is_watched = tokens.is_empty()
+                || table.sweep_key(thread, key).is_ok()
+                    && tokens
+                        .into_iter()
+                        .all(|token| table.find_named(thread, &engine.name(key, token)).is_ok());
+            if !is_watched {
+                table.note_change(thread, key);
+            }
+        });
+    }
+
     /// Sets the signals of all leases of the keys that are `meant`. The leases stay.
     pub(in crate::engine) fn signal_all(self, is_meant: impl Fn(Key) -> bool, loss: Loss) {
         for stripe in self.engine.queues.0.stripes() {

@@ -121,6 +121,18 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
     where
         'e: 'a,
     {
+        let locked = self.lock_to_read(thread, key, hash);
+        // Under the lock, so that a cut that takes the note waits for the change.
+        self.engine.table.note_change(locked.thread, key);
+        locked
+    }
+
+    /// The same without a note for the key's journal.
+    #[inline(always)]
+    fn lock_to_read<'a>(self, thread: &'a mut ThreadState, key: Key, hash: u64) -> LockedKey<'a, L>
+    where
+        'e: 'a,
+    {
         LockedKey {
             stripe: self.engine.queues.0.lock(hash),
             engine: self.engine,

@@ -13,6 +13,7 @@ use scopeguard::{ScopeGuard, guard};
 
 pub(super) use self::leases::Keeper;
 pub(super) use self::map::Sessions;
+pub(super) use self::moves::EXPIRED;
 pub(crate) use self::moves::SavedSession;
 use super::thread_state::ThreadState;
 use super::ticks::{BadTtl, ENDLESS, nanos};

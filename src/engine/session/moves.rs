@@ -21,7 +21,7 @@ use crate::table::{BY_TOKEN, Ended, Layout, Unrenewed};
 use crate::types::{HolderId, Key, Loss};
 
 /// The time that is left of a session that has expired. Unlike a close, that does not end it on other nodes.
-const EXPIRED: Duration = Duration::from_nanos(1);
+pub(in crate::engine) const EXPIRED: Duration = Duration::from_nanos(1);
 
 /// A session with an id, in an export.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -104,15 +104,39 @@ impl<L: Layout> SessionHandler<'_, L> {
 
     /// The id of a session. It gets one now if it has none.
     pub(crate) fn id_of(self, core: &Arc<SessionCore>) -> HolderId {
-        let number = core.book.lock().number;
-        let id = HolderId::new(
-            core.owner,
-            number.unwrap_or(self.engine.outbox.origin() ^ core.id),
-        );
-        if number.is_none() {
+        let id = self.future_id(core);
+        if core.book.lock().number.is_none() {
             self.give_id(id, core, |_| true);
+            self.note(core);
         }
         id
+    }
+
+    /// The same without giving it one.
+    pub(in crate::engine) fn future_id(self, core: &SessionCore) -> HolderId {
+        let number = core.book.lock().number;
+        HolderId::new(
+            core.owner,
+            number.unwrap_or(self.engine.outbox.origin() ^ core.id),
+        )
+    }
+
+    /// The session that has that id, or would get it.
+    pub(in crate::engine) fn find(self, id: HolderId) -> Option<Arc<SessionCore>> {
+        let sessions = &self.engine.sessions;
+        let unnamed = || sessions.get(id.number() ^ self.engine.outbox.origin());
+        sessions
+            .by_id
+            .get(id)
+            .or_else(unnamed)
+            .filter(|core| core.owner == id.owner().0)
+    }
+
+    /// Tells the journals of its leases that a session has changed.
+    pub(crate) fn note(self, core: &Arc<SessionCore>) {
+        if let Some(journals) = self.engine.journals() {
+            journals.note_session(core);
+        }
     }
 
     /// Gives the id to a new session, unless another one has it that `stays`. Returns the one that has it.
@@ -217,9 +241,11 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// Tells the session of a lease that has left and come back the token of its upgrade.
     pub(crate) fn follow_upgrade(self, owner: u64, old: LockName, token: u64) {
         for core in self.engine.sessions.exported_of(owner) {
-            let moved = &mut core.book.lock().moved;
-            if moved.remove(&old) {
-                moved.insert((old.0, token));
+            let mut book = core.book.lock();
+            let has_it = book.moved.remove(&old) && book.moved.insert((old.0, token));
+            drop(book);
+            if let Some(journals) = self.engine.journals().filter(|_| has_it) {
+                journals.note_session_lease(&core, (old.0, token));
             }
         }
     }
@@ -242,6 +268,7 @@ impl<L: Layout> SessionHandler<'_, L> {
                     time.tick_of(now),
                     time.resumed(now, nanos(ttl)).unwrap_or(0),
                 );
+                self.note(&core);
             }
             (Some(core), Op::Close { unclean }) if !core.was_closed() => {
                 // It may have expired here.
@@ -339,6 +366,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         }
         self.engine.sessions.by_id.touch(saved.id, span);
         core.book.lock().moved.extend(&saved.leases);
+        self.note(&core);
         Some(core)
     }
 

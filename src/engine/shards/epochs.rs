@@ -1,6 +1,9 @@
 //! Changes of shards that only rewrite gates. They touch no lease, so guards, waiters and transactions go on.
 
+use std::sync::Arc;
+
 use super::NodeHandler;
+use crate::engine::journal::Log;
 use crate::routing::{Gate, Record, ShardError, ShardMap, ShardState, Span};
 use crate::table::Layout;
 
@@ -8,15 +11,22 @@ impl<L: Layout> NodeHandler<'_, L> {
     pub(crate) fn open(self, span: &Span, epoch: u64) -> Result<(), ShardError> {
         self.routes.routing.check(span)?;
         self.change(|_| {
-            let map = self.routes.map();
-            self.check_epoch(epoch, map.epoch_of(span))?;
-            map.check_closed(span)?;
-            drop(map);
-            self.put(span, [span], self.open_gate(epoch), 0);
-            self.engine.forward().hurry(span);
-            self.wake_awaiting(Some(span));
+            self.check_opening(span, epoch)?;
+            self.open_empty(span, epoch, None);
             Ok(())
         })
+    }
+
+    pub(super) fn check_opening(self, span: &Span, epoch: u64) -> Result<(), ShardError> {
+        let map = self.routes.map();
+        self.check_epoch(epoch, map.epoch_of(span))?;
+        map.check_closed(span)
+    }
+
+    pub(super) fn open_empty(self, span: &Span, epoch: u64, journal: Option<&Arc<Log>>) {
+        self.put(span, [span], (self.open_gate(epoch), 0), journal);
+        self.engine.forward().hurry(span);
+        self.wake_awaiting(Some(span));
     }
 
     /// Replaces open shards by others with the same keys: one by itself, one by two, or two by one.
@@ -35,12 +45,28 @@ impl<L: Layout> NodeHandler<'_, L> {
             }
             self.check_epoch(epoch, map.epoch_of(whole))?;
             drop(map);
+            let journal = self.common_journal(&old)?;
             for span in old {
                 self.end_if_superseded(span, epoch)?;
             }
-            self.put(whole, new, self.open_gate(epoch), 0);
+            self.raise(whole, new, epoch, journal.as_ref());
             Ok(())
         })
+    }
+
+    /// Gives the shards in `whole` these spans and a higher epoch, and opens their gates.
+    pub(super) fn raise<const N: usize>(
+        self,
+        whole: &Span,
+        spans: [&Span; N],
+        epoch: u64,
+        journal: Option<&Arc<Log>>,
+    ) {
+        // First, so that no delta of the old epoch has a token of the new one.
+        if let Some(log) = journal {
+            self.journals().reshaped(log, whole, &spans, epoch);
+        }
+        self.put(whole, spans, (self.open_gate(epoch), 0), journal);
     }
 
     /// Gives the keys of `whole` to shards with these spans. They get the first term of the shards that were here, or none.
@@ -48,8 +74,8 @@ impl<L: Layout> NodeHandler<'_, L> {
         self,
         whole: &Span,
         spans: [&Span; N],
-        gate: Gate,
-        exported_for: u64,
+        (gate, exported_for): (Gate, u64),
+        journal: Option<&Arc<Log>>,
     ) {
         self.routes.change(whole, |map: &mut ShardMap| {
             let old = map.take(whole);
@@ -64,6 +90,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                 record.extend_term(term.unwrap_or(0));
                 record.is_stopped = is_stopped && self.engine.time.has_shard_terms();
                 record.exported_for = exported_for;
+                record.journal = journal.map(|log| Arc::clone(log) as _);
                 map.insert(record);
             }
             self.routes.recount(map, whole, &old);
@@ -76,7 +103,7 @@ impl<L: Layout> NodeHandler<'_, L> {
     }
 
     /// Fails unless a shard can have that epoch after the `known` one.
-    pub(super) fn check_epoch(self, epoch: u64, known: u64) -> Result<(), ShardError> {
+    pub(in crate::engine) fn check_epoch(self, epoch: u64, known: u64) -> Result<(), ShardError> {
         let max = self.routes.max_epoch();
         if !(1..=max).contains(&epoch) {
             return Err(ShardError::BadEpoch { epoch, max });

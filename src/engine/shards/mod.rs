@@ -11,6 +11,7 @@
 //! | `mod.rs` | what operations on leases ask: the gate, the limit, the name of a key |
 //! | `epochs.rs` | changes that only rewrite gates: open, split, merge |
 //! | `moves.rs` | changes that touch leases: freeze, thaw, export, import, close |
+//! | `journals.rs` | the same for shards with a journal: take over, hand over, depose |
 //! | `names.rs` | the names of keys in a move |
 //! | `scan.rs` | finds the keys of some shards in the table |
 //! | `terms.rs`, `served.rs` | the term of each shard; tasks that wait for a shard |
@@ -26,6 +27,7 @@
 
 mod by_id;
 mod epochs;
+mod journals;
 mod moves;
 mod names;
 mod scan;
@@ -412,7 +414,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     }
 
     #[inline(never)]
-    fn pin_slow(self, key: Key, bytes: Option<&[u8]>) -> Option<Arc<str>> {
+    pub(super) fn pin_slow(self, key: Key, bytes: Option<&[u8]>) -> Option<Arc<str>> {
         let (engine, routes) = (self.engine, self.node()?.routes);
         let now = routes.needs_name(key).then(|| engine.time.now())?;
         let state = thread_state::take(engine);

@@ -13,6 +13,7 @@ use std::time::Duration;
 use super::NodeHandler;
 use crate::checkpoint::{Content, Saved, SavedRange};
 use crate::engine::checkpoint::{Saver, import};
+use crate::engine::journal::Log;
 use crate::engine::observe::Surveyed;
 use crate::engine::transactions::Publishers;
 use crate::engine::{Receipt, SavedSession, SavedTransaction};
@@ -98,6 +99,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         self.routes.change(span, |map| {
             map.update(span, |record| {
                 record.gate = record.gate.with_state(state);
+                record.journal.take_if(|_| state == ShardState::Closed);
                 shut = Some(record.gate);
             });
         });
@@ -142,7 +144,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         self.change(|all| {
             let map = self.routes.map();
             let record = map.get(span, &[ShardState::Frozen])?;
-            let (gate, exported_for) = (record.gate, record.exported_for);
+            let (gate, exported_for, journal) = (record.gate, record.exported_for, Log::of(record));
             drop(map);
             if epoch != gate.epoch() || exported_for > 0 {
                 self.check_epoch(epoch, gate.epoch().max(exported_for))?;
@@ -153,7 +155,7 @@ impl<L: Layout> NodeHandler<'_, L> {
                 self.routes
                     .change(span, |map| map.update(span, |it| it.gate = open));
             } else {
-                self.put(span, [span], self.open_gate(epoch), 0);
+                self.raise(span, [span], epoch, journal.as_ref());
             }
             self.engine.forward().hurry(span);
             #[expect(
@@ -180,18 +182,27 @@ impl<L: Layout> NodeHandler<'_, L> {
                 .epoch();
             self.check_epoch(epoch, source)?;
             let frozen = all.get_mut(span).filter(|it| it.has_all_keys);
-            let frozen = frozen.ok_or(ShardError::OutOfMemory)?;
-            self.engine.transactions().withdraw_unseen(span);
-            self.engine
-                .shards
-                .has_exported
-                .store(true, Ordering::SeqCst);
-            self.routes.change(span, |map| {
-                map.update(span, |it| it.exported_for = it.exported_for.max(epoch));
-            });
-            self.routes.await_calls();
-            Ok(self.read(span, (source, epoch), frozen))
+            Ok(self.mark_and_read(
+                span,
+                (source, epoch),
+                frozen.ok_or(ShardError::OutOfMemory)?,
+            ))
         })
+    }
+
+    fn mark_and_read(self, span: &Span, epochs: (u64, u64), frozen: &mut Frozen) -> Exported {
+        self.engine.transactions().withdraw_unseen(span);
+        self.engine
+            .shards
+            .has_exported
+            .store(true, Ordering::SeqCst);
+        self.routes.change(span, |map| {
+            map.update(span, |record| {
+                record.exported_for = record.exported_for.max(epochs.1)
+            });
+        });
+        self.routes.await_calls();
+        self.read(span, epochs, frozen)
     }
 
     /// Reads a shard that is marked as exported.
@@ -256,27 +267,48 @@ impl<L: Layout> NodeHandler<'_, L> {
     }
 
     pub(crate) fn close(self, spans: &[Span]) -> Result<(), ShardError> {
-        self.change(|all| {
-            let spans = self.sorted(spans, &[ShardState::Open, ShardState::Frozen])?;
-            // Until its leases are gone, a shard stays frozen. So this can be repeated if the sweep fails.
-            let mut unswept = vec![];
-            for span in &spans {
-                if !all.entry(span.clone()).or_default().has_all_keys {
-                    self.shut(span, ShardState::Frozen);
-                    unswept.push(span.clone());
-                }
+        self.change(|all| self.close_within(all, spans))
+    }
+
+    /// The same during a change of shards.
+    pub(super) fn close_within(
+        self,
+        all: &mut BTreeMap<Span, Frozen>,
+        spans: &[Span],
+    ) -> Result<(), ShardError> {
+        let spans = self.sorted(spans, &[ShardState::Open, ShardState::Frozen])?;
+        // Until its leases are gone, a shard stays frozen. So this can be repeated if the sweep fails.
+        let mut unswept = vec![];
+        for span in &spans {
+            if !all.entry(span.clone()).or_default().has_all_keys {
+                self.shut(span, ShardState::Frozen);
+                unswept.push(span.clone());
             }
-            self.find_keys(all, &unswept)?;
-            for span in &spans {
-                self.drop_leases(all, span);
-            }
-            self.begin_trim();
-            Ok(())
-        })
+        }
+        self.find_keys(all, &unswept)?;
+        for span in &spans {
+            self.drop_leases(all, span);
+        }
+        self.begin_trim();
+        Ok(())
     }
 
     fn drop_leases(self, all: &mut BTreeMap<Span, Frozen>, span: &Span) {
+        let map = self.routes.map();
+        let record = map.find(span.start());
+        let journal = record.and_then(Log::of);
+        let unexported = record
+            .filter(|record| record.exported_for == 0)
+            .map(|record| record.gate.epoch());
+        drop(map);
+        // Its locks may live on in the journal. So their holders are treated as after a move.
+        if let (Some(_), Some(epoch), Some(frozen)) = (&journal, unexported, all.get_mut(span)) {
+            self.mark_and_read(span, (epoch, epoch + 1), frozen);
+        }
         let refusal = self.shut(span, ShardState::Closed);
+        if let Some(log) = journal {
+            self.journals().closed(&log, span, refusal);
+        }
         // A call that has found the shard open must still find its lease.
         self.routes.await_calls();
         let is_exported = self
@@ -313,53 +345,61 @@ impl<L: Layout> NodeHandler<'_, L> {
 
     /// The caller has checked that the export is of this cluster.
     pub(crate) fn import(self, export: &Exported) -> Result<(), ShardError> {
-        let (engine, span, content) = (self.engine, &export.span, &export.content);
         self.check_content(export)?;
         self.change(|_| {
             self.check_news(export)?;
-            if engine.time.authority(engine.time.now()) == Some(Duration::ZERO) {
-                return Err(ShardError::NoAuthority);
-            }
-            let pin = |(key, name): &(Key, Arc<[u8]>)| engine.shards().pin_slow(*key, Some(name));
-            let _pins: Vec<_> = export.names.iter().map(pin).collect();
-            // The leases are counted in a record of their own, which stays closed until all are there. Until
-            // then it counts as exported, so that a guard of a lease that is coming back does not take it for lost.
-            engine.shards.has_exported.store(true, Ordering::SeqCst);
-            let (source, epoch) = export.epochs;
-            let closed = self.open_gate(source).with_state(ShardState::Closed);
-            self.put(span, [span], closed, epoch);
-            if self.routes.limit.is_some() {
-                for lease in content.by_lease() {
-                    self.routes.count_over(lease[0].key, usize::MAX);
-                }
-            }
-            let mark =
-                |&(key, token): &(Key, u64)| self.with_key(key, |it| it.mark_transferred(token));
-            let number = |((key, token), numbering): &(LockName, Numbering)| {
-                self.with_key(*key, |it| it.number_entries(*token, numbering))
-            };
-            self.show_names(export);
-            if import(engine, content).is_err()
-                || !export.transferred.iter().all(mark)
-                || !export.holders.entries.iter().all(number)
-            {
-                engine.spaces().evict(span, closed.refusal(), Loss::Moved);
-                for key in export.keys() {
-                    self.evict(key, Loss::Moved);
-                }
-                self.forget_names(export);
-                self.routes.change(span, |map| {
-                    map.update(span, |it| self.routes.clear_count(it));
-                });
-                return Err(ShardError::OutOfMemory);
-            }
-            self.open_imported(export);
-            Ok(())
+            self.put_export(export, None)
         })
     }
 
+    /// Opens a closed span with the content of an export, during a change of shards.
+    pub(super) fn put_export(
+        self,
+        export: &Exported,
+        journal: Option<&Arc<Log>>,
+    ) -> Result<(), ShardError> {
+        let (engine, span, content) = (self.engine, &export.span, &export.content);
+        if engine.time.authority(engine.time.now()) == Some(Duration::ZERO) {
+            return Err(ShardError::NoAuthority);
+        }
+        let pin = |(key, name): &(Key, Arc<[u8]>)| engine.shards().pin_slow(*key, Some(name));
+        let _pins: Vec<_> = export.names.iter().map(pin).collect();
+        // The leases are counted in a record of their own, which stays closed until all are there. Until
+        // then it counts as exported, so that a guard of a lease that is coming back does not take it for lost.
+        engine.shards.has_exported.store(true, Ordering::SeqCst);
+        let (source, epoch) = export.epochs;
+        let closed = self.open_gate(source).with_state(ShardState::Closed);
+        self.put(span, [span], (closed, epoch), None);
+        if self.routes.limit.is_some() {
+            for lease in content.by_lease() {
+                self.routes.count_over(lease[0].key, usize::MAX);
+            }
+        }
+        let mark = |&(key, token): &(Key, u64)| self.with_key(key, |it| it.mark_transferred(token));
+        let number = |((key, token), numbering): &(LockName, Numbering)| {
+            self.with_key(*key, |it| it.number_entries(*token, numbering))
+        };
+        self.show_names(export);
+        if import(engine, content).is_err()
+            || !export.transferred.iter().all(mark)
+            || !export.holders.entries.iter().all(number)
+        {
+            engine.spaces().evict(span, closed.refusal(), Loss::Moved);
+            for key in export.keys() {
+                self.evict(key, Loss::Moved);
+            }
+            self.forget_names(export);
+            self.routes.change(span, |map| {
+                map.update(span, |it| self.routes.clear_count(it));
+            });
+            return Err(ShardError::OutOfMemory);
+        }
+        self.open_imported(export, journal);
+        Ok(())
+    }
+
     /// Gives the leases of an export their transactions and sessions, and opens the gate.
-    fn open_imported(self, export: &Exported) {
+    fn open_imported(self, export: &Exported, journal: Option<&Arc<Log>>) {
         let (engine, span) = (self.engine, &export.span);
         let (transactions, sessions) = (engine.transactions(), engine.sessions());
         let join = |saved| (saved, transactions.import(saved, span, &export.content));
@@ -373,6 +413,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         self.routes.change(span, |map| {
             map.update(span, |it| {
                 (it.gate, it.is_imported, it.exported_for) = (open, true, 0);
+                it.journal = journal.map(|log| Arc::clone(log) as _);
             });
         });
         for (saved, part) in parts {
@@ -407,7 +448,7 @@ impl<L: Layout> NodeHandler<'_, L> {
     }
 
     /// Fails unless a shard of this node could have had these leases.
-    fn check_content(self, export: &Exported) -> Result<(), ShardError> {
+    pub(super) fn check_content(self, export: &Exported) -> Result<(), ShardError> {
         let (routes, (source, epoch)) = (self.routes, export.epochs);
         routes.routing.check(&export.span)?;
         self.check_epoch(source, 0)?;
@@ -501,6 +542,12 @@ impl<L: Layout> NodeHandler<'_, L> {
 }
 
 impl Exported {
+    pub(super) fn is_empty(&self) -> bool {
+        self.keys().next().is_none()
+            && self.content.ranges.is_empty()
+            && self.holders == Holders::default()
+    }
+
     /// The keys that are held or kept free. One may come several times.
     fn keys(&self) -> impl Iterator<Item = Key> {
         let kept = self.content.kept.iter().map(|it| it.key);

@@ -78,7 +78,12 @@ impl<L: Layout> NodeHandler<'_, L> {
         // A shard that has had no term yet has only imported leases.
         let is_superseded =
             (1..=time.tick_of(time.now())).contains(&end) && epoch > record.gate.epoch() + 1;
+        let has_journal = record.journal.is_some();
         drop(map);
+        if is_superseded && has_journal {
+            // The journal would ship the end of locks that are durable.
+            return Err(ShardError::NoAuthority);
+        }
         if is_superseded {
             let keys = self.scan(std::slice::from_ref(span), true)?.concat();
             self.engine.authority().expire(&keys, Some(span), end);

@@ -2,6 +2,7 @@
 
 use super::{LockedSpace, SpaceCore, SpaceHandler, contents};
 use crate::engine::Seen;
+use crate::engine::journal::RangeChange;
 use crate::events::EventKind;
 use crate::queue::{LockName, RangeLock, Signal, add_watch};
 use crate::routing::NotServed;
@@ -385,6 +386,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     /// Sets the deadline, emits the event of a renewal, and returns the deadline.
     fn set_deadline(&mut self, name: LockName, deadline: u64) -> u64 {
         self.state.table.set_deadline(name, deadline);
+        self.note_present(name, || RangeChange::Changed);
         if self.thread.observed
             && let Some(lock) = self.state.table.get(name)
         {

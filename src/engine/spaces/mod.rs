@@ -12,10 +12,12 @@
 //! | `locks.rs` | operations on a lock by its key and token |
 //! | `regions.rs` | on a node: which spaces have locks in a shard |
 //! | `shards.rs` | on a node: which shards a lock is in; freeze and close |
+//! | `journal.rs` | on a node: notes changes for journals, and shows them to a cut |
 //! | `stored.rs` | snapshots, checkpoints and exports |
 //! | `waits.rs` | what deadlock detection asks |
 
 mod grant;
+mod journal;
 mod locks;
 mod regions;
 mod shards;
@@ -31,6 +33,7 @@ pub(crate) use self::grant::SpaceRequest;
 pub(crate) use self::locks::Gone;
 use self::regions::{RegionIndex, Regions};
 use super::Engine;
+use super::journal::RangeChange;
 use super::observe::{Change, kind_of};
 use super::thread_state::ThreadState;
 use crate::error::AcquireError;
@@ -352,6 +355,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     fn begin(&mut self, name: LockName, mut lock: RangeLock) {
         self.count(&mut lock, usize::MAX);
         self.thread.counters.add_grant();
+        self.note(name, &lock, || RangeChange::Begun);
         self.emit(EventKind::Granted, contents(name, &lock), None);
         self.state.table.insert(name, lock);
     }
@@ -367,6 +371,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     /// Counts the end of a lock that is out of the index, sets its signals, and emits its events.
     fn report_end(&mut self, name: LockName, lock: &mut RangeLock, loss: Loss) {
         self.uncount(lock);
+        self.note(name, lock, || RangeChange::Ended);
         // Only the copy has expired. Its next node may have renewed the lock.
         let is_copy = loss == Loss::Expired && self.is_exported(lock);
         let loss = if is_copy { Loss::Moved } else { loss };

@@ -130,7 +130,7 @@ fn join(lock: &mut RangeLock, other: &RangeLock) {
 }
 
 impl<L: Layout> LockedSpace<'_, L> {
-    fn save(&self, (key, token): LockName, lock: &RangeLock, now: u64) -> SavedRange {
+    pub(super) fn save(&self, (key, token): LockName, lock: &RangeLock, now: u64) -> SavedRange {
         let remaining = self.engine.time.nanos_until(lock.deadline, now);
         SavedRange {
             space: self.space.name,

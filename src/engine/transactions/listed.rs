@@ -136,7 +136,7 @@ impl TransactionCore {
     }
 
     /// Lists the token of a part's upgrade that was granted, and that its task has not seen yet.
-    pub(super) fn list_upgrade(&self) {
+    pub(in crate::engine) fn list_upgrade(&self) {
         let waiter = self.state.lock().waiter.upgrade();
         if let Some(waiter) = &waiter
             && let Some((old, new)) = waiter.request.upgrade.zip(waiter.untaken())
@@ -203,6 +203,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         drop(state);
         self.link(core, (key, token));
         self.touch_lock(id, (key, token));
+        self.note(core, [(key, token)]);
     }
 
     /// Lists a lock that was lost before its guard's `detach` has arrived, so that calls by id find the loss (I1).
@@ -239,6 +240,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
             part.add_steps(call.lock.0, &call.steps);
         }
         drop(state);
+        if matches!(call.op, Op::Prepare | Op::Detach) {
+            self.note(core, [call.lock]);
+        }
         // A request by id has overtaken the call, and would wait for its own transaction.
         if call.op == Op::Detach
             && is_listed

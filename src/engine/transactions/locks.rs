@@ -174,8 +174,14 @@ impl<L: Layout> TransactionHandler<'_, L> {
         is_meant: impl Fn(LockName, &TransactionError) -> bool,
     ) -> (Result<Option<u64>, TransactionError>, Vec<LockName>) {
         let (mut first, mut kept, mut away) = (None, Ok(()), vec![]);
+        // With one deadline for all, a journal needs only one row for them.
+        let now = self.engine.journals().map(|_| self.engine.time.now());
         for (key, token) in locks {
-            match self.renew(key, token, ttl) {
+            match self.renew(
+                (key, token),
+                ttl,
+                now.unwrap_or_else(|| self.engine.time.now()),
+            ) {
                 Ok(deadline) => first = first.into_iter().chain([deadline]).min(),
                 Err(error) if !is_meant((key, token), &error) => {}
                 Err(TransactionError::Moved { .. }) => away.push((key, token)),
@@ -187,9 +193,13 @@ impl<L: Layout> TransactionHandler<'_, L> {
     }
 
     /// Also prolongs a lock whose term has lapsed, or the copy of an exported one. They may be back in time.
-    fn renew(self, key: Key, token: u64, ttl: Duration) -> Result<u64, TransactionError> {
+    fn renew(
+        self,
+        (key, token): LockName,
+        ttl: Duration,
+        now: u64,
+    ) -> Result<u64, TransactionError> {
         let (engine, name) = (self.engine, self.name(key, token));
-        let now = engine.time.now();
         let Ok(wanted) = engine.time.renewal(now, ttl) else {
             return self.owned_until(key, token);
         };
@@ -203,7 +213,10 @@ impl<L: Layout> TransactionHandler<'_, L> {
         } else {
             // A lease that was transferred is in its key's queue, so the fast path does not find it.
             let renew = || match engine.renew_by_key_fast(&name, &wanted) {
-                Some(deadline) => Ok(deadline),
+                Some(deadline) => {
+                    engine.note_renewal(key);
+                    Ok(deadline)
+                }
                 None => self.renew_slow(&name, deadline, now),
             };
             let renewed = engine.shards().for_holder(key, renew);
@@ -308,7 +321,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         core: Option<&TransactionCore>,
     ) -> Result<u64, TransactionError> {
         match op {
-            Op::Renew(ttl) => return self.renew(key, token, ttl),
+            Op::Renew(ttl) => return self.renew((key, token), ttl, self.engine.time.now()),
             Op::Weaken(mode) => _ = self.weaken(key, token, mode)?,
             Op::Release { .. } | Op::Commit | Op::Abort(_) => {
                 // Another transaction may have resumed it.

@@ -27,6 +27,7 @@ pub(crate) use self::parts::{Confirming, Expected};
 pub(super) use self::publishers::Publishers;
 use super::Engine;
 use super::forward::{Answers, Call, Member, Op};
+use super::journal::Commit;
 use super::shards::ById;
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{LockName, Phase, Published, TransactionCore};
@@ -188,6 +189,43 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         let has_guard = state.number == id.number() && state.part.is_none();
         drop(state);
         has_guard.then_some(core)
+    }
+
+    /// The guard's transaction or the part with that id. It is kept no longer for this.
+    pub(in crate::engine) fn find_by_id(self, id: HolderId) -> Option<Arc<TransactionCore>> {
+        self.with_guard(id)
+            .or_else(|| self.engine.transactions.parts.get(id))
+    }
+
+    /// Tells the journals of these locks that the transaction has them, or has changed.
+    #[inline]
+    pub(crate) fn note(self, core: &TransactionCore, locks: impl IntoIterator<Item = LockName>) {
+        if let Some(journals) = self.engine.journals() {
+            let id = HolderId::new(core.owner, core.state.lock().number);
+            // A part that has ended is known only by its id.
+            let shared = self.engine.transactions.get(core.owner, core.id);
+            if let Some(shared) = shared.or_else(|| self.engine.transactions.parts.get(id)) {
+                journals.note_transaction(&shared, locks);
+            }
+        }
+    }
+
+    /// The same for all its locks.
+    pub(crate) fn note_all(self, core: &TransactionCore) {
+        if self.engine.table.has_journals() {
+            self.note(core, core.locks());
+        }
+    }
+
+    /// Waits until those of these locks are durable that are in shards with a journal, with the transaction as it is now.
+    pub(crate) fn commit_of(
+        self,
+        core: &TransactionCore,
+        locks: &[LockName],
+    ) -> Option<Arc<Commit>> {
+        let journals = self.engine.journals()?;
+        self.note(core, locks.iter().copied());
+        Some(journals.wait_for_journaled(locks))
     }
 
     /// The transaction of that owner that is known to have the lock.

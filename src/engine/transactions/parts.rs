@@ -27,6 +27,7 @@ use super::TransactionHandler;
 use super::listed::SETTLE;
 use super::locks::{lost, moved};
 use crate::engine::forward::{Answers, Op};
+use crate::engine::journal::Commit;
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{LockName, Phase, Published, TransactionCore};
 use crate::routing::{Routing, ShardState, Span};
@@ -282,7 +283,12 @@ impl<L: Layout> TransactionHandler<'_, L> {
         })
     }
 
-    pub(crate) fn prepare_part(self, core: &TransactionCore, expected: &[Expected]) -> Confirming {
+    /// Also returns the wait for the locks in shards with a journal.
+    pub(crate) fn prepare_part(
+        self,
+        core: &TransactionCore,
+        expected: &[Expected],
+    ) -> Result<(Arc<Answers>, Option<Arc<Commit>>), TransactionError> {
         self.call(core, || {
             self.adopt_expected(core, expected);
             let mut state = core.state.lock();
@@ -295,8 +301,11 @@ impl<L: Layout> TransactionHandler<'_, L> {
                 .filter_map(|&((key, _), _)| Some((key, *state.locks.get(&key)?)));
             let mut locks: Vec<_> = named.filter(|&lock| state.has_given_up(lock)).collect();
             drop(state);
-            locks.extend(self.answerable(core.standing_locks(), expected));
-            self.apply_to_all(core, locks, Op::Prepare)
+            let standing = self.answerable(core.standing_locks(), expected);
+            // First: a shard that closes later fails the wait, and one that has closed before is found below.
+            let commit = self.commit_of(core, &standing);
+            locks.extend(standing);
+            Ok((self.apply_to_all(core, locks, Op::Prepare)?, commit))
         })
     }
 

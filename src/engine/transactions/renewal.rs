@@ -117,6 +117,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         state.renew_until = until;
         state.forwards_renewals = !state.locks.is_empty();
         drop(state);
+        self.note_all(core);
         self.tend(core);
     }
 

@@ -7,6 +7,7 @@ use super::{Lease, bad_ttl, release_error, renew_error};
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, Failure, Member, Op, Unreleased};
 use crate::error::{ReleaseError, RenewError};
+use crate::manager::Durable;
 use crate::manager::away::{self, Sent, Wait, blocking};
 use crate::queue::LockName;
 use crate::table::{Handle, Wide};
@@ -90,7 +91,10 @@ impl Lease<'_> {
             let deadline = deadline.map_err(|bad| bad_ttl(ttl, bad))?;
             let is_quiet = !engine.observers.is_on();
             let renewed = match is_quiet.then(|| engine.renew_fast(self.handle(), &name, &wanted)) {
-                Some(Some(renewed)) => Ok(renewed),
+                Some(Some(renewed)) => {
+                    engine.note_renewal(self.key);
+                    Ok(renewed)
+                }
                 _ => engine.leases().renew_by_key(&name, deadline, now),
             };
             let deadline = self.note(renewed.map_err(|it| renew_error(it, self.token()))?);
@@ -214,6 +218,17 @@ impl Lease<'_> {
         self.begin_release()
             .result(self.engine.get(), Wait::Yield)
             .await
+    }
+}
+
+impl Lease<'_> {
+    /// Waits until the lease is durable in the [journal](crate::node::Journal) of its shard, as it is now.
+    ///
+    /// Await the result, or call its `wait`. It gives the time until which the lease is safe, whichever node fails.
+    pub fn durable(&self) -> Durable {
+        // One that is over has no deadline here. The journal says why.
+        let deadline = self.current_deadline().unwrap_or(self.known_deadline());
+        Durable::new(self.engine.get(), &[self.lock_name()], deadline)
     }
 }
 

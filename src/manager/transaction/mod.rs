@@ -34,10 +34,12 @@ pub use self::part_lock::PartLock;
 pub use self::savepoint::Savepoint;
 pub use self::space::{ByteRange, Space, SpaceLock};
 use self::spare::Recycled;
+use crate::engine::journal::Undurable;
 use crate::engine::{Engine, Op};
 use crate::error::TransactionError;
 use crate::manager::LockManager;
 use crate::manager::away::{self, Wait, blocking};
+use crate::manager::durable;
 use crate::manager::engine_ref::EngineRef;
 use crate::queue::Phase;
 use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
@@ -362,6 +364,8 @@ impl Transaction<'_> {
     /// So prepare all parts of a transaction, then write, then commit them. Its locks still expire, and
     /// its handle can still abort it.
     ///
+    /// In shards with a [journal](crate::node::Journal) it also waits until the locks are durable, once for all of them.
+    ///
     /// # Errors
     ///
     /// Those of [`commit`](Self::commit). Nothing changes then, with one exception. Locks that have moved are checked in one
@@ -405,12 +409,32 @@ impl Transaction<'_> {
         }
         // Also if an error follows. A transaction that some node would not wound must wait nowhere, or it could close a cycle.
         state.set_prepared();
+        // First: a shard that closes later fails the wait, and one that has closed before is found below.
+        let commit = state
+            .core
+            .as_ref()
+            .filter(|_| engine.journals().is_some())
+            .and_then(|core| {
+                let locks: Vec<_> = state.locks.from(0).map(Lock::name).collect();
+                engine.transactions().commit_of(core, &locks)
+            });
         // An export reads the phase after it has marked its shard. So it has the new one, or this check finds the mark.
         if engine.shards().has_exported() {
             state.check(engine)?;
             state.confirm_away(engine, Op::Prepare, wait).await?;
         }
-        Ok(())
+        let Some(commit) = commit else {
+            return Ok(());
+        };
+        match durable::outcome(engine, &commit, wait).await {
+            // The next leader knows whether the locks have survived.
+            Err(Undurable::NotServed(..)) if engine.forward().is_on() => {
+                Box::pin(self.prepare_with(wait)).await
+            }
+            outcome => outcome
+                .map(drop)
+                .map_err(|why| state.explain(engine, why.of_transaction())),
+        }
     }
 
     /// Releases all locks, and returns whether each of them was in force until now.

@@ -258,6 +258,7 @@ impl State {
         drop(published);
         let transactions = engine.transactions();
         transactions.add_part(id, &core, core.ttl);
+        transactions.note_all(&core);
         for lock in self.locks.from(0) {
             transactions.touch_lock(id, lock.name());
         }

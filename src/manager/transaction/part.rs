@@ -12,6 +12,7 @@ use super::asking::Target;
 use super::part_lock::{PartLock, Wish};
 use super::space::{ByteRange, Shape, Space};
 use crate::engine::block_on::block_on;
+use crate::engine::journal::{Commit, Undurable};
 use crate::engine::{Answers, Confirming, Engine, Expected};
 use crate::error::{AcquireError, TransactionError};
 use crate::manager::away::{Wait, blocking};
@@ -212,6 +213,7 @@ impl<'n> TransactionPart<'n> {
         Confirmation {
             engine: self.engine.share(),
             confirming,
+            commit: None,
         }
     }
 
@@ -292,11 +294,17 @@ impl<'n> TransactionPart<'n> {
         locks: impl IntoIterator<Item = (K, FencingToken)>,
     ) -> Confirmation {
         let expected = self.expected(locks);
-        self.confirmation(
-            self.engine
-                .transactions()
-                .prepare_part(&self.core(), &expected),
-        )
+        let prepared = self
+            .engine
+            .transactions()
+            .prepare_part(&self.core(), &expected);
+        Confirmation {
+            commit: prepared
+                .as_ref()
+                .ok()
+                .and_then(|(_, commit)| commit.clone()),
+            ..self.confirmation(prepared.map(|(answers, _)| answers))
+        }
     }
 
     /// Releases all locks of the part, and tells whether each was in force until now. The `locks` are as for
@@ -350,15 +358,21 @@ impl fmt::Debug for TransactionPart<'_> {
 pub struct Confirmation {
     engine: Arc<Engine>,
     confirming: Result<Arc<Answers>, TransactionError>,
+    /// The wait of a `prepare` for the locks in shards with a journal.
+    commit: Option<Arc<Commit>>,
 }
 
 impl Confirmation {
     /// Returns the result, if it is there.
     #[must_use]
     pub fn now(&self) -> Option<Result<(), TransactionError>> {
-        match &self.confirming {
-            Ok(answers) => Some(self.engine.forward().judge(&answers.outcome()?).map(drop)),
-            Err(error) => Some(Err(*error)),
+        let confirmed = match &self.confirming {
+            Ok(answers) => self.engine.forward().judge(&answers.outcome()?).map(drop),
+            Err(error) => Err(*error),
+        };
+        match self.commit.as_ref().filter(|_| confirmed.is_ok()) {
+            Some(commit) => Some(commit.now()?.map(drop).map_err(Undurable::of_transaction)),
+            None => Some(confirmed),
         }
     }
 
@@ -390,9 +404,15 @@ impl Confirmation {
 
     fn poll_ref(&self, context: &Context<'_>) -> Poll<Result<(), TransactionError>> {
         let answers = self.confirming.as_ref().map_err(|error| *error)?;
-        answers
-            .poll(context)
-            .map(|it| self.engine.forward().judge(&it).map(drop))
+        self.engine
+            .forward()
+            .judge(&std::task::ready!(answers.poll(context)))?;
+        match &self.commit {
+            Some(commit) => commit
+                .poll(context)
+                .map(|outcome| outcome.map(drop).map_err(Undurable::of_transaction)),
+            None => Poll::Ready(Ok(())),
+        }
     }
 }
 

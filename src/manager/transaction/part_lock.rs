@@ -307,6 +307,9 @@ impl<'n> PartLock<'n> {
         own.asking = None;
         let next = std::mem::take(&mut own.next);
         drop(published);
+        engine
+            .transactions()
+            .note(&turn.core, token.map(|token| (key, token)));
         if let Some(token) = token.filter(|_| checked.is_err() && has_lock) {
             let transactions = engine.transactions();
             transactions.settle_grant(&turn.core, (key, token), self.part.step);

@@ -199,6 +199,9 @@ impl State {
             state.locks.insert(lock.key, lock.token);
             state.has_permit |= lock.is_permit();
         }
+        drop(state);
+        let new = self.locks.from(self.published).map(Lock::name);
+        engine.transactions().note(&core, new);
         self.published = self.locks.places().len();
         Ok(())
     }
@@ -366,6 +369,10 @@ impl State {
                 .locks
                 .entry(old.key)
                 .and_modify(|it| *it = acquired.token);
+            drop(state);
+            engine
+                .transactions()
+                .note(core, [(old.key, acquired.token)]);
         }
         self.announce_upgrade(None);
         self.settle(engine, place)

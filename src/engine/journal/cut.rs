@@ -1,0 +1,365 @@
+//! A cut: reads what was noted, and makes a delta of what differs from the images.
+//!
+//! A *round* takes all notes of one moment. It is one cut, or several if its keys would make too long a delta. The waits that
+//! began before a round end when its last delta is applied, or at once if nothing differs.
+//!
+//! Each key is read under the lock of its queue. Each space is read under its lock, and only then are its notes taken. So a delta
+//! never has a lock without the end of one that was in its way, or the end of a lock without the upgrade that has replaced it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::JournalHandler;
+use super::delta::{Delta, Holder, Row, Section, Start, Version};
+use super::image::{Image, range_within};
+use super::log::{InFlight, Log, State};
+use super::notes::Core;
+use crate::checkpoint::SavedRange;
+use crate::engine::checkpoint::Saver;
+use crate::engine::observe::Surveyed;
+use crate::queue::{LockName, SessionCore};
+use crate::routing::Span;
+use crate::sync::MODELLED;
+use crate::sync::shrink::shrink;
+use crate::sync::wake::postpone;
+use crate::table::Layout;
+use crate::types::Key;
+
+/// A cut reads no further key or space once its rows take about so many bytes.
+const SIZE: usize = if MODELLED { 1 } else { 400 << 10 };
+/// About the bytes of a lock in a space without its bounds, and of a holder.
+const RANGE_SIZE: usize = 120;
+const HOLDER_SIZE: usize = 150;
+
+/// The notes that a round has yet to read.
+#[derive(Debug)]
+pub(super) struct Round {
+    number: u64,
+    /// Sorted, and taken from the end.
+    keys: Vec<(Key, Vec<Core>)>,
+    spaces: Vec<Key>,
+    sessions: Vec<Arc<SessionCore>>,
+}
+
+/// What a cut has read of one shard.
+#[derive(Debug, Default)]
+pub(super) struct Reading {
+    rows: BTreeMap<Key, Row>,
+    ranges: BTreeMap<LockName, Option<SavedRange>>,
+    /// The holders that have or had one of these locks.
+    pub(super) holders: BTreeMap<Holder, Touched>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Touched {
+    /// There if a note or a lease has named it.
+    pub(super) core: Option<Core>,
+    pub(super) keys: BTreeSet<Key>,
+    /// The leases that a queue holds for a session.
+    pub(super) leases: BTreeSet<LockName>,
+}
+
+/// The readings of a cut, by shard.
+#[derive(Default)]
+struct Readings {
+    by_span: BTreeMap<Span, Reading>,
+    size: usize,
+}
+
+impl Round {
+    fn is_done(&self) -> bool {
+        self.keys.is_empty() && self.spaces.is_empty() && self.sessions.is_empty()
+    }
+}
+
+impl Reading {
+    /// The deadline that the cut has read for a lock. The inner `None` says that it is over.
+    #[expect(clippy::option_option, reason = "three outcomes")]
+    pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<Option<u64>> {
+        match (self.ranges.get(&lock), self.rows.get(&key)) {
+            (Some(range), _) => Some(range.as_ref().map(|range| range.remaining)),
+            (None, Some(row)) => Some(row.deadline(token)),
+            (None, None) => None,
+        }
+    }
+
+    /// Whether the image has the lock once this reading is in it.
+    pub(super) fn is_live(&self, lock: LockName, image: &Image) -> bool {
+        match self.deadline(lock) {
+            // A lease may have a key of the same form as a range.
+            Some(None) if !self.ranges.contains_key(&lock) => image.ranges.contains_key(&lock),
+            Some(deadline) => deadline.is_some(),
+            None => image.deadline(lock).is_some(),
+        }
+    }
+
+    /// Returns the number of holders.
+    fn touch(&mut self, key: Key, image: &Image, cores: Vec<(Holder, Core)>) -> usize {
+        let known = image.holders_of(key).map(|holder| (holder, None));
+        let named = cores.into_iter().map(|(holder, core)| (holder, Some(core)));
+        let mut count = 0;
+        for (holder, core) in known.chain(named) {
+            let touched = self.holders.entry(holder).or_default();
+            touched.core = core.or(touched.core.take());
+            count += usize::from(touched.keys.insert(key));
+        }
+        count
+    }
+}
+
+impl<L: Layout> JournalHandler<'_, L> {
+    /// The next delta, unless nothing has changed or one is in flight.
+    pub(crate) fn cut(self, log: &Log) -> Option<Delta> {
+        let _postponed = postpone();
+        let state = &mut *log.state.lock();
+        if state.in_flight.is_some() || state.takeovers > 0 {
+            return None;
+        }
+        let mut sections = self.begin_epochs(state);
+        let mut may_begin = true;
+        while sections.is_empty() {
+            self.end_round_if_done(log, state);
+            if state.round.is_none() {
+                std::mem::take(&mut may_begin).then_some(())?;
+                state.round = Some(self.begin_round(log));
+            }
+            sections = self.read_next(log, state);
+        }
+        state.cuts += 1;
+        let mut keys = vec![];
+        for section in &sections {
+            keys.extend(section.rows.iter().map(|(key, _)| *key));
+            if let Some(led) = state.led.get_mut(&section.span) {
+                led.last_cut = state.cuts;
+            }
+        }
+        keys.sort_unstable();
+        let spans = sections
+            .iter()
+            .map(|section| section.span.clone())
+            .collect();
+        state.in_flight = Some(InFlight { spans, keys });
+        let source = (log.origin, state.cuts);
+        Some(Delta { source, sections })
+    }
+
+    /// The first sections of the shards with a new epoch. They have no content, so that later cuts find an image to compare with.
+    fn begin_epochs(self, state: &mut State) -> Vec<Section> {
+        let now = self.engine.time.now();
+        let section = |span: Span| {
+            let epoch = state.led.get(&span)?.epoch;
+            let start = Start::Bases(state.bases(&span));
+            Some(Section::new(span, Version { epoch, number: 1 }, now, start))
+        };
+        let sections = state.new.iter().cloned().filter_map(section).collect();
+        state.new = BTreeSet::new();
+        sections
+    }
+
+    fn begin_round(self, log: &Log) -> Round {
+        // First: a wait that counts on this round has left its notes before.
+        let number = {
+            let mut inbox = log.inbox.lock();
+            inbox.rounds += 1;
+            inbox.rounds
+        };
+        self.collect();
+        let mut inbox = log.inbox.lock();
+        let mut round = Round {
+            number,
+            keys: inbox.take_keys(),
+            spaces: inbox.spaces.keys().copied().collect(),
+            sessions: std::mem::take(&mut inbox.sessions).into_values().collect(),
+        };
+        drop(inbox);
+        round.keys.sort_unstable_by_key(|(key, _)| *key);
+        round
+    }
+
+    /// Ends the waits of a round that has nothing left to read. No delta is in flight.
+    pub(super) fn end_round_if_done(self, log: &Log, state: &mut State) {
+        if let Some(round) = state.round.take_if(|round| round.is_done()) {
+            self.end_waits(log, state, round.number);
+        }
+    }
+
+    /// Reads the next notes of the round, and returns the differences.
+    fn read_next(self, log: &Log, state: &mut State) -> Vec<Section> {
+        let Some(mut round) = state.round.take() else {
+            return vec![];
+        };
+        let mut readings = Readings::default();
+        while readings.size < SIZE {
+            if let Some(core) = round.sessions.pop() {
+                self.read_session(state, &mut readings, &core);
+            } else if let Some((key, cores)) = round.keys.pop() {
+                self.read_key(state, &mut readings, key, cores);
+            } else if let Some(space) = round.spaces.pop() {
+                self.read_space(log, state, &mut readings, space);
+            } else {
+                break;
+            }
+        }
+        state.round = Some(round);
+        let compare = |(span, reading): (Span, Reading)| {
+            let section = self.compare(span.clone(), state.images.get(&span)?, reading);
+            (!section.is_empty()).then_some(section)
+        };
+        readings.by_span.into_iter().filter_map(compare).collect()
+    }
+
+    fn read_session(self, state: &State, readings: &mut Readings, core: &Arc<SessionCore>) {
+        let (holder, core) = self.identify(Core::Session(Arc::clone(core)));
+        let Core::Session(session) = &core else {
+            return;
+        };
+        let spans = session.book.lock().journaled.clone();
+        for (span, _) in spans.iter().flat_map(|span| state.led.overlapping(span)) {
+            let reading = readings.by_span.entry(span.clone()).or_default();
+            reading.holders.entry(holder).or_default().core = Some(core.clone());
+            readings.size += HOLDER_SIZE;
+        }
+    }
+
+    fn read_key(self, state: &mut State, readings: &mut Readings, key: Key, mut cores: Vec<Core>) {
+        // Before the leases: a name is dropped only after them.
+        let pin = self.engine.shards().pin(key, &key);
+        let find = |position: &[u8]| Some(state.led.find(position)?.0.clone());
+        let Some(span) = self.node.routes.at(key, None, find).flatten() else {
+            return;
+        };
+        let Some((led, image)) = state.led.get_mut(&span).zip(state.images.get(&span)) else {
+            return;
+        };
+        let (row, sessions) = self.read_row(key);
+        if row.is_free() && !image.has_row(key) && image.holders_of(key).next().is_none() {
+            return;
+        }
+        if let Some(pin) = pin.filter(|_| !row.is_free()) {
+            led.pins.insert(key, pin);
+        } else if led.pins.remove(&key).is_some() {
+            shrink(&mut led.pins);
+        }
+        let reading = readings.by_span.entry(span).or_default();
+        for (token, session) in sessions {
+            let (holder, core) = self.identify(Core::Session(session));
+            reading
+                .holders
+                .entry(holder)
+                .or_default()
+                .leases
+                .insert((key, token));
+            cores.push(core);
+        }
+        let cores = cores.into_iter().map(|core| self.identify(core)).collect();
+        readings.size += row.size() + HOLDER_SIZE * reading.touch(key, image, cores);
+        reading.rows.insert(key, row);
+    }
+
+    /// All that a key has at one moment, and the sessions of its leases by token.
+    fn read_row(self, key: Key) -> (Row, Vec<(u64, Arc<SessionCore>)>) {
+        let engine = self.engine;
+        let (mut saver, mut sessions) = (Saver::new(engine, true), vec![]);
+        engine.queues().read_for_journal(key, &mut |part, seen| {
+            if let Surveyed::Queue(_, queue) = &part {
+                let holders = queue.holders.iter();
+                sessions.extend(
+                    holders.filter_map(|holder| Some((holder.token, holder.session.clone()?))),
+                );
+            }
+            saver.add(&part, seen);
+        });
+        let (now, transferred) = (saver.now, std::mem::take(&mut saver.transferred));
+        let numberings = std::mem::take(&mut saver.numberings).into_iter();
+        let content = saver.finish();
+        let mut row = Row {
+            leases: content.leases,
+            kept: content.kept.first().map(|kept| kept.remaining),
+            name: None,
+            transferred: transferred.into_iter().map(|(_, token)| token).collect(),
+            numberings: numberings
+                .map(|((_, token), entries)| (token, entries))
+                .collect(),
+        };
+        row.transferred.sort_unstable();
+        row.numberings.sort_unstable_by_key(|(token, _)| *token);
+        row.convert_times(|left| now.saturating_add(left));
+        if !row.is_free() {
+            let label = || Some(engine.observers.name_of(key)?.as_bytes().into());
+            row.name = self.node.routes.name_of(key).or_else(label);
+        }
+        (row, sessions)
+    }
+
+    fn read_space(self, log: &Log, state: &State, readings: &mut Readings, space: Key) {
+        let take = || log.inbox.lock().spaces.remove(&space).unwrap_or_default();
+        for (lock, note, range) in self.engine.spaces().read_for_journal(space, take) {
+            for (span, _) in state.led.overlapping(&note.span) {
+                let Some(image) = state.images.get(span) else {
+                    continue;
+                };
+                let part = range
+                    .as_ref()
+                    .and_then(|range| range_within(range, span, self.node.routes));
+                let bounds = part
+                    .iter()
+                    .flat_map(|part| part.parts.iter().chain([&part.bounds]));
+                let bytes: usize = bounds
+                    .map(|bounds| bounds.start.len() + bounds.end.as_ref().map_or(0, Vec::len))
+                    .sum();
+                let reading = readings.by_span.entry(span.clone()).or_default();
+                let cores = note
+                    .cores
+                    .iter()
+                    .map(|core| self.identify(core.clone()))
+                    .collect();
+                readings.size +=
+                    RANGE_SIZE + bytes + HOLDER_SIZE * reading.touch(lock.0, image, cores);
+                reading.ranges.insert(lock, part);
+            }
+        }
+    }
+
+    /// The section that makes the image agree with the reading.
+    fn compare(self, span: Span, image: &Image, mut reading: Reading) -> Section {
+        let version = Version {
+            number: image.version.number + 1,
+            ..image.version
+        };
+        let mut section = Section::new(span, version, 0, Start::Previous);
+        // The locks that were read, and that a heartbeat in this section prolongs.
+        let mut prolonged = BTreeMap::new();
+        for (holder, touched) in std::mem::take(&mut reading.holders) {
+            let changed = self.compare_holder(&section.span, (holder, touched), image, &reading);
+            if let Some((change, locks)) = changed {
+                prolonged.extend(
+                    locks
+                        .into_iter()
+                        .filter_map(|lock| Some((lock, change.prolonged?))),
+                );
+                section.holders.push(change);
+            }
+        }
+        for (key, mut row) in reading.rows {
+            let mut old = image.row(key).unwrap_or_default();
+            for (&(_, token), &until) in prolonged.range((key, 0)..=(key, u64::MAX)) {
+                old.prolong(token, until);
+                row.prolong(token, until);
+            }
+            if row != old {
+                section.rows.push((key, row));
+            }
+        }
+        for (lock, range) in reading.ranges {
+            let mut old = image.ranges.get(&lock).cloned();
+            if let Some((old, &until)) = old.as_mut().zip(prolonged.get(&lock)) {
+                old.remaining = old.remaining.max(until);
+            }
+            if range != old {
+                section.ranges.push((lock, range));
+            }
+        }
+        section.time = self.engine.time.now();
+        section
+    }
+}

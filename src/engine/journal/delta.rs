@@ -1,0 +1,266 @@
+//! The content of deltas and snapshots. `node/journal/format.rs` has their bytes.
+//!
+//! Times are readings of the leader's clock, in nanoseconds. That goes for the fields of [`Saved`] and [`SavedRange`] too, which
+//! count from the moment of saving elsewhere.
+
+use std::ops::Range;
+use std::sync::Arc;
+use std::time::Duration;
+
+use crate::checkpoint::{Bounds, Renewal, Saved, SavedRange};
+use crate::queue::{LockName, Numbering, Phase, Steps};
+use crate::routing::Span;
+use crate::types::{HolderId, Key};
+
+/// One entry of the log, or a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Delta {
+    /// The journal that has cut it, and the count of its cuts. Zeros in a snapshot.
+    pub(crate) source: (u64, u64),
+    pub(crate) sections: Vec<Section>,
+}
+
+/// The place of a delta in the history of a shard. Later ones are greater.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Version {
+    pub(crate) epoch: u64,
+    /// From 1 in each epoch.
+    pub(crate) number: u64,
+}
+
+/// The changes of one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Section {
+    pub(crate) span: Span,
+    pub(crate) version: Version,
+    /// When it was cut.
+    pub(crate) time: u64,
+    pub(crate) start: Start,
+    pub(crate) rows: Vec<(Key, Row)>,
+    /// `None` for a lock that is over.
+    pub(crate) ranges: Vec<(LockName, Option<SavedRange>)>,
+    /// They are applied after the rows and ranges.
+    pub(crate) holders: Vec<HolderChange>,
+}
+
+/// What a section is applied to.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Start {
+    /// The version before it.
+    Previous,
+    /// All that the journal has in its span, which has to be exactly this.
+    Bases(Vec<Base>),
+    /// Nothing: it is a snapshot.
+    Empty,
+    /// It has no content, and says that the span has left this log.
+    Forgotten,
+}
+
+/// A part of an earlier shard that a new epoch continues.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Base {
+    pub(crate) span: Span,
+    pub(crate) version: Version,
+    /// What turns its times into those of the new leader.
+    pub(crate) shift: i128,
+}
+
+/// All that a key has. The default is a free key.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Row {
+    /// The entries of its leases, sorted by token.
+    pub(crate) leases: Vec<Saved>,
+    /// Until when it is kept free.
+    pub(crate) kept: Option<u64>,
+    /// Its bytes, if routing or introspection needs them.
+    pub(crate) name: Option<Arc<[u8]>>,
+    /// The tokens of the leases that were transferred.
+    pub(crate) transferred: Vec<u64>,
+    pub(crate) numberings: Vec<(u64, Numbering)>,
+}
+
+/// A transaction or a session.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Holder {
+    pub(crate) id: HolderId,
+    pub(crate) is_session: bool,
+}
+
+/// What is known of a holder beside its locks.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Header {
+    Transaction {
+        age: Option<u64>,
+        phase: Phase,
+        /// Until when the manager renews its locks.
+        renewed_until: u64,
+        undone: Vec<Range<u64>>,
+    },
+    Session {
+        /// Without an id in the cluster, its leases go on by themselves after a takeover.
+        has_id: bool,
+        state: SessionState,
+    },
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum SessionState {
+    Expired,
+    /// With its deadline.
+    Live(u64),
+    Closed,
+}
+
+/// The changes of one holder in one shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct HolderChange {
+    pub(crate) holder: Holder,
+    pub(crate) ttl: Duration,
+    /// Without a lock, it is remembered until then.
+    pub(crate) kept_until: u64,
+    pub(crate) header: Header,
+    pub(crate) unlisted: Vec<LockName>,
+    /// One that the image lacks is lost.
+    pub(crate) listed: Vec<(LockName, Steps)>,
+    /// See [`SavedTransaction::released`](crate::engine::SavedTransaction).
+    pub(crate) released: Vec<(u64, Vec<Bounds>)>,
+    /// A heartbeat: all its locks last until then, or longer.
+    pub(crate) prolonged: Option<u64>,
+}
+
+impl Section {
+    pub(crate) fn new(span: Span, version: Version, time: u64, start: Start) -> Self {
+        Self {
+            span,
+            version,
+            time,
+            start,
+            rows: vec![],
+            ranges: vec![],
+            holders: vec![],
+        }
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.rows.is_empty() && self.ranges.is_empty() && self.holders.is_empty()
+    }
+}
+
+/// A time on another clock. Zero stays zero: it stands for "never" in some fields.
+pub(super) fn shifted(time: u64, shift: i128) -> u64 {
+    if time == 0 {
+        return 0;
+    }
+    let shifted = i128::from(time).saturating_add(shift).max(1);
+    u64::try_from(shifted).unwrap_or(u64::MAX).min(u64::MAX - 1)
+}
+
+/// Changes each time of an entry.
+pub(super) fn convert_times(entry: &mut Saved, convert: impl Fn(u64) -> u64) {
+    entry.remaining = convert(entry.remaining);
+    if let Some(terms) = &mut entry.terms {
+        if terms.min_hold > 0 {
+            terms.min_hold = convert(terms.min_hold);
+        }
+        terms.max_hold = terms.max_hold.map(&convert);
+        if let Some(renewal) = &mut terms.renewal
+            && renewal.due != Renewal::UNTAKEN
+        {
+            renewal.due = convert(renewal.due);
+        }
+    }
+}
+
+impl Row {
+    pub(crate) fn is_free(&self) -> bool {
+        self.leases.is_empty() && self.kept.is_none()
+    }
+
+    /// The deadline of the lease with that token.
+    pub(super) fn deadline(&self, token: u64) -> Option<u64> {
+        let first = self.leases.partition_point(|entry| entry.token < token);
+        let entries = self.leases[first..].iter();
+        let own = entries.take_while(|entry| entry.token == token);
+        own.map(|entry| entry.remaining).max()
+    }
+
+    /// Makes the lease with that token last until then, as far as its maximum hold allows.
+    pub(super) fn prolong(&mut self, token: u64, until: u64) {
+        let first = self.leases.partition_point(|entry| entry.token < token);
+        let entries = self.leases[first..].iter_mut();
+        for entry in entries.take_while(|entry| entry.token == token) {
+            let most = entry.terms.and_then(|terms| terms.max_hold);
+            entry.remaining = entry.remaining.max(until.min(most.unwrap_or(u64::MAX)));
+        }
+    }
+
+    pub(super) fn convert_times(&mut self, convert: impl Fn(u64) -> u64) {
+        for entry in &mut self.leases {
+            convert_times(entry, &convert);
+        }
+        self.kept = self.kept.map(convert);
+    }
+
+    /// About the number of its bytes in a delta.
+    pub(super) fn size(&self) -> usize {
+        let name = self.name.as_ref().map_or(0, |name| name.len());
+        40 + name + 100 * self.leases.len()
+    }
+}
+
+impl Header {
+    pub(super) fn shift(&mut self, shift: i128) {
+        match self {
+            Self::Transaction {
+                renewed_until: time,
+                ..
+            }
+            | Self::Session {
+                state: SessionState::Live(time),
+                ..
+            } => *time = shifted(*time, shift),
+            Self::Session { .. } => {}
+        }
+    }
+
+    /// Adds what another shard knows of the same holder. The later phase counts.
+    pub(super) fn join(&mut self, other: Self) {
+        let rank = |phase: &Phase| match phase {
+            Phase::Active => 0,
+            Phase::Prepared => 1,
+            Phase::Ended => 2,
+            Phase::Aborted(_) => 3,
+        };
+        match (self, other) {
+            (
+                Self::Transaction {
+                    age,
+                    phase,
+                    renewed_until,
+                    undone,
+                },
+                Self::Transaction {
+                    age: other_age,
+                    phase: other_phase,
+                    renewed_until: other_until,
+                    undone: other_undone,
+                },
+            ) => {
+                *age = age.or(other_age);
+                *phase = std::cmp::max_by_key(*phase, other_phase, rank);
+                *renewed_until = other_until.max(*renewed_until);
+                undone.extend(other_undone);
+                undone.sort_unstable_by_key(|steps| (steps.start, steps.end));
+                undone.dedup();
+            }
+            (
+                Self::Session { has_id, state },
+                Self::Session {
+                    has_id: other_has_id,
+                    state: other_state,
+                },
+            ) => (*has_id, *state) = (*has_id || other_has_id, other_state.max(*state)),
+            _ => {}
+        }
+    }
+}

@@ -1,0 +1,410 @@
+//! The image of a shard: its locks and their holders, as far as deltas have committed. Plain maps, without a clock.
+
+use std::collections::btree_map::Entry;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::delta::{Header, Holder, HolderChange, Row, Section, Start, Version, shifted};
+use crate::checkpoint::{Bounds, Saved, SavedRange};
+use crate::engine::ticks::nanos;
+use crate::queue::{LockName, Steps};
+use crate::routing::{Routes, Span};
+use crate::types::{HolderId, Key, Mode};
+
+/// See the head of this file.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Image {
+    pub(super) version: Version,
+    /// What turns its times into readings of this node's clock.
+    pub(super) offset: i128,
+    rows: BTreeMap<Key, Packed>,
+    pub(super) ranges: BTreeMap<LockName, SavedRange>,
+    pub(super) records: BTreeMap<Holder, Record>,
+    /// The locks that the records list.
+    listed: BTreeSet<(Key, Holder)>,
+    /// The records by their `kept_until`.
+    by_time: BTreeSet<(u64, Holder)>,
+}
+
+/// A row in 56 bytes, if it is one plain lease.
+#[derive(Clone, Debug)]
+enum Packed {
+    Plain {
+        owner: u64,
+        token: u64,
+        deadline: u64,
+        mode: Mode,
+        name: Option<Arc<[u8]>>,
+    },
+    Other(Box<Row>),
+}
+
+/// A holder; see [`HolderChange`].
+#[derive(Clone, Debug)]
+pub(super) struct Record {
+    pub(super) ttl: Duration,
+    pub(super) kept_until: u64,
+    pub(super) header: Header,
+    pub(super) locks: BTreeMap<LockName, Steps>,
+    pub(super) released: BTreeMap<u64, Vec<Bounds>>,
+}
+
+impl Row {
+    /// Its entry, if the row has nothing else but a name.
+    pub(crate) fn only_lease(&self) -> Option<&Saved> {
+        let is_simple =
+            self.kept.is_none() && self.transferred.is_empty() && self.numberings.is_empty();
+        match &self.leases[..] {
+            [only] if is_simple && only.entries == 1 && only.terms.is_none() => Some(only),
+            _ => None,
+        }
+    }
+}
+
+impl Packed {
+    fn new(row: Row) -> Self {
+        match row.only_lease().copied() {
+            Some(only) => Self::Plain {
+                owner: only.owner,
+                token: only.token,
+                deadline: only.remaining,
+                mode: only.mode,
+                name: row.name,
+            },
+            None => Self::Other(Box::new(row)),
+        }
+    }
+
+    fn unpack(&self, key: Key) -> Row {
+        match *self {
+            Self::Plain {
+                owner,
+                token,
+                deadline,
+                mode,
+                ref name,
+            } => Row {
+                leases: vec![Saved {
+                    key,
+                    owner,
+                    token,
+                    mode,
+                    entries: 1,
+                    remaining: deadline,
+                    terms: None,
+                }],
+                name: name.clone(),
+                ..Row::default()
+            },
+            Self::Other(ref row) => Row::clone(row),
+        }
+    }
+
+    fn name(&self) -> Option<&[u8]> {
+        match self {
+            Self::Plain { name, .. } => name.as_deref(),
+            Self::Other(row) => row.name.as_deref(),
+        }
+    }
+}
+
+/// The part of a lock that is in the span, if there is one.
+pub(super) fn range_within(range: &SavedRange, span: &Span, routes: &Routes) -> Option<SavedRange> {
+    if let Some(slots) = span.as_slots() {
+        let is_inside = slots.contains(&routes.routing.slot(range.space));
+        return is_inside.then(|| range.clone());
+    }
+    let (positions, whole) = (span.positions(), range.bounds.interval());
+    let intervals = range.intervals().into_iter();
+    let mut parts: Vec<_> = intervals.filter_map(|own| own.within(&positions)).collect();
+    parts.first()?;
+    parts.retain(|part| *part != whole);
+    Some(SavedRange {
+        parts: parts.iter().map(Bounds::of).collect(),
+        ..range.clone()
+    })
+}
+
+/// Adds the part of the same lock that a neighboring shard has. Its holder was promised the deadline and the mode of each.
+fn join_range(range: &mut SavedRange, other: &SavedRange) {
+    let mut parts = [range.intervals(), other.intervals()].concat();
+    parts.sort_unstable();
+    parts.dedup_by(|next, before| {
+        let meets = next.start <= before.end;
+        if meets {
+            before.end = before.end.clone().max(next.end.clone());
+        }
+        meets
+    });
+    parts.retain(|part| *part != range.bounds.interval());
+    range.parts = parts.iter().map(Bounds::of).collect();
+    range.mode = range.mode.join(other.mode);
+    range.remaining = range.remaining.max(other.remaining);
+    range.was_transferred |= other.was_transferred;
+}
+
+impl Image {
+    pub(super) fn row(&self, key: Key) -> Option<Row> {
+        Some(self.rows.get(&key)?.unpack(key))
+    }
+
+    pub(super) fn has_row(&self, key: Key) -> bool {
+        self.rows.contains_key(&key)
+    }
+
+    /// In the order of their keys.
+    pub(super) fn rows(&self) -> impl Iterator<Item = (Key, Row)> {
+        self.rows.iter().map(|(&key, row)| (key, row.unpack(key)))
+    }
+
+    /// The number of its leases and of its locks in spaces.
+    pub(super) fn count(&self) -> usize {
+        let leases = |row: &Packed| match row {
+            Packed::Plain { .. } => 1,
+            Packed::Other(row) => row.leases.chunk_by(Saved::is_of).count(),
+        };
+        self.rows.values().map(leases).sum::<usize>() + self.ranges.len()
+    }
+
+    /// The deadline of a lease, or of a lock in a space.
+    pub(super) fn deadline(&self, lock @ (key, own): LockName) -> Option<u64> {
+        let of_lease = self.rows.get(&key).and_then(|row| match row {
+            &Packed::Plain {
+                token, deadline, ..
+            } => (token == own).then_some(deadline),
+            Packed::Other(row) => row.deadline(own),
+        });
+        of_lease.or_else(|| Some(self.ranges.get(&lock)?.remaining))
+    }
+
+    /// The holders that list a lock of that key.
+    pub(super) fn holders_of(&self, key: Key) -> impl Iterator<Item = Holder> {
+        let first = Holder {
+            id: HolderId::new(0, 0),
+            is_session: false,
+        };
+        let later = self.listed.range((key, first)..);
+        later
+            .take_while(move |(other, _)| *other == key)
+            .map(|&(_, holder)| holder)
+    }
+
+    /// Applies the content of a section, which may have keys of other shards.
+    pub(super) fn apply(&mut self, section: Section) {
+        for (key, row) in section.rows {
+            if row.is_free() {
+                self.rows.remove(&key);
+            } else {
+                self.rows.insert(key, Packed::new(row));
+            }
+        }
+        for (lock, range) in section.ranges {
+            match range {
+                Some(range) => self.ranges.insert(lock, range),
+                None => self.ranges.remove(&lock),
+            };
+        }
+        for change in section.holders {
+            self.change_holder(change);
+        }
+        self.version = section.version;
+        self.purge(section.time);
+    }
+
+    fn change_holder(&mut self, change: HolderChange) {
+        let holder = change.holder;
+        let (mut locks, mut released) = match self.records.remove(&holder) {
+            Some(old) => {
+                self.by_time.remove(&(old.kept_until, holder));
+                (old.locks, old.released)
+            }
+            None => Default::default(),
+        };
+        for lock @ (key, _) in change.unlisted {
+            locks.remove(&lock);
+            if locks.range((key, 0)..=(key, u64::MAX)).next().is_none() {
+                self.listed.remove(&(key, holder));
+            }
+        }
+        for (lock, steps) in change.listed {
+            self.listed.insert((lock.0, holder));
+            locks.insert(lock, steps);
+        }
+        released.extend(change.released);
+        if let Some(until) = change.prolonged {
+            for &lock in locks.keys() {
+                self.prolong(lock, until);
+            }
+        }
+        self.by_time.insert((change.kept_until, holder));
+        let record = Record {
+            ttl: change.ttl,
+            kept_until: change.kept_until,
+            header: change.header,
+            locks,
+            released,
+        };
+        self.records.insert(holder, record);
+    }
+
+    fn prolong(&mut self, lock @ (key, own): LockName, until: u64) {
+        match self.rows.get_mut(&key) {
+            Some(Packed::Plain {
+                token, deadline, ..
+            }) if *token == own => *deadline = until.max(*deadline),
+            Some(Packed::Other(row)) => row.prolong(own, until),
+            _ => {}
+        }
+        if let Some(range) = self.ranges.get_mut(&lock) {
+            range.remaining = range.remaining.max(until);
+        }
+    }
+
+    /// When [`purge`](Self::purge) has work.
+    pub(super) fn next_purge(&self) -> Option<u64> {
+        Some(self.by_time.first()?.0)
+    }
+
+    /// Forgets the holders that have no lock, and need not be remembered at that time.
+    ///
+    /// Each replica does this by its own clock. A holder with a lock always stays, also if that lock looks expired here: a
+    /// heartbeat may be on its way.
+    pub(super) fn purge(&mut self, now: u64) {
+        while let Some(&(time, holder)) = self.by_time.first()
+            && time <= now.min(u64::MAX - 1)
+        {
+            self.by_time.pop_first();
+            let Some(mut record) = self.records.remove(&holder) else {
+                continue;
+            };
+            let deadlines = record.locks.keys().filter_map(|&lock| self.deadline(lock));
+            if let Some(last) = deadlines.max() {
+                record.kept_until = last.max(now).saturating_add(nanos(record.ttl).max(1));
+                self.by_time.insert((record.kept_until, holder));
+                self.records.insert(holder, record);
+            } else {
+                for (key, _) in record.locks.into_keys() {
+                    self.listed.remove(&(key, holder));
+                }
+            }
+        }
+        // A tree that has become empty keeps its root.
+        if self.rows.is_empty() {
+            self.rows = BTreeMap::new();
+        }
+        if self.ranges.is_empty() {
+            self.ranges = BTreeMap::new();
+        }
+        if self.records.is_empty() {
+            (self.records, self.listed, self.by_time) = Default::default();
+        }
+    }
+
+    /// A copy of what lies within the span.
+    pub(super) fn within(&self, span: &Span, routes: &Routes) -> Self {
+        let is_inside = |key, name| routes.at(key, name, |position| span.has(position));
+        let mut part = Self {
+            version: self.version,
+            offset: self.offset,
+            ..Self::default()
+        };
+        let rows = self.rows.iter();
+        let rows = rows.filter(|(key, row)| is_inside(**key, row.name()) == Some(true));
+        part.rows = rows.map(|(key, row)| (*key, row.clone())).collect();
+        let ranges = self.ranges.iter();
+        part.ranges = ranges
+            .filter_map(|(lock, range)| Some((*lock, range_within(range, span, routes)?)))
+            .collect();
+        for (&holder, record) in &self.records {
+            let mut record = record.clone();
+            let had_locks = !record.locks.is_empty();
+            // Each part has to know of a lock that is lost.
+            record
+                .locks
+                .retain(|&lock, _| part.deadline(lock).is_some() || self.deadline(lock).is_none());
+            if !(had_locks && record.locks.is_empty() && record.released.is_empty()) {
+                part.add_record(holder, record);
+            }
+        }
+        part
+    }
+
+    fn add_record(&mut self, holder: Holder, other: Record) {
+        let keys = other.locks.keys().map(|&(key, _)| (key, holder));
+        self.listed.extend(keys);
+        let record = match self.records.entry(holder) {
+            Entry::Vacant(vacant) => vacant.insert(other),
+            Entry::Occupied(known) => {
+                let record = known.into_mut();
+                self.by_time.remove(&(record.kept_until, holder));
+                record.kept_until = record.kept_until.max(other.kept_until);
+                record.header.join(other.header);
+                record.locks.extend(other.locks);
+                for (lock, rest) in other.released {
+                    // Only the pieces that both count as left may be.
+                    let known = record.released.entry(lock).or_insert_with(|| rest.clone());
+                    let pairs = known
+                        .iter()
+                        .flat_map(|one| rest.iter().map(move |other| (one, other)));
+                    let common =
+                        pairs.filter_map(|(one, other)| one.interval().within(&other.interval()));
+                    *known = common.map(|piece| Bounds::of(&piece)).collect();
+                }
+                record
+            }
+        };
+        self.by_time.insert((record.kept_until, holder));
+    }
+
+    /// Adds the image of a neighboring span, whose times change by `shift`.
+    pub(super) fn absorb(&mut self, mut other: Self, shift: i128) {
+        let convert = |time| shifted(time, shift);
+        for row in other.rows.values_mut().filter(|_| shift != 0) {
+            match row {
+                Packed::Plain { deadline, .. } => *deadline = convert(*deadline),
+                Packed::Other(row) => row.convert_times(convert),
+            }
+        }
+        if self.rows.len() < other.rows.len() {
+            std::mem::swap(&mut self.rows, &mut other.rows);
+        }
+        self.rows.extend(other.rows);
+        for (lock, mut range) in other.ranges {
+            range.remaining = convert(range.remaining);
+            match self.ranges.entry(lock) {
+                Entry::Vacant(vacant) => _ = vacant.insert(range),
+                Entry::Occupied(known) => join_range(known.into_mut(), &range),
+            }
+        }
+        for (holder, mut record) in other.records {
+            record.kept_until = convert(record.kept_until);
+            record.header.shift(shift);
+            self.add_record(holder, record);
+        }
+    }
+
+    /// All of it, at that reading of this node's clock.
+    pub(super) fn snapshot(&self, span: Span, now: u64) -> Section {
+        let time = shifted(now.max(1), -self.offset);
+        let change = |(&holder, record): (&Holder, &Record)| HolderChange {
+            holder,
+            ttl: record.ttl,
+            kept_until: record.kept_until,
+            header: record.header.clone(),
+            unlisted: vec![],
+            listed: record.locks.clone().into_iter().collect(),
+            released: record.released.clone().into_iter().collect(),
+            prolonged: None,
+        };
+        let ranges = self.ranges.iter();
+        Section {
+            rows: self.rows().collect(),
+            ranges: ranges
+                .map(|(lock, range)| (*lock, Some(range.clone())))
+                .collect(),
+            holders: self.records.iter().map(change).collect(),
+            ..Section::new(span, self.version, time, Start::Empty)
+        }
+    }
+}

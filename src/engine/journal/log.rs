@@ -1,0 +1,530 @@
+//! One journal: its images, the shards that it leads, and what a delta that has committed does to both.
+//!
+//! | a section that starts from | the journal has | result |
+//! |---|---|---|
+//! | the previous version | that version | applied |
+//! | | that section, or something later | ignored: it is a repeat, or its leader was deposed |
+//! | | something earlier, or nothing | a gap |
+//! | bases | exactly those | they become the image of the new epoch |
+//! | | something later | ignored: its leader has taken over too early |
+//! | | something earlier | a gap |
+//! | nothing | | it replaces all that is earlier |
+
+use std::any::Any;
+use std::collections::{BTreeSet, HashMap};
+use std::hash::{BuildHasher, RandomState};
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::JournalHandler;
+use super::cut::Round;
+use super::delta::{Base, Delta, Section, Start, Version, shifted};
+use super::image::Image;
+use super::notes::Inbox;
+use super::spans::SpanMap;
+use crate::routing::{NotServed, Record, Routes, ShardError, Span};
+use crate::sync::Mutex;
+use crate::sync::wake::postpone;
+use crate::table::Layout;
+use crate::types::Key;
+
+/// The holders without locks are forgotten no more often than this, unless deltas come.
+const PURGE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// One journal.
+#[derive(Debug)]
+pub(crate) struct Log {
+    /// Tells its deltas from those of all other journals.
+    pub(super) origin: u64,
+    pub(super) state: Mutex<State>,
+    pub(super) inbox: Mutex<Inbox>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct State {
+    pub(super) images: SpanMap<Image>,
+    /// The spans that have left this log. Late deltas for them are no gaps.
+    forgotten: SpanMap<()>,
+    /// The versions of the deltas that could not be applied.
+    gaps: SpanMap<Version>,
+    /// An alarm will purge the images.
+    is_purging: bool,
+    pub(super) led: SpanMap<Led>,
+    /// The shards among those whose epoch no delta has named yet.
+    pub(super) new: BTreeSet<Span>,
+    pub(super) cuts: u64,
+    pub(super) in_flight: Option<InFlight>,
+    pub(super) round: Option<Round>,
+    /// So many shards are being imported. They are led already, and their keys would look free.
+    pub(super) takeovers: usize,
+}
+
+/// A shard that the journal leads.
+#[derive(Debug, Default)]
+pub(super) struct Led {
+    pub(super) epoch: u64,
+    /// The last cut with a section for it, or for a shard that it was split from or merged from.
+    pub(super) last_cut: u64,
+    /// Keep the names of the keys in its image, so that the note of a release finds the way (`routing/names.rs`).
+    pub(super) pins: HashMap<Key, Arc<str>, foldhash::fast::RandomState>,
+}
+
+/// The delta of the last cut, until it is applied.
+#[derive(Debug)]
+pub(super) struct InFlight {
+    pub(super) spans: Vec<Span>,
+    /// Sorted.
+    pub(super) keys: Vec<Key>,
+}
+
+/// What a journal has of a shard.
+#[derive(Debug)]
+pub(crate) struct Summary {
+    pub(crate) span: Span,
+    pub(crate) version: Version,
+    pub(crate) locks: usize,
+    pub(crate) is_led: bool,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Outcome {
+    Applied,
+    Ignored,
+    Gap,
+}
+
+impl Log {
+    pub(crate) fn new(timeout: Duration) -> Arc<Self> {
+        Arc::new(Self {
+            origin: RandomState::new().hash_one(0_u8).max(1),
+            state: Mutex::new(State::default()),
+            inbox: Mutex::new(Inbox::new(timeout)),
+        })
+    }
+
+    /// The journal of a shard that is open or frozen.
+    pub(crate) fn of(record: &Record) -> Option<Arc<Self>> {
+        let journal: Arc<dyn Any + Send + Sync> = record.journal.clone()?;
+        journal.downcast().ok()
+    }
+
+    pub(crate) fn summaries(&self) -> Vec<Summary> {
+        let state = self.state.lock();
+        let summary = |(span, image): &(Span, Image)| Summary {
+            span: span.clone(),
+            version: image.version,
+            locks: image.count(),
+            is_led: state.led.overlapping(span).next().is_some(),
+        };
+        state.images.iter().map(summary).collect()
+    }
+
+    /// Whether it leads a part of the span.
+    pub(in crate::engine) fn leads(&self, span: &Span) -> bool {
+        self.state.lock().led.overlapping(span).next().is_some()
+    }
+}
+
+impl State {
+    /// The parts of the images in the span. `shift` turns their times into those of this node.
+    pub(super) fn bases(&self, span: &Span) -> Vec<Base> {
+        let base = |(own, image): &(Span, Image)| {
+            Some(Base {
+                span: own.within(span)?,
+                version: image.version,
+                shift: image.offset,
+            })
+        };
+        self.images.overlapping(span).filter_map(base).collect()
+    }
+
+    /// Fails if a delta for the span was missed, and nothing has made up for it.
+    pub(super) fn check_gaps(&self, span: &Span) -> Result<(), ShardError> {
+        for (gap, version) in self.gaps.overlapping(span) {
+            let wanted = gap.within(span).unwrap_or_else(|| gap.clone());
+            let images = self.images.overlapping(&wanted);
+            let current = images.filter(|(_, image)| image.version >= *version);
+            if !wanted.without_all(current.map(|(own, _)| own)).is_empty() {
+                return Err(gap_at(gap, *version));
+            }
+        }
+        Ok(())
+    }
+
+    fn take(&mut self, span: &Span, routes: &Routes) -> Vec<(Span, Image)> {
+        self.images
+            .take(span, |image, part| image.within(part, routes))
+    }
+
+    fn put(&mut self, span: Span, image: Image) {
+        self.forgotten.take(&span, |(), _| ());
+        self.images.insert(span, image);
+    }
+
+    fn forget(&mut self, span: &Span) {
+        self.forgotten.take(span, |(), _| ());
+        self.forgotten.insert(span.clone(), ());
+    }
+
+    /// See the table in the head of this file. `offset` turns the times of the section into those of this node.
+    fn apply(&mut self, mut section: Section, offset: i128, routes: &Routes) -> Outcome {
+        match std::mem::replace(&mut section.start, Start::Previous) {
+            Start::Previous => self.apply_next(section, offset, routes),
+            Start::Bases(bases) => self.apply_first(section, &bases, offset, routes),
+            Start::Empty => self.apply_snapshot(section, offset, routes),
+            Start::Forgotten => {
+                let known = self.images.spans_in(&section.span);
+                for span in section.span.without_all(&known) {
+                    self.forget(&span);
+                }
+                Outcome::Ignored
+            }
+        }
+    }
+
+    fn apply_next(&mut self, section: Section, offset: i128, routes: &Routes) -> Outcome {
+        let (span, version) = (section.span.clone(), section.version);
+        let previous = Version {
+            number: version.number.saturating_sub(1),
+            ..version
+        };
+        if let Some(image) = self.images.get_mut(&span)
+            && image.version == previous
+        {
+            image.offset = offset;
+            image.apply(section);
+            return Outcome::Applied;
+        }
+        let parts = self.bases(&span);
+        if parts.iter().any(|part| part.version < previous)
+            || parts.is_empty() && !self.forgotten.covers(&span)
+        {
+            return Outcome::Gap;
+        }
+        // The rest of the shard has left this log since the cut, or has been taken over.
+        let mut outcome = Outcome::Ignored;
+        for part in parts.iter().filter(|part| part.version == previous) {
+            for (own, mut image) in self.take(&part.span, routes) {
+                image.offset = offset;
+                image.apply(section.clone());
+                self.put(own.clone(), image.within(&own, routes));
+                outcome = Outcome::Applied;
+            }
+        }
+        outcome
+    }
+
+    fn apply_first(
+        &mut self,
+        section: Section,
+        bases: &[Base],
+        offset: i128,
+        routes: &Routes,
+    ) -> Outcome {
+        let parts = self.bases(&section.span);
+        if parts
+            .iter()
+            .any(|part| part.version.epoch >= section.version.epoch)
+        {
+            return Outcome::Ignored;
+        }
+        // The spans may be cut differently: a replica may have got a part by a snapshot of its own.
+        let compare = |ours: &Base, theirs: &[Base], fits: fn(&Version, &Version) -> bool| {
+            let fitting = theirs
+                .iter()
+                .filter(|other| fits(&ours.version, &other.version));
+            ours.span.without_all(fitting.map(|other| &other.span))
+        };
+        if parts
+            .iter()
+            .any(|part| !compare(part, bases, Version::le).is_empty())
+        {
+            return Outcome::Ignored;
+        }
+        let missing: Vec<_> = bases
+            .iter()
+            .flat_map(|base| compare(base, &parts, Version::eq))
+            .collect();
+        if !missing.is_empty() {
+            let has_left = missing.iter().all(|span| self.forgotten.covers(span));
+            return if has_left {
+                Outcome::Ignored
+            } else {
+                Outcome::Gap
+            };
+        }
+        let mut image = Image::default();
+        for base in bases {
+            for (_, part) in self.take(&base.span, routes) {
+                image.absorb(part, base.shift);
+            }
+        }
+        let span = section.span.clone();
+        image.offset = offset;
+        image.apply(section);
+        self.put(span, image);
+        Outcome::Applied
+    }
+
+    fn apply_snapshot(&mut self, section: Section, offset: i128, routes: &Routes) -> Outcome {
+        let (span, version) = (section.span.clone(), section.version);
+        let images = self.images.overlapping(&span);
+        let current = images.filter(|(_, image)| image.version >= version);
+        let outdated = span.without_all(current.map(|(own, _)| own));
+        if outdated.is_empty() {
+            return Outcome::Ignored;
+        }
+        let mut image = Image::default();
+        image.offset = offset;
+        image.apply(section);
+        for part in outdated {
+            self.take(&part, routes);
+            if part == span {
+                self.put(part, image);
+                break;
+            }
+            let within = image.within(&part, routes);
+            self.put(part, within);
+        }
+        Outcome::Applied
+    }
+
+    /// Whether the delta in flight has a section for that shard, which is still led.
+    pub(super) fn is_in_flight(&self, led: &Led) -> bool {
+        self.in_flight.is_some() && led.last_cut == self.cuts
+    }
+
+    /// Stops leading the shards that overlap the span, and returns them.
+    pub(super) fn stop_leading(&mut self, span: &Span) -> Vec<Span> {
+        let spans: Vec<_> = self
+            .led
+            .remove(span)
+            .into_iter()
+            .map(|(own, _)| own)
+            .collect();
+        for span in &spans {
+            self.new.remove(span);
+        }
+        // A delta that matters to no shard any more may never commit.
+        let matters = |span| {
+            self.led
+                .overlapping(span)
+                .any(|(_, led)| self.is_in_flight(led))
+        };
+        if self
+            .in_flight
+            .as_ref()
+            .is_some_and(|delta| !delta.spans.iter().any(matters))
+        {
+            self.in_flight = None;
+        }
+        spans
+    }
+}
+
+fn gap_at(span: &Span, Version { epoch, number }: Version) -> ShardError {
+    let span = span.clone();
+    ShardError::Gap {
+        span,
+        epoch,
+        number,
+    }
+}
+
+impl<L: Layout> JournalHandler<'_, L> {
+    /// Applies a delta that has committed, or a snapshot. After a gap it still applies the other sections.
+    pub(crate) fn apply(self, log: &Arc<Log>, delta: Delta) -> Result<(), ShardError> {
+        for section in &delta.sections {
+            self.check(section)?;
+        }
+        let _postponed = postpone();
+        let mut state = log.state.lock();
+        // A reading that lags would take time off the locks.
+        let now = self.engine.time.precise_now();
+        let is_own = delta.source.0 == log.origin;
+        let is_awaited = is_own && delta.source.1 == state.cuts && state.in_flight.is_some();
+        let (mut result, mut deposed) = (Ok(()), vec![]);
+        for section in delta.sections {
+            let (span, version) = (section.span.clone(), section.version);
+            let since_cut = i128::from(now) - i128::from(section.time);
+            let outcome = state.apply(
+                section,
+                if is_own { 0 } else { since_cut },
+                self.node.routes,
+            );
+            if outcome == Outcome::Gap {
+                let later = state.gaps.take(&span, |known, _| *known).into_iter();
+                let newest = later.map(|(_, known)| known).fold(version, Version::max);
+                state.gaps.insert(span.clone(), newest);
+                result = result.and(Err(gap_at(&span, version)));
+            }
+            for (own, led) in state.led.overlapping(&span) {
+                let expected = match is_awaited && state.is_in_flight(led) {
+                    true => Outcome::Applied,
+                    false => Outcome::Ignored,
+                };
+                if outcome != expected {
+                    deposed.push(own.clone());
+                }
+            }
+            self.purge_later(log, &mut state, Some(&span));
+        }
+        let deposed: Vec<_> = deposed
+            .iter()
+            .flat_map(|span| state.stop_leading(span))
+            .collect();
+        if is_awaited {
+            state.in_flight = None;
+            self.end_round_if_done(log, &mut state);
+        }
+        drop(state);
+        if is_awaited || !deposed.is_empty() {
+            log.wake_cutters();
+        }
+        result.and(self.node.close_led(log, &deposed))
+    }
+
+    fn check(self, section: &Section) -> Result<(), ShardError> {
+        let routing = self.node.routes.routing;
+        routing
+            .check(&section.span)
+            .map_err(ShardError::malformed)?;
+        let Start::Bases(bases) = &section.start else {
+            return Ok(());
+        };
+        let are_apart =
+            bases.is_sorted_by(|one, next| one.span < next.span && !one.span.overlaps(&next.span));
+        (are_apart && bases.iter().all(|base| section.span.contains(&base.span)))
+            .then_some(())
+            .ok_or_else(|| ShardError::malformed("it continues shards that are not its parts"))
+    }
+
+    /// Sets the alarm that forgets holders, if an image in that span or in any has some.
+    fn purge_later(self, log: &Arc<Log>, state: &mut State, span: Option<&Span>) {
+        if state.is_purging {
+            return;
+        }
+        let due = |(_, image): &(Span, Image)| image.next_purge();
+        let has_holders = match span {
+            Some(span) => state.images.overlapping(span).find_map(due),
+            None => state.images.iter().find_map(due),
+        };
+        if has_holders.is_some() {
+            state.is_purging = true;
+            self.set_purge_alarm(log);
+        }
+    }
+
+    fn set_purge_alarm(self, log: &Arc<Log>) {
+        let (time, log) = (&self.engine.time, Arc::downgrade(log));
+        let tick = time.after(time.tick_of(time.now()) + 1, PURGE_INTERVAL);
+        self.engine.expiry().alarm(tick, move |engine| {
+            let Some((log, node)) = log.upgrade().zip(engine.shards().node()) else {
+                return;
+            };
+            let _postponed = postpone();
+            // The thread that turns the wheel waits for no long cut or snapshot.
+            let Some(mut state) = log.state.try_lock() else {
+                return node.journals().set_purge_alarm(&log);
+            };
+            state.is_purging = false;
+            for image in state.images.values_mut() {
+                image.purge(shifted(engine.time.now(), -image.offset));
+            }
+            node.journals().purge_later(&log, &mut state, None);
+        });
+    }
+
+    /// The images within that span, or all.
+    pub(crate) fn snapshot(self, log: &Log, within: Option<&Span>) -> Delta {
+        let (state, now) = (log.state.lock(), self.engine.time.now());
+        let Some(span) = within else {
+            let images = state.images.iter();
+            let images = images.map(|(own, image)| image.snapshot(own.clone(), now));
+            let forgotten = state.forgotten.iter();
+            let forgotten = forgotten.map(|(own, ())| {
+                Section::new(own.clone(), Version::default(), 0, Start::Forgotten)
+            });
+            return Delta {
+                sections: images.chain(forgotten).collect(),
+                ..Delta::default()
+            };
+        };
+        let part = |(own, image): &(Span, Image)| {
+            Some(match own.within(span)? {
+                part if part == *own => image.snapshot(part, now),
+                part => image.within(&part, self.node.routes).snapshot(part, now),
+            })
+        };
+        Delta {
+            sections: state.images.overlapping(span).filter_map(part).collect(),
+            ..Delta::default()
+        }
+    }
+
+    /// Drops the images within a span, and closes the shards that the journal leads there.
+    pub(crate) fn forget(self, log: &Arc<Log>, span: &Span) -> Result<(), ShardError> {
+        self.node.routes.routing.check(span)?;
+        let _postponed = postpone();
+        let mut state = log.state.lock();
+        let led = state.stop_leading(span);
+        state.take(span, self.node.routes);
+        state.gaps.take(span, |known, _| *known);
+        state.forget(span);
+        drop(state);
+        log.wake_cutters();
+        self.node.close_led(log, &led)
+    }
+
+    /// Closes all shards that the journal leads.
+    pub(crate) fn resign(self, log: &Arc<Log>) -> Result<(), ShardError> {
+        let _postponed = postpone();
+        let mut state = log.state.lock();
+        let spans: Vec<_> = state.led.iter().map(|(span, _)| span.clone()).collect();
+        (state.led, state.new, state.in_flight) = Default::default();
+        drop(state);
+        self.node.close_led(log, &spans)
+    }
+
+    /// Called when the gate of a shard has closed, before its leases go.
+    pub(in crate::engine) fn closed(self, log: &Log, span: &Span, refusal: NotServed) {
+        log.state.lock().stop_leading(span);
+        log.fail_waits_in(span, refusal);
+        log.wake_cutters();
+    }
+
+    /// Called when these shards have taken the place of those in `whole`.
+    pub(in crate::engine) fn reshaped(self, log: &Log, whole: &Span, spans: &[&Span], epoch: u64) {
+        let mut state = log.state.lock();
+        let old = state.led.remove(whole);
+        for (span, _) in &old {
+            state.new.remove(span);
+        }
+        // Without a part, it has been deposed just now, and is about to close.
+        if !whole
+            .without_all(old.iter().map(|(span, _)| span))
+            .is_empty()
+        {
+            return;
+        }
+        let last_cut = old.iter().map(|(_, led)| led.last_cut).max().unwrap_or(0);
+        let pins: Vec<_> = old.into_iter().flat_map(|(_, led)| led.pins).collect();
+        for &span in spans {
+            let is_inside = |key| {
+                self.node
+                    .routes
+                    .at(key, None, |position| span.has(position))
+            };
+            let own = pins.iter().filter(|(key, _)| is_inside(*key) == Some(true));
+            let led = Led {
+                epoch,
+                last_cut,
+                pins: own.cloned().collect(),
+            };
+            state.led.insert(span.clone(), led);
+            state.new.insert(span.clone());
+        }
+        drop(state);
+        log.wake_cutters();
+    }
+}

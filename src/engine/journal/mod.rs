@@ -1,0 +1,99 @@
+//! Journals: the locks of shards as entries of the embedder's log.
+//!
+//! A journal ships the *state* of what has changed, and no order of effects. So a grant only notes its key.
+//!
+//! | step | file | |
+//! |---|---|---|
+//! | note | `notes.rs`, `table/changes.rs` | a change of a key, a space or a holder is noted before its call returns |
+//! | cut | `cut.rs`, `holders.rs` | reads what was noted, compares it with the *image*, and makes a *delta* of the differences |
+//! | apply | `log.rs`, `image.rs` | each replica, the leader too, changes its image of the shard by a delta that has committed |
+//! | wait | `waits.rs` | a caller learns that the image has its lock |
+//! | take over | `takeover.rs` | an image becomes an export, and is imported |
+//!
+//! One delta at a time is in flight. So the leader's image is exactly what the next delta will be applied to, and a stalled log
+//! leaves nothing to pile up but notes, of which there is one for each key that has or had a lock.
+//!
+//! # A shard on its leader
+//!
+//! | state | the next cut | next state |
+//! |---|---|---|
+//! | new: taken over, split, merged, thawed, or given a higher epoch | names the versions that it continues | in flight |
+//! | idle | has the differences, if there are any | in flight; new |
+//! | in flight | none | idle, when its delta is applied |
+//!
+//! It is closed if its own delta is ignored, or if any other delta changes its image. Then another node has taken it over.
+//!
+//! # Why a durable lock has no second holder
+//!
+//! 1. A wait ends well only if the image has the lock, after a *round* of cuts that began after the wait.
+//! 2. All replicas apply the same deltas in the same order. A delta applies only to the version before it. The first one of an
+//!    epoch names the versions that it continues. So a leader whose image was behind changes no image, and ends no wait.
+//! 3. A lock leaves the image only if the leader, which had it, has found it over. A cut and the close of a shard exclude each
+//!    other, so no cut takes a closed shard for an empty one.
+//! 4. A delta has each key, and each space, as it was at one moment. So no image has two locks that exclude each other.
+//! 5. A replica counts the leader's times from its own apply, which comes after the cut. So no lock ends earlier there.
+//!
+//! # Locks
+//!
+//! In their order: the node's lock for changes of shards; a journal's state; the call of a transaction; a queue or a space; the
+//! notes of all threads; the map of shards; a journal's inbox. No waker runs under any of them.
+
+mod cut;
+mod delta;
+mod holders;
+mod image;
+mod log;
+mod notes;
+mod spans;
+mod takeover;
+mod waits;
+
+pub(crate) use self::delta::{
+    Base, Delta, Header, Holder, HolderChange, Row, Section, SessionState, Start, Version,
+};
+pub(crate) use self::log::Log;
+pub(crate) use self::notes::{Core, RangeChange};
+pub(crate) use self::waits::{Commit, Undurable};
+use super::{Engine, NodeHandler};
+use crate::table::Layout;
+use crate::types::Key;
+
+/// The operations on the journals of a node.
+#[derive(Clone, Copy)]
+pub(crate) struct JournalHandler<'e, L: Layout> {
+    engine: &'e Engine<L>,
+    node: NodeHandler<'e, L>,
+}
+
+impl<L: Layout> Engine<L> {
+    /// `None` unless a shard of the engine has or had a journal.
+    #[inline(always)]
+    pub(crate) fn journals(&self) -> Option<JournalHandler<'_, L>> {
+        if !self.table.has_journals() {
+            return None;
+        }
+        self.shards().node().map(NodeHandler::journals)
+    }
+
+    /// Notes a key whose lease a fast path has renewed.
+    #[inline(always)]
+    pub(crate) fn note_renewal(&self, key: Key) {
+        if self.table.has_journals() {
+            self.note_renewal_slow(key);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn note_renewal_slow(&self, key: Key) {
+        self.with(self.time.now(), |thread| {
+            self.table.note_change(thread, key)
+        });
+    }
+}
+
+impl<'e, L: Layout> JournalHandler<'e, L> {
+    pub(super) fn new(engine: &'e Engine<L>, node: NodeHandler<'e, L>) -> Self {
+        Self { engine, node }
+    }
+}

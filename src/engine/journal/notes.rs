@@ -1,0 +1,345 @@
+//! The inbox of a journal, and how the notes of changes get there.
+//!
+//! | what has changed | noted | reaches the inbox |
+//! |---|---|---|
+//! | a lease in the table | after the change, by its thread (`table/changes.rs`) | with the next cut, or an alarm |
+//! | a key's queue | when a thread has taken its lock, which the cut takes too | the same |
+//! | a lock in a space | under the lock of the space | at once |
+//! | a transaction has listed a lock | afterwards | at once |
+//! | a session's deadline | afterwards, for each span in its book | at once |
+//!
+//! A cut adds its span to the book, *then* reads the deadline. A heartbeat changes the deadline, *then* reads the book. So the cut
+//! has the new deadline, or the heartbeat leaves a note.
+//!
+//! The first note of a thread sets an alarm, unless one is set. That alarm is followed by a second one, for a thread that has
+//! just missed its end. No wait depends on either.
+
+use std::collections::hash_map::Entry;
+use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::sync::Arc;
+use std::task::Waker;
+use std::time::Duration;
+
+use foldhash::fast::RandomState;
+
+use super::JournalHandler;
+use super::log::{Log, State};
+use super::waits::Wait;
+use crate::engine::thread_state::ThreadState;
+use crate::engine::{Engine, SpaceCore};
+use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
+use crate::routing::Span;
+use crate::sync::shrink::shrink;
+use crate::sync::wake::{postpone, wake_all};
+use crate::table::Layout;
+use crate::types::Key;
+
+/// The notes of the threads are taken after this time, unless a cut comes first.
+const DELAY: Duration = Duration::from_millis(1);
+/// An inbox with fewer keys is not pruned.
+const FEW_KEYS: usize = 4096;
+
+/// A holder that has something to do with a noted lock.
+#[derive(Clone, Debug)]
+pub(crate) enum Core {
+    Transaction(Arc<TransactionCore>),
+    Session(Arc<SessionCore>),
+}
+
+/// What has changed in a lock of a space.
+#[derive(Clone, Debug)]
+pub(crate) enum RangeChange {
+    Begun,
+    Changed,
+    Listed(Core),
+    Ended,
+}
+
+/// The notes for the next round of cuts, and the callers that wait.
+#[derive(Debug, Default)]
+pub(super) struct Inbox {
+    pub(super) keys: HashMap<Key, Vec<Core>, RandomState>,
+    /// The number of keys after they were last pruned.
+    pruned: usize,
+    /// By the name of the space.
+    pub(super) spaces: BTreeMap<Key, BTreeMap<LockName, RangeNote>>,
+    /// By the number of the session.
+    pub(super) sessions: BTreeMap<u64, Arc<SessionCore>>,
+    /// The number of rounds that have begun.
+    pub(super) rounds: u64,
+    /// The oldest first.
+    pub(super) waits: VecDeque<Wait>,
+    pub(super) timeout: Duration,
+    /// A wait has timed out, and no round has ended since.
+    pub(super) is_stalled: bool,
+    /// The tick of the alarm for the oldest wait.
+    pub(super) alarm: Option<u64>,
+    /// The tasks that wait for a delta, by a number of their own.
+    cutters: BTreeMap<u64, Waker>,
+    next_cutter: u64,
+}
+
+#[derive(Debug)]
+pub(super) struct RangeNote {
+    /// It overlaps all shards of the lock.
+    pub(super) span: Span,
+    /// No cut has seen the lock, so its end takes the note back.
+    is_new: bool,
+    pub(super) cores: Vec<Core>,
+}
+
+impl Core {
+    fn is(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Transaction(one), Self::Transaction(other)) => Arc::ptr_eq(one, other),
+            (Self::Session(one), Self::Session(other)) => Arc::ptr_eq(one, other),
+            _ => false,
+        }
+    }
+
+    fn may_hold(&self, key: Key) -> bool {
+        match self {
+            Self::Transaction(core) => {
+                let state = core.state.lock();
+                state.phase != Phase::Ended && state.locks.contains_key(&key)
+            }
+            Self::Session(core) => core.until() > 0,
+        }
+    }
+
+    /// A hot key has many holders in turn, and keeps only the present ones.
+    fn add_to(self, cores: &mut Vec<Self>, key: Key) {
+        if cores.last().is_some_and(|last| last.is(&self)) {
+            return;
+        }
+        if cores.len() == cores.capacity() {
+            cores.retain(|core| core.may_hold(key));
+            cores.reserve(cores.len());
+        }
+        cores.push(self);
+    }
+}
+
+impl Inbox {
+    pub(super) fn new(timeout: Duration) -> Self {
+        Self {
+            timeout,
+            ..Self::default()
+        }
+    }
+
+    /// The caller wakes them.
+    pub(super) fn take_cutters(&mut self) -> Vec<Waker> {
+        std::mem::take(&mut self.cutters).into_values().collect()
+    }
+
+    pub(super) fn add_keys(&mut self, keys: impl IntoIterator<Item = Key>) {
+        for key in keys {
+            self.keys.entry(key).or_default();
+        }
+    }
+
+    pub(super) fn add_range(
+        &mut self,
+        space: Key,
+        lock: LockName,
+        span: &Span,
+        change: RangeChange,
+    ) {
+        let notes = self.spaces.entry(space).or_default();
+        let note = notes.entry(lock).or_insert_with(|| RangeNote {
+            span: span.clone(),
+            is_new: matches!(change, RangeChange::Begun),
+            cores: vec![],
+        });
+        match change {
+            RangeChange::Listed(core) => core.add_to(&mut note.cores, lock.0),
+            RangeChange::Ended if note.is_new => _ = notes.remove(&lock),
+            _ => {}
+        }
+        if notes.is_empty() {
+            self.spaces.remove(&space);
+        }
+    }
+}
+
+impl Log {
+    pub(super) fn wake_cutters(&self) {
+        let wakers = self.inbox.lock().take_cutters();
+        wake_all(wakers);
+    }
+
+    /// Wakes a task when a cut may have a delta. It keeps its `number` for further calls. The caller drops the result.
+    pub(crate) fn add_cutter(&self, number: &mut Option<u64>, waker: Waker) -> Option<Waker> {
+        let mut inbox = self.inbox.lock();
+        inbox.next_cutter += 1;
+        let number = *number.get_or_insert(inbox.next_cutter);
+        inbox.cutters.insert(number, waker)
+    }
+
+    pub(crate) fn remove_cutter(&self, number: u64) -> Option<Waker> {
+        self.inbox.lock().cutters.remove(&number)
+    }
+}
+
+impl<L: Layout> JournalHandler<'_, L> {
+    /// Notes that a holder has that lock, or has changed in a way that its shard has to know. The caller holds no lock of a queue,
+    /// a space or a holder's state.
+    pub(crate) fn note_holder(self, core: Core, lock @ (key, _): LockName) {
+        if let Some(space) = self.engine.spaces().of(key) {
+            return self.engine.spaces().note_holder(&space, lock, core);
+        }
+        if let Some(log) = self.node.routes.record_of(key, Log::of).flatten() {
+            let mut inbox = log.inbox.lock();
+            core.add_to(inbox.keys.entry(key).or_default(), key);
+            drop(inbox);
+            log.wake_cutters();
+        }
+    }
+
+    /// The same for some locks of a transaction.
+    pub(crate) fn note_transaction(
+        self,
+        core: &Arc<TransactionCore>,
+        locks: impl IntoIterator<Item = LockName>,
+    ) {
+        let _postponed = postpone();
+        for lock in locks {
+            self.note_holder(Core::Transaction(Arc::clone(core)), lock);
+        }
+    }
+
+    /// The same for a lease that a session keeps by its key and token.
+    pub(crate) fn note_session_lease(self, core: &Arc<SessionCore>, lease: LockName) {
+        self.note_holder(Core::Session(Arc::clone(core)), lease);
+    }
+
+    /// Notes that a session has a later deadline, or an id.
+    pub(crate) fn note_session(self, core: &Arc<SessionCore>) {
+        let spans = core.book.lock().journaled.clone();
+        for log in self.logs_in(&spans) {
+            log.inbox.lock().sessions.insert(core.id, Arc::clone(core));
+            log.wake_cutters();
+        }
+    }
+
+    /// Called under the lock of the space.
+    pub(in crate::engine) fn note_range(
+        self,
+        thread: &mut ThreadState,
+        (space, lock): (&SpaceCore, LockName),
+        span: &Span,
+        change: &RangeChange,
+    ) {
+        for log in self.logs_in([span]) {
+            let mut inbox = log.inbox.lock();
+            inbox.add_range(space.name, lock, span, change.clone());
+            thread.wakes.extend(inbox.take_cutters());
+        }
+    }
+
+    /// The journals of the shards that overlap these spans, each once.
+    fn logs_in<'s>(self, spans: impl IntoIterator<Item = &'s Span>) -> Vec<Arc<Log>> {
+        let map = self.node.routes.map();
+        let records = spans.into_iter().flat_map(|span| map.overlapping(span));
+        let mut logs: Vec<_> = records.filter_map(Log::of).collect();
+        logs.sort_unstable_by_key(Arc::as_ptr);
+        logs.dedup_by_key(|log| Arc::as_ptr(log));
+        logs
+    }
+
+    /// Called when a thread has left a note that no alarm would take, or has very many.
+    pub(in crate::engine) fn follow_notes(self, thread: &mut ThreadState) {
+        let engine = self.engine;
+        if std::mem::take(&mut thread.has_many_notes) {
+            engine.expiry().run_after(thread, collect);
+        }
+        if !engine.table.watch_changes(true) {
+            let tick = engine.time.after(thread.now + 1, DELAY);
+            engine.expiry().alarm_within(thread, tick, move |engine| {
+                engine.table.watch_changes(false);
+                collect(engine);
+                let tick = engine.time.after(tick + 1, DELAY);
+                engine.expiry().alarm(tick, collect);
+            });
+        }
+    }
+
+    /// Takes the notes of all threads to their journals. The caller has postponed wakers.
+    pub(super) fn collect(self) {
+        let (engine, routes) = (self.engine, self.node.routes);
+        engine.with(engine.time.now(), |thread| {
+            engine.table.follow_resize(thread);
+            let logs = engine.table.take_changes(thread, |keys| {
+                let mut by_log = HashMap::<_, (Arc<Log>, Vec<Key>), RandomState>::default();
+                let map = routes.map();
+                for key in keys {
+                    // A key without a name is in no image: the journal keeps those.
+                    routes.at(key, None, |position| {
+                        let record = map.find(position)?;
+                        let address = Arc::as_ptr(record.journal.as_ref()?).cast::<()>();
+                        let (_, keys) = match by_log.entry(address) {
+                            Entry::Occupied(known) => known.into_mut(),
+                            Entry::Vacant(vacant) => vacant.insert((Log::of(record)?, vec![])),
+                        };
+                        keys.push(key);
+                        Some(())
+                    });
+                }
+                drop(map);
+                let deliver = |(log, keys): (Arc<Log>, Vec<Key>)| {
+                    log.inbox.lock().add_keys(keys);
+                    log
+                };
+                by_log.into_values().map(deliver).collect::<Vec<_>>()
+            });
+            for log in logs {
+                self.prune(&log, thread);
+                log.wake_cutters();
+            }
+        });
+    }
+
+    /// Drops the notes of keys that are free, and that no delta has had. So a stalled log does not fill the inbox.
+    fn prune(self, log: &Log, thread: &ThreadState) {
+        let is_due = |inbox: &Inbox| inbox.keys.len() > 2 * inbox.pruned + FEW_KEYS;
+        let is_due = is_due(&log.inbox.lock());
+        // A cut that is under way empties the inbox anyway.
+        let Some(state) = is_due.then(|| log.state.try_lock()).flatten() else {
+            return;
+        };
+        let inbox = &mut *log.inbox.lock();
+        let is_needed =
+            |key| self.engine.table.may_have(thread, key) || self.is_shipped(&state, key);
+        inbox.keys.retain(|&key, _| is_needed(key));
+        shrink(&mut inbox.keys);
+        inbox.pruned = inbox.keys.len();
+    }
+
+    fn is_shipped(self, state: &State, key: Key) -> bool {
+        let is_in_image = |position: &[u8]| {
+            state
+                .images
+                .find(position)
+                .is_some_and(|(_, image)| image.has_row(key))
+        };
+        let in_flight = state.in_flight.as_ref();
+        in_flight.is_some_and(|delta| delta.keys.binary_search(&key).is_ok())
+            || self.node.routes.at(key, None, is_in_image) == Some(true)
+    }
+}
+
+impl Inbox {
+    /// Takes the keys for a round.
+    pub(super) fn take_keys(&mut self) -> Vec<(Key, Vec<Core>)> {
+        self.pruned = 0;
+        std::mem::take(&mut self.keys).into_iter().collect()
+    }
+}
+
+fn collect<L: Layout>(engine: &Engine<L>) {
+    let _postponed = postpone();
+    if let Some(journals) = engine.journals() {
+        journals.collect();
+    }
+}

@@ -1,0 +1,257 @@
+//! A takeover: the images of a span become an export, which the node imports at a higher epoch.
+//!
+//! The new leader ships none of these locks again. Its first delta only says by how much its clock differs. So all replicas
+//! agree with its deadlines, and a takeover prolongs a lock by no more than the last delta took to arrive.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::JournalHandler;
+use super::delta::{Header, Row, SessionState, convert_times};
+use super::image::{Image, Record};
+use super::log::{Led, Log};
+use super::notes::RangeChange;
+use crate::checkpoint::{Content, Kept, Saved, SavedRange, Terms};
+use crate::clock::limits::LONGEST_TTL;
+use crate::engine::session::EXPIRED;
+use crate::engine::ticks::nanos;
+use crate::engine::{Exported, Holders, SavedSession, SavedTransaction};
+use crate::queue::LockName;
+use crate::routing::{ShardError, Span};
+use crate::table::Layout;
+use crate::types::{HolderId, Key};
+
+/// An export in the making.
+#[derive(Default)]
+struct Parts {
+    now: u64,
+    leases: Vec<Saved>,
+    kept: Vec<Kept>,
+    ranges: Vec<SavedRange>,
+    names: Vec<(Key, Arc<[u8]>)>,
+    transferred: Vec<LockName>,
+    holders: Holders,
+    /// What the image has, and is over by now. The first cut takes it out.
+    over: Vec<Key>,
+    over_ranges: Vec<(Key, LockName)>,
+}
+
+impl<L: Layout> JournalHandler<'_, L> {
+    /// Opens a closed span with the locks in its images. Called during a change of shards.
+    pub(in crate::engine) fn take_over(
+        self,
+        log: &Arc<Log>,
+        span: &Span,
+        epoch: u64,
+    ) -> Result<(), ShardError> {
+        let (engine, routes) = (self.engine, self.node.routes);
+        let mut state = log.state.lock();
+        state.check_gaps(span)?;
+        let mut image = Image::default();
+        for (_, part) in state.images.overlapping(span) {
+            self.node.check_epoch(epoch, part.version.epoch)?;
+            image.absorb(part.within(span, routes), part.offset);
+        }
+        let mut led = Led {
+            epoch,
+            ..Led::default()
+        };
+        let mut parts = Parts {
+            now: engine.time.now(),
+            ..Parts::default()
+        };
+        for (key, row) in image.rows() {
+            let needs_name = routes.needs_name(key);
+            let pin = needs_name.then(|| engine.shards().pin_slow(key, row.name.as_deref()));
+            led.pins.extend(pin.flatten().map(|pin| (key, pin)));
+            parts.add_row(key, row, needs_name);
+        }
+        parts.add_ranges_and_holders(&image);
+        let (over, over_ranges) = (
+            std::mem::take(&mut parts.over),
+            std::mem::take(&mut parts.over_ranges),
+        );
+        let export = parts.finish(span, epoch)?;
+        state.led.insert(span.clone(), led);
+        state.new.insert(span.clone());
+        state.takeovers += 1;
+        drop(state);
+
+        engine.table.begin_journals();
+        let opened = self.node.open_for(log, &export);
+        let mut state = log.state.lock();
+        state.takeovers -= 1;
+        if opened.is_ok() {
+            let mut inbox = log.inbox.lock();
+            inbox.add_keys(over);
+            for (space, lock) in over_ranges {
+                inbox.add_range(space, lock, span, RangeChange::Changed);
+            }
+        } else {
+            state.stop_leading(span);
+        }
+        drop(state);
+        log.wake_cutters();
+        opened
+    }
+}
+
+impl Parts {
+    /// The nanoseconds until a time, if it has not come yet.
+    fn left(&self, time: u64) -> Option<u64> {
+        let left = time.saturating_sub(self.now).min(nanos(LONGEST_TTL));
+        (left > 0).then_some(left)
+    }
+
+    fn until(&self, time: u64) -> Duration {
+        Duration::from_nanos(self.left(time).unwrap_or(0))
+    }
+
+    fn add_row(&mut self, key: Key, row: Row, needs_name: bool) {
+        let (mut kept, before) = (row.kept.unwrap_or(0), self.leases.len());
+        let mut has_changed = row.kept.is_some();
+        for entries in row.leases.chunk_by(Saved::is_of) {
+            let token = entries[0].token;
+            if entries.iter().any(|entry| entry.remaining > self.now) {
+                let resumed: Vec<_> = entries.iter().map(|entry| self.resume(*entry)).collect();
+                self.leases.extend(resumed);
+                self.transferred.extend(
+                    row.transferred
+                        .binary_search(&token)
+                        .ok()
+                        .map(|_| (key, token)),
+                );
+                let numbering = row
+                    .numberings
+                    .binary_search_by_key(&token, |(own, _)| *own)
+                    .ok();
+                self.holders
+                    .entries
+                    .extend(numbering.map(|at| ((key, token), row.numberings[at].1.clone())));
+                continue;
+            }
+            // It has expired without a leader. Its lock-delay and its minimum hold follow.
+            has_changed = true;
+            for entry in entries {
+                let terms = entry.terms.unwrap_or_default();
+                kept = kept
+                    .max(entry.remaining.saturating_add(terms.lock_delay))
+                    .max(terms.min_hold);
+            }
+        }
+        let kept = self.left(kept).map(|remaining| Kept { key, remaining });
+        self.kept.extend(kept);
+        self.over.extend(has_changed.then_some(key));
+        if let Some(name) = row
+            .name
+            .filter(|_| kept.is_some() || self.leases.len() > before)
+        {
+            let names = if needs_name {
+                &mut self.names
+            } else {
+                &mut self.holders.labels
+            };
+            names.push((key, name));
+        }
+    }
+
+    /// An entry of a lease that lasts. One that has lapsed beside others gets the shortest time, so that they keep their numbers.
+    fn resume(&self, mut entry: Saved) -> Saved {
+        convert_times(&mut entry, |time| self.left(time).unwrap_or(0));
+        entry.remaining = entry.remaining.max(1);
+        if let Some(terms) = &mut entry.terms {
+            terms.max_hold = terms.max_hold.map(|most| most.max(entry.remaining));
+        }
+        entry.terms = entry.terms.filter(|terms| *terms != Terms::default());
+        entry
+    }
+
+    fn add_ranges_and_holders(&mut self, image: &Image) {
+        for (&lock, range) in &image.ranges {
+            match self.left(range.remaining) {
+                Some(remaining) => self.ranges.push(SavedRange {
+                    remaining,
+                    ..range.clone()
+                }),
+                None => self.over_ranges.push((range.space, lock)),
+            }
+        }
+        for (holder, record) in &image.records {
+            let deadlines = record.locks.keys().filter_map(|&lock| image.deadline(lock));
+            // A lock that has expired is remembered as lost for a TTL.
+            let last = deadlines
+                .max()
+                .map(|last| last.saturating_add(nanos(record.ttl)));
+            let kept_for = self.until(record.kept_until.max(last.unwrap_or(0)));
+            let now = self.now;
+            let is_live =
+                |lock: &LockName| image.deadline(*lock).is_some_and(|deadline| deadline > now);
+            if !kept_for.is_zero() {
+                self.add_holder(holder.id, record, kept_for, is_live);
+            }
+        }
+    }
+
+    fn add_holder(
+        &mut self,
+        id: HolderId,
+        record: &Record,
+        kept_for: Duration,
+        is_live: impl Fn(&LockName) -> bool,
+    ) {
+        match record.header {
+            Header::Transaction {
+                age,
+                phase,
+                renewed_until,
+                ref undone,
+            } => {
+                let mut locks: Vec<_> = record.locks.clone().into_iter().rev().collect();
+                // Two shards that have merged may each have listed a lock of one key.
+                locks.dedup_by_key(|((key, _), _)| *key);
+                locks.reverse();
+                self.holders.transactions.push(SavedTransaction {
+                    id,
+                    ttl: record.ttl,
+                    age,
+                    phase,
+                    renewed_for: self.until(renewed_until),
+                    kept_for,
+                    locks,
+                    undone: undone.clone(),
+                    released: record.released.clone().into_iter().collect(),
+                });
+            }
+            Header::Session { has_id: false, .. } => {}
+            Header::Session { state, .. } => {
+                let leases = record.locks.keys().copied().filter(is_live).collect();
+                let (ttl, remaining, leases) = match state {
+                    SessionState::Live(deadline) if deadline > self.now => {
+                        (record.ttl, self.until(deadline), leases)
+                    }
+                    SessionState::Closed => (kept_for, Duration::ZERO, leases),
+                    _ => (kept_for, EXPIRED, vec![]),
+                };
+                self.holders.sessions.push(SavedSession {
+                    id,
+                    ttl,
+                    remaining,
+                    leases,
+                });
+            }
+        }
+    }
+
+    fn finish(self, span: &Span, epoch: u64) -> Result<Exported, ShardError> {
+        let content = Content::of_leases(self.leases, self.kept, self.ranges);
+        content.check().map_err(ShardError::malformed)?;
+        Ok(Exported {
+            span: span.clone(),
+            epochs: (epoch - 1, epoch),
+            content,
+            names: self.names,
+            transferred: self.transferred,
+            holders: self.holders,
+        })
+    }
+}

@@ -1,0 +1,281 @@
+//! Callers that wait until their locks are durable.
+//!
+//! A wait goes into the inbox of each journal that has one of its locks, and counts on the next round there (`cut.rs`). It notes
+//! its keys itself, so it relies on no other thread.
+//!
+//! | what comes first | the wait |
+//! |---|---|
+//! | its round ends, and the images have its locks | ends well, with their first deadline there |
+//! | its round ends, and they lack one | fails: the lock is lost |
+//! | one of its shards closes | fails: only the next leader knows |
+//! | the timeout | fails. Until a round ends, further waits fail at once |
+//!
+//! A wait enters the inbox under the read lock of the map. A shard closes under its write lock, and *then* fails its waits.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use super::JournalHandler;
+use super::delta::shifted;
+use super::log::{Log, State};
+use crate::queue::LockName;
+use crate::routing::{NotServed, ShardState, Span};
+use crate::sync::Mutex;
+use crate::sync::wake::{postpone, wake_all};
+use crate::table::Layout;
+
+/// Why a wait has failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Undurable {
+    Lost(LockName),
+    /// With a lock in that shard, if the wait has one.
+    NotServed(NotServed, Option<LockName>),
+    Stalled,
+    NoJournal,
+}
+
+/// The answer that a caller waits for: a clock reading until which all its locks are safe.
+#[derive(Debug)]
+pub(crate) struct Commit(Mutex<Answer>);
+
+#[derive(Debug)]
+struct Answer {
+    /// The number of journals that have yet to answer.
+    missing: usize,
+    result: Result<u64, Undurable>,
+    waker: Option<Waker>,
+}
+
+/// A lock with its positions in one shard, or else all changes in a span.
+type Wanted = (Span, Option<LockName>);
+
+/// The part of a wait that one journal answers.
+#[derive(Debug)]
+pub(super) struct Wait {
+    round: u64,
+    /// The tick at which it began.
+    since: u64,
+    wanted: Vec<Wanted>,
+    commit: Arc<Commit>,
+}
+
+impl Commit {
+    fn new(missing: usize, result: Result<u64, Undurable>) -> Arc<Self> {
+        Arc::new(Self(Mutex::new(Answer {
+            missing,
+            result,
+            waker: None,
+        })))
+    }
+
+    pub(crate) fn failed(why: Undurable) -> Arc<Self> {
+        Self::new(0, Err(why))
+    }
+
+    /// The caller wakes the result.
+    fn answer(&self, result: Result<u64, Undurable>) -> Option<Waker> {
+        let answer = &mut *self.0.lock();
+        if answer.missing == 0 {
+            return None;
+        }
+        answer.result = answer.result.and_then(|until| Ok(until.min(result?)));
+        answer.missing = if result.is_ok() {
+            answer.missing - 1
+        } else {
+            0
+        };
+        answer.waker.take_if(|_| answer.missing == 0)
+    }
+
+    pub(crate) fn now(&self) -> Option<Result<u64, Undurable>> {
+        let answer = self.0.lock();
+        (answer.missing == 0).then_some(answer.result)
+    }
+
+    pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Result<u64, Undurable>> {
+        // Wakers are cloned and dropped outside of the lock.
+        let mut waker = Some(context.waker().clone());
+        let mut answer = self.0.lock();
+        if answer.missing == 0 {
+            return Poll::Ready(answer.result);
+        }
+        std::mem::swap(&mut answer.waker, &mut waker);
+        Poll::Pending
+    }
+}
+
+impl Log {
+    pub(crate) fn set_timeout(&self, timeout: Duration) {
+        self.inbox.lock().timeout = timeout;
+    }
+
+    pub(super) fn fail_waits_in(&self, span: &Span, refusal: NotServed) {
+        let mut wakers = vec![];
+        let mut inbox = self.inbox.lock();
+        inbox.is_stalled = false;
+        inbox.waits.retain(|wait| {
+            let closed = wait.wanted.iter().find(|(own, _)| own.overlaps(span));
+            let failure = closed.map(|&(_, lock)| Undurable::NotServed(refusal, lock));
+            wakers.extend(failure.and_then(|why| wait.commit.answer(Err(why))));
+            failure.is_none()
+        });
+        drop(inbox);
+        wake_all(wakers);
+    }
+}
+
+impl<L: Layout> JournalHandler<'_, L> {
+    /// Waits for locks, each of which needs a shard here with a journal. The answer is no later than the reading `until`.
+    pub(crate) fn wait_for_all(self, locks: &[LockName], until: u64) -> Arc<Commit> {
+        let mut wanted = vec![];
+        for &lock in locks {
+            match self.engine.forward().span_of(lock) {
+                Some(span) => wanted.push((span, Some(lock))),
+                None => return Commit::failed(Undurable::Lost(lock)),
+            }
+        }
+        self.wait(wanted, until, true)
+    }
+
+    /// Waits for those of the locks that are in shards with a journal.
+    pub(crate) fn wait_for_journaled(self, locks: &[LockName]) -> Arc<Commit> {
+        let locate = |&lock: &LockName| Some((self.engine.forward().span_of(lock)?, Some(lock)));
+        self.wait(locks.iter().filter_map(locate).collect(), u64::MAX, false)
+    }
+
+    /// Waits for all changes in a span.
+    pub(crate) fn flush(self, span: Span) -> Arc<Commit> {
+        self.wait(vec![(span, None)], u64::MAX, true)
+    }
+
+    fn wait(self, wanted: Vec<Wanted>, until: u64, is_strict: bool) -> Arc<Commit> {
+        let _postponed = postpone();
+        let (map, time) = (self.node.routes.map(), &self.engine.time);
+        let mut by_log = BTreeMap::<_, (Arc<Log>, Vec<Wanted>)>::new();
+        // An empty range excludes nothing, and is in no image.
+        for (span, lock) in wanted.iter().filter(|(span, _)| !span.is_empty()) {
+            let mut here = vec![];
+            for record in map
+                .overlapping(span)
+                .filter(|record| record.gate.state() != ShardState::Closed)
+            {
+                here.push(&record.span);
+                match Log::of(record).zip(span.within(&record.span)) {
+                    Some((log, part)) => {
+                        let (_, own) = by_log.entry(Arc::as_ptr(&log)).or_insert((log, vec![]));
+                        own.push((part, *lock));
+                    }
+                    None if is_strict => return Commit::failed(Undurable::NoJournal),
+                    None => {}
+                }
+            }
+            if let Some(rest) = is_strict.then(|| span.without_all(here).pop()).flatten() {
+                let epoch = map.epoch_of(&rest);
+                let state = ShardState::Closed;
+                return Commit::failed(Undurable::NotServed(NotServed { state, epoch }, *lock));
+            }
+        }
+        let (commit, since) = (
+            Commit::new(by_log.len(), Ok(until)),
+            time.tick_of(time.now()),
+        );
+        let mut logs = vec![];
+        for (log, wanted) in by_log.into_values() {
+            let mut inbox = log.inbox.lock();
+            inbox.add_keys(wanted.iter().filter_map(|(_, lock)| Some(lock.as_ref()?.0)));
+            if inbox.is_stalled {
+                commit.answer(Err(Undurable::Stalled));
+            } else {
+                let (round, commit) = (inbox.rounds + 1, Arc::clone(&commit));
+                inbox.waits.push_back(Wait {
+                    round,
+                    since,
+                    wanted,
+                    commit,
+                });
+            }
+            drop(inbox);
+            logs.push(log);
+        }
+        drop(map);
+        for log in logs {
+            log.wake_cutters();
+            self.watch_waits(&log);
+        }
+        commit
+    }
+
+    /// Fails the waits whose time is up, and sets an alarm for the next one.
+    fn watch_waits(self, log: &Arc<Log>) {
+        let (time, mut wakers) = (&self.engine.time, vec![]);
+        let (tick, mut inbox) = (time.tick_of(time.now()), log.inbox.lock());
+        let timeout = inbox.timeout;
+        let due = |wait: &Wait| time.after(wait.since + 1, timeout);
+        while inbox.waits.front().is_some_and(|wait| due(wait) <= tick) {
+            let wait = inbox.waits.pop_front();
+            wakers.extend(wait.and_then(|wait| wait.commit.answer(Err(Undurable::Stalled))));
+            inbox.is_stalled = true;
+        }
+        let next = inbox.waits.front().map(due);
+        let next = next.filter(|&next| inbox.alarm.is_none_or(|set| next < set));
+        inbox.alarm = next.or(inbox.alarm);
+        drop(inbox);
+        wake_all(wakers);
+        if let Some(next) = next {
+            let log = Arc::downgrade(log);
+            self.engine.expiry().alarm(next, move |engine| {
+                if let Some((log, journals)) = log.upgrade().zip(engine.journals()) {
+                    // So that a coarse clock is not behind the wheel.
+                    engine.time.precise_now();
+                    log.inbox.lock().alarm.take_if(|set| *set == next);
+                    journals.watch_waits(&log);
+                }
+            });
+        }
+    }
+
+    /// Answers the waits that have counted on that round.
+    pub(super) fn end_waits(self, log: &Log, state: &State, round: u64) {
+        let mut inbox = log.inbox.lock();
+        inbox.is_stalled = false;
+        let count = inbox.waits.partition_point(|wait| wait.round <= round);
+        let waits: Vec<_> = inbox.waits.drain(..count).collect();
+        if inbox.waits.is_empty() {
+            inbox.waits = std::collections::VecDeque::new();
+        }
+        drop(inbox);
+        let now = self.engine.time.now();
+        let answer = |wait: Wait| {
+            let mut wanted = wait.wanted.iter();
+            let result = wanted.try_fold(u64::MAX, |until, wanted| {
+                Ok(until.min(judge(state, wanted, now)?))
+            });
+            wait.commit.answer(result)
+        };
+        wake_all(waits.into_iter().filter_map(answer).collect());
+    }
+}
+
+/// Until when the images have a lock.
+fn judge(state: &State, (span, lock): &Wanted, now: u64) -> Result<u64, Undurable> {
+    let led = state.led.overlapping(span).map(|(own, _)| own);
+    if !span.without_all(led).is_empty() {
+        let images = state.images.overlapping(span);
+        let epoch = images
+            .map(|(_, image)| image.version.epoch)
+            .max()
+            .unwrap_or(0);
+        let state = ShardState::Closed;
+        return Err(Undurable::NotServed(NotServed { state, epoch }, *lock));
+    }
+    let Some(lock) = *lock else {
+        return Ok(u64::MAX);
+    };
+    let images = state.images.overlapping(span);
+    let deadlines = images.map(|(_, image)| Some(shifted(image.deadline(lock)?, image.offset)));
+    // `None` is the least.
+    let first = deadlines.min().flatten().filter(|&deadline| deadline > now);
+    first.ok_or(Undurable::Lost(lock))
+}

@@ -1,0 +1,77 @@
+//! The locks of spaces in journals (`engine/journal`). Their notes are made and taken under the lock of the space.
+
+use std::collections::BTreeMap;
+
+use super::shards::span_of;
+use super::{LockedSpace, SpaceCore, SpaceHandler};
+use crate::checkpoint::SavedRange;
+use crate::engine::journal::{Core, RangeChange};
+use crate::queue::{LockName, RangeLock};
+use crate::routing::{Routing, Span};
+use crate::table::Layout;
+use crate::types::{Interval, Key};
+
+impl<L: Layout> SpaceHandler<'_, L> {
+    pub(in crate::engine) fn note_holder(self, space: &SpaceCore, name: LockName, core: Core) {
+        self.with(space, |locked| {
+            locked.note_present(name, || RangeChange::Listed(core))
+        });
+    }
+
+    /// The locks whose notes `take` returns, as they are at that moment. Their times are readings of the clock.
+    pub(in crate::engine) fn read_for_journal<T>(
+        self,
+        space: Key,
+        take: impl FnOnce() -> BTreeMap<LockName, T>,
+    ) -> Vec<(LockName, T, Option<SavedRange>)> {
+        self.with(&self.open(space), |locked| {
+            let read = |(name, note)| {
+                let lock = locked.state.table.get(name).filter(|lock| !lock.has_left());
+                let save = |lock: &RangeLock| SavedRange {
+                    remaining: self.engine.time.nanos_until(lock.deadline, 0),
+                    ..locked.save(name, lock, locked.now)
+                };
+                (name, note, lock.map(save))
+            };
+            take().into_iter().map(read).collect()
+        })
+    }
+}
+
+impl<L: Layout> LockedSpace<'_, L> {
+    /// Notes a change of a lock that is not in the table at the moment.
+    #[inline(always)]
+    pub(super) fn note(
+        &mut self,
+        name: LockName,
+        lock: &RangeLock,
+        change: impl FnOnce() -> RangeChange,
+    ) {
+        if self.engine.table.has_journals() {
+            self.note_slow(name, Some(&lock.whole), &change());
+        }
+    }
+
+    /// The same for one that is, if there is one.
+    #[inline(always)]
+    pub(super) fn note_present(&mut self, name: LockName, change: impl FnOnce() -> RangeChange) {
+        if self.engine.table.has_journals() {
+            self.note_slow(name, None, &change());
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn note_slow(&mut self, name: LockName, whole: Option<&Interval>, change: &RangeChange) {
+        let whole = whole.or_else(|| Some(&self.state.table.get(name)?.whole));
+        let Some((node, whole)) = self.engine.shards().node().zip(whole) else {
+            return;
+        };
+        let span = match node.routes.routing {
+            Routing::Ranges => span_of(whole),
+            slots => Span::from(slots.slot(self.space.name)),
+        };
+        node.journals()
+            .note_range(self.thread, (self.space, name), &span, change);
+    }
+}

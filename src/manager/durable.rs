@@ -1,0 +1,215 @@
+//! Waits for a journal: the futures, and the methods of guards that make them.
+
+use std::fmt;
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+use std::time::{Duration, Instant};
+
+use super::away::{Wait, may_wait};
+use crate::engine::Engine;
+use crate::engine::block_on::block_on;
+use crate::engine::journal::{Commit, Undurable};
+use crate::error::{DurableError, TransactionError};
+use crate::queue::LockName;
+use crate::routing::{NotServed, Span};
+use crate::sync::Arc;
+use crate::types::{FencingToken, Key, Timestamp};
+
+/// Resolves when locks are durable, with the time until which they are safe whichever node fails.
+///
+/// Made by [`Lease::durable`](crate::Lease::durable) and [`Node::durable`](crate::Node::durable), among others. It covers what was
+/// done before that call: after a renewal, wait again.
+///
+/// # Cancel safety
+///
+/// May be dropped at any time. The locks stay, and become durable all the same.
+#[must_use = "it says whether the locks are durable"]
+pub struct Durable {
+    engine: Arc<Engine>,
+    commit: Result<Arc<Commit>, DurableError>,
+}
+
+/// Resolves when all changes are durable that were made in some shards before [`Node::flush`](crate::Node::flush).
+///
+/// # Cancel safety
+///
+/// May be dropped at any time.
+#[must_use = "it says whether the changes are durable"]
+pub struct Flush(Durable);
+
+impl From<Undurable> for DurableError {
+    fn from(why: Undurable) -> Self {
+        match why {
+            Undurable::Lost((_, token)) => Self::Lost {
+                token: FencingToken::granted(token),
+            },
+            Undurable::NotServed(NotServed { state, epoch }, _) => Self::NotServed { state, epoch },
+            Undurable::Stalled => Self::Stalled,
+            Undurable::NoJournal => Self::NoJournal,
+        }
+    }
+}
+
+impl Undurable {
+    /// The error of a `prepare`.
+    pub(super) fn of_transaction(self) -> TransactionError {
+        let named = |(key, token): LockName| (key, FencingToken::granted(token));
+        match self {
+            Self::Lost(lock) => {
+                let (key, token) = named(lock);
+                TransactionError::Lost { key, token }
+            }
+            Self::NotServed(_, lock) => {
+                let (key, token) = named(lock.unwrap_or((Key::from_raw(0), 1)));
+                TransactionError::Moved { key, token }
+            }
+            Self::Stalled | Self::NoJournal => TransactionError::Stalled,
+        }
+    }
+}
+
+/// The answer for a guard's call that waits in that way.
+pub(super) async fn outcome(
+    engine: &Engine,
+    commit: &Commit,
+    wait: Wait,
+) -> Result<u64, Undurable> {
+    let answer = poll_fn(|context| commit.poll(context));
+    let answer = match wait {
+        Wait::Block if may_wait() => commit
+            .now()
+            .or_else(|| block_on(answer, None, Some(engine))),
+        Wait::Yield => Some(answer.await),
+        _ => commit.now(),
+    };
+    answer.unwrap_or(Err(Undurable::Stalled))
+}
+
+impl Durable {
+    /// Waits for locks that end at that tick at the latest.
+    pub(crate) fn new(engine: &Engine, locks: &[LockName], deadline: u64) -> Self {
+        let until = engine
+            .time
+            .nanos_until(deadline.min(engine.time.last_tick()), 0);
+        let commit = match engine.shards().node() {
+            _ if engine.is_closed() => Err(DurableError::Closed),
+            Some(node) => Ok(node.journals().wait_for_all(locks, until)),
+            None => Err(DurableError::NoJournal),
+        };
+        Self {
+            engine: engine.share(),
+            commit,
+        }
+    }
+
+    pub(crate) fn failed(engine: &Engine, error: DurableError) -> Self {
+        Self {
+            engine: engine.share(),
+            commit: Err(error),
+        }
+    }
+
+    /// Returns the answer, if it has come.
+    #[must_use]
+    pub fn now(&self) -> Option<Result<Timestamp, DurableError>> {
+        match &self.commit {
+            Ok(commit) => Some(commit.now()?.map(Timestamp::from_nanos).map_err(Into::into)),
+            Err(error) => Some(Err(*error)),
+        }
+    }
+
+    /// Blocks the thread until the answer has come. Never call it on the thread that cuts or applies the journal's deltas.
+    ///
+    /// # Errors
+    ///
+    /// See [`DurableError`].
+    pub fn wait(self) -> Result<Timestamp, DurableError> {
+        self.block(None).unwrap_or(Err(DurableError::Stalled))
+    }
+
+    /// Blocks the thread for `timeout` of real time at most. `None` if the answer has not come by then.
+    #[must_use]
+    pub fn wait_timeout(&self, timeout: Duration) -> Option<Result<Timestamp, DurableError>> {
+        self.block(Instant::now().checked_add(timeout))
+    }
+
+    fn block(&self, deadline: Option<Instant>) -> Option<Result<Timestamp, DurableError>> {
+        let answer = poll_fn(|context| self.poll_ref(context));
+        self.now()
+            .or_else(|| may_wait().then(|| block_on(answer, deadline, Some(&self.engine)))?)
+    }
+
+    fn poll_ref(&self, context: &Context<'_>) -> Poll<Result<Timestamp, DurableError>> {
+        let commit = self.commit.as_ref().map_err(|error| *error)?;
+        commit
+            .poll(context)
+            .map(|answer| Ok(Timestamp::from_nanos(answer?)))
+    }
+}
+
+impl Flush {
+    pub(crate) fn new(engine: &Engine, span: Span) -> Self {
+        let node = engine.shards().node().ok_or(DurableError::NoJournal);
+        let commit = node.and_then(|node| match node.routes.routing.check(&span) {
+            Ok(()) => Ok(node.journals().flush(span)),
+            Err(_) => Err(DurableError::NotServed {
+                state: crate::ShardState::Unrouted,
+                epoch: 0,
+            }),
+        });
+        Self(Durable {
+            engine: engine.share(),
+            commit,
+        })
+    }
+
+    /// Returns the answer, if it has come.
+    #[must_use]
+    pub fn now(&self) -> Option<Result<(), DurableError>> {
+        Some(self.0.now()?.map(drop))
+    }
+
+    /// Blocks the thread, like [`Durable::wait`].
+    ///
+    /// # Errors
+    ///
+    /// See [`DurableError`].
+    pub fn wait(self) -> Result<(), DurableError> {
+        self.0.wait().map(drop)
+    }
+
+    /// Blocks the thread for `timeout` of real time at most. `None` if the answer has not come by then.
+    #[must_use]
+    pub fn wait_timeout(&self, timeout: Duration) -> Option<Result<(), DurableError>> {
+        Some(self.0.wait_timeout(timeout)?.map(drop))
+    }
+}
+
+impl Future for Durable {
+    type Output = Result<Timestamp, DurableError>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.poll_ref(context)
+    }
+}
+
+impl Future for Flush {
+    type Output = Result<(), DurableError>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.poll_ref(context).map_ok(drop)
+    }
+}
+
+impl fmt::Debug for Durable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Durable").field(&self.now()).finish()
+    }
+}
+
+impl fmt::Debug for Flush {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Flush").field(&self.now()).finish()
+    }
+}

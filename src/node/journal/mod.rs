@@ -1,0 +1,273 @@
+//! The journal as its embedder sees it. `engine/journal` has the protocol.
+
+mod format;
+mod next;
+mod raft;
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+pub use self::next::NextDelta;
+pub use self::raft::RaftEpochs;
+use super::{Node, ShardError, Span};
+use crate::engine::journal::{JournalHandler, Log};
+use crate::error::DurableError;
+use crate::manager::{Durable, Flush};
+use crate::table::Wide;
+use crate::types::{FencingToken, ToKey};
+
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Keeps the locks of shards in your replicated log, so that they outlive their node.
+///
+/// Each replica of a log has one journal, for any number of shards. The leader grants as any node does, and [cuts](Self::cut) what
+/// has changed into *deltas*. You put them into your log, and [apply](Self::apply) them on every replica once they have committed.
+/// Any replica can then [take over](Self::lead). The journal has no thread, and does no I/O.
+///
+/// A lock that was acknowledged as [durable](Node::durable) keeps its token, and has no second holder before its deadline or its
+/// release, whichever node fails. The manual has [a page on replication](crate::manual::replication).
+///
+/// Cheap to clone. Dropping the last clone closes the shards that it leads.
+///
+/// # Cost
+///
+/// A grant also writes its key to a list of its thread. A lock that comes and goes between two cuts is in no delta. Another plain
+/// lease takes 52 bytes in one delta, and 17 in a later one. A heartbeat takes one row for its holder. Each replica keeps a copy of
+/// each lock in memory.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+/// use tenure::node::{Journal, Node, Routing};
+///
+/// let routing = Routing::Hashed { slots: 16 };
+/// let (a, b) = (Node::new("bank", routing)?, Node::new("bank", routing)?);
+/// let (leader, follower) = (Journal::new(&a), Journal::new(&b));
+/// leader.lead(0..16, 1)?;
+///
+/// let token = a.try_acquire("alice", 1, Duration::from_secs(30))?.detach();
+/// let durable = a.durable("alice", token);
+/// while let Some(delta) = leader.cut() {
+///     // Your log commits it here.
+///     leader.apply(&delta)?;
+///     follower.apply(&delta)?;
+/// }
+/// durable.wait()?;
+///
+/// drop((a, leader)); // a crash
+/// follower.lead(0..16, 2)?;
+/// b.validate("alice", token)?;
+/// # Ok::<(), Box<dyn std::error::Error>>(())
+/// ```
+#[derive(Clone)]
+pub struct Journal(Arc<Handle>);
+
+struct Handle {
+    node: Node,
+    log: Arc<Log>,
+}
+
+impl Drop for Handle {
+    fn drop(&mut self) {
+        // It fails only without memory for the sweep. The shards stay frozen then.
+        let _ = self.node.handler().journals().resign(&self.log);
+    }
+}
+
+/// What a journal has applied of a shard.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct JournalShard {
+    /// Its slots or keys.
+    pub span: Span,
+    /// The epoch of its last delta.
+    pub epoch: u64,
+    /// The number of that delta, from 1 in each epoch.
+    pub number: u64,
+    /// The number of its locks. Some may have expired since.
+    pub locks: usize,
+    /// Whether this journal leads it, or a part of it.
+    pub is_led: bool,
+}
+
+impl Journal {
+    /// Creates an empty journal for one log on that node.
+    #[must_use]
+    pub fn new(node: &Node) -> Self {
+        Self(Arc::new(Handle {
+            node: node.clone(),
+            log: Log::new(TIMEOUT),
+        }))
+    }
+
+    fn handler(&self) -> JournalHandler<'_, Wide> {
+        self.0.node.handler().journals()
+    }
+
+    /// Applies a delta that has committed, or a [snapshot](Self::snapshot).
+    ///
+    /// Call it on every replica, in the order of the log. On the leader this is what makes locks durable, and lets it cut again.
+    /// A repeated delta changes nothing, and neither does one of a leader that has been replaced. If a delta of another leader
+    /// changes a shard that this journal leads, the shard is closed.
+    ///
+    /// Times count from this call. So a log that is replayed after a restart ends no lock early.
+    ///
+    /// # Errors
+    ///
+    /// - [`NotADelta`](ShardError::NotADelta), [`Format`](ShardError::Format), [`Damaged`](ShardError::Damaged),
+    ///   [`Malformed`](ShardError::Malformed) or [`ForeignExport`](ShardError::ForeignExport). Nothing has changed. Do not lead
+    ///   before you have applied the right bytes.
+    /// - [`Gap`](ShardError::Gap) if an earlier delta of a shard is missing. The other shards are applied.
+    pub fn apply(&self, bytes: &[u8]) -> Result<(), ShardError> {
+        let delta = format::read(self.0.node.fingerprint, bytes)?;
+        self.handler().apply(&self.0.log, delta)
+    }
+
+    /// Takes over: opens `span` on the node at `epoch`, with the locks, transactions and sessions that were applied there.
+    ///
+    /// Apply all that has committed first. If a delta of the former leader commits later, the shard closes again, and no lock of it
+    /// has become durable meanwhile. The span need not be that of an earlier shard. Takes time in the number of its locks.
+    ///
+    /// The shard's splits, merges and further epochs go into the journal by themselves. When the node is no longer the leader,
+    /// [close](Node::close) the shard. Its guards then behave as after a move: they [forward](Node::forward_with) their calls, or
+    /// fail with [`Remedy::Elsewhere`](crate::Remedy::Elsewhere).
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Node::open`]. [`StaleEpoch`](ShardError::StaleEpoch) also if the journal has that epoch there, or a higher one.
+    /// [`Gap`](ShardError::Gap) if it has missed a delta, [`NoAuthority`](ShardError::NoAuthority) and
+    /// [`OutOfMemory`](ShardError::OutOfMemory).
+    pub fn lead(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
+        self.0.node.handler().lead(&self.0.log, &span.into(), epoch)
+    }
+
+    /// Returns the next delta: what has changed in all shards that the journal leads.
+    ///
+    /// Returns `None` if nothing has, and while the last delta has not been applied. So changes gather while the log is busy.
+    /// Propose each delta until it has committed, again if need be, or else close its shards.
+    ///
+    /// A delta stays below 512 KiB, unless one key or one space has more changes than that.
+    #[must_use = "no further delta comes until this one is applied"]
+    pub fn cut(&self) -> Option<Vec<u8>> {
+        let delta = self.handler().cut(&self.0.log)?;
+        Some(format::write(self.0.node.fingerprint, &delta))
+    }
+
+    /// Waits until [`cut`](Self::cut) has a delta. Await the result, or call its `wait`.
+    ///
+    /// A change that a caller waits for is cut at once, and any other within a few ticks of the node's clock.
+    pub fn next(&self) -> NextDelta {
+        NextDelta::new(self.clone())
+    }
+
+    /// Returns all that was applied, for [`apply`](Self::apply) on a new replica, or in place of the deltas so far.
+    ///
+    /// It reads no lock on the node, and stops no grant. Applying it never replaces a shard by an earlier version.
+    #[must_use]
+    pub fn snapshot(&self) -> Vec<u8> {
+        format::write(
+            self.0.node.fingerprint,
+            &self.handler().snapshot(&self.0.log, None),
+        )
+    }
+
+    /// Returns the same for one span, to move it into another log.
+    #[must_use]
+    pub fn snapshot_of(&self, span: impl Into<Span>) -> Vec<u8> {
+        let span = span.into();
+        let fits = self.0.node.routing.check(&span).is_ok();
+        let delta = fits.then(|| self.handler().snapshot(&self.0.log, Some(&span)));
+        format::write(self.0.node.fingerprint, &delta.unwrap_or_default())
+    }
+
+    /// Drops what was applied in a span that has left this log, and closes the shards that the journal leads there.
+    ///
+    /// Call it on every replica at the same place in the log. Late deltas for the span are ignored.
+    pub fn forget(&self, span: impl Into<Span>) {
+        // A span that does not fit the routing has nothing. Without memory for the sweep, a shard stays frozen.
+        let _ = self.handler().forget(&self.0.log, &span.into());
+    }
+
+    /// Returns what was applied, in the order of the spans. Takes time in the number of locks.
+    #[must_use]
+    pub fn shards(&self) -> Vec<JournalShard> {
+        let summaries = self.0.log.summaries().into_iter();
+        summaries
+            .map(|summary| JournalShard {
+                span: summary.span,
+                epoch: summary.version.epoch,
+                number: summary.version.number,
+                locks: summary.locks,
+                is_led: summary.is_led,
+            })
+            .collect()
+    }
+
+    /// Begins a planned move, which keeps the locks that no caller has waited for, too.
+    ///
+    /// It freezes the shard, and its guards forward their calls from now on. The result resolves when the last delta is applied.
+    /// Then [close](Node::close) the shard, and let the next node [lead](Self::lead) it. To call the move off,
+    /// [thaw](Node::thaw) it two epochs higher.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`Node::freeze`], but the shard may be frozen. [`OtherJournal`](ShardError::OtherJournal) if this journal does not
+    /// lead it.
+    pub fn hand_over(&self, span: impl Into<Span>) -> Result<Flush, ShardError> {
+        let span = span.into();
+        self.0.node.handler().hand_over(&self.0.log, &span)?;
+        Ok(self.0.node.flush(span))
+    }
+
+    /// Sets after how long a wait fails with [`Stalled`](DurableError::Stalled), on the node's clock. Default: 10 s.
+    ///
+    /// After that, further waits fail at once until a delta has committed. Grants go on.
+    pub fn set_timeout(&self, timeout: Duration) {
+        self.0.log.set_timeout(timeout);
+    }
+}
+
+impl fmt::Debug for Journal {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Journal")
+            .field("cluster", &self.0.node.name)
+            .finish_non_exhaustive()
+    }
+}
+
+/// # Waiting for a journal
+impl Node {
+    /// Waits until the lock with that token is durable in the [`Journal`] of its shard, as it is now.
+    ///
+    /// Await the result, or call its `wait`. It gives the time until which the lock is safe, whichever node fails. On a new leader
+    /// it tells whether the lock has survived. Guards have [a method of their own](crate::Lease::durable), and a transaction
+    /// waits in its `prepare`.
+    pub fn durable(&self, key: impl ToKey, token: FencingToken) -> Durable {
+        let (engine, raw) = (self.locks.engine(), self.key(&key));
+        let _pin = engine.shards().pin(raw, &key);
+        let refusal = engine
+            .spaces()
+            .of(raw)
+            .is_none()
+            .then(|| engine.shards().check(raw).err());
+        match refusal.flatten() {
+            Some(super::NotServed {
+                state: state @ super::ShardState::Unrouted,
+                epoch,
+            }) => Durable::failed(engine, DurableError::NotServed { state, epoch }),
+            _ => {
+                let deadline = engine.transactions().deadline(raw, token.get());
+                Durable::new(engine, &[(raw, token.get())], deadline.unwrap_or(u64::MAX))
+            }
+        }
+    }
+
+    /// Waits until all that this node has done in `span` so far is durable: releases, too.
+    ///
+    /// The span may have any part of any shards that journals lead here. To flush one key, pass its [`span_of`](Self::span_of).
+    pub fn flush(&self, span: impl Into<Span>) -> Flush {
+        Flush::new(self.locks.engine(), span.into())
+    }
+}

@@ -1,0 +1,183 @@
+//! Rule O: the keys that each thread has changed in shards with a journal (`engine/journal`).
+//!
+//! A thread *notes* a key after it has changed a lease of it, and before its call returns. It writes only to a list of its
+//! own. One thread at a time *takes* the notes of all threads.
+//!
+//! | the change | its note | a taker |
+//! |---|---|---|
+//! | a short grant | goes into the thread's ring, by plain stores | drops it if the key has no lease any more |
+//! | a release by the word of its grant (rule G) | none | |
+//! | all others | goes into the thread's list, under a mutex that only a taker shares | keeps it |
+//!
+//! So a lease that comes and goes between two cuts costs a few stores and one look at its bucket.
+//!
+//! # Why rule G needs no note
+//!
+//! A cut that has read a lease raises the version of its bucket, *then* looks for the lease again. If the release comes first,
+//! the cut misses the lease, and notes the key itself. If the raise comes first, rule G fails, and a slower release notes it.
+//!
+//! # Orderings
+//!
+//! The thread stores a key in its ring, then `tail` with release. The taker acquires `tail`, reads the keys, and stores `head`
+//! with release. The thread acquires `head` before it uses a place again. A caller that waits for a cut takes the mutex of its
+//! journal after its change, and the cut takes that mutex before the notes. So that cut finds them.
+
+use super::layout::Layout;
+use super::local::Local;
+use super::{Due, Table};
+use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, MODELLED, Mutex, Ordering};
+use crate::types::Key;
+
+/// The places of a ring.
+const RING: usize = if MODELLED { 2 } else { 256 };
+/// A thread with so many notes in its list has them taken at once. So they are bounded even if no time passes.
+const MANY: usize = 4096;
+
+/// The notes of all threads.
+#[derive(Debug, Default)]
+pub(super) struct Changes {
+    /// Set before the first shard with a journal opens.
+    is_on: AtomicBool,
+    /// An alarm is set that will take the notes.
+    is_watched: AtomicBool,
+    /// Held while notes are taken, until their journals have them.
+    threads: Mutex<Vec<Arc<Notes>>>,
+}
+
+/// The notes of one thread.
+#[derive(Debug)]
+#[repr(align(128))]
+pub(super) struct Notes {
+    ring: [[AtomicU64; 2]; RING],
+    /// Counts the keys that were put into the ring.
+    tail: AtomicUsize,
+    /// Counts those that were taken out. It changes under the mutex of the list.
+    head: AtomicUsize,
+    list: Mutex<Vec<Key>>,
+}
+
+impl Notes {
+    fn new() -> Self {
+        Self {
+            ring: std::array::from_fn(|_| [AtomicU64::new(0), AtomicU64::new(0)]),
+            tail: AtomicUsize::new(0),
+            head: AtomicUsize::new(0),
+            list: Mutex::new(vec![]),
+        }
+    }
+}
+
+impl<L: Layout> Table<L> {
+    /// Whether a shard of the node has or had a journal.
+    #[inline(always)]
+    pub(crate) fn has_journals(&self) -> bool {
+        // Relaxed: the gate of that shard publishes it.
+        self.changes.is_on.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn begin_journals(&self) {
+        self.changes.is_on.store(true, Ordering::SeqCst);
+    }
+
+    /// Notes a key that a short grant has just given a lease, if its gate was that of a journal. May leave chores.
+    #[inline(always)]
+    pub(crate) fn note_grant(&self, local: &mut Local, key: Key) {
+        if !local.is_journaled.get() {
+            return;
+        }
+        let Some(notes) = local.notes.as_deref() else {
+            return self.note_slow(local, key);
+        };
+        let tail = notes.tail.load(Ordering::Relaxed);
+        if tail.wrapping_sub(notes.head.load(Ordering::Acquire)) == RING {
+            return self.note_slow(local, key);
+        }
+        let [low, high] = &notes.ring[tail % RING];
+        low.store(key.as_raw() as u64, Ordering::Relaxed);
+        high.store((key.as_raw() >> 64) as u64, Ordering::Relaxed);
+        notes.tail.store(tail.wrapping_add(1), Ordering::Release);
+        if !self.changes.is_watched.load(Ordering::Relaxed) {
+            local.add_due(Due::Changes);
+        }
+    }
+
+    /// Notes a key whose leases have changed, or that the thread has locked, unless its shard has no journal. May leave chores.
+    #[inline(always)]
+    pub(crate) fn note_change(&self, local: &mut Local, key: Key) {
+        if self.has_journals() {
+            self.note_change_slow(local, key);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn note_change_slow(&self, local: &mut Local, key: Key) {
+        // Only a shard without a journal has a fast gate that is open.
+        let routes = self.routes.as_ref();
+        if routes.is_some_and(|routes| !routes.fast_gate(key).load().is_open()) {
+            self.note_slow(local, key);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn note_slow(&self, local: &mut Local, key: Key) {
+        if local.notes.is_none() {
+            let notes = Arc::new(Notes::new());
+            self.changes.threads.lock().push(Arc::clone(&notes));
+            local.notes = Some(notes);
+        }
+        let Some(notes) = local.notes.as_deref() else {
+            return;
+        };
+        let mut list = notes.list.lock();
+        self.empty_ring(local, notes, &mut list);
+        if list.last() != Some(&key) {
+            list.push(key);
+        }
+        let is_long = list.len() >= MANY;
+        drop(list);
+        local.has_many_notes |= is_long;
+        if is_long || !self.changes.is_watched.load(Ordering::Relaxed) {
+            local.add_due(Due::Changes);
+        }
+    }
+
+    /// Moves the keys of a ring that still have a lease to its locked list.
+    fn empty_ring(&self, local: &Local, notes: &Notes, list: &mut Vec<Key>) {
+        let (mut head, tail) = (
+            notes.head.load(Ordering::Relaxed),
+            notes.tail.load(Ordering::Acquire),
+        );
+        while head != tail {
+            let [low, high] = &notes.ring[head % RING];
+            let (low, high) = (low.load(Ordering::Relaxed), high.load(Ordering::Relaxed));
+            let key = Key::from_raw(u128::from(high) << 64 | u128::from(low));
+            if self.may_have(local, key) && list.last() != Some(&key) {
+                list.push(key);
+            }
+            head = head.wrapping_add(1);
+        }
+        notes.head.store(tail, Ordering::Release);
+    }
+
+    /// Passes the notes of all threads to `deliver`. No other call of this begins before that has returned.
+    pub(crate) fn take_changes<R>(&self, local: &Local, deliver: impl FnOnce(Vec<Key>) -> R) -> R {
+        let (mut threads, mut keys) = (self.changes.threads.lock(), vec![]);
+        threads.retain_mut(|notes| {
+            // First: a thread that has ended notes nothing more.
+            let has_ended = Arc::get_mut(notes).is_some();
+            let mut list = notes.list.lock();
+            self.empty_ring(local, notes, &mut list);
+            keys.append(&mut list);
+            list.shrink_to(RING);
+            !has_ended
+        });
+        deliver(keys)
+    }
+
+    /// Says whether an alarm will take the notes, and returns whether one would have.
+    pub(crate) fn watch_changes(&self, is_watched: bool) -> bool {
+        self.changes.is_watched.swap(is_watched, Ordering::SeqCst)
+    }
+}
