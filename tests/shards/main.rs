@@ -8,6 +8,7 @@ mod exports;
 mod following;
 mod frozen;
 mod index;
+mod journal;
 mod limits;
 mod losses;
 mod names;

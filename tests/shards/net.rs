@@ -43,6 +43,13 @@ impl Net {
         shard: impl Into<Span>,
         options: fn(Builder) -> Builder,
     ) -> Self {
+        let net = Self::closed(routing, options);
+        net[0].open(shard, 1).unwrap();
+        net
+    }
+
+    /// No node has a shard.
+    pub(crate) fn closed(routing: Routing, options: fn(Builder) -> Builder) -> Self {
         let clock = ManualClock::new();
         let locks = || options(LockManager::builder().clock(clock.clone()));
         let wire = Arc::new(Wire {
@@ -66,7 +73,7 @@ impl Net {
                 }
             });
         }
-        wire.nodes[0].open(shard, 1).unwrap();
+
         let epoch = AtomicU64::new(10);
         Self { clock, wire, epoch }
     }

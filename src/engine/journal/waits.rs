@@ -161,7 +161,11 @@ impl<L: Layout> JournalHandler<'_, L> {
                 .overlapping(span)
                 .filter(|record| record.gate.state() != ShardState::Closed)
             {
-                here.push(&record.span);
+                // This node has been deposed, and does not know it yet.
+                let last = self.node.routes.last_token(record.gate.epoch());
+                if lock.is_none_or(|(_, token)| token <= last) {
+                    here.push(&record.span);
+                }
                 match Log::of(record).zip(span.within(&record.span)) {
                     Some((log, part)) => {
                         let (_, own) = by_log.entry(Arc::as_ptr(&log)).or_insert((log, vec![]));

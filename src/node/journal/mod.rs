@@ -71,6 +71,12 @@ struct Handle {
 
 impl Drop for Handle {
     fn drop(&mut self) {
+        self.resign();
+    }
+}
+
+impl Handle {
+    fn resign(&self) {
         // It fails only without memory for the sweep. The shards stay frozen then.
         let _ = self.node.handler().journals().resign(&self.log);
     }
@@ -131,8 +137,7 @@ impl Journal {
     /// has become durable meanwhile. The span need not be that of an earlier shard. Takes time in the number of its locks.
     ///
     /// The shard's splits, merges and further epochs go into the journal by themselves. When the node is no longer the leader,
-    /// [close](Node::close) the shard. Its guards then behave as after a move: they [forward](Node::forward_with) their calls, or
-    /// fail with [`Remedy::Elsewhere`](crate::Remedy::Elsewhere).
+    /// [`resign`](Self::resign).
     ///
     /// # Errors
     ///
@@ -143,10 +148,18 @@ impl Journal {
         self.0.node.handler().lead(&self.0.log, &span.into(), epoch)
     }
 
+    /// Closes all shards that the journal leads. Call it when the node is no longer the leader of the log.
+    ///
+    /// Waits for them fail. Their guards behave as after a move: they [forward](Node::forward_with) their calls, or fail with
+    /// [`Remedy::Elsewhere`](crate::Remedy::Elsewhere). To [close](Node::close) one of the shards does the same for that one.
+    pub fn resign(&self) {
+        self.0.resign();
+    }
+
     /// Returns the next delta: what has changed in all shards that the journal leads.
     ///
     /// Returns `None` if nothing has, and while the last delta has not been applied. So changes gather while the log is busy.
-    /// Propose each delta until it has committed, again if need be, or else close its shards.
+    /// Propose each delta until it has committed, again if need be, or else [`resign`](Self::resign).
     ///
     /// A delta stays below 512 KiB, unless one key or one space has more changes than that.
     #[must_use = "no further delta comes until this one is applied"]

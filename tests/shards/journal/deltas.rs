@@ -1,0 +1,189 @@
+//! Deltas that are repeated, missing, damaged, late, or very many.
+
+use super::*;
+
+#[test]
+fn repeats_change_nothing_in_any_order() {
+    let group = Group::new(HASHED, ALL);
+    let token = hold(&group[0], "a");
+    let mut deltas = group.commit(0);
+    deltas.push(group.journals[1].snapshot());
+    group[0].release("a", token).unwrap();
+    deltas.extend(group.commit(0));
+    deltas.iter().rev().for_each(|delta| group.apply(delta));
+    assert_eq!(group.counts(), [0; 3]);
+    hold(&group[0], "the leader still leads");
+}
+
+#[test]
+fn a_replica_that_has_missed_a_delta_leads_only_after_it_has_caught_up() {
+    for by_snapshot in [false, true] {
+        let group = Group::new(HASHED, ALL);
+        let [leader, follower, _] = &group.journals;
+        let change = |key| {
+            let token = hold(&group[0], key);
+            let delta = leader.cut().unwrap();
+            leader.apply(&delta).unwrap();
+            (token, delta)
+        };
+        let ((token, missed), (_, next)) = (change("a"), change("b"));
+        let is_gap = |result| {
+            matches!(
+                result,
+                Err(ShardError::Gap {
+                    epoch: 1,
+                    number: 3,
+                    ..
+                })
+            )
+        };
+        assert!(is_gap(follower.apply(&next)));
+        assert!(is_gap(follower.lead(0..1, 2)));
+        if by_snapshot {
+            follower.apply(&leader.snapshot()).unwrap();
+        } else {
+            follower.apply(&missed).unwrap();
+            assert!(is_gap(follower.lead(ALL, 2)));
+            follower.apply(&next).unwrap();
+        }
+        follower.lead(ALL, 2).unwrap();
+        group[1].validate("a", token).unwrap();
+    }
+}
+
+#[test]
+fn a_late_delta_of_a_deposed_leader_is_ignored_and_acknowledges_nothing() {
+    let group = Group::new(HASHED, ALL);
+    let durable = group[0].durable("a", hold(&group[0], "a"));
+    let late = group.journals[0].cut().unwrap();
+    group.take_over(1, 2);
+    group.apply(&late);
+    assert_eq!(group.counts(), [0; 3]);
+    assert_eq!(durable.wait().unwrap_err().remedy(), Remedy::Elsewhere);
+    hold(&group[1], "a");
+}
+
+#[test]
+fn a_takeover_that_comes_before_the_last_delta_acknowledges_nothing_and_can_be_repeated() {
+    let group = Group::new(HASHED, ALL);
+    let token = hold(&group[0], "a");
+    let (first, late) = (
+        group[0].durable("a", token),
+        group.journals[0].cut().unwrap(),
+    );
+    group.journals[1].lead(ALL, 2).unwrap();
+    let second = group[1].durable("a", hold(&group[1], "a"));
+    let early = group.journals[1].cut().unwrap();
+    group.apply(&late);
+    group.apply(&early);
+    assert!(first.wait().is_ok() && second.wait().is_err(), "I1");
+    group.take_over(1, 3);
+    group[1].validate("a", token).unwrap();
+}
+
+#[test]
+fn of_two_leaders_with_one_epoch_only_the_first_in_the_log_stays() {
+    let group = Group::new(HASHED, ALL);
+    let deltas = [1, 2].map(|at| {
+        group.journals[at].lead(ALL, 2).unwrap();
+        group.journals[at].cut().unwrap()
+    });
+    deltas.iter().for_each(|delta| group.apply(delta));
+    assert_eq!([0, 1, 2].map(|at| group[at].shards().len()), [0, 1, 0]);
+    let stale = ShardError::StaleEpoch { epoch: 2, known: 2 };
+    assert_eq!(group.journals[0].lead(ALL, 2), Err(stale));
+}
+
+#[test]
+fn damaged_and_foreign_bytes_change_nothing() {
+    let group = Group::new(HASHED, ALL);
+    hold(&group[0], "a");
+    let (delta, follower) = (group.journals[0].cut().unwrap(), &group.journals[1]);
+    for at in 0..delta.len() {
+        let mut damaged = delta.clone();
+        damaged[at] ^= 1;
+        assert!(follower.apply(&damaged).is_err() && follower.apply(&delta[..at]).is_err());
+    }
+    assert_eq!(follower.apply(b"SET a 1"), Err(ShardError::NotADelta));
+    let stranger = Journal::new(&Node::new("another", HASHED).unwrap());
+    assert_eq!(stranger.apply(&delta), Err(ShardError::ForeignExport));
+    assert_eq!(group.counts(), [0; 3]);
+}
+
+#[test]
+fn many_locks_go_in_short_deltas_and_are_acknowledged_with_the_last() {
+    let group = Group::new(HASHED, ALL);
+    (0..12_000_u64).for_each(|key| _ = hold(&group[0], key));
+    let flush = group[0].flush(ALL);
+    let mut count = 0;
+    while let Some(delta) = group.journals[0].cut() {
+        assert!(delta.len() < 512 << 10 && flush.now().is_none());
+        assert_eq!(group.journals[0].cut(), None, "one at a time is in flight");
+        group.apply(&delta);
+        count += 1;
+    }
+    assert!(count > 1);
+    assert_eq!((flush.now(), group.counts()), (Some(Ok(())), [12_000; 3]));
+}
+
+#[test]
+fn one_delta_has_the_changes_of_all_shards_of_its_journal_and_of_no_other() {
+    let node = node(BY_CALLER, &ManualClock::new());
+    let journals = [0, 1].map(|_| Journal::new(&node));
+    for slot in 0..64 {
+        journals[slot as usize % 2].lead(slot, 1).unwrap();
+    }
+    for journal in &journals {
+        journal.apply(&journal.cut().unwrap()).unwrap();
+    }
+    for slot in 0..64 {
+        let _ = node.shard(slot).try_acquire("a", 1, TTL).unwrap().detach();
+    }
+    for journal in &journals {
+        journal.apply(&journal.cut().unwrap()).unwrap();
+        let locks: Vec<_> = journal.shards().iter().map(|shard| shard.locks).collect();
+        assert_eq!((locks, journal.cut()), (vec![1; 32], None));
+    }
+}
+
+/// The file has a snapshot and the deltas after it, each behind its length. Never write it again.
+#[test]
+fn a_log_of_format_1_opens() {
+    let clock = ManualClock::new();
+    let node = node(Routing::Ranges, &clock);
+    let journal = Journal::new(&node);
+    let mut rest = &include_bytes!("format-1.log")[..];
+    while let Some((length, after)) = rest.split_first_chunk() {
+        let entry;
+        (entry, rest) = after.split_at(u32::from_le_bytes(*length) as usize);
+        journal.apply(entry).unwrap();
+    }
+    journal.lead(Span::keys("", ""), 9).unwrap();
+    let mode = |key| node.holder(key).unwrap().map(|holder| holder.mode);
+    assert_eq!(
+        [LONG_NAME, "released", "entered twice", "in session", "row"].map(mode),
+        [
+            Some(Mode::Exclusive),
+            None,
+            Some(Mode::Exclusive),
+            Some(Mode::Exclusive),
+            Some(Mode::Shared)
+        ]
+    );
+    assert!(matches!(
+        node.try_acquire("delayed", 9, TTL),
+        Err(AcquireError::Delayed { .. })
+    ));
+    assert_eq!(node.len(), 5);
+    node.session_by_id(HolderId::new(2, 1), TTL)
+        .unwrap()
+        .close()
+        .unwrap();
+    let part = node.transaction_by_id(HolderId::new(3, 1), TTL);
+    assert_eq!(
+        part.at_step(3).try_lock("next", Mode::Shared),
+        Err(AcquireError::Prepared)
+    );
+    part.rollback(2..3).wait().unwrap();
+    assert_eq!((node.len(), mode("row")), (3, Some(Mode::Shared)));
+}

@@ -1,0 +1,216 @@
+//! Transactions and sessions in a journal.
+
+use tenure::{SessionError, TransactionPart};
+
+use super::*;
+
+fn part(node: &Node) -> TransactionPart<'_> {
+    node.transaction_by_id(HolderId::new(1, 1), TTL)
+}
+
+#[test]
+fn a_prepared_transaction_commits_on_the_next_leader_with_its_old_tokens() {
+    for group in Group::of_each_routing() {
+        let locks = ["a", LONG_NAME]
+            .map(|key| (key, part(&group[0]).try_lock(key, Mode::Exclusive).unwrap()));
+        let range = part(&group[0]).try_lock_range(&group[0].space("index"), 5..9, Mode::Shared);
+        let prepared = part(&group[0]).prepare(locks);
+        assert_eq!(prepared.now(), None);
+        group.commit(0);
+        assert_eq!(prepared.now(), Some(Ok(())));
+
+        group.take_over(1, 2);
+        let index = group[1].space("index");
+        assert!(
+            group[1]
+                .transaction(2, TTL)
+                .try_lock_range(&index, 8..20, Mode::Exclusive)
+                .is_err()
+        );
+        assert_eq!(
+            part(&group[1]).try_lock_range(&index, 5..9, Mode::Shared),
+            range
+        );
+        assert_eq!(
+            part(&group[1]).try_lock("b", Mode::Shared),
+            Err(AcquireError::Prepared)
+        );
+        part(&group[1]).commit(locks).wait().unwrap();
+        group.commit(1);
+
+        group.take_over(2, 3);
+        assert_eq!(group.counts(), [0; 3]);
+        assert_eq!(
+            part(&group[2]).commit(locks).wait(),
+            Ok(()),
+            "it may be repeated"
+        );
+    }
+}
+
+#[test]
+fn a_transaction_is_told_of_a_lock_that_has_not_survived() {
+    let group = Group::new(HASHED, ALL);
+    let lock = |key| (key, part(&group[0]).try_lock(key, Mode::Exclusive).unwrap());
+    let first = lock("a");
+    group.commit(0);
+    let second = lock("b");
+    let interrupted = part(&group[0]).prepare([first, second]);
+    group.take_over(1, 2);
+    assert_eq!(interrupted.wait().unwrap_err().remedy(), Remedy::Elsewhere);
+    let prepared = part(&group[1]).prepare([first, second]).wait();
+    assert!(matches!(prepared, Err(TransactionError::Lost { token, .. }) if token == second.1));
+}
+
+#[test]
+fn a_lock_that_was_lost_before_the_takeover_stays_lost() {
+    let group = Group::new(HASHED, ALL);
+    part(&group[0]).try_lock("a", Mode::Shared).unwrap();
+    group.commit(0);
+    group[0].revoke("a").unwrap();
+    group.commit(0);
+    group.take_over(1, 2);
+    let upgraded = part(&group[1]).at_step(1).try_lock("a", Mode::Exclusive);
+    assert!(matches!(upgraded, Err(AcquireError::Lapsed { .. })), "I1");
+}
+
+#[test]
+fn the_prepare_of_a_guard_waits_once_for_all_its_shards() {
+    let group = Group::new(BY_CALLER, 0);
+    group.journals[0].lead(1, 1).unwrap();
+    group[0].open(2, 1).unwrap();
+    group.commit(0);
+    let mut transaction = group[0].transaction(1, TTL);
+    for slot in 0..3 {
+        transaction
+            .try_lock(group[0].shard(slot).key("a"), Mode::Exclusive)
+            .unwrap();
+    }
+    let mut prepare = Task::pending(transaction.prepare_async());
+    assert_eq!(group.commit(0).len(), 1);
+    assert_eq!((prepare.wakes(), prepare.poll()), (1, Some(Ok(()))));
+    drop(prepare);
+    group.take_over(1, 2);
+    assert_eq!(transaction.commit(), Ok(()));
+    assert_eq!(group.net.lens(), [0; 3]);
+}
+
+#[test]
+fn the_prepare_of_a_guard_asks_the_next_leader() {
+    for has_committed in [false, true] {
+        let group = Group::new(HASHED, ALL);
+        let mut transaction = group[0].transaction(1, TTL);
+        transaction.try_lock("a", Mode::Exclusive).unwrap();
+        if has_committed {
+            group.commit(0);
+        }
+        let mut prepare = Task::pending(transaction.prepare_async());
+        group.take_over(1, 2);
+        let remedy = prepare.poll().unwrap().map_err(|error| error.remedy());
+        assert_eq!(remedy, has_committed.then_some(()).ok_or(Remedy::Over));
+    }
+}
+
+#[test]
+fn a_heartbeat_is_one_row_for_its_holder_on_each_leader() {
+    for is_session in [false, true] {
+        let group = Group::new(HASHED, ALL);
+        let session = |at: usize| group[at].session_by_id(HolderId::new(1, 1), TTL).unwrap();
+        for key in 0..500_u64 {
+            if is_session {
+                let _ = session(0).try_acquire(key).unwrap().detach();
+            } else {
+                part(&group[0]).try_lock(key, Mode::Exclusive).unwrap();
+            }
+        }
+        group.commit(0);
+        for (leader, next) in [(0, 1), (1, 2), (2, 0)] {
+            group.net.pass(20, || ());
+            if is_session {
+                session(leader).keep_alive().unwrap();
+            } else {
+                part(&group[leader]).keep_alive().wait().unwrap();
+            }
+            assert!(group.commit(leader).concat().len() < 250);
+            group.take_over(next, 2 + leader as u64);
+        }
+        group.net.pass(29, || ());
+        assert_eq!(group[0].len(), 500);
+        group.net.pass(2, || ());
+        assert_eq!(group[0].len(), 0);
+    }
+}
+
+#[test]
+fn each_further_lock_of_a_large_transaction_takes_a_short_delta() {
+    let group = Group::new(HASHED, ALL);
+    for key in 0..300_u64 {
+        part(&group[0])
+            .at_step(key)
+            .try_lock(key, Mode::Exclusive)
+            .unwrap();
+        assert!(group.commit(0).concat().len() < 350);
+    }
+}
+
+#[test]
+fn a_session_lasts_as_long_as_it_was_told_and_stays_closed() {
+    let group = Group::new(HASHED, ALL);
+    let session = group[0].session(1, TTL).unwrap();
+    let token = session.try_acquire("a").unwrap().detach();
+    group.commit(0);
+    group.net.pass(20, || ());
+    let (id, deadline) = (session.id(), session.keep_alive().unwrap());
+    let durable = session.durable();
+    group.commit(0);
+    assert_eq!(durable.wait(), Ok(deadline));
+
+    group.take_over(1, 2);
+    group.net.pass(29, || ());
+    group[1].validate("a", token).unwrap();
+    group[1].session_by_id(id, TTL).unwrap().close().unwrap();
+    group.commit(1);
+    group.take_over(2, 3);
+    let late = group[2].session_by_id(id, TTL).unwrap();
+    assert_eq!(
+        (late.keep_alive(), group[2].len()),
+        (Err(SessionError::Over), 0)
+    );
+    assert_eq!(late.durable().wait(), Err(DurableError::SessionOver));
+}
+
+#[test]
+fn a_set_is_in_the_journal_once_it_has_all_its_keys() {
+    let group = Group::new(HASHED, ALL);
+    let in_the_way = ["a", "b"].map(|key| group[0].try_acquire(key, 2, TTL).unwrap());
+    let mut set = Task::pending(group[0].acquire_all(["a", "b"], 1, TTL));
+    drop(in_the_way);
+    group.commit(0);
+    let set = set.poll().unwrap().unwrap();
+    group.commit(0);
+    assert_eq!(group.counts(), [2; 3]);
+    let durable = set.durable();
+    group.commit(0);
+    assert_eq!(durable.wait(), Ok(set.deadline()));
+}
+
+#[test]
+fn ended_holders_are_forgotten_without_a_delta() {
+    let group = Group::new(HASHED, ALL);
+    let empty = group.journals[1].snapshot().len();
+    let token = part(&group[0]).try_lock("a", Mode::Exclusive).unwrap();
+    group.commit(0);
+    part(&group[0]).commit([("a", token)]).wait().unwrap();
+    group.commit(0);
+    assert!(group.journals[1].snapshot().len() > empty);
+    group
+        .net
+        .pass(70, || assert_eq!(group.journals[0].cut(), None));
+    assert_eq!(
+        group
+            .journals
+            .each_ref()
+            .map(|journal| journal.snapshot().len()),
+        [empty; 3]
+    );
+}

@@ -1,0 +1,101 @@
+//! Callers that wait for a commit, and tasks that wait for a delta.
+
+use super::*;
+
+#[test]
+fn a_wait_ends_when_its_own_delta_is_applied_and_no_earlier() {
+    let group = Group::new(HASHED, ALL);
+    let leader = &group.journals[0];
+    let lease = group[0].try_acquire("a", 1, TTL).unwrap();
+    let first = leader.cut().unwrap();
+    let deadline = lease.renew(2 * TTL).unwrap();
+    let mut wait = Task::pending(lease.durable());
+    group.apply(&first);
+    let second = leader.cut().unwrap();
+    assert_eq!((wait.wakes(), wait.poll()), (0, None));
+    group.apply(&second);
+    assert_eq!((wait.wakes(), wait.poll()), (1, Some(Ok(deadline))));
+}
+
+#[test]
+fn a_wait_for_a_lock_that_is_durable_takes_no_entry() {
+    let group = Group::new(HASHED, ALL);
+    let token = hold(&group[0], "a");
+    group.commit(0);
+    let wait = group[0].durable("a", token);
+    assert_eq!(group.journals[0].cut(), None);
+    assert!(wait.now().unwrap().is_ok());
+}
+
+#[test]
+fn a_stalled_log_fails_waits_until_it_commits_again() {
+    let group = Group::new(HASHED, ALL);
+    let token = hold(&group[0], "a");
+    let (wait, stuck) = (
+        group[0].durable("a", token),
+        group.journals[0].cut().unwrap(),
+    );
+    group.net.pass(9, || assert_eq!(wait.now(), None));
+    group.net.pass(2, || ());
+    assert_eq!(wait.now(), Some(Err(DurableError::Stalled)));
+    let mut transaction = group[0].transaction(2, TTL);
+    transaction.try_lock("b", Mode::Shared).unwrap();
+    assert_eq!(transaction.prepare(), Err(TransactionError::Stalled));
+
+    group.apply(&stuck);
+    let again = group[0].durable("a", token);
+    group.commit(0);
+    assert!(again.wait().is_ok());
+}
+
+#[test]
+fn a_leader_that_is_behind_does_not_take_the_lock_of_its_successor_for_lost() {
+    let group = Group::new(HASHED, ALL);
+    group.journals[1].lead(ALL, 2).unwrap();
+    let asked = group[0].durable("a", hold(&group[1], "a"));
+    assert_eq!(asked.wait().unwrap_err().remedy(), Remedy::Elsewhere);
+}
+
+#[test]
+fn a_wait_says_what_is_missing() {
+    let group = Group::new(BY_CALLER, 0);
+    group[0].open(1, 1).unwrap();
+    let remedy = |span: Span| group[0].flush(span).wait().unwrap_err().remedy();
+    assert_eq!(group[0].flush(0..2).wait(), Err(DurableError::NoJournal));
+    assert_eq!(
+        [remedy(2.into()), remedy(Span::keys("", ""))],
+        [Remedy::Elsewhere, Remedy::Fix]
+    );
+    let plain = LockManager::new();
+    let lease = plain.try_acquire("a", 1, TTL).unwrap();
+    assert_eq!(lease.durable().wait(), Err(DurableError::NoJournal));
+}
+
+#[test]
+fn the_next_delta_comes_for_each_kind_of_change() {
+    let group = Group::new(HASHED, ALL);
+    let (session, mut transaction) = (
+        group[0].session(1, TTL).unwrap(),
+        group[0].transaction(1, TTL),
+    );
+    let _lease = session.try_acquire("in session").unwrap();
+    group.commit(0);
+    let changes: [&mut dyn FnMut(); 4] = [
+        &mut || _ = hold(&group[0], "a"),
+        &mut || _ = group[0].revoke("a").unwrap(),
+        &mut || _ = session.keep_alive().unwrap(),
+        &mut || {
+            _ = transaction
+                .try_lock_range(&group[0].space("index"), .., Mode::Shared)
+                .unwrap()
+        },
+    ];
+    for change in changes {
+        group.net.pass(2, || ());
+        let mut next = Task::pending(group.journals[0].next());
+        change();
+        group.net.pass(1, || ());
+        assert!(next.wakes() > 0);
+        group.apply(&next.poll().unwrap());
+    }
+}
