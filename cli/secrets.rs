@@ -7,12 +7,14 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 pub(crate) use tenure::redact::{HIDDEN, redact};
 
 /// The flags whose values may contain a password.
-const FLAGS: [&str; 6] = [
+const FLAGS: [&str; 8] = [
     "--group-secret",
     "--password",
     "--postgres",
     "--server",
     "--store",
+    "--store-password",
+    "--store-user",
     "--user",
 ];
 

@@ -108,7 +108,9 @@ fn a_damaged_stream_is_refused() {
         // Each new store begins a segment.
         for pair in [[3, 4], [5, 6]] {
             let store = File::new(&directory);
-            pair.into_iter().for_each(|number| append(&store, number));
+            for number in pair {
+                append(&store, number);
+            }
         }
         store.close_session(SESSION).unwrap();
         damage(&stream(&directory));
@@ -157,7 +159,7 @@ fn a_paused_process_holds_up_no_reader_and_adds_no_record_when_it_goes_on() {
                 .append_record(SESSION, *number, &record(*number), 0)
                 .is_ok()
         };
-        (1..)
+        (1..u64::MAX)
             .take_while(is_stored)
             .for_each(|number| println!("\nstored {number}"));
         return;

@@ -49,7 +49,7 @@ impl Launch {
         self
     }
 
-    fn variable(mut self, name: &str, value: impl AsRef<OsStr>) -> Self {
+    pub(super) fn variable(mut self, name: &str, value: impl AsRef<OsStr>) -> Self {
         self.command.env(name, value);
         self
     }

@@ -7,11 +7,13 @@ use std::time::{Duration, Instant};
 
 use tokio::runtime::Runtime;
 
+use super::secured::{self, Certificates, PASSWORD};
+use super::secured_stores::tls_flags;
 use super::servers::{Etcd, Postgres};
 use super::stores::sql;
 use super::{Array, Nil, Number, Server, Text, text};
 
-/// `tokens` has the name, value and last token of each lock.
+/// Flags may follow the URL in `store`. `tokens` has the name, value and last token of each lock.
 fn serves_the_old_locks(store: &str, tokens: &str) {
     let directory = tempfile::tempdir().expect("a directory");
     let options =
@@ -62,21 +64,38 @@ fn serves_the_old_locks(store: &str, tokens: &str) {
     }
 }
 
-#[test]
-fn a_node_serves_the_locks_that_a_released_node_left_in_etcd() {
-    // One of its own: the keys have to keep their names.
-    let server = Etcd::start();
+fn load_into_etcd(server: &Etcd, options: Option<etcd_client::ConnectOptions>) {
     let records = include_str!("../data/e1a60a7/cluster-etcd.json");
     let records: Vec<(String, Vec<u8>)> = serde_json::from_str(records).expect("JSON");
     Runtime::new().expect("a runtime").block_on(async {
-        let client = etcd_client::Client::connect([server.endpoint()], None).await;
+        let client = etcd_client::Client::connect([server.endpoint()], options).await;
         let mut client = client.expect("it runs").kv_client();
         for (key, value) in records {
             client.put(key, value, None).await.expect("it runs");
         }
     });
+}
+
+#[test]
+fn a_node_serves_the_locks_that_a_released_node_left_in_etcd() {
+    // One of its own: the keys have to keep their names.
+    let server = Etcd::start();
+    load_into_etcd(&server, None);
     serves_the_old_locks(
         &server.endpoint().replace("http://", "etcd://"),
+        include_str!("../data/e1a60a7/cluster-etcd.tokens.json"),
+    );
+}
+
+#[test]
+fn a_node_serves_those_locks_from_an_etcd_that_has_since_got_tls_and_passwords() {
+    let certificates = Certificates::new();
+    let server = secured::etcd(&certificates);
+    let root = etcd_client::ConnectOptions::new().with_user("root", "root");
+    load_into_etcd(&server, Some(root.with_auto_token_refresh(true)));
+    let (url, tls) = (server.tls_endpoint(), tls_flags(&certificates));
+    serves_the_old_locks(
+        &format!("{url} {tls} --store-user root --store-password root"),
         include_str!("../data/e1a60a7/cluster-etcd.tokens.json"),
     );
 }
@@ -92,6 +111,27 @@ fn a_node_serves_the_locks_that_a_released_node_left_in_postgres() {
     let port = config.get_ports()[0];
     serves_the_old_locks(
         &format!("postgres://postgres@127.0.0.1:{port}/postgres"),
+        include_str!("../data/e1a60a7/cluster-postgres.tokens.json"),
+    );
+}
+
+#[test]
+fn a_node_serves_those_locks_from_a_postgres_that_has_since_got_tls() {
+    let certificates = Certificates::new();
+    let server = secured::postgres(&certificates);
+    sql(
+        &server,
+        include_str!("../data/e1a60a7/cluster-postgres.sql"),
+    );
+    server.psql(&[
+        "GRANT CREATE ON SCHEMA public TO app",
+        "GRANT ALL ON ALL TABLES IN SCHEMA public TO app",
+    ]);
+    let (port, tls) = (secured::port(&server), tls_flags(&certificates));
+    serves_the_old_locks(
+        &format!(
+            "postgres://127.0.0.1:{port}/postgres {tls} --store-user app --store-password {PASSWORD}"
+        ),
         include_str!("../data/e1a60a7/cluster-postgres.tokens.json"),
     );
 }

@@ -269,7 +269,7 @@ fn a_record_outlasts_a_failover(bypass: Bypass) {
     writer.open_session(session, TERM).unwrap();
     writer.append_record(session, 1, b"first", 0).unwrap();
     servers.fail_over_during(Some(bypass), || {
-        writer.append_record(session, 2, b"second", 0).unwrap()
+        writer.append_record(session, 2, b"second", 0).unwrap();
     });
     assert_eq!(store(&servers).records(session, 0).unwrap().len(), 2);
 }

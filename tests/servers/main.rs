@@ -8,6 +8,7 @@ mod etcd;
 mod failover;
 mod once;
 mod postgres;
+mod registry;
 #[cfg(all(feature = "etcd-tls", feature = "postgres-tls"))]
 mod secured;
 #[path = "../common/servers.rs"]

@@ -100,6 +100,31 @@ pub(crate) struct Options {
     #[arg(long, value_name = "URL", env = "TENURE_STORE")]
     #[serde(default, deserialize_with = "values::parsed")]
     store: Option<StoreUrl>,
+    /// The user as which this node logs in to the store
+    #[cfg(feature = "cluster")]
+    #[arg(long, value_name = "NAME", env = "TENURE_STORE_USER")]
+    #[serde(default)]
+    store_user: Option<String>,
+    /// The password of that user
+    #[cfg(feature = "cluster")]
+    #[arg(long, value_name = "PASSWORD", env = "TENURE_STORE_PASSWORD")]
+    #[serde(default, deserialize_with = "values::parsed")]
+    pub(super) store_password: Option<Password>,
+    /// Connect to the store over TLS only, and trust the certificate authorities of this file, in PEM
+    #[cfg(feature = "cluster")]
+    #[arg(long, value_name = "FILE", env = "TENURE_STORE_CA")]
+    #[serde(default, deserialize_with = "values::path")]
+    store_ca: Option<PathBuf>,
+    /// Show the store the client certificate of this file, in PEM
+    #[cfg(feature = "cluster")]
+    #[arg(long, value_name = "FILE", env = "TENURE_STORE_CERT")]
+    #[serde(default, deserialize_with = "values::path")]
+    store_cert: Option<PathBuf>,
+    /// The private key of that certificate, in PEM
+    #[cfg(feature = "cluster")]
+    #[arg(long, value_name = "FILE", env = "TENURE_STORE_KEY")]
+    #[serde(default, deserialize_with = "values::path")]
+    store_key: Option<PathBuf>,
     /// The address at which clients reach this node, if that is not --listen. Without a port, that of --listen
     #[cfg(feature = "cluster")]
     #[arg(long, value_name = "HOST:PORT", env = "TENURE_ANNOUNCE")]
@@ -264,10 +289,24 @@ impl Options {
             ("--tls-key", self.tls_key.is_some()),
         )?;
         #[cfg(feature = "cluster")]
-        pair(
-            ("--cluster", self.cluster.is_some()),
-            ("--store", self.store.is_some()),
-        )?;
+        {
+            let store = ("--store", self.store.is_some());
+            let user = ("--store-user", self.store_user.is_some());
+            let authorities = ("--store-ca", self.store_ca.is_some());
+            let certificate = ("--store-cert", self.store_cert.is_some());
+            pair(("--cluster", self.cluster.is_some()), store)?;
+            pair(user, ("--store-password", self.store_password.is_some()))?;
+            pair(certificate, ("--store-key", self.store_key.is_some()))?;
+            for (option, needed) in [
+                (user, store),
+                (authorities, store),
+                (certificate, authorities),
+            ] {
+                if option.1 {
+                    pair(option, needed)?;
+                }
+            }
+        }
         pair(
             ("--group", self.group.is_some()),
             ("--group-secret", self.group_secret.is_some()),
@@ -318,6 +357,15 @@ impl Options {
                 .tokens_above(self.tokens_above.unwrap_or(0));
             if let Some(address) = &self.announce {
                 cluster = cluster.announce(address);
+            }
+            if let (Some(user), Some(password)) = (&self.store_user, &self.store_password) {
+                cluster = cluster.store_user(user, password.reveal());
+            }
+            if let Some(authorities) = &self.store_ca {
+                cluster = cluster.store_ca(authorities);
+            }
+            if let (Some(certificates), Some(key)) = (&self.store_cert, &self.store_key) {
+                cluster = cluster.store_identity(certificates, key);
             }
             return Storage::cluster(cluster);
         }

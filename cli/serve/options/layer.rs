@@ -149,7 +149,8 @@ pub(super) fn refuse_action(option: &Arg, origin: &str) -> Result<(), Error> {
 pub(super) fn advice(declared: &[Arg], name: &str, spell: impl Fn(&str) -> String) -> String {
     let name = name.to_lowercase().replace('_', "-");
     if !cfg!(feature = "cluster")
-        && ["cluster", "store", "announce", "shards", "term"].contains(&&*name)
+        && (["cluster", "store", "announce", "shards", "term"].contains(&&*name)
+            || name.starts_with("store-"))
     {
         return "this program was built without the feature `cluster`".to_owned();
     }

@@ -32,6 +32,11 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("peers", "one:1,two", r#"peers: ["one:1", "two:7379"]"#, "three:3"),
     #[cfg(feature = "cluster")] ("cluster", "007", r#"cluster: Some("007")"#, "two"),
     #[cfg(feature = "cluster")] ("store", "etcd://one:1", "store: Some(etcd://one:1)", "etcd://two:2"),
+    #[cfg(feature = "cluster")] ("store-user", "007", r#"store_user: Some("007")"#, "two"),
+    #[cfg(feature = "cluster")] ("store-password", "007", "admits 007: true", "7"),
+    #[cfg(feature = "cluster")] ("store-ca", "one", r#"store_ca: Some("one")"#, "two"),
+    #[cfg(feature = "cluster")] ("store-cert", "one", r#"store_cert: Some("one")"#, "two"),
+    #[cfg(feature = "cluster")] ("store-key", "one", r#"store_key: Some("one")"#, "two"),
     #[cfg(feature = "cluster")] ("announce", "one:1", r#"announce: Some("one:1")"#, "two:2"),
     #[cfg(feature = "cluster")] ("shards", "7", "shards: 7", "8"),
     #[cfg(feature = "cluster")] ("term", "7", "term: 7", "8"),
@@ -76,6 +81,15 @@ fn parse(given: &[(Way, &str, &str)]) -> Result<Options, String> {
         Some("tls-key") => Some("--tls-cert=cert"),
         Some("cluster") => Some("--store=etcd://store"),
         Some("store") => Some("--cluster=name"),
+        Some("store-user") => Some("--cluster=name --store=etcd://store --store-password=word"),
+        Some("store-password") => Some("--cluster=name --store=etcd://store --store-user=ann"),
+        Some("store-ca") => Some("--cluster=name --store=etcd://store"),
+        Some("store-cert") => {
+            Some("--cluster=name --store=etcd://store --store-ca=ca --store-key=key")
+        }
+        Some("store-key") => {
+            Some("--cluster=name --store=etcd://store --store-ca=ca --store-cert=cert")
+        }
         _ => None,
     };
     arguments.extend(
@@ -106,6 +120,9 @@ fn gives(given: &[(Way, &str, &str)], field: &str) -> bool {
             .group_secret
             .as_ref()
             .is_some_and(|it| it.reveal().starts_with("007"));
+    #[cfg(feature = "cluster")]
+    let admits = admits
+        || (options.store_password.as_ref()).is_some_and(|password| password.reveal() == "007");
     format!("{options:?} admits 007: {admits},").contains(&format!(" {field},"))
 }
 
@@ -280,7 +297,7 @@ fn an_error_gives_the_option_its_value_and_the_cause() {
         #[cfg(feature = "cluster")]
         ("store", "etcd://one:1/prefix", "etcd://HOST:PORT"),
         #[cfg(feature = "cluster")]
-        ("store", "https://one:1", "TLS"),
+        ("store", "ftp://one:1", "etcd://HOST:PORT"),
     ] {
         for way in WAYS {
             let error = parse(&[(way, name, value)]).expect_err(value);
@@ -315,6 +332,10 @@ fn debug_prints_no_password() {
     let options = parse(&[
         #[cfg(feature = "cluster")]
         (Way::Flag, "store", "postgres://ann:hunter2@one/locks"),
+        #[cfg(feature = "cluster")]
+        (Way::Flag, "store-user", "ann"),
+        #[cfg(feature = "cluster")]
+        (Way::Flag, "store-password", "hunter2"),
         (Way::Flag, "password", "hunter2"),
         (Way::Flag, "user", "ann:hunter2"),
     ]);

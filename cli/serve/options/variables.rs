@@ -32,7 +32,7 @@ const STEMS: [&str; 15] = [
     "USER",
 ];
 /// A name is suspicious if it is within this edit distance of one of these.
-const GUARDED: [(&str, usize); 11] = [
+const GUARDED: [(&str, usize); 12] = [
     ("TENURE_CLUSTER", 1),
     ("TENURE_CONFIG", 2),
     ("TENURE_GROUP", 1),
@@ -40,6 +40,7 @@ const GUARDED: [(&str, usize); 11] = [
     ("TENURE_KEY_FILE", 0),
     ("TENURE_PASSWORD", 3),
     ("TENURE_STORE", 1),
+    ("TENURE_STORE_CA", 0),
     ("TENURE_TLS_CERT", 2),
     ("TENURE_TLS_KEY", 2),
     ("TENURE_USER", 1),

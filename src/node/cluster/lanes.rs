@@ -32,7 +32,7 @@ pub(super) trait Lane: Retry + Send {
 }
 
 pub(super) struct Lanes<L> {
-    lanes: [Mutex<(L, Local)>; 2],
+    pair: [Mutex<(L, Local)>; 2],
     journal: Mutex<(L, Local)>,
     timeout: Duration,
 }
@@ -43,7 +43,7 @@ impl<L: Lane> Lanes<L> {
         let timeout = bounded(timeout);
         let lane = || Mutex::new((lane(timeout), Local::default()));
         Self {
-            lanes: [lane(), lane()],
+            pair: [lane(), lane()],
             journal: lane(),
             timeout,
         }
@@ -101,7 +101,7 @@ impl<L: Lane> Lanes<L> {
 
     pub(super) fn wait(&self, after: u64, timeout: Duration) -> bool {
         let until = deadline_after(timeout);
-        if let Some(mut guard) = self.lanes[0].try_lock_until(until.into_std()) {
+        if let Some(mut guard) = self.pair[0].try_lock_until(until.into_std()) {
             let (lane, runtime) = &mut *guard;
             lane.set_timeout(self.timeout);
             let watched = runtime
@@ -139,19 +139,19 @@ impl<L: Lane> Lanes<L> {
     }
 
     fn take(&self, preferred: usize, timeout: Duration) -> Option<MutexGuard<'_, (L, Local)>> {
-        let (first, second) = (&self.lanes[preferred], &self.lanes[1 - preferred]);
+        let (first, second) = (&self.pair[preferred], &self.pair[1 - preferred]);
         // Only a third thread waits, and not for the lane that may be in a long `wait`.
         let free = first.try_lock().or_else(|| second.try_lock());
-        free.or_else(|| self.lanes[1].try_lock_for(timeout))
+        free.or_else(|| self.pair[1].try_lock_for(timeout))
     }
 }
 
 /// Zero would mean no limit to `PostgreSQL`, and a deadline has to fit the clock.
-fn bounded(timeout: Duration) -> Duration {
+pub(super) fn bounded(timeout: Duration) -> Duration {
     timeout.clamp(Duration::from_millis(1), Duration::from_secs(24 * 3600))
 }
 
-fn store_error(fault: Fault) -> StoreError {
+pub(super) fn store_error(fault: Fault) -> StoreError {
     match fault {
         // Each server was tried, since another one might have had a good certificate.
         Fault::Passing(reason) if reason.contains("invalid peer certificate") => {

@@ -54,6 +54,8 @@ mod pending;
 mod postgres;
 mod record;
 mod records;
+#[cfg(any(feature = "etcd", feature = "postgres"))]
+mod registry;
 mod request;
 mod routes;
 mod session;
@@ -79,6 +81,8 @@ pub use self::pending::Pending;
 use self::pending::{Reply, channel};
 #[cfg(feature = "postgres")]
 pub use self::postgres::Postgres;
+#[cfg(any(feature = "etcd", feature = "postgres"))]
+pub use self::registry::Registry;
 use self::request::{Goal, Halves, Request};
 pub use self::routes::{Member, Route, Routes};
 use self::shared::{Shared, State};

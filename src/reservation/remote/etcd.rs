@@ -6,7 +6,9 @@
 use std::fmt;
 use std::time::Duration;
 
-use etcd_client::{Client, ConnectOptions, Error, LeaseKeepAliveStream, LeaseKeeper, WatchStream};
+use etcd_client::{
+    Client, ConnectOptions, Error, KvClient, LeaseKeepAliveStream, LeaseKeeper, WatchStream,
+};
 
 use super::retry::{Fault, Reconnect, unavailable, with_causes};
 use crate::redact::redact;
@@ -111,6 +113,12 @@ impl Connection {
         let endpoint = &self.servers.endpoints[self.server];
         let client = self.servers.connect(endpoint).await?;
         Ok(self.client.insert(client).clone())
+    }
+
+    /// Without the client's limit of 4 MiB for an answer, which a few values can exceed.
+    pub(crate) async fn kv(&mut self) -> Result<KvClient, Fault> {
+        let client = self.client().await?.kv_client();
+        Ok(client.max_decoding_message_size(usize::MAX))
     }
 
     /// One keep-alive. The lease lives for as long as it says, from when the server got it. `None` if it has ended.

@@ -18,6 +18,10 @@ pub(crate) fn unavailable(reason: impl Into<String>) -> ReservationError {
     }
 }
 
+pub(crate) fn no_answer(limit: Duration) -> String {
+    format!("no answer within {:.0} ms", limit.as_secs_f64() * 1e3)
+}
+
 /// Why one attempt failed.
 #[derive(Debug)]
 pub(crate) enum Fault {
@@ -102,7 +106,7 @@ pub(crate) trait Retry: Sized {
                     return Err(Fault::Final(error));
                 }
                 Ok(Err(Fault::Passing(reason))) => reason,
-                Err(_) => format!("no answer within {:.0} ms", limit.as_secs_f64() * 1e3),
+                Err(_) => no_answer(limit),
             };
             if let Some(server) = server {
                 reason = format!("{server}: {reason}");

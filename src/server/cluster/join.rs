@@ -1,7 +1,6 @@
 //! Joins a cluster, serves the shards that this node is given, and leaves.
 
 use std::fmt::Display;
-use std::io;
 use std::net::SocketAddr;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -14,16 +13,15 @@ use tokio::time::{Instant, sleep, timeout};
 use super::journal::{Journal, JournalError};
 use super::member::{Member, ROLLED_BACK};
 use super::options::ClusterConfig;
-use super::registry::Registry;
+use super::store::AnyStore;
 use super::{shard, upgrade};
-use crate::node::cluster::{Cluster, ClusterError, Etcd, Postgres, Store};
+use crate::node::cluster::{Cluster, ClusterError, Registry, StoreError};
 use crate::node::{Node, Routing, ShardState};
 use crate::server::config::Config;
 use crate::server::error::{ErrorKind, ServerError};
 use crate::server::keyspace::Shards;
 use crate::server::lifecycle::Lifecycle;
 use crate::server::stats::Task;
-use crate::server::syntax::store_url::StoreUrl;
 use crate::server::topology::SLOTS;
 
 /// Follows the number of shards. A node of format 1 can't read that, and does not start.
@@ -31,13 +29,20 @@ const FORMAT: &str = " shards, format 2";
 /// The store may be starting too.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A try fails if another node has changed the setting since it was read.
+const SETTING_TRIES: u32 = 8;
 
 fn refused(option: &'static str, cause: impl Display) -> ServerError {
     ServerError::new(ErrorKind::Cluster, cause.to_string()).about(option)
 }
 
-fn store_error(error: io::Error) -> ServerError {
+fn store_error(error: StoreError) -> ServerError {
     refused("store", error)
+}
+
+fn open_store(options: &ClusterConfig) -> Result<AnyStore, ServerError> {
+    let store = options.store.open(&options.name);
+    store.map_err(|error| refused("cluster", error))
 }
 
 /// Joins as a node that has bound `listen`. The future serves its shards until the server stops.
@@ -54,50 +59,11 @@ pub(crate) async fn join(
     ),
     ServerError,
 > {
-    let (address, registry) = (
-        options.announced(listen)?,
-        Arc::new(Registry::new(&options.store)),
-    );
-    let (deadline, mut tries) = (Instant::now() + JOIN_TIMEOUT, 1);
-    while let Err(error) = registry.get(&options.name).await {
-        if Instant::now() > deadline && tries >= registry.servers() {
-            return Err(store_error(error));
-        }
-        tries += 1;
-        sleep(Duration::from_millis(100)).await;
-    }
+    let address = options.announced(listen)?;
+    let registry = Arc::new(open_store(&options)?.into_registry());
+    reach(&registry, &options).await.map_err(store_error)?;
     let count = layout(&registry, &options, &config.token_suffix).await?;
-    // The library's names have no slashes.
-    let name = options.name.bytes().map(|it| {
-        if it.is_ascii_graphic() && !b"/%".contains(&it) {
-            char::from(it).to_string()
-        } else {
-            format!("%{it:02x}")
-        }
-    });
-    let name: String = name.collect();
-    let cluster = match options.store.clone() {
-        StoreUrl::Etcd(servers) => {
-            join_store(
-                || Etcd::new(servers.clone(), &name),
-                &registry,
-                &options,
-                config,
-                (&address, count),
-            )
-            .await
-        }
-        StoreUrl::Postgres(url) => {
-            join_store(
-                || Postgres::new((*url).clone(), &name),
-                &registry,
-                &options,
-                config,
-                (&address, count),
-            )
-            .await
-        }
-    }?;
+    let cluster = join_store(&registry, &options, config, (&address, count)).await?;
     let serving = (0..count).map(|_| false.into()).collect();
     let member = Arc::new(Member {
         config: options,
@@ -112,6 +78,39 @@ pub(crate) async fn join(
     Ok((Arc::clone(&member), run(member, lifecycle)))
 }
 
+/// Tries each server at least once. A refusal, such as of a password, is not tried again.
+async fn reach(registry: &Registry, options: &ClusterConfig) -> Result<(), StoreError> {
+    let (deadline, mut tries) = (Instant::now() + JOIN_TIMEOUT, 1);
+    while let Err(error) = registry.get(&format!("{}/shards", options.name)).await {
+        let is_final = matches!(error, StoreError::Refused(_)) || Instant::now() > deadline;
+        if is_final && tries >= options.store.servers() {
+            return Err(error);
+        }
+        tries += 1;
+        sleep(Duration::from_millis(100)).await;
+    }
+    Ok(())
+}
+
+/// The value that the first node has set. It is written again, since that node's commit may have been unanswered.
+async fn setting(registry: &Registry, name: &str, own: &str) -> Result<String, ServerError> {
+    for _ in 0..SETTING_TRIES {
+        let found = registry.get(name).await.map_err(store_error)?;
+        let value = found.as_deref().unwrap_or(own.as_bytes());
+        if registry
+            .swap(name, found.as_deref(), value, None)
+            .await
+            .map_err(store_error)?
+        {
+            return Ok(String::from_utf8_lossy(value).into_owned());
+        }
+    }
+    let cause = format!(
+        "{name} in the store can't be written: find the program, trigger or policy that prevents it"
+    );
+    Err(refused("store", cause))
+}
+
 /// Agrees with the other nodes on which shard has which lock, and returns the number of shards.
 async fn layout(
     registry: &Registry,
@@ -119,10 +118,12 @@ async fn layout(
     token_suffix: &str,
 ) -> Result<u32, ServerError> {
     // A name that ends in the suffix belongs to the shard of the name without it.
-    let suffix = registry
-        .setting(&format!("{}/token-suffix", options.name), token_suffix)
-        .await
-        .map_err(store_error)?;
+    let suffix = setting(
+        registry,
+        &format!("{}/token-suffix", options.name),
+        token_suffix,
+    )
+    .await?;
     if suffix != token_suffix {
         let cause = format!(
             "the cluster has the token suffix {suffix:?}, and a node with another one would grant locks twice: use that token suffix"
@@ -130,10 +131,7 @@ async fn layout(
         return Err(refused("store", cause));
     }
     let key = format!("{}/shards", options.name);
-    let stored = registry
-        .setting(&key, &format!("{}{FORMAT}", options.shards))
-        .await
-        .map_err(store_error)?;
+    let stored = setting(registry, &key, &format!("{}{FORMAT}", options.shards)).await?;
     let count = stored
         .trim_end_matches(FORMAT)
         .parse()
@@ -158,9 +156,7 @@ async fn layout(
         let new = format!("{count}{FORMAT}");
         let swapped = registry.swap(&key, Some(stored.as_bytes()), new.as_bytes(), None);
         // If another node was first, its commit may have been unanswered.
-        if !swapped.await.map_err(store_error)?
-            && registry.setting(&key, &new).await.map_err(store_error)? != new
-        {
+        if !swapped.await.map_err(store_error)? && setting(registry, &key, &new).await? != new {
             let cause = format!("{key} in the store has changed: start this node again");
             return Err(refused("store", cause));
         }
@@ -168,14 +164,12 @@ async fn layout(
     Ok(count)
 }
 
-async fn join_store<S: Store>(
-    connect: impl Fn() -> Result<S, crate::reservation::ConnectError>,
+async fn join_store(
     registry: &Registry,
     options: &ClusterConfig,
     config: &Config,
     (address, count): (&str, u32),
 ) -> Result<Cluster, ServerError> {
-    let connect = || connect().map_err(|error| refused("cluster", error));
     // One node without passwords would open its shards to all.
     let (key, own) = (
         format!("{}/access", options.name),
@@ -185,17 +179,13 @@ async fn join_store<S: Store>(
             "without"
         },
     );
-    let access = registry.setting(&key, own).await.map_err(store_error)?;
+    let access = setting(registry, &key, own).await?;
     if access != own {
-        let store = connect()?;
-        let read = spawn_blocking(move || store.read(i64::MAX as u64))
-            .await
-            .map_err(ServerError::task)?;
-        let is_alone = read
-            .map_err(|error| refused("store", error))?
-            .sessions
-            .is_empty();
-        if !is_alone
+        let store = open_store(options)?;
+        let has_members = spawn_blocking(move || store.has_members()).await;
+        if has_members
+            .map_err(ServerError::task)?
+            .map_err(store_error)?
             || !registry
                 .swap(&key, Some(access.as_bytes()), own.as_bytes(), None)
                 .await
@@ -208,7 +198,8 @@ async fn join_store<S: Store>(
         }
     }
     let node = Node::builder(&options.name, Routing::Caller { slots: count }).epoch_bits(24);
-    let joined = Cluster::builder(node, connect()?, address)
+    let joined = open_store(options)?
+        .into_member(node, address)
         .shards(count)
         .term(options.term)
         .join()

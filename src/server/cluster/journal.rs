@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::registry::Registry;
+use crate::node::cluster::{Registry, StoreError};
 use crate::server::table::{Header, Table};
 
 /// The bytes of one part: etcd takes 1.5 MB.
@@ -47,6 +47,12 @@ pub(super) enum JournalError {
 impl From<io::Error> for JournalError {
     fn from(error: io::Error) -> Self {
         Self::Store(error)
+    }
+}
+
+impl From<StoreError> for JournalError {
+    fn from(error: StoreError) -> Self {
+        Self::Store(io::Error::other(error))
     }
 }
 
@@ -134,7 +140,7 @@ impl Journal {
         old: Option<Head>,
         new: Head,
         part: Option<(&str, &[u8])>,
-    ) -> io::Result<bool> {
+    ) -> Result<bool, StoreError> {
         let (name, old) = (format!("{}head", self.prefix), old.map(encode));
         let is_swapped = self
             .registry
@@ -174,7 +180,11 @@ impl Journal {
                 .take(READ_STEP)
                 .map(|number| self.name(number))
                 .collect();
-            let mut parts = self.registry.get_all(&names).await?;
+            let mut parts = self
+                .registry
+                .get_all(&names)
+                .await
+                .map_err(io::Error::other)?;
             for name in &names {
                 let part = parts.remove(name).unwrap_or_default();
                 let checked = part
@@ -226,11 +236,11 @@ impl Journal {
     }
 
     /// Removes the parts before the base. That is safe at any later time.
-    pub(super) fn remove_garbage(&self) -> impl Future<Output = io::Result<()>> + use<> {
+    pub(super) fn remove_garbage(&self) -> impl Future<Output = Result<(), StoreError>> + use<> {
         let (registry, range) = (
             Arc::clone(&self.registry),
             [0, self.head.and_then(|it| it.base).unwrap_or(0)].map(|it| self.name(it)),
         );
-        async move { registry.remove_range(&range[0], &range[1]).await }
+        async move { registry.remove(&range[0]..&range[1]).await }
     }
 }

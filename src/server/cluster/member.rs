@@ -7,8 +7,7 @@ use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
 use super::options::ClusterConfig;
-use super::registry::Registry;
-use crate::node::cluster::{Cluster, ClusterError, Status};
+use crate::node::cluster::{Cluster, ClusterError, Registry, Status};
 use crate::server::keyspace::Shards;
 use crate::server::router::{self, Route};
 use crate::server::topology::{self, Topology, host_and_port};

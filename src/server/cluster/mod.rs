@@ -14,8 +14,8 @@ mod join;
 mod journal;
 mod member;
 mod options;
-mod registry;
 mod shard;
+mod store;
 mod upgrade;
 
 pub(super) use self::join::join;

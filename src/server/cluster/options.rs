@@ -2,10 +2,11 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
+use super::store::{StoreConfig, StoreOptions};
 use crate::server::error::ServerError;
-use crate::server::syntax::store_url::StoreUrl;
 use crate::server::syntax::{Address, Host, check_cluster_name, check_token_bound, parse_announce};
 
 /// The cluster that a server joins: see [`Storage::cluster`](crate::server::Storage::cluster).
@@ -20,7 +21,7 @@ use crate::server::syntax::{Address, Host, check_cluster_name, check_token_bound
 #[must_use]
 pub struct ClusterOptions {
     name: String,
-    store: String,
+    store: StoreOptions,
     announce: Option<String>,
     shards: u16,
     term: Duration,
@@ -33,12 +34,39 @@ impl ClusterOptions {
     pub fn new(name: impl Into<String>, store: impl Into<String>) -> Self {
         Self {
             name: name.into(),
-            store: store.into(),
+            store: StoreOptions {
+                url: store.into(),
+                ..StoreOptions::default()
+            },
             announce: None,
             shards: 24,
             term: Duration::from_secs(5),
             tokens_above: 0,
         }
+    }
+
+    /// Logs in to the store as that user. For PostgreSQL, it replaces the user and the password of the URL.
+    pub fn store_user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
+        self.store.user = Some((name.into(), password.into()));
+        self
+    }
+
+    /// Connects to the store over TLS only, and trusts only the certificate authorities of that PEM file.
+    ///
+    /// A server's certificate has to name its host or IP address. The file is read once, at the start.
+    pub fn store_ca(mut self, authorities: impl Into<PathBuf>) -> Self {
+        self.store.authorities = Some(authorities.into());
+        self
+    }
+
+    /// Shows the store a client certificate: the PEM files of its chain and its key. It needs [`store_ca`](Self::store_ca).
+    pub fn store_identity(
+        mut self,
+        certificates: impl Into<PathBuf>,
+        key: impl Into<PathBuf>,
+    ) -> Self {
+        self.store.identity = Some((certificates.into(), key.into()));
+        self
     }
 
     /// The `HOST:PORT` or `HOST` at which clients reach this node, if that is not the listener's address.
@@ -87,7 +115,7 @@ impl ClusterOptions {
         check_token_bound(self.tokens_above).map_err(invalid("tokens-above"))?;
         let announce = self.announce.as_deref().map(parse_announce).transpose();
         Ok(ClusterConfig {
-            store: self.store.parse().map_err(invalid("store"))?,
+            store: self.store.check()?,
             announce: announce.map_err(invalid("announce"))?,
             name: self.name,
             shards: self.shards,
@@ -97,7 +125,7 @@ impl ClusterOptions {
     }
 }
 
-/// Without the store, whose URL may have a password.
+/// Without the store, which may have passwords.
 impl fmt::Debug for ClusterOptions {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ClusterOptions")
@@ -112,7 +140,7 @@ impl fmt::Debug for ClusterOptions {
 /// [`ClusterOptions`] that were checked.
 pub(crate) struct ClusterConfig {
     pub(super) name: String,
-    pub(super) store: StoreUrl,
+    pub(super) store: StoreConfig,
     announce: Option<Address>,
     pub(super) shards: u16,
     pub(super) term: Duration,

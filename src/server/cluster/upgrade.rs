@@ -8,20 +8,23 @@
 //! | `moved/SHARD/OPENING/PART` | the locks that it has left at a graceful shutdown |
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::task::spawn_blocking;
 
+use super::journal::JournalError;
 use super::member::Member;
 use super::options::ClusterConfig;
-use super::registry::Registry;
+use crate::node::cluster::{Registry, StoreError};
 use crate::server::legacy::format::{Saved, decode};
 use crate::server::legacy::restore;
 use crate::server::table::Table;
 
 /// False if a node of format 1 is running. Takes half a term if one has crashed.
-pub(super) async fn check_stopped(registry: &Registry, config: &ClusterConfig) -> io::Result<bool> {
+pub(super) async fn check_stopped(
+    registry: &Registry,
+    config: &ClusterConfig,
+) -> Result<bool, StoreError> {
     let prefix = format!("{}/nodes/", config.name);
     let heartbeats = registry.list(&prefix).await?;
     if heartbeats.is_empty() {
@@ -32,13 +35,20 @@ pub(super) async fn check_stopped(registry: &Registry, config: &ClusterConfig) -
 }
 
 /// Puts the locks and tokens that format 1 has left of a shard into an empty table.
-pub(super) async fn load(member: &Member, shard: usize, table: &mut Table) -> io::Result<()> {
+pub(super) async fn load(
+    member: &Member,
+    shard: usize,
+    table: &mut Table,
+) -> Result<(), JournalError> {
     let (registry, cluster, term) = (&member.registry, &member.config.name, member.config.term);
     let opened = format!("{cluster}/opened/{shard}/");
     if registry.list(&opened).await?.is_empty() {
         return Ok(());
     }
-    let (store, name) = (Arc::clone(registry), format!("{cluster}/shard-{shard}"));
+    let (store, name) = (
+        member.config.store.clone(),
+        format!("{cluster}/shard-{shard}"),
+    );
     let first_token = spawn_blocking(move || {
         let manager = store.reserve(&name, term)?;
         let block = manager
@@ -52,7 +62,7 @@ pub(super) async fn load(member: &Member, shard: usize, table: &mut Table) -> io
             ))
         })
     });
-    table.header.last_token = first_token.await??;
+    table.header.last_token = first_token.await.map_err(io::Error::from)??;
     let last = registry
         .list(&opened)
         .await?

@@ -9,7 +9,6 @@ use tokio_postgres::config::{self, SslMode};
 use super::address::{Address, Host};
 
 const EXPECTED: &str = "write etcd://HOST:PORT,HOST:PORT or postgres://USER@HOST/DATABASE";
-const NO_TLS: &str = "connections to the store can't use TLS: reach it through a local proxy";
 const QUOTING: &str = "check the names of its options; quote a password that has spaces, \
                        and percent-encode one in a URL";
 const ETCD_PORT: u16 = 2379;
@@ -17,9 +16,23 @@ const ETCD_PORT: u16 = 2379;
 /// It has no `Debug`, since it may have a password.
 #[derive(Clone)]
 pub(crate) enum StoreUrl {
-    /// The endpoints, as `http://HOST:PORT`.
-    Etcd(Vec<String>),
+    Etcd {
+        /// Each as `HOST:PORT`.
+        servers: Vec<String>,
+        /// Whether any of them has a scheme with TLS.
+        demands_tls: bool,
+    },
     Postgres(Box<tokio_postgres::Config>),
+}
+
+impl StoreUrl {
+    /// Whether a connection without TLS would go against the URL.
+    pub(crate) fn demands_tls(&self) -> bool {
+        match self {
+            Self::Etcd { demands_tls, .. } => *demands_tls,
+            Self::Postgres(config) => config.get_ssl_mode() == SslMode::Require,
+        }
+    }
 }
 
 impl FromStr for StoreUrl {
@@ -29,8 +42,7 @@ impl FromStr for StoreUrl {
         let text = text.trim();
         let (scheme, rest) = text.split_once("://").unwrap_or((text, ""));
         Ok(match &*scheme.to_lowercase() {
-            "etcd" | "http" => Self::Etcd(rest.split(',').map(endpoint).collect::<Result<_, _>>()?),
-            "etcds" | "https" => return Err(NO_TLS.to_owned()),
+            "etcd" | "etcds" | "http" | "https" if !rest.is_empty() => etcd(text)?,
             "postgres" | "postgresql" => postgres(&format!("postgres://{rest}"))?,
             _ if scheme.contains('=') => postgres(text)?,
             _ => return Err(EXPECTED.to_owned()),
@@ -38,19 +50,32 @@ impl FromStr for StoreUrl {
     }
 }
 
-fn endpoint(text: &str) -> Result<String, String> {
+fn etcd(text: &str) -> Result<StoreUrl, String> {
     if text.contains('@') {
-        return Err("a user and a password for etcd are not supported".to_owned());
+        return Err("a user and a password are not supported in the URL of etcd: give store-user and store-password".to_owned());
     }
-    let text = text
-        .trim()
-        .trim_start_matches("etcd://")
-        .trim_end_matches('/');
+    let (mut servers, mut demands_tls) = (Vec::new(), false);
+    for part in text.split(',').map(str::trim) {
+        let (scheme, rest) = part.split_once("://").unwrap_or(("etcd", part));
+        match &*scheme.to_lowercase() {
+            "etcds" | "https" => demands_tls = true,
+            "etcd" | "http" | "redis" | "tcp" => {}
+            _ => return Err(EXPECTED.to_owned()),
+        }
+        servers.push(server(rest.trim_end_matches('/'))?);
+    }
+    Ok(StoreUrl::Etcd {
+        servers,
+        demands_tls,
+    })
+}
+
+fn server(text: &str) -> Result<String, String> {
     let address: Address = text.parse().map_err(|_| EXPECTED)?;
     let port = address.port.unwrap_or(ETCD_PORT);
     match (address.ip(), address.host) {
-        (Some(ip), _) => Ok(format!("http://{}", SocketAddr::new(ip, port))),
-        (None, Host::Named(host)) => Ok(format!("http://{host}:{port}")),
+        (Some(ip), _) => Ok(SocketAddr::new(ip, port).to_string()),
+        (None, Host::Named(host)) => Ok(format!("{host}:{port}")),
         _ => Err(EXPECTED.to_owned()),
     }
 }
@@ -71,9 +96,6 @@ fn postgres(text: &str) -> Result<StoreUrl, String> {
     if config.get_hosts().iter().any(has_at) {
         return Err("write an @ in the user or the password as %40".to_owned());
     }
-    if config.get_ssl_mode() == SslMode::Require {
-        return Err(NO_TLS.to_owned());
-    }
     Ok(StoreUrl::Postgres(Box::new(config)))
 }
 
@@ -88,15 +110,22 @@ mod tests {
 
     #[test]
     fn endpoints_of_etcd_are_read_in_their_usual_spellings() {
-        for given in [
-            "etcd://one,[::1]:2/",
-            "ETCD://one:2379, etcd://[::1]:2",
-            "http://one:2379,http://[::1]:2",
+        for (given, has_tls) in [
+            ("etcd://one,[::1]:2/", false),
+            ("ETCD://one:2379, etcd://[::1]:2", false),
+            ("http://one:2379,http://[::1]:2", false),
+            ("etcds://one,[::1]:2", true),
+            ("http://one,HTTPS://[::1]:2", true),
         ] {
-            let StoreUrl::Etcd(endpoints) = given.parse().expect(given) else {
+            let StoreUrl::Etcd {
+                servers,
+                demands_tls,
+            } = given.parse().expect(given)
+            else {
                 panic!("{given}");
             };
-            assert_eq!(endpoints, ["http://one:2379", "http://[::1]:2"]);
+            assert_eq!(servers, ["one:2379", "[::1]:2"]);
+            assert_eq!(demands_tls, has_tls, "{given}");
         }
     }
 }

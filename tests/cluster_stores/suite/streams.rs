@@ -66,7 +66,7 @@ pub(crate) fn a_stream_outlives_its_session_until_it_is_removed(fixture: &impl F
     streams.sort();
     assert_eq!(streams, [one.min(other), one.max(other)]);
     assert_eq!(numbers(&reader, one, 15), [16, 17]);
-    assert_eq!(numbers(&reader, one, 0), Vec::from_iter(1..=17));
+    assert_eq!(numbers(&reader, one, 0), (1..=17).collect::<Vec<_>>());
     assert_eq!(numbers(&reader, one, u64::MAX), [0; 0]);
 
     reader.remove_stream(one).unwrap();
@@ -113,12 +113,12 @@ pub(crate) fn old_records_are_removed_with_an_append(fixture: &impl Fixture) {
     let append = |number, keep_from| {
         store
             .append_record(session, number, &record(number), keep_from)
-            .unwrap()
+            .unwrap();
     };
     (1..=17).for_each(|number| append(number, 0));
     append(18, 9);
     append(19, 0);
-    assert_eq!(numbers(&store, session, 0), Vec::from_iter(9..=19));
+    assert_eq!(numbers(&store, session, 0), (9..=19).collect::<Vec<_>>());
     append(20, 20);
     assert_eq!(numbers(&store, session, 3), [20]);
     assert_eq!(numbers(&store, other, 0), [1]);
@@ -180,7 +180,7 @@ fn races_its_end(
         count == stored || count == stored + 1,
         "{count} of {stored}"
     );
-    assert_eq!(at_the_end, Vec::from_iter(1..=count));
+    assert_eq!(at_the_end, (1..=count).collect::<Vec<_>>());
     assert_eq!(numbers(store, session, 0), at_the_end);
 }
 

@@ -48,7 +48,7 @@ impl Certificates {
         Self(directory)
     }
 
-    fn path(&self) -> &Path {
+    pub(super) fn path(&self) -> &Path {
         self.0.path()
     }
 

@@ -1,5 +1,6 @@
 //! The store of a cluster in etcd.
 
+mod registry;
 mod requests;
 
 use std::fmt;
@@ -7,9 +8,9 @@ use std::time::Duration;
 
 use self::requests::Requests;
 use super::lanes::{Lanes, TIMEOUT, check_cluster};
-use super::{Changes, SessionId, Store, StoreError};
+use super::{Changes, Registry, SessionId, Store, StoreError};
 use crate::reservation::ConnectError;
-use crate::reservation::remote::etcd::Servers;
+use crate::reservation::remote::etcd::{Connection, Servers};
 
 /// The store of one cluster in etcd, under the keys `tenure-cluster/<cluster>/`.
 ///
@@ -87,6 +88,14 @@ impl Etcd {
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self::of(self.servers, self.cluster, timeout)
+    }
+
+    /// Named values in the same servers, over a connection of their own. A name is a whole key.
+    #[must_use]
+    pub fn registry(&self) -> Registry {
+        Registry::new(self.timeout, |timeout| {
+            Connection::new(self.servers.clone(), timeout)
+        })
     }
 
     fn of(servers: Servers, cluster: String, timeout: Duration) -> Self {

@@ -19,8 +19,8 @@ mod streams;
 use std::time::Duration;
 
 use etcd_client::{
-    Compare, CompareOp, DeleteOptions, Error, GetOptions, GetResponse, KeyValue, KvClient,
-    LeaseGrantOptions, PutOptions, Txn, TxnOp, TxnOpResponse, WatchOptions,
+    Compare, CompareOp, DeleteOptions, Error, GetOptions, GetResponse, KeyValue, LeaseGrantOptions,
+    PutOptions, Txn, TxnOp, TxnOpResponse, WatchOptions,
 };
 
 use crate::node::cluster::lanes::{Lane, foreign};
@@ -117,7 +117,7 @@ impl Requests {
             TxnOp::get(self.entry_key(after) + "\0", Some(above)),
             TxnOp::get(sessions.as_str(), Some(GetOptions::new().with_prefix())),
         ]);
-        let answers = self.kv().await?.txn(all).await?.op_responses();
+        let answers = self.connection.kv().await?.txn(all).await?.op_responses();
         let [
             TxnOpResponse::Get(last),
             TxnOpResponse::Get(entries),
@@ -161,7 +161,7 @@ impl Requests {
             TxnOp::put(self.entry_key(index), entry, None),
             TxnOp::delete(self.key("log/"), Some(old)),
         ]);
-        Ok(self.kv().await?.txn(append).await?.succeeded())
+        Ok(self.connection.kv().await?.txn(append).await?.succeeded())
     }
 
     /// Whether the session lives.
@@ -191,7 +191,11 @@ impl Requests {
     ) -> Result<(), Fault> {
         let blobs = self.blobs_key(session);
         let range = DeleteOptions::new().with_range(blobs.clone() + &digits(below));
-        self.kv().await?.delete(blobs, Some(range)).await?;
+        self.connection
+            .kv()
+            .await?
+            .delete(blobs, Some(range))
+            .await?;
         Ok(())
     }
 
@@ -222,20 +226,20 @@ impl Requests {
         Ok(())
     }
 
-    /// Without the client's limit of 4 MiB for an answer, which a few entries can exceed.
-    async fn kv(&mut self) -> Result<KvClient, Fault> {
-        let client = self.connection.client().await?.kv_client();
-        Ok(client.max_decoding_message_size(usize::MAX))
-    }
-
     async fn get(&mut self, key: String) -> Result<GetResponse, Fault> {
-        Ok(self.kv().await?.get(key, None).await?)
+        Ok(self.connection.kv().await?.get(key, None).await?)
     }
 
     /// Whether the session's lease lives, and has the key now.
     async fn put(&mut self, key: String, value: &[u8], session: SessionId) -> Result<bool, Fault> {
         let under = PutOptions::new().with_lease(lease(session));
-        match self.kv().await?.put(key, value, Some(under)).await {
+        match self
+            .connection
+            .kv()
+            .await?
+            .put(key, value, Some(under))
+            .await
+        {
             Ok(_) => Ok(true),
             Err(error) if is_not_found(&error) => Ok(false),
             Err(error) => Err(error.into()),

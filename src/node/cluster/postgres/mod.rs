@@ -1,5 +1,6 @@
 //! The store of a cluster in `PostgreSQL`.
 
+mod registry;
 mod statements;
 
 use std::fmt;
@@ -7,9 +8,10 @@ use std::time::Duration;
 
 use tokio_postgres::Config;
 
+use self::registry::Table;
 use self::statements::Statements;
 use super::lanes::{Lanes, TIMEOUT, check_cluster};
-use super::{Changes, SessionId, Store, StoreError};
+use super::{Changes, Registry, SessionId, Store, StoreError};
 use crate::reservation::ConnectError;
 use crate::reservation::remote::postgres::Servers;
 
@@ -86,6 +88,16 @@ impl Postgres {
     #[must_use]
     pub fn timeout(self, timeout: Duration) -> Self {
         Self::of(self.servers, self.cluster, timeout)
+    }
+
+    /// Named values in the same servers, over a connection of their own.
+    ///
+    /// They are the rows of `tenure_cluster (name text PRIMARY KEY, value bytea NOT NULL)`, which it creates if it is missing.
+    #[must_use]
+    pub fn registry(&self) -> Registry {
+        Registry::new(self.timeout, |timeout| {
+            Table::new(self.servers.clone(), timeout)
+        })
     }
 
     fn of(servers: Servers, cluster: String, timeout: Duration) -> Self {

@@ -34,6 +34,17 @@ pub(crate) struct Purpose {
     pub(crate) standby_will_do: bool,
 }
 
+impl Purpose {
+    /// Tells an error that may pass from one that will not.
+    pub(crate) fn fault(&self, error: &Error) -> Fault {
+        let Purpose { table, advice, .. } = self;
+        match error.as_db_error() {
+            Some(told) => classify(table, advice, told.code(), told.message()),
+            None => Fault::Passing(with_causes(format!("PostgreSQL: {error}"), error)),
+        }
+    }
+}
+
 pub(crate) struct Connection {
     servers: Servers,
     pub(crate) purpose: Purpose,
@@ -155,13 +166,8 @@ impl Connection {
         }
     }
 
-    /// Tells an error that may pass from one that will not.
     pub(crate) fn fault(&self, error: &Error) -> Fault {
-        let Purpose { table, advice, .. } = &self.purpose;
-        match error.as_db_error() {
-            Some(told) => classify(table, advice, told.code(), told.message()),
-            None => Fault::Passing(with_causes(format!("PostgreSQL: {error}"), error)),
-        }
+        self.purpose.fault(error)
     }
 }
 

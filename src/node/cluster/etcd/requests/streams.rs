@@ -56,7 +56,7 @@ impl Requests {
             .when([lives, is_new])
             .and_then(writes)
             .or_else([TxnOp::get(self.session_key(session), None)]);
-        let answer = self.kv().await?.txn(append).await?;
+        let answer = self.connection.kv().await?.txn(append).await?;
         if answer.succeeded() {
             self.streams.removed = Some((session, first));
             return Ok(true);
@@ -80,7 +80,7 @@ impl Requests {
             .with_range(self.records_end(session))
             .with_limit((page as u64).cast_signed());
         let start = self.record_key(session, first.max(next));
-        let mut answer = self.kv().await?.get(start, Some(range)).await?;
+        let mut answer = self.connection.kv().await?.get(start, Some(range)).await?;
         let longest = answer.kvs().iter().map(|stored| stored.value().len()).max();
         let fitting = longest.and_then(|longest| PAGE_BYTES.checked_div(longest));
         self.streams.page = fitting.map(|count| count.clamp(FEWEST_RECORDS, MOST_RECORDS));
@@ -92,7 +92,12 @@ impl Requests {
 
     pub(in super::super) async fn streams(&mut self) -> Result<Vec<SessionId>, Fault> {
         let (prefix, all) = (self.key("streams/"), GetOptions::new().with_prefix());
-        let answer = self.kv().await?.get(prefix.as_str(), Some(all)).await?;
+        let answer = self
+            .connection
+            .kv()
+            .await?
+            .get(prefix.as_str(), Some(all))
+            .await?;
         let session = |stored| {
             SessionId::new(number_after(&prefix, stored)?).ok_or_else(|| foreign_key(stored))
         };
@@ -111,7 +116,7 @@ impl Requests {
             TxnOp::delete(self.stream_key(session), None),
             TxnOp::delete(self.record_key(session, first), Some(rest)),
         ]);
-        self.kv().await?.txn(remove).await?;
+        self.connection.kv().await?.txn(remove).await?;
         Ok(())
     }
 

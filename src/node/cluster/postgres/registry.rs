@@ -1,0 +1,115 @@
+//! The statements of a registry to `PostgreSQL`. A name is a row of `tenure_cluster`, and each request is one statement.
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use tokio_postgres::Client;
+use tokio_postgres::types::Type;
+
+use crate::node::cluster::registry::{self, Attempt, Handle, MOST_TIMEOUTS, Request, Values};
+use crate::reservation::remote::postgres::commit::DURABLE;
+use crate::reservation::remote::postgres::{Connection, Purpose, Servers, text};
+use crate::reservation::remote::retry::Reconnect;
+
+const TABLE: &str = "tenure_cluster";
+const CREATE_TABLE: &str =
+    "CREATE TABLE IF NOT EXISTS tenure_cluster (name text PRIMARY KEY, value bytea NOT NULL)";
+
+const GET: &str = "SELECT name, value FROM tenure_cluster WHERE name = ANY ($1)";
+
+const LIST: &str = "SELECT name, value FROM tenure_cluster WHERE starts_with(name, $1)";
+
+/// `$1` the name, `$2` its old value or NULL, `$3` its new one; `$4` and `$5` another name or NULL, and its value.
+const SWAP: &str = "
+    WITH inserted AS (
+        INSERT INTO tenure_cluster SELECT $1, $3 WHERE $2 IS NULL ON CONFLICT DO NOTHING RETURNING name),
+    updated AS (UPDATE tenure_cluster SET value = $3 WHERE name = $1 AND value = $2 RETURNING name),
+    swapped AS (TABLE inserted UNION ALL TABLE updated),
+    other AS (
+        INSERT INTO tenure_cluster SELECT $4, $5 FROM swapped WHERE $4 IS NOT NULL
+        ON CONFLICT (name) DO UPDATE SET value = $5)
+    SELECT name, ''::bytea FROM swapped";
+
+const REMOVE: &str =
+    r#"DELETE FROM tenure_cluster WHERE name COLLATE "C" >= $1 AND name COLLATE "C" < $2"#;
+
+pub(super) struct Table {
+    connection: Connection,
+    /// The client that has found or created the table. A server may come back without it.
+    prepared: Weak<Client>,
+}
+
+impl Table {
+    pub(super) fn new(servers: Servers, timeout: Duration) -> Self {
+        let mut connection = Connection::new(servers, purpose(), timeout * MOST_TIMEOUTS);
+        // Only the server's limit for a statement has to cover the longest request.
+        connection.timeout = timeout;
+        Self {
+            connection,
+            prepared: Weak::new(),
+        }
+    }
+}
+
+fn purpose() -> Purpose {
+    Purpose {
+        table: TABLE.to_owned(),
+        advice: "start once with a role that may create tables, and grant SELECT, INSERT, UPDATE and DELETE on them",
+        topic: String::new(),
+        standby_will_do: false,
+    }
+}
+
+impl registry::Connection for Table {
+    fn reconnect(&mut self) -> &mut dyn Reconnect {
+        &mut self.connection
+    }
+
+    fn handle(&mut self) -> Attempt<'_, Box<dyn Handle>> {
+        Box::pin(async {
+            let client = self.connection.client().await?;
+            if !self.prepared.ptr_eq(&Arc::downgrade(&client)) {
+                self.connection.create_table(TABLE, CREATE_TABLE).await?;
+                self.prepared = Arc::downgrade(&client);
+            }
+            Ok(Box::new(client) as Box<dyn Handle>)
+        })
+    }
+}
+
+impl Handle for Arc<Client> {
+    fn send(self: Box<Self>, request: Request<'_>) -> Attempt<'_, Values> {
+        Box::pin(async move {
+            let rows = match request {
+                Request::Get(names) => self.query_typed(GET, &[(&names, Type::TEXT_ARRAY)]).await,
+                Request::List(prefix) => self.query_typed(LIST, &[text(&prefix)]).await,
+                Request::Swap {
+                    name,
+                    old,
+                    new,
+                    other,
+                } => {
+                    let (other_name, other_value) = other.unzip();
+                    let parameters = [
+                        text(&name),
+                        (&old, Type::BYTEA),
+                        (&new, Type::BYTEA),
+                        text(&other_name),
+                        (&other_value, Type::BYTEA),
+                    ];
+                    self.query_typed(&format!("{SWAP} WHERE {DURABLE}"), &parameters)
+                        .await
+                }
+                Request::Remove { first, end } => {
+                    self.query_typed(REMOVE, &[text(&first), text(&end)]).await
+                }
+            };
+            rows.and_then(|rows| {
+                rows.iter()
+                    .map(|row| Ok((row.try_get(0)?, row.try_get(1)?)))
+                    .collect()
+            })
+            .map_err(|error| purpose().fault(&error))
+        })
+    }
+}

@@ -1,0 +1,192 @@
+//! The cluster's store and its credentials. All connections to it are the library's.
+
+use std::fs;
+use std::io;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::LockManager;
+use crate::node::NodeBuilder;
+use crate::node::cluster::{Cluster, ClusterBuilder, Etcd, Postgres, Registry, Store, StoreError};
+use crate::reservation::{self, ConnectError, Tls, TlsError};
+use crate::server::error::{ErrorKind, ServerError};
+use crate::server::syntax::store_url::StoreUrl;
+use crate::server::syntax::{check_password, check_user_name};
+
+/// The timeout of a connection attempt or a request of the registry.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+/// It has no `Debug`, since it may have passwords.
+#[derive(Clone, Default)]
+pub(super) struct StoreOptions {
+    pub(super) url: String,
+    /// A name and a password.
+    pub(super) user: Option<(String, String)>,
+    pub(super) authorities: Option<PathBuf>,
+    /// A certificate chain and its key.
+    pub(super) identity: Option<(PathBuf, PathBuf)>,
+}
+
+/// [`StoreOptions`] that were checked.
+#[derive(Clone)]
+pub(super) struct StoreConfig {
+    /// With the user, for `PostgreSQL`.
+    url: StoreUrl,
+    user: Option<(String, String)>,
+    tls: Option<Tls>,
+}
+
+/// One of the library's stores. It has not connected yet.
+pub(super) enum AnyStore {
+    Etcd(Etcd),
+    Postgres(Postgres),
+}
+
+impl StoreOptions {
+    /// Reads the certificates.
+    pub(super) fn check(self) -> Result<StoreConfig, ServerError> {
+        let invalid = |option| move |cause: String| ServerError::invalid(option, cause);
+        let mut url: StoreUrl = self.url.parse().map_err(invalid("store"))?;
+        if let Some((name, password)) = &self.user {
+            check_user_name(name).map_err(invalid("store-user"))?;
+            check_password(password).map_err(invalid("store-password"))?;
+            if let StoreUrl::Postgres(config) = &mut url {
+                config.user(name).password(password);
+            }
+        }
+        let tls = match (&self.authorities, &self.identity) {
+            (Some(authorities), identity) => Some(tls(authorities, identity.as_ref())?),
+            (None, None) if !url.demands_tls() => None,
+            (None, _) => {
+                return Err(ServerError::invalid(
+                    "store-ca",
+                    "TLS to the store needs it: give the authority that has signed the store's certificate, or the system's bundle",
+                ));
+            }
+        };
+        Ok(StoreConfig {
+            url,
+            user: self.user,
+            tls,
+        })
+    }
+}
+
+fn tls(authorities: &Path, identity: Option<&(PathBuf, PathBuf)>) -> Result<Tls, ServerError> {
+    let unusable = |option, path: &Path, cause: &str| {
+        ServerError::new(ErrorKind::Tls, format!("{}: {cause}", path.display())).about(option)
+    };
+    let read =
+        |option, path| fs::read(path).map_err(|error| unusable(option, path, &error.to_string()));
+    let no_certificate = "the file has no certificate in PEM";
+    let tls = Tls::new(read("store-ca", authorities)?);
+    let tls = tls.map_err(|_| unusable("store-ca", authorities, no_certificate))?;
+    let Some((certificate, key)) = identity else {
+        return Ok(tls);
+    };
+    let tls = tls.identity(read("store-cert", certificate)?, read("store-key", key)?);
+    tls.map_err(|error| match error {
+        TlsError::Certificate => unusable("store-cert", certificate, no_certificate),
+        TlsError::Key => unusable(
+            "store-key",
+            key,
+            "the file has no unencrypted private key in PEM",
+        ),
+        other => unusable("store-cert", certificate, &other.to_string()),
+    })
+}
+
+impl StoreConfig {
+    /// The number of requests within which a registry has tried each server.
+    pub(super) fn servers(&self) -> usize {
+        match &self.url {
+            StoreUrl::Etcd { servers, .. } => servers.len(),
+            StoreUrl::Postgres(_) => 1,
+        }
+    }
+
+    fn endpoints(&self, servers: &[String]) -> Vec<String> {
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        servers
+            .iter()
+            .map(|server| format!("{scheme}://{server}"))
+            .collect()
+    }
+
+    /// The library's store for the cluster of that name.
+    pub(super) fn open(&self, cluster: &str) -> Result<AnyStore, ConnectError> {
+        // The library's names have no slashes.
+        let escape = |byte: u8| {
+            if byte.is_ascii_graphic() && !b"/%".contains(&byte) {
+                char::from(byte).to_string()
+            } else {
+                format!("%{byte:02x}")
+            }
+        };
+        let name: String = cluster.bytes().map(escape).collect();
+        Ok(match &self.url {
+            StoreUrl::Etcd { servers, .. } => {
+                let mut store = Etcd::new(self.endpoints(servers), &name)?;
+                if let Some((name, password)) = &self.user {
+                    store = store.user(name, password);
+                }
+                AnyStore::Etcd(self.tls.iter().fold(store, Etcd::tls))
+            }
+            StoreUrl::Postgres(config) => {
+                let store = Postgres::new((**config).clone(), &name)?;
+                AnyStore::Postgres(self.tls.iter().fold(store, Postgres::tls))
+            }
+        })
+    }
+
+    /// A manager with the reservation of that name. Blocks.
+    pub(super) fn reserve(&self, name: &str, term: Duration) -> io::Result<LockManager> {
+        let builder = LockManager::builder();
+        let builder = match &self.url {
+            StoreUrl::Etcd { servers, .. } => {
+                let mut options =
+                    reservation::Etcd::options(self.endpoints(servers), name).term(term);
+                if let Some((name, password)) = &self.user {
+                    options = options.user(name, password);
+                }
+                let options = self.tls.iter().fold(options, reservation::EtcdOptions::tls);
+                builder.reservation(options.connect().map_err(io::Error::other)?)
+            }
+            StoreUrl::Postgres(config) => {
+                let options = reservation::Postgres::options((**config).clone(), name).term(term);
+                let options = self
+                    .tls
+                    .iter()
+                    .fold(options, reservation::PostgresOptions::tls);
+                builder.reservation(options.connect().map_err(io::Error::other)?)
+            }
+        };
+        builder.build().map_err(io::Error::other)
+    }
+}
+
+impl AnyStore {
+    /// The place of the server's own records.
+    pub(super) fn into_registry(self) -> Registry {
+        match self {
+            Self::Etcd(store) => store.timeout(TIMEOUT).registry(),
+            Self::Postgres(store) => store.timeout(TIMEOUT).registry(),
+        }
+    }
+
+    /// Whether any node has a session. Blocks.
+    pub(super) fn has_members(&self) -> Result<bool, StoreError> {
+        let changes = match self {
+            Self::Etcd(store) => store.read(i64::MAX as u64),
+            Self::Postgres(store) => store.read(i64::MAX as u64),
+        };
+        Ok(!changes?.sessions.is_empty())
+    }
+
+    pub(super) fn into_member(self, node: NodeBuilder, address: &str) -> ClusterBuilder {
+        match self {
+            Self::Etcd(store) => Cluster::builder(node, store, address),
+            Self::Postgres(store) => Cluster::builder(node, store, address),
+        }
+    }
+}

@@ -1,0 +1,142 @@
+//! A cluster on stores that demand TLS, a client certificate and a password. Real time.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use super::cluster::{check, postgres_url, take};
+use super::options::{Launch, flags};
+use super::secured::{self, Certificates, PASSWORD};
+
+/// The flags with which a node trusts that authority, and shows its client certificate.
+pub(super) fn tls_flags(certificates: &Certificates) -> String {
+    let path = certificates.path().display();
+    format!("--store-ca {path}/ca.pem --store-cert {path}/client.pem --store-key {path}/client.key")
+}
+
+/// The user of etcd may use the keys that begin with `tenure`.
+fn node(store: &str, more: &str) -> Launch {
+    let all = format!("--cluster tenure-test --shards 4 --term 2 --store {store} {more}");
+    flags(&all.split_whitespace().collect::<Vec<_>>())
+}
+
+fn keeps_its_locks_through_a_crash(node: impl Fn() -> Launch) {
+    let mut launch = node();
+    let first = launch.start();
+    // Until the token of etcd's login has expired.
+    sleep(Duration::from_secs(3));
+    let tokens = take(&first);
+    first.kill();
+    check(&node().start(), &tokens);
+    assert!(!launch.log().contains(PASSWORD), "{}", launch.log());
+}
+
+/// `exits` also checks that the wrong password is not shown.
+fn is_refused_without_its_credentials(
+    store: &str,
+    certificates: &Certificates,
+    wrong_password: &str,
+) {
+    let (tls, stranger) = (tls_flags(certificates), Certificates::new());
+    node(
+        store,
+        &format!("{tls} --store-user app --store-password hunter2"),
+    )
+    .exits(1, wrong_password);
+    let login = format!("--store-user app --store-password {PASSWORD}");
+    let (own, other) = (certificates.path().display(), stranger.path().display());
+    node(store, &format!("{login} {tls} --store-ca {other}/ca.pem"))
+        .exits(1, "invalid peer certificate");
+    // Without a client certificate.
+    node(store, &format!("{login} --store-ca {own}/ca.pem")).exits(1, "--store ");
+}
+
+#[test]
+fn a_node_uses_an_etcd_with_tls_and_a_password() {
+    let certificates = Certificates::new();
+    let server = secured::etcd(&certificates);
+    let (closed, tls) = (secured::closed(), tls_flags(&certificates));
+    let store = format!("etcds://127.0.0.1:{},{}", closed.1, server.tls_endpoint());
+    keeps_its_locks_through_a_crash(|| {
+        node(&store, &format!("{tls} --store-user app")).variable("TENURE_STORE_PASSWORD", PASSWORD)
+    });
+    // An authority turns TLS on, whatever the scheme is.
+    let store = server.tls_endpoint().replace("https", "etcd");
+    is_refused_without_its_credentials(&store, &certificates, "invalid user ID or password");
+    node(&store, &tls).exits(1, "permission denied");
+}
+
+#[test]
+fn a_node_uses_a_postgres_with_tls_and_never_falls_back_to_plain_text() {
+    let certificates = Certificates::new();
+    let (server, tls) = (secured::postgres(&certificates), tls_flags(&certificates));
+    let store = format!(
+        "postgres://app:{PASSWORD}@127.0.0.1:{}/postgres?sslmode=require",
+        secured::port(&server)
+    );
+    node(&store, &tls).exits(1, "may create tables");
+    server.psql(&["GRANT CREATE ON SCHEMA public TO app"]);
+    keeps_its_locks_through_a_crash(|| node(&store, &tls));
+    is_refused_without_its_credentials(&store, &certificates, "password authentication failed");
+
+    let plain = super::servers::Postgres::start();
+    node(&postgres_url(&plain), &tls).exits(1, "does not support TLS");
+}
+
+#[test]
+fn credentials_for_the_store_that_are_incomplete_or_unreadable_stop_the_start() {
+    let (certificates, closed) = (Certificates::new(), secured::closed());
+    let (path, tls) = (certificates.path().display(), tls_flags(&certificates));
+    let address = format!("127.0.0.1:{}", closed.1);
+    for store in [
+        format!("etcds://{address}"),
+        format!("postgres://{address}?sslmode=require"),
+    ] {
+        node(&store, "").exits(1, "--store-ca: TLS to the store needs it");
+    }
+    for (more, code, expected) in [
+        (
+            "--store-user ann:hunter2".to_owned(),
+            2,
+            "--store-password is required",
+        ),
+        (
+            "--store-password hunter2".to_owned(),
+            2,
+            "--store-user is required",
+        ),
+        (
+            "--store-user ann --store-password a hunter2".to_owned(),
+            2,
+            "part of a password",
+        ),
+        (
+            "--store-ca a --store-cert b".to_owned(),
+            2,
+            "--store-key is required",
+        ),
+        (
+            "--store-cert b --store-key c".to_owned(),
+            2,
+            "--store-ca is required",
+        ),
+        ("--store-ca missing".to_owned(), 1, "--store-ca missing: "),
+        (
+            format!("--store-ca {path}/ca.key"),
+            1,
+            "ca.key: the file has no certificate",
+        ),
+        (
+            format!("{tls} --store-key {path}/ca.pem"),
+            1,
+            "no unencrypted private key",
+        ),
+        (
+            format!("{tls} --store-key {path}/ca.key"),
+            1,
+            "can't be used with that key",
+        ),
+    ] {
+        node(&format!("etcd://{address}"), &more).exits(code, expected);
+    }
+    flags(&["--in-memory", "--store-ca", "ca.pem"]).exits(2, "--store is required");
+}
