@@ -17,6 +17,7 @@ mod crowds;
 mod everyday;
 mod footprint;
 mod hand_over;
+mod journal;
 mod lasting;
 mod moves;
 mod nodes;
@@ -33,7 +34,9 @@ fn main() {
     lasting::run_if_child();
     let plan = Plan::from_args();
     // First, while the process has no freed memory that would hide its growth.
+    let weighed = journal::weigh(&plan);
     footprint::run(&plan);
+    drop(weighed);
     everyday::run(&plan);
     hand_over::run(&plan);
     crowds::run(&plan);
@@ -41,5 +44,6 @@ fn main() {
     pairs::run(&plan);
     moves::run(&plan);
     lasting::run(&plan);
+    journal::run(&plan);
     store::run(&plan);
 }

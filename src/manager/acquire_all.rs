@@ -345,7 +345,7 @@ impl<'m> AcquireAll<'m> {
             return Ok(None);
         }
         // A cut leaves them out too.
-        for (key, _) in held.iter() {
+        for (key, _) in &held {
             engine.note_renewal(*key);
         }
         // An export leaves out the keys of an unfinished set. It notes them before it looks at the session.

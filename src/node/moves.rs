@@ -17,8 +17,9 @@ use super::{Export, Node, ShardError, Span};
 impl Node {
     /// Opens a shard without leases, at `epoch`. Takes time in its slots, and in the logarithm of the shards.
     ///
-    /// The leases of a node that has crashed are lost. Their holders are fenced by the higher tokens. To keep a key
-    /// from two holders as well, wait for the end of that node's [term](Self::extend_term), or for its longest TTL.
+    /// Only a [`Journal`](super::Journal) keeps the leases of a node that has crashed. Without one, their holders are fenced by
+    /// the higher tokens. To keep a key from two holders as well, wait for the end of that node's [term](Self::extend_term), or
+    /// for its longest TTL.
     ///
     /// # Errors
     ///
@@ -28,7 +29,8 @@ impl Node {
         self.handler().open(&span.into(), epoch)
     }
 
-    /// Closes a shard that is open or frozen. Its waiters fail with `NotServed`. Its leases end, unless it was exported.
+    /// Closes a shard that is open or frozen. Its waiters fail with `NotServed`. Its leases end, unless it was exported
+    /// or has a [journal](super::Journal).
     ///
     /// Reads the whole table, unless the shard is frozen or the node has an [index](super::NodeBuilder::index_shards).
     ///
@@ -53,7 +55,8 @@ impl Node {
     /// Call it before [`tokens_left`](super::ShardInfo::tokens_left) reaches zero.
     ///
     /// While the shard's [term](Self::extend_term) has lapsed, an epoch that skips one ends its leases: another node may have
-    /// had that epoch. The same holds for a split and a merge.
+    /// had that epoch. The same holds for a split and a merge. With a [journal](super::Journal), the call fails with
+    /// [`NoAuthority`](ShardError::NoAuthority) instead: close the shard, and lead it again.
     ///
     /// # Errors
     ///
@@ -102,6 +105,7 @@ impl Node {
     /// # Errors
     ///
     /// [`StaleEpoch`](ShardError::StaleEpoch) if the epoch is not above both of theirs.
+    /// [`OtherJournal`](ShardError::OtherJournal) unless both have the same journal, or none.
     pub fn merge(
         &self,
         left: impl Into<Span>,

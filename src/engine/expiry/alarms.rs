@@ -64,7 +64,7 @@ impl<L: Layout> ExpiryHandler<'_, L> {
             return;
         }
         engine.with(engine.time.now(), |thread| {
-            self.alarm_within(thread, tick, job)
+            self.alarm_within(thread, tick, job);
         });
     }
 

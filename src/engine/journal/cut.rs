@@ -14,6 +14,7 @@ use super::delta::{Delta, Holder, Row, Section, Start, Version};
 use super::image::{Image, range_within};
 use super::log::{InFlight, Log, State};
 use super::notes::Core;
+use super::spans::SpanMap;
 use crate::checkpoint::SavedRange;
 use crate::engine::checkpoint::Saver;
 use crate::engine::observe::Surveyed;
@@ -126,18 +127,13 @@ impl<L: Layout> JournalHandler<'_, L> {
             sections = self.read_next(log, state);
         }
         state.cuts += 1;
-        let mut keys = vec![];
+        let (mut keys, mut spans) = (vec![], SpanMap::default());
         for section in &sections {
             keys.extend(section.rows.iter().map(|(key, _)| *key));
-            if let Some(led) = state.led.get_mut(&section.span) {
-                led.last_cut = state.cuts;
-            }
+            spans.insert(section.span.clone(), ());
         }
         keys.sort_unstable();
-        let spans = sections
-            .iter()
-            .map(|section| section.span.clone())
-            .collect();
+
         state.in_flight = Some(InFlight { spans, keys });
         let source = (log.origin, state.cuts);
         Some(Delta { source, sections })

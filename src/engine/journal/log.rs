@@ -63,8 +63,7 @@ pub(super) struct State {
 #[derive(Debug, Default)]
 pub(super) struct Led {
     pub(super) epoch: u64,
-    /// The last cut with a section for it, or for a shard that it was split from or merged from.
-    pub(super) last_cut: u64,
+
     /// Keep the names of the keys in its image, so that the note of a release finds the way (`routing/names.rs`).
     pub(super) pins: HashMap<Key, Arc<str>, foldhash::fast::RandomState>,
 }
@@ -72,7 +71,8 @@ pub(super) struct Led {
 /// The delta of the last cut, until it is applied.
 #[derive(Debug)]
 pub(super) struct InFlight {
-    pub(super) spans: Vec<Span>,
+    /// Those of its sections, as far as they have been led ever since.
+    pub(super) spans: SpanMap<()>,
     /// Sorted.
     pub(super) keys: Vec<Key>,
 }
@@ -117,6 +117,13 @@ impl Log {
             is_led: state.led.overlapping(span).next().is_some(),
         };
         state.images.iter().map(summary).collect()
+    }
+
+    /// Called when the gate of a shard has closed, before its leases go.
+    pub(in crate::engine) fn closed(&self, span: &Span, refusal: NotServed) {
+        self.state.lock().stop_leading(span);
+        self.fail_waits_in(span, refusal);
+        self.wake_cutters();
     }
 
     /// Whether it leads a part of the span.
@@ -289,11 +296,6 @@ impl State {
         Outcome::Applied
     }
 
-    /// Whether the delta in flight has a section for that shard, which is still led.
-    pub(super) fn is_in_flight(&self, led: &Led) -> bool {
-        self.in_flight.is_some() && led.last_cut == self.cuts
-    }
-
     /// Stops leading the shards that overlap the span, and returns them.
     pub(super) fn stop_leading(&mut self, span: &Span) -> Vec<Span> {
         let spans: Vec<_> = self
@@ -305,19 +307,14 @@ impl State {
         for span in &spans {
             self.new.remove(span);
         }
-        // A delta that matters to no shard any more may never commit.
-        let matters = |span| {
-            self.led
-                .overlapping(span)
-                .any(|(_, led)| self.is_in_flight(led))
-        };
-        if self
-            .in_flight
-            .as_ref()
-            .is_some_and(|delta| !delta.spans.iter().any(matters))
-        {
-            self.in_flight = None;
+        if let Some(delta) = &mut self.in_flight {
+            for span in spans.iter().chain([span]) {
+                delta.spans.take(span, |(), _| ());
+            }
         }
+        // A delta that matters to no shard any more may never commit.
+        self.in_flight
+            .take_if(|delta| delta.spans.iter().next().is_none());
         spans
     }
 }
@@ -358,10 +355,13 @@ impl<L: Layout> JournalHandler<'_, L> {
                 state.gaps.insert(span.clone(), newest);
                 result = result.and(Err(gap_at(&span, version)));
             }
-            for (own, led) in state.led.overlapping(&span) {
-                let expected = match is_awaited && state.is_in_flight(led) {
-                    true => Outcome::Applied,
-                    false => Outcome::Ignored,
+            let awaited = state.in_flight.as_ref().filter(|_| is_awaited);
+            for (own, _) in state.led.overlapping(&span) {
+                let part = own.within(&span).zip(awaited);
+                let expected = if part.is_some_and(|(part, delta)| delta.spans.covers(&part)) {
+                    Outcome::Applied
+                } else {
+                    Outcome::Ignored
                 };
                 if outcome != expected {
                     deposed.push(own.clone());
@@ -486,13 +486,6 @@ impl<L: Layout> JournalHandler<'_, L> {
         self.node.close_led(log, &spans)
     }
 
-    /// Called when the gate of a shard has closed, before its leases go.
-    pub(in crate::engine) fn closed(self, log: &Log, span: &Span, refusal: NotServed) {
-        log.state.lock().stop_leading(span);
-        log.fail_waits_in(span, refusal);
-        log.wake_cutters();
-    }
-
     /// Called when these shards have taken the place of those in `whole`.
     pub(in crate::engine) fn reshaped(self, log: &Log, whole: &Span, spans: &[&Span], epoch: u64) {
         let mut state = log.state.lock();
@@ -507,7 +500,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         {
             return;
         }
-        let last_cut = old.iter().map(|(_, led)| led.last_cut).max().unwrap_or(0);
+
         let pins: Vec<_> = old.into_iter().flat_map(|(_, led)| led.pins).collect();
         for &span in spans {
             let is_inside = |key| {
@@ -518,7 +511,6 @@ impl<L: Layout> JournalHandler<'_, L> {
             let own = pins.iter().filter(|(key, _)| is_inside(*key) == Some(true));
             let led = Led {
                 epoch,
-                last_cut,
                 pins: own.cloned().collect(),
             };
             state.led.insert(span.clone(), led);

@@ -87,7 +87,7 @@ impl<L: Layout> Engine<L> {
     #[inline(never)]
     fn note_renewal_slow(&self, key: Key) {
         self.with(self.time.now(), |thread| {
-            self.table.note_change(thread, key)
+            self.table.note_change(thread, key);
         });
     }
 }

@@ -136,21 +136,22 @@ impl<L: Layout> JournalHandler<'_, L> {
                 None => return Commit::failed(Undurable::Lost(lock)),
             }
         }
-        self.wait(wanted, until, true)
+        self.wait(&wanted, until, true)
     }
 
     /// Waits for those of the locks that are in shards with a journal.
     pub(crate) fn wait_for_journaled(self, locks: &[LockName]) -> Arc<Commit> {
         let locate = |&lock: &LockName| Some((self.engine.forward().span_of(lock)?, Some(lock)));
-        self.wait(locks.iter().filter_map(locate).collect(), u64::MAX, false)
+        let wanted: Vec<_> = locks.iter().filter_map(locate).collect();
+        self.wait(&wanted, u64::MAX, false)
     }
 
     /// Waits for all changes in a span.
     pub(crate) fn flush(self, span: Span) -> Arc<Commit> {
-        self.wait(vec![(span, None)], u64::MAX, true)
+        self.wait(&[(span, None)], u64::MAX, true)
     }
 
-    fn wait(self, wanted: Vec<Wanted>, until: u64, is_strict: bool) -> Arc<Commit> {
+    fn wait(self, wanted: &[Wanted], until: u64, is_strict: bool) -> Arc<Commit> {
         let _postponed = postpone();
         let (map, time) = (self.node.routes.map(), &self.engine.time);
         let mut by_log = BTreeMap::<_, (Arc<Log>, Vec<Wanted>)>::new();

@@ -198,7 +198,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             .store(true, Ordering::SeqCst);
         self.routes.change(span, |map| {
             map.update(span, |record| {
-                record.exported_for = record.exported_for.max(epochs.1)
+                record.exported_for = record.exported_for.max(epochs.1);
             });
         });
         self.routes.await_calls();
@@ -307,7 +307,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         }
         let refusal = self.shut(span, ShardState::Closed);
         if let Some(log) = journal {
-            self.journals().closed(&log, span, refusal);
+            log.closed(span, refusal);
         }
         // A call that has found the shard open must still find its lease.
         self.routes.await_calls();

@@ -96,6 +96,7 @@ mod following;
 mod freezes;
 mod handing;
 mod indexed;
+mod journals;
 mod late;
 mod light;
 mod modes;

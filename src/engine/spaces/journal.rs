@@ -14,7 +14,7 @@ use crate::types::{Interval, Key};
 impl<L: Layout> SpaceHandler<'_, L> {
     pub(in crate::engine) fn note_holder(self, space: &SpaceCore, name: LockName, core: Core) {
         self.with(space, |locked| {
-            locked.note_present(name, || RangeChange::Listed(core))
+            locked.note_present(name, || RangeChange::Listed(core));
         });
     }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 pub use self::next::NextDelta;
 pub use self::raft::RaftEpochs;
-use super::{Node, ShardError, Span};
+use super::{Node, NotServed, ShardError, ShardState, Span};
 use crate::engine::journal::{JournalHandler, Log};
 use crate::error::DurableError;
 use crate::manager::{Durable, Flush};
@@ -260,21 +260,14 @@ impl Node {
     pub fn durable(&self, key: impl ToKey, token: FencingToken) -> Durable {
         let (engine, raw) = (self.locks.engine(), self.key(&key));
         let _pin = engine.shards().pin(raw, &key);
-        let refusal = engine
-            .spaces()
-            .of(raw)
-            .is_none()
-            .then(|| engine.shards().check(raw).err());
-        match refusal.flatten() {
-            Some(super::NotServed {
-                state: state @ super::ShardState::Unrouted,
-                epoch,
-            }) => Durable::failed(engine, DurableError::NotServed { state, epoch }),
-            _ => {
-                let deadline = engine.transactions().deadline(raw, token.get());
-                Durable::new(engine, &[(raw, token.get())], deadline.unwrap_or(u64::MAX))
-            }
+        if let Err(NotServed { state, epoch }) = engine.shards().check(raw)
+            && state == ShardState::Unrouted
+            && engine.spaces().of(raw).is_none()
+        {
+            return Durable::failed(engine, DurableError::NotServed { state, epoch });
         }
+        let deadline = engine.transactions().deadline(raw, token.get());
+        Durable::new(engine, &[(raw, token.get())], deadline.unwrap_or(u64::MAX))
     }
 
     /// Waits until all that this node has done in `span` so far is durable: releases, too.

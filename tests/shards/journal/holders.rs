@@ -63,6 +63,32 @@ fn a_transaction_is_told_of_a_lock_that_has_not_survived() {
 }
 
 #[test]
+fn a_transaction_goes_on_with_one_log_of_a_node_that_has_resigned_from_another() {
+    let clock = ManualClock::new();
+    let node = node(BY_CALLER, &clock);
+    let journals = [0, 1].map(|_| Journal::new(&node));
+    let locks = [0, 1].map(|slot| {
+        journals[slot as usize].lead(slot, 1).unwrap();
+        let key = node.shard(slot).key("a");
+        (key, part(&node).try_lock(key, Mode::Exclusive).unwrap())
+    });
+    journals[1].resign();
+    for _ in 0..3 {
+        clock.advance(20 * SECOND);
+        let kept = part(&node).keep_alive().wait();
+        assert!(matches!(kept, Err(TransactionError::Moved { token, .. }) if token == locks[1].1));
+    }
+    let prepared = part(&node).prepare([locks[0]]);
+    while let Some(delta) = journals[0].cut() {
+        journals[0].apply(&delta).unwrap();
+    }
+    assert_eq!(
+        (prepared.wait(), part(&node).commit([locks[0]]).wait()),
+        (Ok(()), Ok(()))
+    );
+}
+
+#[test]
 fn a_lock_that_was_lost_before_the_takeover_stays_lost() {
     let group = Group::new(HASHED, ALL);
     part(&group[0]).try_lock("a", Mode::Shared).unwrap();

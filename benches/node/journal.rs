@@ -1,0 +1,244 @@
+//! The costs of a journal: of a pair, a takeover, and an idle shard.
+
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use tenure::node::{Journal, Routing, Span};
+use tenure::{Mode, Node};
+use tenure_benches::measure::statistics::quantile;
+use tenure_benches::measure::{Budget, Kind, Lane, interleave};
+
+use crate::footprint::usage;
+use crate::nodes::{self, Long, Name, Numbers, OWNER, TTL, shard_of};
+use crate::plan::{Plan, Table, Target};
+use crate::rounds::Calm;
+
+const SHARDS: u32 = 256;
+const BY_CALLER: Routing = Routing::Caller { slots: SHARDS };
+const BETWEEN_CUTS: Duration = Duration::from_millis(1);
+
+/// A node, and the journal of its replica.
+struct Replica {
+    node: Node,
+    journal: Journal,
+}
+
+impl Replica {
+    fn new(routing: Routing) -> Self {
+        let node = nodes::builder(routing).build().expect("valid options");
+        let journal = Journal::new(&node);
+        Self { node, journal }
+    }
+
+    /// It leads the shards of that node.
+    fn like(node: &Node) -> Self {
+        let replica = Self::new(node.routing());
+        for shard in node.shards() {
+            replica.journal.lead(shard.span, 1).expect("closed");
+        }
+        replica
+    }
+
+    /// Cuts until nothing is left, and applies each delta here and on the others.
+    fn commit(&self, others: &[&Self]) {
+        while let Some(delta) = self.journal.cut() {
+            for replica in [self].iter().chain(others) {
+                replica.journal.apply(&delta).expect("in order");
+            }
+        }
+    }
+}
+
+/// The result has to be kept, so that no later measurement reuses its memory.
+pub(crate) fn weigh(plan: &Plan) -> impl Sized + use<> {
+    const SHARDS: u32 = 10_000;
+    let mut table = Table::new(plan, "journal, idle shard", ["", "", "bytes"]);
+    let routing = Routing::Caller { slots: SHARDS };
+    let mut measure = |name: &str, build: &dyn Fn() -> Replica| {
+        let before = usage().filter(|_| table.wants(name))?;
+        let replica = build();
+        let bytes = (usage()?.kibibytes - before.kibibytes) * 1024.0 / f64::from(SHARDS);
+        table.print(name, &[bytes], Target::AtMost(2048.0));
+        Some(replica)
+    };
+    let log = std::cell::RefCell::new(vec![]);
+    let leader = measure("on its leader", &|| {
+        let replica = Replica::new(routing);
+        for shard in 0..SHARDS {
+            replica.journal.lead(shard, 1).expect("closed");
+            let lease = replica.node.shard(shard).try_acquire(1, OWNER, TTL);
+            replica.commit(&[]);
+            drop(lease);
+            replica.commit(&[]);
+        }
+        assert_eq!(replica.journal.cut(), None, "an entry at rest");
+        replica
+    });
+    let snapshots =
+        (0..SHARDS).filter_map(|shard| Some(leader.as_ref()?.journal.snapshot_of(shard)));
+    log.borrow_mut().extend(snapshots);
+    let follower = leader.as_ref().and_then(|_| {
+        measure("on a follower", &|| {
+            let replica = Replica::new(routing);
+            for entry in log.borrow().iter() {
+                replica.journal.apply(entry).expect("a snapshot");
+            }
+            replica
+        })
+    });
+    (leader, follower, log)
+}
+
+pub(crate) fn run(plan: &Plan) {
+    pairs(plan);
+    takeovers(plan);
+}
+
+fn pairs(plan: &Plan) {
+    let columns = ["with, ns", "without, ns", "speed"];
+    let mut table = Table::new(plan, "journal, cuts each millisecond", columns);
+    let by_caller = |node: &Node, key| nodes::pair_in(node, shard_of(key, SHARDS), key);
+    let target = Target::AtLeast(0.6);
+    for threads in [1, 2] {
+        let mut row =
+            |name: &str, build: fn(u32) -> Node, operation: &(dyn Operation + Sync), target| {
+                let name = format!("{name}, {threads} thread(s)");
+                if table.wants(&name) {
+                    let plain = build(SHARDS);
+                    let figures = operation.compare(plan, threads, &Replica::like(&plain), &plain);
+                    table.print(&name, &figures, target);
+                }
+            };
+        row("pair, Caller", nodes::by_caller, &by_caller, target);
+        row(
+            "pair, Hashed",
+            nodes::hashed,
+            &|node: &Node, key: u64| key.pair(node),
+            target,
+        );
+        let long = |node: &Node, key| Long::of(key).pair(node);
+        row(
+            "pair, Ranges, 40-byte keys",
+            nodes::of_ranges::<Long>,
+            &long,
+            target,
+        );
+        row("ten locks, Caller", nodes::by_caller, &ten, Target::None);
+    }
+    let name = "pair in a shard without one, beside one with it";
+    if table.wants(name) {
+        let (mixed, plain) = (Replica::new(BY_CALLER), nodes::by_caller(SHARDS));
+        mixed.journal.lead(0, 1).expect("closed");
+        mixed.node.open(1..SHARDS, 1).expect("closed");
+        let others = |node: &Node, key| nodes::pair_in(node, shard_of(key, SHARDS).max(1), key);
+        table.print(name, &others.compare(plan, 1, &mixed, &plain), Target::None);
+    }
+}
+
+fn ten(node: &Node, number: u64) -> bool {
+    let mut transaction = node.shard(shard_of(number, SHARDS)).transaction(OWNER, TTL);
+    let mut keys = (0..10).map(|row| number ^ row << 8);
+    keys.all(|key| transaction.try_lock(key, Mode::Exclusive).is_ok())
+        && transaction.commit().is_ok()
+}
+
+/// A call for a random number. Each gets a loop of its own, in which it is inlined.
+trait Operation {
+    /// The nanoseconds with a journal and without one, and the speed of the first as a part of that of the second.
+    fn compare(&self, plan: &Plan, threads: usize, leader: &Replica, plain: &Node) -> [f64; 3];
+}
+
+impl<F: Fn(&Node, u64) -> bool + Sync> Operation for F {
+    fn compare(&self, plan: &Plan, threads: usize, leader: &Replica, plain: &Node) -> [f64; 3] {
+        let (rounds, budget) = if plan.test {
+            (1, Budget::Operations(100))
+        } else {
+            (61, Budget::Time(Duration::from_millis(20)))
+        };
+        // The thread that cuts runs only during the turns of its node, and so slows down no other.
+        let (running, is_done) = (AtomicUsize::new(0), AtomicBool::new(false));
+        thread::scope(|scope| {
+            let cutter = scope.spawn(|| {
+                while !is_done.load(Ordering::Acquire) {
+                    if running.load(Ordering::Acquire) == 0 {
+                        thread::park();
+                    } else if let Some(delta) = leader.journal.cut() {
+                        leader.journal.apply(&delta).expect("in order");
+                    }
+                    thread::sleep(BETWEEN_CUTS);
+                }
+            });
+            let (running, cutter) = (&running, cutter.thread());
+            let lanes = [(&leader.node, 1), (plain, 0)].map(|(node, cutters)| Lane {
+                name: "tenure",
+                kind: Kind::Tenure,
+                run: Box::new(move |seat| {
+                    running.fetch_add(cutters, Ordering::Release);
+                    cutter.unpark();
+                    let mut numbers = Numbers::new(seat.thread, seat.round);
+                    let measured = seat.measure(|| self(node, numbers.draw()));
+                    running.fetch_sub(cutters, Ordering::Release);
+                    measured
+                }),
+            });
+            let tracks = interleave(&lanes, threads, rounds, budget);
+            is_done.store(true, Ordering::Release);
+            cutter.unpark();
+            Calm::new("journal", &tracks).compare(&tracks[0], &tracks[1])
+        })
+    }
+}
+
+/// From the call of `lead` until its first delta is applied, on a follower that has never led.
+fn takeovers(plan: &Plan) {
+    let mut table = Table::new(plan, "journal, takeover", ["", "longest, ms", "median, ms"]);
+    let (all, target) = (Span::keys("", ""), Target::AtMost(50.0));
+    let rows: [(&str, u64, fn(&Node, u64), Target); 3] = [
+        ("10,000 leases, 40-byte keys", 10_000, lease, target),
+        ("10,000 locks of 1,000 transactions", 10_000, lock, target),
+        ("100,000 leases, 40-byte keys", 100_000, lease, Target::None),
+    ];
+    for (name, count, acquire, target) in rows {
+        if !table.wants(name) {
+            continue;
+        }
+        let (leader, count) = (
+            Replica::new(Routing::Ranges),
+            if plan.test { 100 } else { count },
+        );
+        leader.journal.lead(&all, 1).expect("closed");
+        (0..count).for_each(|number| acquire(&leader.node, number));
+        leader.commit(&[]);
+        let take_over = |_| {
+            let follower = Replica::new(Routing::Ranges);
+            follower
+                .journal
+                .apply(&leader.journal.snapshot())
+                .expect("a snapshot");
+            let start = Instant::now();
+            follower.journal.lead(&all, 2).expect("closed");
+            follower.commit(&[]);
+            let time = start.elapsed();
+            assert_eq!(follower.node.len() as u64, count);
+            time.as_secs_f64() * 1e3
+        };
+        let times: Vec<f64> = (0..if plan.test { 1 } else { 11 }).map(take_over).collect();
+        table.print(
+            name,
+            &[quantile(&times, 1.0), quantile(&times, 0.5)],
+            target,
+        );
+    }
+}
+
+fn lease(node: &Node, number: u64) {
+    let lease = node.try_acquire(format!("{number:040}"), OWNER, TTL);
+    let _ = lease.expect("free").detach();
+}
+
+fn lock(node: &Node, number: u64) {
+    let part = node.transaction_by_id(tenure::HolderId::new(number / 10, 1), TTL);
+    part.try_lock(format!("{number:040}"), Mode::Exclusive)
+        .expect("free");
+}

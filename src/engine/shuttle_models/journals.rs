@@ -1,0 +1,168 @@
+//! Notes against cuts (`engine/journal`): once all is cut and applied, the image has what the node has.
+
+use super::*;
+use crate::engine::journal::{Delta, Log, Row};
+use crate::routing::{Routes, Routing, Span};
+use crate::types::HolderId;
+use crate::{Mode, TransactionPart};
+
+/// A node whose only shard has a journal.
+fn journaled() -> (Arc<World>, Arc<Log>) {
+    let world = World::closed(Routes::new(Routing::Hashed { slots: 1 }, 20, None), false);
+    let log = Log::new(LONG);
+    assert_eq!(world.shards().lead(&log, &Span::from(0), 1), Ok(()));
+    world.commit(&log);
+    (world, log)
+}
+
+impl World {
+    /// Cuts and applies until nothing is left.
+    fn commit(&self, log: &Arc<Log>) {
+        let journals = self.shards().journals();
+        while let Some(delta) = journals.cut(log) {
+            assert_eq!(journals.apply(log, delta), Ok(()));
+        }
+    }
+
+    fn image(&self, log: &Log) -> Delta {
+        self.shards().journals().snapshot(log, None)
+    }
+
+    /// The tokens and deadlines that the image has for the key.
+    fn shipped(&self, log: &Log) -> Vec<(u64, u64)> {
+        let rows = self.image(log).sections.remove(0).rows.into_iter();
+        let own = rows.filter(|(key, _)| *key == Key::from_raw(KEY.into()));
+        let leases = own.flat_map(|(_, row): (Key, Row)| row.leases);
+        leases.map(|lease| (lease.token, lease.remaining)).collect()
+    }
+
+    fn held(&self) -> Vec<(u64, u64)> {
+        let holders = self.locks.holders(KEY).into_iter();
+        holders
+            .map(|holder| (holder.token.get(), holder.deadline.as_nanos()))
+            .collect()
+    }
+}
+
+#[test]
+fn shuttle_a_change_is_in_a_cut_or_noted_for_the_next() {
+    check(|| {
+        let (world, log) = journaled();
+        let holder = world.spawn(|world| {
+            // The thread's first call takes the slow path, and later ones the fast one.
+            drop(world.locks.try_acquire(OTHER, 1, LONG));
+            if toss() {
+                drop(world.locks.try_acquire(KEY, 1, LONG));
+            }
+            let lease = world.locks.try_acquire(KEY, 1, 5 * TICK).expect("free");
+            if toss() {
+                lease.renew(LONG).expect("live");
+            }
+            if toss() {
+                let _ = lease.detach();
+            }
+        });
+        world.commit(&log);
+        world.commit(&log);
+        join(holder);
+        world.commit(&log);
+        assert_eq!(world.shipped(&log), world.held());
+    });
+}
+
+#[test]
+fn shuttle_a_hand_over_is_in_a_cut_or_noted_for_the_next() {
+    check(|| {
+        let (world, log) = journaled();
+        let lease = world
+            .locks
+            .try_acquire(KEY, 1, LONG)
+            .expect("free")
+            .into_owned();
+        let waiter = world.spawn(|world| {
+            let lease = world.locks.acquire(KEY, 2, LONG).wait().expect("its turn");
+            if toss() {
+                let _ = lease.detach();
+            }
+        });
+        let releaser = thread::spawn(move || drop(lease));
+        world.commit(&log);
+        join(releaser);
+        world.commit(&log);
+        join(waiter);
+        world.commit(&log);
+        assert_eq!(world.shipped(&log), world.held());
+    });
+}
+
+#[test]
+fn shuttle_a_heartbeat_is_in_a_cut_or_noted_for_the_next() {
+    check(|| {
+        let (world, log) = journaled();
+        let session = world
+            .locks
+            .session(1, 9 * TICK)
+            .expect("valid")
+            .into_owned();
+        let _ = session.try_acquire(KEY).expect("free").detach();
+        world.clock.advance(TICK);
+        let keeper = thread::spawn(move || session.keep_alive().map(|_| session));
+        world.commit(&log);
+        let _session = join(keeper).expect("live");
+        world.commit(&log);
+        assert_eq!(world.shipped(&log), world.held());
+    });
+}
+
+/// A wait that ends well has its lock in the image, also if the shard closes during a cut. No wait is left behind.
+#[test]
+fn shuttle_a_durable_lock_outlives_the_close_of_its_shard() {
+    check(|| {
+        let (world, log) = journaled();
+        let cutter = {
+            let log = Arc::clone(&log);
+            world.spawn(move |world| (0..2).for_each(|_| world.commit(&log)))
+        };
+        let holder = world.spawn(|world| {
+            let lease = world.locks.try_acquire(KEY, 1, LONG).ok()?;
+            let durable = lease.durable();
+            Some((durable, lease.detach()))
+        });
+        assert_eq!(world.shards().close(&[Span::from(0)]), Ok(()));
+        join(cutter);
+        if let Some((durable, token)) = join(holder)
+            && let Ok(until) = durable.now().expect("the close has answered it")
+        {
+            assert_eq!(world.shipped(&log), [(token.get(), until.as_nanos())]);
+        }
+    });
+}
+
+/// Each image on the way has exactly one lock of the range: the shared one, or the one that has replaced it.
+#[test]
+fn shuttle_no_cut_falls_between_a_range_and_its_upgrade() {
+    check(|| {
+        let (world, log) = journaled();
+        let lock = |world: &World, step, mode| {
+            let part = TransactionPart::new(&world.engine, HolderId::new(1, 1), LONG, None);
+            let locked = part
+                .at_step(step)
+                .try_lock_range(&world.locks.space(KEY), 1..9, mode);
+            locked.expect("free");
+        };
+        lock(&world, 1, Mode::Shared);
+        world.commit(&log);
+        let upgrader = world.spawn(move |world| {
+            lock(world, 2, Mode::Shared);
+            lock(world, 3, Mode::Exclusive);
+        });
+        let journals = world.shards().journals();
+        for _ in 0..3 {
+            if let Some(delta) = journals.cut(&log) {
+                assert_eq!(journals.apply(&log, delta), Ok(()));
+            }
+            assert_eq!(world.image(&log).sections[0].ranges.len(), 1);
+        }
+        join(upgrader);
+    });
+}
