@@ -1,0 +1,61 @@
+//! A replicated key-value store whose locks outlive their leader. `README.md` says where to begin.
+
+mod client;
+mod locks;
+mod proof;
+mod protocol;
+mod raft;
+
+mod rows;
+mod server;
+
+use anyhow::{Context, Result, bail};
+
+const USAGE: &str = "\
+Usage: tenure-kv                         kill a leader in the middle of a transaction
+       tenure-kv kills N [--broken]      kill N nodes under load, and check all that was acknowledged
+       tenure-kv bench [ROUNDS]          compare the journal with one log entry for each lock
+Option: --election-timeout MS            raise it on a slow machine";
+
+#[tokio::main]
+async fn main() -> Result<()> {
+    let mut arguments: Vec<String> = std::env::args().skip(1).collect();
+    let is_broken = arguments
+        .extract_if(.., |argument| argument == "--broken")
+        .count()
+        > 0;
+    let mut election_timeout = 200;
+    if let Some(at) = arguments
+        .iter()
+        .position(|argument| argument == "--election-timeout")
+    {
+        let value = arguments.drain(at..arguments.len().min(at + 2)).nth(1);
+        election_timeout = value
+            .and_then(|value| value.parse().ok())
+            .filter(|&value| value >= 20)
+            .context(USAGE)?;
+    }
+    let cluster =
+        |snapshot_interval| proof::Cluster::start(election_timeout, snapshot_interval, is_broken);
+    match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
+        [] => proof::demo(cluster(500)?).await,
+        ["kills", count] => proof::kills(cluster(500)?, count.parse().context(USAGE)?).await,
+        ["bench"] => proof::bench(cluster(100_000)?, 5).await,
+        ["bench", rounds] => proof::bench(cluster(100_000)?, rounds.parse().context(USAGE)?).await,
+        // The commands above start it.
+        ["node", id, directory, snapshot_interval, ref addresses @ ..] => {
+            let options = raft::Options {
+                id: id.parse()?,
+                addresses: &addresses
+                    .iter()
+                    .map(|address| address.parse())
+                    .collect::<Result<Vec<_>, _>>()?,
+                directory: directory.as_ref(),
+                election_timeout,
+                snapshot_interval: snapshot_interval.parse()?,
+            };
+            server::serve(options, is_broken).await
+        }
+        _ => bail!(USAGE),
+    }
+}

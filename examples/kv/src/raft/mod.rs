@@ -1,0 +1,173 @@
+//! The plumbing of `openraft`: nothing here uses `tenure`.
+
+mod log;
+mod machine;
+pub(crate) mod network;
+
+use std::collections::BTreeSet;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use anyhow::Result;
+use openraft::async_runtime::WatchReceiver;
+use openraft::impls::ProgressResponder;
+use openraft::metrics::RaftServerMetrics;
+use openraft::vote::leader_id_std::CommittedLeaderId;
+use openraft::{Config, ReadPolicy, SnapshotPolicy};
+
+use self::log::Log;
+use self::machine::Machine;
+use self::network::Peers;
+use self::types::Types;
+use crate::locks::Group;
+use crate::protocol::{Answer, Entry, Refusal, Reply};
+
+mod types {
+    use crate::protocol::{Entry, Reply};
+
+    openraft::declare_raft_types!(
+        pub(crate) Types:
+            D = Entry,
+            R = Reply,
+            Node = (),
+            LeaderId = openraft::impls::leader_id_std::LeaderId<u64, u64>,
+    );
+}
+
+/// The options of one node.
+#[derive(Clone, Copy)]
+pub(crate) struct Options<'o> {
+    pub(crate) id: u64,
+    pub(crate) addresses: &'o [SocketAddr],
+    pub(crate) directory: &'o Path,
+    /// A follower stands for election after 1.5 to 2 times this many milliseconds without its leader.
+    pub(crate) election_timeout: u64,
+    /// The number of entries between two snapshots.
+    pub(crate) snapshot_interval: u64,
+}
+
+#[derive(Clone)]
+pub(crate) struct Raft(openraft::Raft<Types, Machine>);
+
+fn leader_term(metrics: &RaftServerMetrics<Types>) -> Option<u64> {
+    metrics
+        .state
+        .is_leader()
+        .then_some(metrics.vote.leader_id.term)
+}
+
+impl Raft {
+    /// Starts a group's replica from its files, or founds the group.
+    pub(crate) async fn start(
+        options: Options<'_>,
+        number: usize,
+        group: Arc<Group>,
+    ) -> Result<Self> {
+        let config = Config {
+            heartbeat_interval: options.election_timeout / 4,
+            election_timeout_min: options.election_timeout / 2,
+            election_timeout_max: options.election_timeout,
+            install_snapshot_timeout: 10_000,
+            max_payload_entries: 4096,
+            snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_interval),
+            max_in_snapshot_log_to_keep: options.snapshot_interval / 10,
+            enable_pre_vote: Some(true),
+            backoff: "10ms 20ms ...40ms".to_owned(),
+            // A node that has restarted needs a new term: its epoch must not be used twice.
+            enable_leader_restore: Some(false),
+            ..Config::default()
+        };
+        let file = |kind| options.directory.join(format!("{kind}-{number}"));
+        let (log, machine) = (
+            Log::open(file("log"))?,
+            Machine::open(file("snapshot"), group)?,
+        );
+        let peers = Peers {
+            addresses: options.addresses.to_vec(),
+            group: number,
+        };
+        let raft = openraft::Raft::new(
+            options.id,
+            Arc::new(config.validate()?),
+            peers,
+            log,
+            machine,
+        )
+        .await?;
+        let members: BTreeSet<u64> = (0..options.addresses.len() as u64).collect();
+        if options.id as usize == number % members.len() && !raft.is_initialized().await? {
+            raft.initialize(members).await?;
+        }
+        Ok(Self(raft))
+    }
+
+    /// The term in which this node is the leader, as far as it knows.
+    pub(crate) fn leader_term(&self) -> Option<u64> {
+        leader_term(&self.0.server_metrics().borrow_watched())
+    }
+
+    /// Waits until this node is the leader, and returns its term. Fails if Raft has stopped.
+    pub(crate) async fn elected(&self) -> Result<u64> {
+        let mut metrics = self.0.server_metrics();
+        loop {
+            if let Some(term) = self.leader_term() {
+                return Ok(term);
+            }
+            if metrics.changed().await.is_err() {
+                anyhow::bail!(
+                    "Raft has stopped: {:?}",
+                    self.0.metrics().borrow_watched().running_state
+                );
+            }
+        }
+    }
+
+    pub(crate) async fn deposed(&self, term: u64) {
+        let mut metrics = self.0.server_metrics();
+        _ = metrics
+            .wait_until(|metrics| leader_term(metrics) != Some(term))
+            .await;
+    }
+
+    /// Appends the entry as the leader of `term`, and returns what applying it has returned.
+    pub(crate) async fn propose(&self, term: u64, entry: Entry) -> Reply {
+        self.submit(term, entry, true).await
+    }
+
+    pub(crate) async fn submit(&self, term: u64, entry: Entry, wait: bool) -> Reply {
+        while self.leader_term() == Some(term) {
+            let (responder, applied) = ProgressResponder::complete_only();
+            let write = self
+                .0
+                .write(entry.clone())
+                .with_leader(CommittedLeaderId::new(term));
+            if !wait {
+                return write
+                    .await
+                    .map(|()| Answer::Done)
+                    .map_err(|_| Refusal::Elsewhere);
+            }
+            write
+                .responder(responder)
+                .await
+                .map_err(|_| Refusal::Elsewhere)?;
+            if let Ok(Ok(applied)) = applied.await {
+                return applied.data;
+            }
+            // A leader refuses entries until a majority has answered it lately.
+            tokio::time::sleep(Duration::from_millis(2)).await;
+        }
+        Err(Refusal::Elsewhere)
+    }
+
+    /// Succeeds if no later leader had been elected when it was called.
+    pub(crate) async fn confirm(&self, term: u64) -> Reply {
+        match self.0.ensure_linearizable(ReadPolicy::ReadIndex).await {
+            Ok(read) if read.committed_leader_id().term == term => Ok(Answer::Done),
+            // That round gives up after one heartbeat interval. A commit waits for a slow majority.
+            _ => self.propose(term, Entry::Noop).await,
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! Calls over TCP, for Raft and for clients. A connection carries one call at a time; a message follows its length.
+
+use std::io;
+use std::net::SocketAddr;
+
+use anyhow::{Context, Result};
+use bytes::Bytes;
+use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
+use openraft::network::RPCOption;
+use openraft::raft::{
+    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+};
+use openraft::type_config::alias::{SnapshotOf, VoteOf};
+use openraft::{RaftNetworkFactory, RaftNetworkV2, Snapshot};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncReadExt, AsyncWriteExt, BufReader};
+use tokio::net::TcpStream;
+
+use super::Raft;
+use super::machine::Saved;
+use super::types::Types;
+use crate::protocol::Request;
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum Call {
+    Raft {
+        group: usize,
+        call: RaftCall,
+    },
+    /// They run concurrently, and get one list of replies.
+    Requests(Vec<Request>),
+}
+
+#[derive(Serialize, Deserialize)]
+pub(crate) enum RaftCall {
+    Append(AppendEntriesRequest<Types>),
+    Vote(VoteRequest<Types>),
+    PreVote(VoteRequest<Types>),
+    Snapshot(VoteOf<Types>, Saved),
+}
+
+pub(crate) struct Connection(BufReader<TcpStream>);
+
+impl Connection {
+    pub(crate) fn new(stream: TcpStream) -> io::Result<Self> {
+        stream.set_nodelay(true)?;
+        Ok(Self(BufReader::new(stream)))
+    }
+
+    pub(crate) async fn send(&mut self, message: &impl Serialize) -> Result<()> {
+        let mut bytes = postcard::to_extend(message, vec![0; 4])?;
+        let length = u32::try_from(bytes.len() - 4)?;
+        bytes[..4].copy_from_slice(&length.to_be_bytes());
+        Ok(self.0.write_all(&bytes).await?)
+    }
+
+    pub(crate) async fn receive<T: DeserializeOwned>(&mut self) -> Result<T> {
+        let length = self.0.read_u32().await?;
+        // Memory is taken only for bytes that arrive.
+        let mut bytes = Vec::with_capacity(length.min(1 << 16) as usize);
+        (&mut self.0)
+            .take(length.into())
+            .read_to_end(&mut bytes)
+            .await?;
+        Ok(postcard::from_bytes(&bytes)?)
+    }
+}
+
+/// Calls one node, and connects when it has to.
+pub(crate) struct Link {
+    address: SocketAddr,
+    idle: Option<Connection>,
+}
+
+impl Link {
+    pub(crate) fn new(address: SocketAddr) -> Self {
+        Self {
+            address,
+            idle: None,
+        }
+    }
+
+    /// A call that fails or is cancelled closes its connection.
+    pub(crate) async fn call<T: DeserializeOwned>(&mut self, call: &Call) -> Result<T> {
+        let mut connection = match self.idle.take() {
+            Some(connection) => connection,
+            None => Connection::new(
+                TcpStream::connect(self.address)
+                    .await
+                    .context("can't connect")?,
+            )?,
+        };
+        connection.send(call).await?;
+        let answer = connection.receive().await?;
+        self.idle = Some(connection);
+        Ok(answer)
+    }
+}
+
+impl Raft {
+    /// Answers a call of another replica.
+    pub(crate) async fn answer(&self, call: RaftCall, caller: &mut Connection) -> Result<()> {
+        match call {
+            RaftCall::Append(request) => caller.send(&self.0.append_entries(request).await?).await,
+            RaftCall::Vote(request) => caller.send(&self.0.vote(request).await?).await,
+            RaftCall::PreVote(request) => caller.send(&self.0.pre_vote(request).await?).await,
+            RaftCall::Snapshot(vote, (meta, snapshot)) => {
+                caller
+                    .send(
+                        &self
+                            .0
+                            .install_full_snapshot(vote, Snapshot { meta, snapshot })
+                            .await?,
+                    )
+                    .await
+            }
+        }
+    }
+}
+
+pub(super) struct Peers {
+    pub(super) addresses: Vec<SocketAddr>,
+    pub(super) group: usize,
+}
+
+impl RaftNetworkFactory<Types> for Peers {
+    type Network = Peer;
+
+    async fn new_client(&mut self, node: u64, (): &()) -> Peer {
+        Peer {
+            link: Link::new(self.addresses[node as usize]),
+            group: self.group,
+        }
+    }
+}
+
+pub(super) struct Peer {
+    link: Link,
+    group: usize,
+}
+
+impl Peer {
+    async fn call<T: DeserializeOwned>(&mut self, call: RaftCall) -> Result<T, Unreachable<Types>> {
+        let answer = self
+            .link
+            .call(&Call::Raft {
+                group: self.group,
+                call,
+            })
+            .await;
+        answer.map_err(|error| Unreachable::new(&io::Error::other(error)))
+    }
+}
+
+impl RaftNetworkV2<Types> for Peer {
+    type SnapshotData = Bytes;
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
+        Ok(self.call(RaftCall::Append(request)).await?)
+    }
+
+    async fn vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        Ok(self.call(RaftCall::Vote(request)).await?)
+    }
+
+    async fn pre_vote(
+        &mut self,
+        request: VoteRequest<Types>,
+        _: RPCOption,
+    ) -> Result<VoteResponse<Types>, RPCError<Types>> {
+        Ok(self.call(RaftCall::PreVote(request)).await?)
+    }
+
+    async fn full_snapshot(
+        &mut self,
+        vote: VoteOf<Types>,
+        Snapshot { meta, snapshot }: SnapshotOf<Types, Bytes>,
+        _: impl Future<Output = ReplicationClosed> + Send + 'static,
+        _: RPCOption,
+    ) -> Result<SnapshotResponse<Types>, StreamingError<Types>> {
+        Ok(self
+            .call(RaftCall::Snapshot(vote, (meta, snapshot)))
+            .await?)
+    }
+}

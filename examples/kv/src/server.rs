@@ -1,0 +1,91 @@
+//! One process: a node with a replica of each group, and its listener.
+
+use std::io::Read;
+use std::net::SocketAddr;
+use std::sync::Arc;
+
+use anyhow::{Context, Result};
+use futures_util::future::{join_all, try_join_all};
+use tenure::node::{Node, Routing};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+
+use crate::locks::{Group, Store};
+use crate::protocol::Status;
+use crate::raft::network::{Call, Connection};
+use crate::raft::{Options, Raft};
+
+const GROUPS: usize = 3;
+
+/// Binds the address so that a second socket can too: the parent process keeps a node's port while the node is down.
+pub(crate) fn bind(address: SocketAddr) -> std::io::Result<TcpSocket> {
+    let socket = TcpSocket::new_v4()?;
+    socket.set_reuseaddr(true)?;
+    #[cfg(unix)]
+    socket.set_reuseport(true)?;
+    socket.bind(address)?;
+    Ok(socket)
+}
+
+pub(crate) async fn serve(options: Options<'_>, is_broken: bool) -> Result<()> {
+    // The standard input closes when the parent process ends, however it does.
+    std::thread::spawn(|| {
+        _ = std::io::stdin().read(&mut [0]);
+        std::process::exit(0);
+    });
+    std::fs::create_dir_all(options.directory)?;
+    let (node, mut groups) = (Node::new("kv", Routing::Ranges)?, Vec::new());
+    for number in 0..GROUPS {
+        let group = Arc::new(Group::new(&node, number == 0));
+        groups.push((
+            Arc::clone(&group),
+            Raft::start(options, number, group).await?,
+        ));
+    }
+    let store = Arc::new(Store {
+        node,
+        groups,
+        is_broken,
+    });
+    let leaders = (0..GROUPS).map(|group| {
+        let (replica, raft) = store.groups[group].clone();
+        let status = Status {
+            node: options.id as usize,
+            group,
+            ..Status::default()
+        };
+        let task = tokio::spawn(async move { replica.run(&raft, status).await });
+        async { task.await? }
+    });
+    let address = options
+        .addresses
+        .get(options.id as usize)
+        .context("the node has no address")?;
+    tokio::try_join!(
+        try_join_all(leaders),
+        listen(bind(*address)?.listen(1024)?, &store)
+    )?;
+    Ok(())
+}
+
+async fn listen(listener: TcpListener, store: &Arc<Store>) -> Result<()> {
+    loop {
+        tokio::spawn(converse(listener.accept().await?.0, Arc::clone(store)));
+    }
+}
+
+async fn converse(stream: TcpStream, store: Arc<Store>) -> Result<()> {
+    let mut caller = Connection::new(stream)?;
+    loop {
+        match caller.receive().await? {
+            Call::Raft { group, call } => {
+                let (_, raft) = store.groups.get(group).context("no such group")?;
+                raft.answer(call, &mut caller).await?;
+            }
+            Call::Requests(requests) => {
+                let replies =
+                    join_all(requests.into_iter().map(|request| store.answer(request))).await;
+                caller.send(&replies).await?;
+            }
+        }
+    }
+}
