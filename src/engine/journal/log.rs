@@ -43,8 +43,8 @@ pub(crate) struct Log {
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) images: SpanMap<Image>,
-    /// The spans that have left this log. Late deltas for them are no gaps.
-    forgotten: SpanMap<()>,
+    /// The spans that have left this log, with their last epochs here, or 0 if they had none. Their late deltas are ignored.
+    forgotten: SpanMap<u64>,
     /// The versions of the deltas that could not be applied.
     gaps: SpanMap<Version>,
     /// An alarm will purge the images.
@@ -164,13 +164,32 @@ impl State {
     }
 
     fn put(&mut self, span: Span, image: Image) {
-        self.forgotten.take(&span, |(), _| ());
+        self.forgotten.take(&span, |epoch, _| *epoch);
         self.images.insert(span, image);
     }
 
-    fn forget(&mut self, span: &Span) {
-        self.forgotten.take(span, |(), _| ());
-        self.forgotten.insert(span.clone(), ());
+    /// The span has no image. Its parts that are forgotten already keep their epochs, if those are higher.
+    fn forget(&mut self, span: &Span, epoch: u64) {
+        let known = self.forgotten.take(span, |epoch, _| *epoch);
+        for rest in span.without_all(known.iter().map(|(own, _)| own)) {
+            self.forgotten.insert(rest, epoch);
+        }
+        for (own, last) in known {
+            self.forgotten.insert(own, last.max(epoch));
+        }
+    }
+
+    /// Whether all of the span has left this log, with that epoch.
+    fn has_left(&self, span: &Span, epoch: u64) -> bool {
+        let forgotten = self.forgotten.overlapping(span);
+        let left = forgotten.filter(|(_, last)| *last == 0 || *last >= epoch);
+        span.without_all(left.map(|(own, _)| own)).is_empty()
+    }
+
+    /// The highest epoch that a part of the span had when it left this log.
+    pub(super) fn forgotten_epoch(&self, span: &Span) -> u64 {
+        let forgotten = self.forgotten.overlapping(span);
+        forgotten.map(|(_, last)| *last).max().unwrap_or(0)
     }
 
     /// See the table in the head of this file. `offset` turns the times of the section into those of this node.
@@ -182,7 +201,7 @@ impl State {
             Start::Forgotten => {
                 let known = self.images.spans_in(&section.span);
                 for span in section.span.without_all(&known) {
-                    self.forget(&span);
+                    self.forget(&span, section.version.epoch);
                 }
                 Outcome::Ignored
             }
@@ -204,7 +223,7 @@ impl State {
         }
         let parts = self.bases(&span);
         if parts.iter().any(|part| part.version < previous)
-            || parts.is_empty() && !self.forgotten.covers(&span)
+            || parts.is_empty() && !self.has_left(&span, version.epoch)
         {
             return Outcome::Gap;
         }
@@ -232,6 +251,7 @@ impl State {
         if parts
             .iter()
             .any(|part| part.version.epoch >= section.version.epoch)
+            || self.forgotten_epoch(&section.span) >= section.version.epoch
         {
             return Outcome::Ignored;
         }
@@ -250,11 +270,13 @@ impl State {
         }
         let missing: Vec<_> = bases
             .iter()
-            .flat_map(|base| compare(base, &parts, Version::eq))
+            .flat_map(|base| {
+                let spans = compare(base, &parts, Version::eq).into_iter();
+                spans.map(|span| self.has_left(&span, base.version.epoch))
+            })
             .collect();
         if !missing.is_empty() {
-            let has_left = missing.iter().all(|span| self.forgotten.covers(span));
-            return if has_left {
+            return if missing.into_iter().all(|has_left| has_left) {
                 Outcome::Ignored
             } else {
                 Outcome::Gap
@@ -442,8 +464,13 @@ impl<L: Layout> JournalHandler<'_, L> {
             let images = state.images.iter();
             let images = images.map(|(own, image)| image.snapshot(own.clone(), now));
             let forgotten = state.forgotten.iter();
-            let forgotten = forgotten.map(|(own, ())| {
-                Section::new(own.clone(), Version::default(), 0, Start::Forgotten)
+            let forgotten = forgotten.map(|&(ref own, epoch)| {
+                Section::new(
+                    own.clone(),
+                    Version { epoch, number: 0 },
+                    0,
+                    Start::Forgotten,
+                )
             });
             return Delta {
                 sections: images.chain(forgotten).collect(),
@@ -468,9 +495,11 @@ impl<L: Layout> JournalHandler<'_, L> {
         let _postponed = postpone();
         let mut state = log.state.lock();
         let led = state.stop_leading(span);
-        state.take(span, self.node.routes);
+        for (own, image) in state.take(span, self.node.routes) {
+            state.forget(&own, image.version.epoch);
+        }
         state.gaps.take(span, |known, _| *known);
-        state.forget(span);
+        state.forget(span, 0);
         drop(state);
         log.wake_cutters();
         self.node.close_led(log, &led)

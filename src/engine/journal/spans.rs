@@ -83,11 +83,3 @@ impl<T> SpanMap<T> {
         taken
     }
 }
-
-impl SpanMap<()> {
-    /// Whether its spans together have all of this one.
-    pub(super) fn covers(&self, span: &Span) -> bool {
-        span.without_all(self.overlapping(span).map(|(own, ())| own))
-            .is_empty()
-    }
-}

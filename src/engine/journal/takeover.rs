@@ -47,6 +47,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         let (engine, routes) = (self.engine, self.node.routes);
         let mut state = log.state.lock();
         state.check_gaps(span)?;
+        self.node.check_epoch(epoch, state.forgotten_epoch(span))?;
         let mut image = Image::default();
         for (_, part) in state.images.overlapping(span) {
             self.node.check_epoch(epoch, part.version.epoch)?;
