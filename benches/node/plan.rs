@@ -24,6 +24,11 @@ impl Plan {
         }
     }
 
+    /// The words that choose the tables.
+    pub(crate) fn words(&self) -> &[String] {
+        &self.words
+    }
+
     /// Whether the table of that name is to be measured: its name contains every word of the command line.
     pub(crate) fn wants(&self, table: &str) -> bool {
         self.words.iter().all(|word| table.contains(word))

@@ -1,7 +1,10 @@
-//! A cluster on a real etcd: its requests at rest, and the time until the shards of a killed member are served again.
+//! A cluster on a real etcd: its requests at rest, the time until the shards of a killed member are served again, and
+//! durable locks.
 //!
 //! etcd's client needs `protoc` to build. So without the feature `etcd`, this section has Cargo build and run it apart.
 
+#[cfg(all(feature = "etcd", target_os = "linux"))]
+mod durable;
 #[cfg(all(feature = "etcd", target_os = "linux"))]
 mod etcd;
 
@@ -12,9 +15,11 @@ use crate::plan::Plan;
 
 const AT_REST: &str = "etcd: three members at rest";
 const FAILOVER: &str = "etcd: a member with 3,000 shards is killed";
+const DURABLE: &str = "etcd: durable locks from 64 tasks";
+const TABLES: [&str; 3] = [AT_REST, FAILOVER, DURABLE];
 
 pub(crate) fn run(plan: &Plan) {
-    if !plan.wants(AT_REST) && !plan.wants(FAILOVER) {
+    if !TABLES.iter().any(|table| plan.wants(table)) {
         return;
     }
     let runs = |program: &str| Command::new(program).arg("--version").output().is_ok();
@@ -37,14 +42,10 @@ pub(crate) fn run(plan: &Plan) {
 }
 
 fn forward(plan: &Plan) {
-    let only = match (plan.wants(AT_REST), plan.wants(FAILOVER)) {
-        (true, true) => "etcd:",
-        (true, false) => AT_REST,
-        (false, _) => FAILOVER,
-    };
     let status = Command::new(env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
         .args("bench --package tenure-benches --features etcd --bench node --".split(' '))
-        .arg(only)
+        .arg("etcd:")
+        .args(plan.words())
         .status();
     assert!(
         status.expect("Cargo runs").success(),

@@ -10,9 +10,11 @@ use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use tenure::FencingToken;
-use tenure::node::cluster::{Cluster, ClusterError, Memory, Pending};
+use tenure::node::cluster::{Cluster, ClusterError, Memory, Pending, Store};
 
 use crate::relay::{Fate, Relay};
+use crate::suite::journals::journaled;
+use crate::suite::ledger::Ledger;
 use crate::suite::{LONG, PATIENCE, SLOTS, assert_held, done, eventually, member, take};
 
 const ADDRESSES: [&str; 3] = ["a", "b", "c"];
@@ -183,5 +185,65 @@ fn a_key_has_one_holder_and_rising_tokens_while_members_lose_their_terms() {
             drop(ending);
             assert!(contender.join().unwrap() > 0);
         });
+    }
+}
+
+#[test]
+fn no_durable_lock_is_lost_or_revived_while_calls_fail_and_members_crash() {
+    let term = Duration::from_millis(400);
+    for seed in seeds() {
+        println!("seed {seed}");
+        let (store, mut random) = (Memory::new(), Rng::with_seed(seed));
+        let relays = ADDRESSES.map(|_| Relay::new(&store));
+        let join = |position: usize, seed| {
+            unsettle(&relays[position], seed);
+            let builder = journaled(relays[position].clone(), ADDRESSES[position]);
+            done(builder.term(term).join())
+        };
+        let mut members = [0, 1, 2].map(|position| join(position, random.u64(..)));
+        let nodes_of =
+            |members: &[Cluster; 3]| members.each_ref().map(|member| member.node().clone());
+        let (nodes, is_over) = (Mutex::new(nodes_of(&members)), AtomicBool::new(false));
+        let client = |number: u64| {
+            let mut ledger = Ledger::new(number * KEYS..(number + 1) * KEYS);
+            let mut random = Rng::with_seed(seed ^ number);
+            while !is_over.load(Ordering::SeqCst) {
+                let nodes = nodes.lock().unwrap().clone();
+                ledger.step(&nodes, &mut random);
+            }
+            ledger
+        };
+        thread::scope(|scope| {
+            let clients = [0, 1, 2].map(|number| scope.spawn(move || client(number)));
+            let ending = scopeguard::guard((), |()| is_over.store(true, Ordering::SeqCst));
+            for _ in 0..10 {
+                let (victim, moment, fault) = (random.usize(..3), random.u32(..20), random.u8(..3));
+                for step in 0..40 {
+                    match fault {
+                        _ if step != moment => {}
+                        0 => relays[victim].rule(|_| Fate::Fails),
+                        1 => relays.iter().for_each(|relay| relay.rule(|_| Fate::Fails)),
+                        _ => {
+                            members[victim] = join(victim, random.u64(..));
+                            *nodes.lock().unwrap() = nodes_of(&members);
+                        }
+                    }
+                    drop(change(&members, &mut random));
+                    relays[random.usize(..3)].deliver();
+                    thread::sleep(term / 16);
+                }
+                for relay in &relays {
+                    unsettle(relay, random.u64(..));
+                }
+            }
+            assert_recovery(&members, &relays);
+            drop(ending);
+            for client in clients {
+                let mut ledger = client.join().unwrap();
+                assert!(ledger.promises > 0);
+                ledger.audit(&nodes_of(&members));
+            }
+        });
+        eventually(|| (store.streams().unwrap().len() == 3).then_some(()));
     }
 }

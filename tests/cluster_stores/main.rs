@@ -5,7 +5,11 @@ mod failures;
 mod file;
 mod file_streams;
 mod forwarding;
+mod hooks;
+mod journals;
+mod kills;
 mod members;
+mod placement;
 mod relay;
 mod suite;
 #[cfg(target_os = "linux")]

@@ -16,6 +16,10 @@ pub(crate) enum Call {
     PutBlob,
     Blob,
     RemoveBlobs,
+    AppendRecord,
+    Records,
+    Streams,
+    RemoveStream,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -147,5 +151,36 @@ impl Store for Relay {
     fn wait(&self, after: u64, timeout: Duration) -> bool {
         let store = self.0.lock().unwrap().store.clone();
         store.wait(after, timeout)
+    }
+
+    fn keeps_journals(&self) -> bool {
+        true
+    }
+
+    fn append_record(
+        &self,
+        session: SessionId,
+        number: u64,
+        record: &[u8],
+        keep_from: u64,
+    ) -> Result<(), StoreError> {
+        let record = record.to_vec();
+        self.pass(Call::AppendRecord, move |store| {
+            store.append_record(session, number, &record, keep_from)
+        })
+    }
+
+    fn records(&self, session: SessionId, after: u64) -> Result<Vec<(u64, Vec<u8>)>, StoreError> {
+        self.pass(Call::Records, move |store| store.records(session, after))
+    }
+
+    fn streams(&self) -> Result<Vec<SessionId>, StoreError> {
+        self.pass(Call::Streams, Memory::streams)
+    }
+
+    fn remove_stream(&self, session: SessionId) -> Result<(), StoreError> {
+        self.pass(Call::RemoveStream, move |store| {
+            store.remove_stream(session)
+        })
     }
 }

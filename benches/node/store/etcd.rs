@@ -16,7 +16,7 @@ use std::{env, fs};
 use tenure::node::cluster::{Cluster, Etcd};
 use tenure::node::{Node, Routing};
 
-use super::{AT_REST, FAILOVER};
+use super::{AT_REST, DURABLE, FAILOVER, durable};
 use crate::plan::{Plan, Target, print_head, print_row};
 
 /// The endpoint, the cluster, its shards, and the member's address.
@@ -37,6 +37,9 @@ pub(super) fn run(plan: &Plan) {
     }
     if plan.wants(FAILOVER) {
         failover(plan, &server.endpoint());
+    }
+    if plan.wants(DURABLE) {
+        durable::run(plan, &server.endpoint());
     }
 }
 

@@ -8,9 +8,10 @@ use super::pending::channel;
 use super::record::{are_in_order, bounds};
 use super::shared::Shared;
 use super::worker::{Joining, Worker};
-use super::{Cluster, ClusterError, Handle, Pending, Store, term};
+use super::writer::Writer;
+use super::{Cluster, ClusterError, Handle, Hooks, Pending, Store, term};
 use crate::manager::away::never_wait_on_this_thread;
-use crate::node::{NodeBuilder, Routing, Span};
+use crate::node::{Journal, NodeBuilder, Routing, Span};
 
 const DEFAULT_SHARDS: u32 = 64;
 const SHORTEST_TERM: Duration = Duration::from_millis(10);
@@ -28,6 +29,9 @@ pub struct ClusterBuilder {
     shards: Shards,
     first_epoch: u64,
     join_timeout: Duration,
+    only_routes: bool,
+    has_journal: bool,
+    hooks: Option<Hooks>,
     /// Only tests set it: they can't use up an epoch.
     token_reserve: Option<u64>,
 }
@@ -50,6 +54,9 @@ impl ClusterBuilder {
             shards: Shards::Default,
             first_epoch: 1,
             join_timeout: Duration::from_secs(30),
+            only_routes: false,
+            has_journal: false,
+            hooks: None,
             token_reserve: None,
         }
     }
@@ -100,19 +107,80 @@ impl ClusterBuilder {
         self
     }
 
+    /// Makes the cluster keep its locks through a crash. All members need the same choice, from the first one on.
+    ///
+    /// A third thread stores the changes of the member's locks. Wait with [`Lease::durable`](crate::Lease::durable) or
+    /// `prepare` until a lock is stored: then it keeps its token, and has no second holder before its deadline or release,
+    /// whichever members fail. All locks that change during one call of the store share the next one.
+    ///
+    /// The store has to [keep journals](Store::keeps_journals). Members of versions without this option are refused with
+    /// [`ClusterError::Format`].
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::node::cluster::{Cluster, Memory};
+    /// use tenure::node::{Node, Routing};
+    ///
+    /// let store = Memory::new();
+    /// let join = |address: &str| {
+    ///     let node = Node::builder("bank", Routing::Ranges);
+    ///     Cluster::builder(node, store.connect(), address).term(Duration::from_secs(2)).with_journal().join()
+    /// };
+    /// let a = join("a").wait()?;
+    /// a.served().wait()?;
+    /// let lease = a.node().try_acquire("alice", 1, Duration::from_secs(60))?;
+    /// lease.durable().wait()?; // or `.await`
+    /// let token = lease.detach();
+    /// drop(a); // a crash
+    ///
+    /// let b = join("b").wait()?;
+    /// b.node().served("alice").wait(); // after a's term
+    /// b.node().validate("alice", token)?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn with_journal(mut self) -> Self {
+        self.has_journal = true;
+        self
+    }
+
+    /// Makes a member that takes no shard. It knows the routes, and may move, split and merge the shards of the others.
+    ///
+    /// Members of versions without this option stop with [`ClusterError::Format`] when it joins.
+    pub fn routes_only(mut self) -> Self {
+        self.only_routes = true;
+        self
+    }
+
+    /// Makes the member wait for these [`Hooks`] before it hands a shard over, and before it serves one.
+    pub fn hooks(mut self, hooks: &Hooks) -> Self {
+        self.hooks = Some(hooks.clone());
+        self
+    }
+
     /// Builds the node, and joins the cluster. The first member creates it.
     ///
     /// The answer comes when the store lists the member. Its shards follow: see [`Cluster::served`].
     ///
     /// # Errors
     ///
-    /// - [`ClusterError::BadOption`], [`ClusterError::Build`] or [`ClusterError::Thread`] before the store is asked.
+    /// - [`ClusterError::BadOption`], [`ClusterError::NoJournals`], [`ClusterError::Build`] or [`ClusterError::Thread`]
+    ///   before the store is asked.
     /// - [`ClusterError::Store`] if the store refuses the member, or is unavailable for too long.
-    /// - [`ClusterError::OtherFingerprint`] or [`ClusterError::OtherTerm`] if the member does not fit the cluster.
+    /// - [`ClusterError::OtherFingerprint`], [`ClusterError::OtherTerm`] or [`ClusterError::OtherJournal`] if the member does
+    ///   not fit the cluster.
     /// - [`ClusterError::Damaged`] or [`ClusterError::Format`] if it can't read the store's entries.
     pub fn join(self) -> Pending<Cluster> {
-        self.start()
-            .unwrap_or_else(|error| Pending::ready(Err(error)))
+        let hooks = self.hooks.clone();
+        if hooks.as_ref().is_some_and(|hooks| !hooks.claim()) {
+            let reason = "these hooks belong to another member: give each member new ones";
+            return Pending::ready(Err(ClusterError::BadOption { reason }));
+        }
+        self.start().unwrap_or_else(|error| {
+            if let Some(hooks) = hooks {
+                hooks.end(&error);
+            }
+            Pending::ready(Err(error))
+        })
     }
 
     fn start(self) -> Result<Pending<Cluster>, ClusterError> {
@@ -129,6 +197,10 @@ impl ClusterBuilder {
             (1..=LONGEST_ADDRESS).contains(&self.address.len()),
             "the address must have 1 to 1,024 bytes",
         )?;
+        let has_writer = self.has_journal && !self.only_routes;
+        if has_writer && !self.store.keeps_journals() {
+            return Err(ClusterError::NoJournals);
+        }
         let node = self.node.with_term().build();
         let node = node.map_err(|error| ClusterError::Build(Arc::new(error)))?;
         require(
@@ -140,8 +212,12 @@ impl ClusterBuilder {
         let quarter_of_an_epoch = (1 << 63) / (node.max_epoch() + 1) / 4;
         let shared = Arc::new(Shared {
             token_reserve: self.token_reserve.unwrap_or(quarter_of_an_epoch),
+            writer: has_writer.then(|| Arc::new(Writer::new(Journal::new(&node)))),
             node,
-            address: self.address,
+            address: self.address.into(),
+            only_routes: self.only_routes,
+            has_journal: self.has_journal,
+            hooks: self.hooks,
             term: self.term,
             margin,
             routes: arc_swap::ArcSwap::default(),
@@ -160,6 +236,10 @@ impl ClusterBuilder {
         };
         let store = self.store;
         let worker = Worker::new(Arc::clone(&shared), Arc::clone(&store), joining);
+        if let Some(writer) = shared.writer.clone() {
+            let (shared, store) = (Arc::clone(&shared), Arc::clone(&store));
+            spawn("tenure-journal", move || writer.run(&shared, &*store))?;
+        }
         spawn("tenure-term", move || term::keep(&shared, &*store))?;
         spawn("tenure-cluster", move || worker.run())?;
         Ok(pending)

@@ -31,6 +31,13 @@ pub enum ClusterError {
         /// The cluster's term.
         term: Duration,
     },
+    /// The cluster has a [journal](super::ClusterBuilder::with_journal) and this member has none, or the other way round.
+    OtherJournal {
+        /// Whether the cluster has one.
+        has_journal: bool,
+    },
+    /// The member is to have a journal, but its store does not [keep journals](super::Store::keeps_journals).
+    NoJournals,
     /// The store has lost entries that this member has read: it was emptied, or restored from a backup.
     ///
     /// The member has stopped, since epochs and tokens would fall. Stop all members. Then start them on an empty store,
@@ -60,10 +67,15 @@ pub enum ClusterError {
     Unroutable,
     /// The two spans are not neighbors, left and right, or one of them is empty.
     NotAdjacent,
-    /// No member has this address, or that member is leaving.
+    /// No member has this address, or that member is leaving or only routes.
     NoSuchMember {
         /// The address of the call.
         address: String,
+    },
+    /// The shard is pinned to another address than the target of the move, or than the other half of the merge.
+    Pinned {
+        /// The shard.
+        span: Span,
     },
     /// The shard has used up its epochs.
     OutOfEpochs {
@@ -72,7 +84,8 @@ pub enum ClusterError {
     },
     /// The move was called off, or another change of the shard overtook it. The target does not have the shard.
     CalledOff,
-    /// The member lost its session before it had left. The leases of any shards that it still had have ended.
+    /// The member lost its session before it had left. The leases of any shards that it still had have ended, unless
+    /// they are durable.
     TermLost,
     /// The member has left, or was dropped.
     Stopped,
@@ -94,6 +107,16 @@ impl fmt::Display for ClusterError {
             Self::OtherTerm { term } => {
                 write!(f, "the cluster has a term of {term:?}: join with that term")
             }
+            Self::OtherJournal { has_journal: true } => {
+                f.write_str("the cluster has a journal: join `with_journal`")
+            }
+            Self::OtherJournal { has_journal: false } => f.write_str(
+                "the cluster has no journal: join without `with_journal`, or start a new cluster on an empty store",
+            ),
+            Self::NoJournals => f.write_str(
+                "the store keeps no journals: implement the streams of `Store`, or join without `with_journal`",
+            ),
+            Self::Pinned { span } => write!(f, "the shard {span} is pinned: `unpin` it first"),
             Self::RolledBack { highest_epoch } => write!(
                 f,
                 "the store was emptied or rolled back, so tokens would fall: stop all members, and start them on an \
@@ -120,7 +143,7 @@ impl fmt::Display for ClusterError {
             }
             Self::NoSuchMember { address } => write!(
                 f,
-                "no member has the address {address:?}, or it is leaving: take one from `routes`"
+                "no member has the address {address:?}, or it takes no shards: take one from `routes`"
             ),
             Self::OutOfEpochs { span } => write!(
                 f,
@@ -130,7 +153,7 @@ impl fmt::Display for ClusterError {
                 f.write_str("the move was called off or overtaken: look at `routes`, and ask again")
             }
             Self::TermLost => f.write_str(
-                "the member lost its term before it had left; the leases of any shards that it still had have ended",
+                "the member lost its term before it had left; of the shards that it still had, only durable leases are left",
             ),
             Self::Stopped => f.write_str("the member has stopped: join again"),
             Self::TimedOut => f.write_str("the time to wait has passed; the change may still happen"),

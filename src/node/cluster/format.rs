@@ -1,12 +1,14 @@
-//! The bytes of a change of the map, format 1. `log.rs` puts them into entries.
+//! The bytes of a change of the map. `log.rs` puts them into entries.
+//!
+//! What is marked (2) needs format 2. A map that has none of it is written in format 1.
 //!
 //! A number is unsigned LEB128. Bytes are a number, and so many bytes.
 //!
 //! | part | content |
 //! |---|---|
 //! | settings | numbers: the founder, the fingerprint's low and high half, the term in nanoseconds |
-//! | flags | one byte: 1 the spread is uneven, 2 the members follow |
-//! | members | their count; for each its session, the index at which it joined, 1 if it is leaving, and its address |
+//! | flags | one byte: 1 the spread is uneven, 2 the members follow, 4 the cluster has a journal (2) |
+//! | members | their count; for each its session, the index at which it joined, flags (1 it is leaving, 2 it only routes (2)), and its address |
 //! | shards | records in rising order, to the end. Each replaces all shards that it overlaps |
 //!
 //! A record begins with a byte of flags, and leaves out what the record before it implies:
@@ -18,7 +20,8 @@
 //! | (always) | the end; no bytes for keys without an end | |
 //! | 4 | the owner | as before |
 //! | 8 | the epoch | as before |
-//! | 16 | the phase: 0 served, 1 opening, 2 changing, 3 departing and the target, 4 arriving and the parcel, 5 offered and the target | as before |
+//! | 16 | the phase: 0 served, 1 opening, 2 changing, 3 departing and the target, 4 arriving and the parcel, 5 offered and the target, 6 recovering and the stream (2), 7 vacant (2) | as before |
+//! | 32 | the pin (2): an address, or no bytes | as before; none for the first record |
 //!
 //! # The annex
 //!
@@ -42,17 +45,32 @@ use crate::node::Span;
 
 const UNEVEN: u8 = 1;
 const MEMBERS: u8 = 2;
+const JOURNAL: u8 = 4;
+
+const LEAVING: u8 = 1;
+const ONLY_ROUTES: u8 = 2;
 
 const KEYS: u8 = 1;
 const START: u8 = 2;
 const OWNER: u8 = 4;
 const EPOCH: u8 = 8;
 const PHASE: u8 = 16;
+const PIN: u8 = 32;
 
 const ANNEX: &str = "mail";
 
 /// The version of the routes that a change leaves as they are. `None` if it may change them.
 pub(super) type KeptVersion = Option<u64>;
+
+/// The oldest format that can hold the map.
+pub(super) fn format_of(map: &Map) -> u8 {
+    let is_vacant = |record: &Record| record.phase == Phase::Vacant;
+    let needs_second = map.settings.has_journal
+        || map.members.values().any(|member| member.only_routes)
+        || map.shards.pinned().next().is_some()
+        || map.shards.unsettled().any(is_vacant);
+    1 + u8::from(needs_second)
+}
 
 /// The change from one map to the next. From an empty map, it is a snapshot.
 pub(super) fn encode(base: &Map, next: &Map, kept: KeptVersion) -> Vec<u8> {
@@ -66,10 +84,15 @@ pub(super) fn encode(base: &Map, next: &Map, kept: KeptVersion) -> Vec<u8> {
         address: write_annex(base, next, kept),
         joined: 0,
         is_leaving: false,
+        only_routes: false,
     });
     let annex = next.members.keys().next().zip(annex.as_ref());
     let has_members = annex.is_some() || next.members != base.members;
-    out.push(flag(UNEVEN, next.is_uneven) | flag(MEMBERS, has_members));
+    out.push(
+        flag(UNEVEN, next.is_uneven)
+            | flag(MEMBERS, has_members)
+            | flag(JOURNAL, settings.has_journal),
+    );
     if has_members {
         put_number(
             &mut out,
@@ -78,7 +101,7 @@ pub(super) fn encode(base: &Map, next: &Map, kept: KeptVersion) -> Vec<u8> {
         for (session, member) in annex.into_iter().chain(&next.members) {
             put_number(&mut out, session.get());
             put_number(&mut out, member.joined);
-            out.push(member.is_leaving.into());
+            out.push(flag(LEAVING, member.is_leaving) | flag(ONLY_ROUTES, member.only_routes));
             put_bytes(&mut out, member.address.as_bytes());
         }
     }
@@ -93,12 +116,16 @@ pub(super) fn encode(base: &Map, next: &Map, kept: KeptVersion) -> Vec<u8> {
 /// The map after that change, or `None` if the bytes are no change.
 pub(super) fn decode(base: &Map, bytes: &[u8]) -> Option<(Map, KeptVersion)> {
     let mut input = Reader(bytes);
+    let founder = input.number()?;
+    let fingerprint = u128::from(input.number()?) | u128::from(input.number()?) << 64;
+    let term = Duration::from_nanos(input.number()?);
+    let flags = input.flags(UNEVEN | MEMBERS | JOURNAL)?;
     let settings = Settings {
-        founder: input.number()?,
-        fingerprint: u128::from(input.number()?) | u128::from(input.number()?) << 64,
-        term: Duration::from_nanos(input.number()?),
+        founder,
+        fingerprint,
+        term,
+        has_journal: flags & JOURNAL != 0,
     };
-    let flags = input.flags(UNEVEN | MEMBERS)?;
     let (members, annex) = if flags & MEMBERS == 0 {
         (base.members.clone(), None)
     } else {
@@ -189,13 +216,40 @@ fn put_bound(out: &mut Vec<u8>, bound: Bound<'_>) {
     }
 }
 
+/// A span alone: flag 1 as for a record, the start, and the end.
+pub(super) fn encode_span(span: &Span) -> Vec<u8> {
+    let (start, end) = bounds(span);
+    let mut out = vec![flag(KEYS, matches!(start, Bound::Key(_)))];
+    put_bound(&mut out, start);
+    put_bound(&mut out, end);
+    out
+}
+
+pub(super) fn decode_span(bytes: &[u8]) -> Option<Span> {
+    let mut input = Reader(bytes);
+    let flags = input.flags(KEYS)?;
+    span_of(input.bound(flags)?, input.bound(flags)?)
+}
+
+fn span_of(start: Bound<'_>, end: Bound<'_>) -> Option<Span> {
+    match (start, end) {
+        (Bound::Slot(start), Bound::Slot(end)) => Some(Span::slots(start..end)),
+        (Bound::Key(start), Bound::Key(end)) => Some(Span::keys(start, end)),
+        _ => None,
+    }
+}
+
 fn put_record(out: &mut Vec<u8>, record: &Record, before: Option<&Record>) {
     let (start, end) = bounds(&record.span);
     let flags = flag(KEYS, matches!(start, Bound::Key(_)))
         | flag(START, before.is_none_or(|it| bounds(&it.span).1 != start))
         | flag(OWNER, before.is_none_or(|it| it.owner != record.owner))
         | flag(EPOCH, before.is_none_or(|it| it.epoch != record.epoch))
-        | flag(PHASE, before.is_none_or(|it| it.phase != record.phase));
+        | flag(PHASE, before.is_none_or(|it| it.phase != record.phase))
+        | flag(
+            PIN,
+            before.and_then(|last| last.pin.as_ref()) != record.pin.as_ref(),
+        );
     out.push(flags);
     if flags & START != 0 {
         put_bound(out, start);
@@ -215,10 +269,15 @@ fn put_record(out: &mut Vec<u8>, record: &Record, before: Option<&Record>) {
             Phase::Departing(target) => &[3, target.get()],
             Phase::Arriving(parcel) => &[4, parcel.sender.get(), parcel.first, parcel.end],
             Phase::Offered(target) => &[5, target.get()],
+            Phase::Recovering(source) => &[6, source.get()],
+            Phase::Vacant => &[7],
         };
         for number in numbers {
             put_number(out, *number);
         }
+    }
+    if flags & PIN != 0 {
+        put_bytes(out, record.pin.as_deref().unwrap_or_default().as_bytes());
     }
 }
 
@@ -248,6 +307,10 @@ impl<'a> Reader<'a> {
         self.0.split_off(..length)
     }
 
+    fn text(&mut self) -> Option<&'a str> {
+        str::from_utf8(self.bytes()?).ok()
+    }
+
     fn session(&mut self) -> Option<SessionId> {
         SessionId::new(self.number()?)
     }
@@ -257,10 +320,12 @@ impl<'a> Reader<'a> {
         let (mut members, mut annex) = (BTreeMap::new(), None);
         for _ in 0..self.number()? {
             let session = self.session()?;
+            let (joined, flags) = (self.number()?, self.flags(LEAVING | ONLY_ROUTES)?);
             let member = Membership {
-                joined: self.number()?,
-                is_leaving: self.flags(1)? == 1,
-                address: str::from_utf8(self.bytes()?).ok()?.to_owned(),
+                joined,
+                is_leaving: flags & LEAVING != 0,
+                only_routes: flags & ONLY_ROUTES != 0,
+                address: self.text()?.to_owned(),
             };
             annex = annex.or(members
                 .insert(session, member)
@@ -288,23 +353,20 @@ impl<'a> Reader<'a> {
                 end: self.number()?,
             }),
             5 => Phase::Offered(self.session()?),
+            6 => Phase::Recovering(self.session()?),
+            7 => Phase::Vacant,
             _ => return None,
         })
     }
 
     fn record(&mut self, before: Option<&Record>) -> Option<Record> {
-        let flags = self.flags(KEYS | START | OWNER | EPOCH | PHASE)?;
+        let flags = self.flags(KEYS | START | OWNER | EPOCH | PHASE | PIN)?;
         let start = match flags & START {
             0 => bounds(&before?.span).1,
             _ => self.bound(flags)?,
         };
-        let span = match (start, self.bound(flags)?) {
-            (Bound::Slot(start), Bound::Slot(end)) => Span::slots(start..end),
-            (Bound::Key(start), Bound::Key(end)) => Span::keys(start, end),
-            _ => return None,
-        };
         Some(Record {
-            span,
+            span: span_of(start, self.bound(flags)?)?,
             owner: match flags & OWNER {
                 0 => before?.owner,
                 _ => self.session()?,
@@ -317,6 +379,12 @@ impl<'a> Reader<'a> {
             phase: match flags & PHASE {
                 0 => before?.phase,
                 _ => self.phase()?,
+            },
+            pin: match flags & PIN {
+                0 => before.and_then(|last| last.pin.clone()),
+                _ => Some(self.text()?)
+                    .filter(|pin| !pin.is_empty())
+                    .map(Into::into),
             },
         })
     }

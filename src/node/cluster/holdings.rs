@@ -1,4 +1,4 @@
-//! The shards of one session on its node: makes the node follow the map, and writes the owner's steps into a draft.
+//! The shards of a member on its node: makes the node follow the map, and writes the owner's steps into a draft.
 //!
 //! The node changes only after the member has *read* the step in the log. Freezing is the exception, and comes before
 //! the step. A frozen shard thaws only when the log has it at a later epoch with the same owner. An earlier entry that
@@ -7,34 +7,61 @@
 //! While the term has lapsed, shards are still closed and exported: the log decides whether a hand-over counts. No shard
 //! opens, changes or is imported then. A node that has no term takes a jump of the epoch for a sign of another owner, and
 //! would end the locks of a merged or thawed shard.
+//!
+//! # Reclaiming
+//!
+//! When a session ends, its shards stay on the node, which has no term. If the map still has such a shard under that
+//! session, at the node's epoch or one step on, then no other node has served it. So its locks are still the only ones on
+//! their keys. The member's next session takes it in an entry of its own, as `Changing`. It closes each shard that
+//! another entry has taken first. Only then does the node get a term again.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::mem;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::hooks::{Answer, Questions};
+use super::journaled::Journaled;
 use super::map::Map;
 use super::parcel::{self, Blobs};
 use super::record::{Parcel, Phase, Record, bounds};
 use super::shared::Shared;
+use super::term::{TERMS_TO_TRY, Term};
+use super::writer::Writer;
 use super::{ClusterError, SessionId, Store};
-use crate::Timestamp;
-use crate::node::{Node, ShardError, Span};
+use crate::node::{Export, Node, ShardError, Span};
+use crate::{Flush, Timestamp};
 
 /// After so many failures in a row to store exports, their moves are called off.
 const UPLOAD_TRIES: u32 = 3;
 
 /// Then no shard is frozen for a while, which doubles with each further failure. Each try uses up two epochs.
+/// A shard whose hook or last delta has failed rests likewise.
 const FIRST_REST: Duration = Duration::from_millis(250);
 const DOUBLINGS: u32 = 8;
 
 pub(super) struct Holdings {
     shared: Arc<Shared>,
     session: SessionId,
+    /// The earlier sessions, until their shards are reclaimed or closed.
+    former: Vec<SessionId>,
+    /// The term of `session` has yet to reach the node.
+    is_withheld: bool,
+    /// The last renewal of the node's term, if that term is lost.
+    lost: Option<Timestamp>,
     /// The epoch of each shard that is open or frozen on the node.
     held: BTreeMap<Span, u64>,
     frozen: BTreeMap<Span, Stage>,
-    /// Parcels that were read. Their shards that are still not open have lost their leases.
-    received: BTreeSet<Parcel>,
+    /// The parcels that were read, with the exports that have yet to be imported. A shard without one has lost its leases.
+    received: BTreeMap<Parcel, HashMap<Span, Export>>,
+    questions: Questions,
+    /// How often the hand-over of a shard has failed in a row, and until when it rests.
+    refusals: BTreeMap<Span, (u32, Timestamp)>,
+    journaled: Option<Journaled>,
+    /// The shards whose locks are in this session's stream, and whose hook is complete.
+    ready: BTreeSet<Span>,
+    /// The changes that the last member waits for before it leaves.
+    last_flushes: Option<Vec<Flush>>,
     failed_uploads: u32,
     resting_until: Timestamp,
 }
@@ -45,21 +72,107 @@ enum Stage {
     Frozen,
     /// Its export is in the store.
     Sent(Parcel),
-    /// Its export could not be stored.
+    /// Its export or its last delta could not be stored.
     Stuck,
+    /// Its hook has failed.
+    Refused,
 }
 
 impl Holdings {
-    pub(super) fn new(shared: Arc<Shared>, session: SessionId) -> Self {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        session: SessionId,
+        writer: Option<Arc<Writer>>,
+    ) -> Self {
+        let mut journaled = writer.map(Journaled::new);
+        if let Some(journaled) = &mut journaled {
+            journaled.pass_to(session);
+        }
         Self {
             shared,
             session,
+            former: Vec::new(),
+            is_withheld: true,
+            lost: None,
             held: BTreeMap::new(),
             frozen: BTreeMap::new(),
-            received: BTreeSet::new(),
+            received: BTreeMap::new(),
+            questions: Questions::default(),
+            refusals: BTreeMap::new(),
+            journaled,
+            ready: BTreeSet::new(),
+            last_flushes: None,
             failed_uploads: 0,
             resting_until: Timestamp::ZERO,
         }
+    }
+
+    /// Takes note that the session is over.
+    pub(super) fn note_loss(&mut self, term: Option<Term>) {
+        self.lost = self.lost.or(term.map(|term| term.renewed));
+    }
+
+    /// Whether the member has been cut off for so long that it should send its waiters elsewhere. With a journal it rather
+    /// keeps its locks.
+    pub(super) fn is_overdue(&self) -> bool {
+        let shared = &self.shared;
+        let due = self
+            .lost
+            .map(|renewed| renewed.saturating_add(TERMS_TO_TRY * shared.term));
+        !shared.has_journal && due.is_some_and(|due| shared.node.precise_now() >= due)
+    }
+
+    /// Closes all shards, so that none is reclaimed.
+    pub(super) fn release(&mut self) -> Result<(), ShardError> {
+        close_all(&self.shared.node)?;
+        if let Some(journaled) = &self.journaled {
+            journaled.forget(self.held.keys());
+        }
+        self.held.clear();
+        self.frozen.clear();
+        Ok(())
+    }
+
+    /// Goes on with the member's next session.
+    pub(super) fn pass_to(&mut self, session: SessionId) {
+        self.former.push(mem::replace(&mut self.session, session));
+        self.is_withheld = true;
+        self.received.clear();
+        self.ready.clear();
+        if let Some(journaled) = &mut self.journaled {
+            journaled.pass_to(session);
+        }
+    }
+
+    pub(super) fn is_reclaiming(&self) -> bool {
+        self.is_withheld
+    }
+
+    /// Whether the session has the stream that it needs, if any, to enter the map.
+    pub(super) fn has_stream(&self) -> bool {
+        let journaled = self.journaled.as_ref();
+        journaled.is_none_or(|journaled| journaled.writer().has_begun(self.session))
+    }
+
+    pub(super) fn is_handing_over(&self, map: &Map) -> bool {
+        let journaled = self.journaled.as_ref();
+        journaled.is_some_and(|journaled| journaled.is_handing_over(map))
+    }
+
+    /// Whether the stream has all that was done before the first call, or will not get it.
+    pub(super) fn is_flushed(&mut self) -> bool {
+        if self.journaled.is_none() {
+            return true;
+        }
+        let flush_all = || {
+            self.held
+                .keys()
+                .map(|span| self.shared.node.flush(span))
+                .collect()
+        };
+        let flushes = self.last_flushes.get_or_insert_with(flush_all);
+        flushes.retain_mut(|flush| flush.now().is_none());
+        flushes.is_empty()
     }
 
     /// Makes the node follow the map. `is_over` tells whether no holder counts on the leases in a parcel any more.
@@ -71,7 +184,12 @@ impl Holdings {
         is_over: impl Fn(Parcel) -> bool,
     ) -> Result<(), ClusterError> {
         let result = self.close_departed(map).and_then(|()| {
+            self.questions.follow(map, self.session);
+            if !self.run_term(map) {
+                return Ok(());
+            }
             self.open_and_change(map)?;
+            self.adopt(store, map);
             self.import(store, map, is_over)?;
             self.export(store, blobs, map)
         });
@@ -100,27 +218,70 @@ impl Holdings {
     }
 
     fn close_departed(&mut self, map: &Map) -> Result<(), ShardError> {
+        let max_epoch = self.shared.node.max_epoch();
+        let is_own = |record: &Record| {
+            record.owner == self.session
+                || self.former.contains(&record.owner)
+                    && reclaimed(record, self.session).epoch <= max_epoch
+        };
         // A shard that has left and is on its way back has a later epoch, and is not `Changing`.
         let stays = |span: &Span| {
             map.shards.find(span).is_some_and(|record| {
-                record.owner == self.session
+                is_own(record)
                     && (record.epoch == self.held[span] || record.phase == Phase::Changing)
             })
         };
-        let departed: Vec<_> = self
-            .frozen
-            .keys()
-            .filter(|span| !stays(span))
-            .cloned()
-            .collect();
+        let has_left = |span: &&Span| !stays(span);
+        let departed: Vec<_> = if self.is_withheld {
+            self.held.keys().filter(has_left).cloned().collect()
+        } else {
+            self.frozen.keys().filter(has_left).cloned().collect()
+        };
         if !departed.is_empty() {
             self.shared.node.close_all(&departed)?;
         }
-        for span in &departed {
-            self.held.remove(span);
-            self.frozen.remove(span);
+        for span in departed {
+            let epoch = self.held.remove(&span);
+            self.frozen.remove(&span);
+            self.refusals.remove(&span);
+            match (&mut self.journaled, epoch) {
+                (Some(journaled), Some(epoch)) if !self.is_withheld => {
+                    journaled.depart(span, epoch)
+                }
+                (Some(journaled), _) => journaled.forget([&span]),
+                (None, _) => {}
+            }
+        }
+        if let Some(journaled) = &mut self.journaled {
+            journaled.forget_departed(map, self.session);
         }
         Ok(())
+    }
+
+    /// Gives the node its term once the map has each of its shards under this session. Returns whether it has that term.
+    fn run_term(&mut self, map: &Map) -> bool {
+        let is_own = |span| {
+            map.shards
+                .find(span)
+                .is_some_and(|record| record.owner == self.session)
+        };
+        if self.is_withheld && self.held.keys().all(is_own) {
+            (self.is_withheld, self.lost) = (false, None);
+            self.former.clear();
+            self.shared.run_term();
+            if let Some(journaled) = &self.journaled {
+                journaled.writer().resume();
+            }
+        }
+        !self.is_withheld
+    }
+
+    /// Opens a shard that the map has as `Opening`, or whose parcel is lost.
+    fn open(&mut self, span: &Span, epoch: u64) -> Result<(), ShardError> {
+        match &mut self.journaled {
+            Some(journaled) => journaled.lead(span, epoch),
+            None => self.shared.node.open(span, epoch),
+        }
     }
 
     fn open_and_change(&mut self, map: &Map) -> Result<(), ShardError> {
@@ -128,15 +289,22 @@ impl Holdings {
         let node = &shared.node;
         for record in self.unsettled(map) {
             let (span, epoch) = (&record.span, record.epoch);
-            match record.phase {
+            let needs_hook = match record.phase {
                 Phase::Opening | Phase::Changing if self.has(record) => continue,
-                // With some time left, so that the term outlasts the call.
-                Phase::Opening | Phase::Changing if !shared.has_term_for(shared.term / 16) => break,
-                Phase::Opening => node.open(span, epoch)?,
-                Phase::Changing if self.frozen.contains_key(span) => node.thaw(span, epoch)?,
-                Phase::Changing if self.held.contains_key(span) => node.raise_epoch(span, epoch)?,
-                Phase::Changing => self.reshape(map, record)?,
+                Phase::Opening => true,
+                Phase::Changing => self.frozen.contains_key(span),
                 _ => continue,
+            };
+            if needs_hook && !self.questions.may_serve(&shared, map, record) {
+                continue;
+            }
+            match record.phase {
+                // With some time left, so that the term outlasts the call.
+                _ if !shared.has_term_for(shared.term / 16) => break,
+                Phase::Opening => self.open(span, epoch)?,
+                _ if self.frozen.contains_key(span) => node.thaw(span, epoch)?,
+                _ if self.held.contains_key(span) => node.raise_epoch(span, epoch)?,
+                _ => self.reshape(map, record)?,
             }
             self.hold(span, epoch);
         }
@@ -173,45 +341,78 @@ impl Holdings {
         Ok(())
     }
 
+    /// With a journal: copies the locks of the shards that are coming into this session's stream.
+    fn adopt(&mut self, store: &dyn Store, map: &Map) {
+        let is_coming =
+            |record: &&Record| matches!(record.phase, Phase::Arriving(_) | Phase::Recovering(_));
+        let coming = self.unsettled(map).filter(is_coming);
+        let Some(journaled) = &mut self.journaled else {
+            return;
+        };
+        let coming: Vec<_> = coming.collect();
+        journaled.adopt(&self.shared, store, &coming);
+        let is_ready = |record: &&Record| {
+            self.questions.may_serve(&self.shared, map, record) && journaled.has_stored(record)
+        };
+        self.ready = coming
+            .into_iter()
+            .filter(is_ready)
+            .map(|record| record.span.clone())
+            .collect();
+    }
+
+    /// Without a journal: imports the shards that are arriving.
     fn import(
         &mut self,
         store: &dyn Store,
         map: &Map,
         is_over: impl Fn(Parcel) -> bool,
     ) -> Result<(), ShardError> {
+        if self.journaled.is_some() {
+            return Ok(());
+        }
         let mut parcels = BTreeMap::<_, Vec<_>>::new();
         for record in self.unsettled(map) {
             if let Some(parcel) = record.parcel().filter(|_| !self.has(record)) {
                 parcels.entry(parcel).or_default().push(record);
             }
         }
-        self.received.retain(|it| parcels.contains_key(it));
+        self.received
+            .retain(|parcel, _| parcels.contains_key(parcel));
         // The term is renewed after the exports were made, so it outlasts every deadline that their holders know.
         if parcels.len() > self.received.len() && !self.shared.renew(store, self.session) {
             return Ok(());
         }
         for (parcel, records) in parcels {
-            let mut exports = None;
-            if !self.received.contains(&parcel) {
-                exports = parcel::fetch_exports(store, parcel)
-                    .map_err(|error| self.shared.report(error))
-                    .ok();
+            if !self.received.contains_key(&parcel) {
+                match parcel::fetch_exports(store, parcel) {
+                    Ok(exports) => drop(self.received.insert(parcel, exports)),
+                    Err(error) => self.shared.report(error),
+                }
             }
-            for Record { span, epoch, .. } in records {
-                let node = &self.shared.node;
-                let export = exports.as_ref().and_then(|exports| exports.get(span));
-                match export.map(|export| node.import(export, *epoch)) {
+            for record in records {
+                if !self.questions.may_serve(&self.shared, map, record) {
+                    continue;
+                }
+                let (node, span, epoch) = (&self.shared.node, &record.span, record.epoch);
+                let export = self
+                    .received
+                    .get_mut(&parcel)
+                    .and_then(|exports| exports.remove(span));
+                match export.as_ref().map(|export| node.import(export, epoch)) {
                     Some(Ok(())) => {}
-                    // The parcel is read again after the next keep-alive.
-                    Some(Err(ShardError::NoAuthority)) => return Ok(()),
+                    Some(Err(ShardError::NoAuthority)) => {
+                        let exports = self.received.entry(parcel).or_default();
+                        exports.extend(export.map(|export| (span.clone(), export)));
+                        return Ok(());
+                    }
                     _ if is_over(parcel) && self.shared.has_term_for(Duration::ZERO) => {
-                        node.open(span, *epoch)?;
+                        node.open(span, epoch)?;
                     }
                     _ => continue,
                 }
-                self.hold(span, *epoch);
+                self.hold(span, epoch);
             }
-            self.received.extend(exports.map(|_| parcel));
         }
         Ok(())
     }
@@ -224,33 +425,45 @@ impl Holdings {
         map: &Map,
     ) -> Result<(), ShardError> {
         let now = self.shared.node.precise_now();
-        let mut targets = BTreeMap::<_, Vec<_>>::new();
+        let mut departing = Vec::new();
         let room = map.batch().saturating_sub(self.frozen.len());
         let mut freezing = Vec::new();
         for record in self.unsettled(map) {
             let Phase::Departing(target) = record.phase else {
                 continue;
             };
+            let rest = self.refusals.get(&record.span).map(|(_, until)| *until);
+            let may_freeze = now >= self.resting_until.max(rest.unwrap_or(Timestamp::ZERO));
             match self.frozen.get(&record.span) {
                 _ if !map.is_active(target) || !self.has(record) => continue,
                 Some(Stage::Frozen) => {}
-                None if freezing.len() < room && now >= self.resting_until => {
+                None if freezing.len() < room && may_freeze => {
                     freezing.push(record.span.clone());
                 }
                 _ => continue,
             }
-            targets.entry(target).or_default().push(record);
+            departing.push((target, record));
         }
         if !freezing.is_empty() {
             self.shared.node.freeze_all(&freezing)?;
             self.set_stage(&freezing, Stage::Frozen);
         }
+        let mut targets = BTreeMap::<_, Vec<_>>::new();
+        for (target, record) in departing {
+            if self.may_export(map, record)? {
+                targets.entry(target).or_default().push(record);
+            }
+        }
         for records in targets.values() {
-            let exports = records
-                .iter()
-                .map(|it| self.shared.node.export(&it.span, it.epoch + 1));
-            let exports = exports.collect::<Result<Vec<_>, _>>()?;
-            let stage = match blobs.send_exports(store, &exports) {
+            let sent = if let Some(journaled) = &self.journaled {
+                journaled.send(store, blobs, records)
+            } else {
+                let export =
+                    |record: &&Record| self.shared.node.export(&record.span, record.epoch + 1);
+                let exports = records.iter().map(export).collect::<Result<Vec<_>, _>>()?;
+                blobs.send_exports(store, &exports)
+            };
+            let stage = match sent {
                 Ok(parcel) => {
                     self.failed_uploads = 0;
                     Stage::Sent(parcel)
@@ -261,8 +474,7 @@ impl Holdings {
                     let Some(rests) = self.failed_uploads.checked_sub(UPLOAD_TRIES) else {
                         continue;
                     };
-                    let rest = FIRST_REST * (1 << rests.min(DOUBLINGS));
-                    self.resting_until = self.shared.node.precise_now().saturating_add(rest);
+                    self.resting_until = self.end_of_rest(rests);
                     Stage::Stuck
                 }
             };
@@ -271,17 +483,65 @@ impl Holdings {
         Ok(())
     }
 
+    /// Whether the hook of a frozen shard is complete, and the stream has its last delta. A failure calls the move off.
+    fn may_export(&mut self, map: &Map, record: &Record) -> Result<bool, ShardError> {
+        let answer = self.questions.ask(&self.shared, map, record);
+        let failure = match (answer, &mut self.journaled) {
+            (None, _) => return Ok(false),
+            (Some(Answer::Completed), None) => return Ok(true),
+            (Some(Answer::Completed), Some(journaled)) => match journaled.hand_over(record)? {
+                Some(Err(_)) => Stage::Stuck,
+                flushed => return Ok(flushed.is_some()),
+            },
+            (Some(_), _) => Stage::Refused,
+        };
+        let span = &record.span;
+        let count = self
+            .refusals
+            .get(span)
+            .map_or(0, |(count, _)| count.saturating_add(1));
+        self.refusals
+            .insert(span.clone(), (count, self.end_of_rest(count)));
+        self.set_stage([span], failure);
+        Ok(false)
+    }
+
+    fn end_of_rest(&self, earlier_rests: u32) -> Timestamp {
+        let rest = FIRST_REST * (1 << earlier_rests.min(DOUBLINGS));
+        self.shared.node.precise_now().saturating_add(rest)
+    }
+
     fn set_stage<'s>(&mut self, spans: impl IntoIterator<Item = &'s Span>, stage: Stage) {
         self.frozen
             .extend(spans.into_iter().map(|span| (span.clone(), stage)));
     }
 
     /// Confirms the shards that the node serves now, and hands over or keeps those that are departing.
-    pub(super) fn draft(&self, map: &mut Map) {
+    pub(super) fn draft(&self, map: &mut Map, base: &Map) {
+        if self.is_withheld {
+            // The sweeper counts on this order.
+            if base.members.contains_key(&self.session) {
+                self.reclaim(map);
+            }
+            return;
+        }
+        let is_refused = |record: &Record| {
+            self.has(record) && self.frozen.get(&record.span) == Some(&Stage::Refused)
+        };
+        // A spread that went on would ask for the same move again.
+        if self.unsettled(map).any(is_refused)
+            && !map.members.values().any(|member| member.is_leaving)
+        {
+            map.is_uneven = false;
+        }
         let step = |record: &Record| match (record.phase, self.frozen.get(&record.span)) {
+            (Phase::Arriving(_) | Phase::Recovering(_), _) if self.ready.contains(&record.span) => {
+                Some(record.in_phase(Phase::Opening))
+            }
             _ if !self.has(record) => None,
             (Phase::Departing(target), stage)
-                if stage == Some(&Stage::Stuck) || !map.is_active(target) =>
+                if matches!(stage, Some(Stage::Stuck | Stage::Refused))
+                    || !map.is_active(target) =>
             {
                 Some(record.advanced(self.session, 2, Phase::Changing))
             }
@@ -295,6 +555,30 @@ impl Holdings {
         map.shards.extend(steps);
     }
 
+    /// Takes the shards of the former sessions that the node still has. Both halves of a split belong to these.
+    fn reclaim(&self, map: &mut Map) {
+        let is_here = |record: &&Record| {
+            self.former.contains(&record.owner)
+                && (self.has(record)
+                    || record.phase == Phase::Changing && self.overlaps(&record.span))
+        };
+        let shards = map.shards.iter().filter(is_here);
+        let steps: Vec<_> = shards
+            .map(|record| reclaimed(record, self.session))
+            .collect();
+        map.shards.extend(steps);
+    }
+
+    fn overlaps(&self, span: &Span) -> bool {
+        let mut near = self
+            .held
+            .range(..span)
+            .next_back()
+            .into_iter()
+            .chain(self.held.range(span..).next());
+        near.any(|(held, _)| held.overlaps(span))
+    }
+
     /// The parcels that were stored for shards that are still frozen here.
     pub(super) fn parcels(&self) -> impl Iterator<Item = Parcel> {
         self.frozen.values().filter_map(|stage| match stage {
@@ -302,6 +586,12 @@ impl Holdings {
             _ => None,
         })
     }
+}
+
+/// The shard of a former session, under the next one. An export for the next epoch may exist if it is departing.
+fn reclaimed(record: &Record, session: SessionId) -> Record {
+    let is_departing = matches!(record.phase, Phase::Departing(_));
+    record.advanced(session, 1 + u64::from(is_departing), Phase::Changing)
 }
 
 /// Closes all shards of the node, also those that the node's user has opened against the rules.

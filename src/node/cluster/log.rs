@@ -3,7 +3,7 @@
 //! | bytes | part of an entry |
 //! |---|---|
 //! | 8 | `tenureCL` |
-//! | 1 | the format, which is 1 |
+//! | 1 | the format: 1 or 2 |
 //! | 1 | flags: 1 the change begins here, 2 it ends here, 4 it is a snapshot |
 //! | 8 | the checksum of the entry before, or 0 |
 //! | any | a change (`format.rs`), or a piece of it |
@@ -17,16 +17,17 @@
 //! removed the link, the member compares the epochs.
 
 use std::hash::Hasher;
+use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use siphasher::sip::SipHasher24;
 
-use super::format::{decode, encode, flag};
+use super::format::{decode, encode, flag, format_of};
 use super::map::Map;
 use super::{Changes, ClusterError, MAX_VALUE, Store, StoreError};
 
 const MAGIC: &[u8; 8] = b"tenureCL";
-const FORMAT: u8 = 1;
+const FORMATS: RangeInclusive<u8> = 1..=2;
 const BEGINS: u8 = 1;
 const ENDS: u8 = 2;
 const SNAPSHOT: u8 = 4;
@@ -141,6 +142,7 @@ impl Log {
         let empty = Map::default();
         let kept = next.has_routes_of(&self.map).then_some(self.version);
         let change = encode(if is_snapshot { &empty } else { &self.map }, next, kept);
+        let format = format_of(next);
         let first = self.last.saturating_add(1);
         let (mut index, mut previous) = (first, self.checksum);
         let mut pieces = change.chunks(PIECE).peekable();
@@ -148,7 +150,7 @@ impl Log {
             let ends = pieces.peek().is_none();
             let flags =
                 flag(BEGINS, index == first) | flag(ENDS, ends) | flag(SNAPSHOT, is_snapshot);
-            let mut entry = [MAGIC, &[FORMAT, flags][..], &previous.to_le_bytes(), piece].concat();
+            let mut entry = [MAGIC, &[format, flags][..], &previous.to_le_bytes(), piece].concat();
             previous = checksum(index, &entry);
             entry.extend(previous.to_le_bytes());
             store.append(index, &entry, if is_snapshot && ends { first } else { 0 })?;
@@ -158,7 +160,7 @@ impl Log {
     }
 }
 
-fn checksum(index: u64, bytes: &[u8]) -> u64 {
+pub(super) fn checksum(index: u64, bytes: &[u8]) -> u64 {
     let mut hasher = SipHasher24::new();
     hasher.write(&index.to_le_bytes());
     hasher.write(bytes);
@@ -168,7 +170,7 @@ fn checksum(index: u64, bytes: &[u8]) -> u64 {
 fn parse(index: u64, bytes: &[u8]) -> Result<Entry<'_>, ClusterError> {
     // This comes first, since a later format may have another checksum.
     if let Some(&[found, ..]) = bytes.strip_prefix(MAGIC)
-        && found != FORMAT
+        && !FORMATS.contains(&found)
     {
         return Err(ClusterError::Format { found });
     }

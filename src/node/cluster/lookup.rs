@@ -12,12 +12,7 @@ pub(super) struct Lookup {
 
 impl Lookup {
     /// Answers the caller if the key is served, or never will be. Returns whether the caller waits on.
-    pub(super) fn goes_on(
-        &self,
-        routes: &Routes,
-        max_epoch: u64,
-        can_serve: impl Fn(SessionId) -> bool,
-    ) -> bool {
+    pub(super) fn goes_on(&self, routes: &Routes, max_epoch: u64, sessions: &[SessionId]) -> bool {
         let map = routes.map();
         let answer = match map.shards.find(&self.span) {
             None => Err(ClusterError::NoSuchShard {
@@ -26,8 +21,11 @@ impl Lookup {
             Some(record) if map.is_spent(record, max_epoch) => Err(ClusterError::OutOfEpochs {
                 span: record.span.clone(),
             }),
-            Some(record) if map.is_open(record) && can_serve(record.owner) => {
-                Ok(routes.route(record))
+            Some(record) if map.is_open(record) && sessions.contains(&record.owner) => {
+                match routes.route(record) {
+                    Route { address: None, .. } => return true,
+                    route => Ok(route),
+                }
             }
             Some(_) => return true,
         };

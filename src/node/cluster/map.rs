@@ -5,12 +5,15 @@
 //! | from | to | epoch | written by | when |
 //! |---|---|---|---|---|
 //! | any | `Opening` | + 1 | any member | the owner's session has ended; for `Arriving`, also see `worker.rs` |
+//! | any | `Recovering` | + 1 | any member | the same in a cluster with a journal, unless the shard is `Vacant` |
+//! | any that the node has | `Changing` | + 1, + 2 from `Departing` | the former owner | it has a new session, and still has the shard (`holdings.rs`) |
 //! | `Served` | `Changing` | + 1 | any member | a split, a merge, or few tokens are left |
 //! | `Served` | `Offered` | same | any member | a move is asked for |
 //! | `Offered` | `Served` | same | any member | the target has gone, or is leaving |
 //! | `Offered` | `Departing` | same | the target | it has room in its batch |
 //! | `Departing` | `Arriving` | + 1 | the owner | it has frozen the shard and stored the export; the owner changes |
 //! | `Departing` | `Changing` | + 2 | the owner | it calls the move off; an export for + 1 may exist |
+//! | `Arriving`, `Recovering` | `Opening` | same | the owner | with a journal: its own stream has the locks (`journaled.rs`) |
 //! | `Opening`, `Arriving`, `Changing` | `Served` | same | the owner | its node serves the shard at this epoch |
 //!
 //! While the owner lives, other members change only shards that are `Served` or `Offered`. So its node is at most one
@@ -50,6 +53,7 @@ pub(super) struct Settings {
     pub(super) founder: u64,
     pub(super) fingerprint: u128,
     pub(super) term: Duration,
+    pub(super) has_journal: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +62,13 @@ pub(super) struct Membership {
     /// The log's last index when it joined.
     pub(super) joined: u64,
     pub(super) is_leaving: bool,
+    pub(super) only_routes: bool,
+}
+
+impl Membership {
+    fn takes_shards(&self) -> bool {
+        !self.is_leaving && !self.only_routes
+    }
 }
 
 impl Map {
@@ -71,7 +82,29 @@ impl Map {
 
     /// Whether it is a member that takes shards.
     pub(super) fn is_active(&self, session: SessionId) -> bool {
-        self.members.get(&session).is_some_and(|it| !it.is_leaving)
+        self.members
+            .get(&session)
+            .is_some_and(Membership::takes_shards)
+    }
+
+    /// The members that do not only route.
+    pub(super) fn servers(&self) -> impl Iterator<Item = (&SessionId, &Membership)> {
+        self.members
+            .iter()
+            .filter(|(_, member)| !member.only_routes)
+    }
+
+    pub(super) fn has_active_member(&self) -> bool {
+        self.members.values().any(Membership::takes_shards)
+    }
+
+    pub(super) fn address_of(&self, session: SessionId) -> Option<&str> {
+        Some(&self.members.get(&session)?.address)
+    }
+
+    /// The active member to which the shard is pinned.
+    pub(super) fn home(&self, record: &Record) -> Option<SessionId> {
+        self.member_at(record.pin.as_deref()?)
     }
 
     pub(super) fn is_orphan(&self, record: &Record) -> bool {
@@ -121,7 +154,7 @@ impl Map {
         let (session, member) = members
             .filter(|(_, it)| it.address == address)
             .max_by_key(|(_, it)| it.joined)?;
-        (!member.is_leaving).then_some(*session)
+        member.takes_shards().then_some(*session)
     }
 
     pub(super) fn highest_epoch(&self) -> u64 {

@@ -1,8 +1,15 @@
 //! Nodes that share their shards through a store.
 //!
-//! Each [`Cluster`] is one member: a [`Node`], and two threads that talk to the [`Store`]. The members spread the shards
+//! Each [`Cluster`] is one member: a [`Node`], and its threads that talk to the [`Store`]. The members spread the shards
 //! evenly, and take over those of a member that has died. A shard that moves, splits or merges keeps its leases, and
 //! their guards go on working: the members carry their calls through the store.
+//!
+//! | you need | use |
+//! |---|---|
+//! | locks that survive the crash of their member | [`ClusterBuilder::with_journal`] |
+//! | your own data to move with its shard | [`Hooks`] |
+//! | a shard that stays on one member | [`Cluster::pin`] |
+//! | a member that takes no shard | [`ClusterBuilder::routes_only`] |
 //!
 //! ```
 //! use std::time::Duration;
@@ -29,7 +36,10 @@
 //!
 //! At rest a member sends four keep-alives a term, and reads four times a second, or eight times a term if that is
 //! more. The number of shards does not matter. A move, split or merge takes each member time for the shards that change,
-//! and little for the others. The store has no copy of the leases: when a member dies, they are lost.
+//! and little for the others.
+//!
+//! Without a journal the store has no copy of the leases: when a member dies, they are lost. With one, a member has a third
+//! thread, and one append at a time for the changes of all its shards. It appends nothing at rest.
 //!
 //! A call of a guard whose lock has moved takes two blobs and three entries of the log. Calls at the same time share them.
 
@@ -40,6 +50,8 @@ mod etcd;
 mod file;
 mod format;
 mod holdings;
+mod hooks;
+mod journaled;
 #[cfg(any(feature = "etcd", feature = "postgres"))]
 mod lanes;
 mod log;
@@ -62,9 +74,12 @@ mod session;
 mod shared;
 mod spread;
 mod store;
+mod stream;
+mod sweeper;
 mod term;
 mod tokens;
 mod worker;
+mod writer;
 
 use std::fmt;
 use std::sync::Arc;
@@ -75,6 +90,7 @@ pub use self::error::ClusterError;
 #[cfg(feature = "etcd")]
 pub use self::etcd::Etcd;
 pub use self::file::File;
+pub use self::hooks::{Hook, HookKind, Hooks};
 use self::lookup::Lookup;
 pub use self::memory::Memory;
 pub use self::pending::Pending;
@@ -83,7 +99,7 @@ use self::pending::{Reply, channel};
 pub use self::postgres::Postgres;
 #[cfg(any(feature = "etcd", feature = "postgres"))]
 pub use self::registry::Registry;
-use self::request::{Goal, Halves, Request};
+use self::request::{Goal, Halves, Move, Request};
 pub use self::routes::{Member, Route, Routes};
 use self::shared::{Shared, State};
 pub use self::store::{Changes, MAX_VALUE, SessionId, Store, StoreError};
@@ -95,8 +111,9 @@ use crate::node::{Node, NodeBuilder, Span};
 /// No call blocks. A call that needs the store returns a [`Pending`] answer, and waits for as long as the store is
 /// unavailable. Any member can change any shard. If the member stops, all such calls fail with the reason.
 ///
-/// A member that can't reach the store for a term stops granting. If the store still has its session after that, the member
-/// goes on with its shards, locks and waiters. Otherwise, or after three terms, it closes its shards and joins again.
+/// A member that can't reach the store for a term stops granting. When the store is back, it goes on with the locks and
+/// waiters of each shard that no other member has taken over. After three terms without the store it closes its shards,
+/// unless it has a [journal](ClusterBuilder::with_journal).
 ///
 /// Dropping the last handle is like a crash: the member's thread closes the shards, and the others take them over after
 /// a term. The drop does not wait for that. To keep the leases, [`leave`](Self::leave) first.
@@ -170,17 +187,17 @@ impl Cluster {
         self.shared().state.lock().last_error.clone()
     }
 
-    /// The members and shards, as this member last read them.
+    /// The members and shards, as this member last read them. Without a term it names itself for no shard.
     #[must_use]
     pub fn routes(&self) -> Routes {
-        Routes::clone(&self.shared().routes.load())
+        self.shared().own_routes()
     }
 
     /// The key's shard and its owner's address: where to go after a `NotServed` error.
     ///
     /// `None` if no shard has the key. If the caller routes the keys, use [`Routes::find`] with the slot.
     pub fn owner_of(&self, key: impl ToKey) -> Option<Route> {
-        self.shared().routes.load().find(self.node().span_of(key)?)
+        self.routes().find(self.node().span_of(key)?)
     }
 
     /// Waits until the [version](Routes::version) of this member's routes is above `version`. It adds no call of the store.
@@ -241,19 +258,50 @@ impl Cluster {
 
     /// Moves a shard with its leases to the member at that address. The answer comes when it is served there.
     ///
-    /// Once the target has accepted it, the shard is frozen for a few calls of the store. If either member dies then, the
-    /// leases may end as in any crash. The shard stays with its new owner until the members change, or until
+    /// Once the target has accepted it, the shard is frozen for a few calls of the store. If either member dies then, and
+    /// there is no journal, the leases may end as in any crash. The shard stays with its new owner until the members change, or until
     /// [`rebalance`](Self::rebalance).
     ///
     /// # Errors
     ///
-    /// - [`ClusterError::NoSuchShard`], [`ClusterError::NoSuchMember`] or [`ClusterError::OutOfEpochs`].
-    /// - [`ClusterError::CalledOff`] if the target has gone, the store did not take the export, or the shard has moved on.
+    /// - [`ClusterError::NoSuchShard`], [`ClusterError::NoSuchMember`], [`ClusterError::Pinned`] or
+    ///   [`ClusterError::OutOfEpochs`].
+    /// - [`ClusterError::CalledOff`] if the target has gone, the store did not take the export, a [hook](Hook::fail) has
+    ///   failed, or the shard has moved on.
     pub fn move_shard(&self, span: impl Into<Span>, address: impl Into<String>) -> Pending<()> {
-        self.request(Goal::Moved {
+        self.request(Goal::Moved(Move {
             span: span.into(),
             address: address.into(),
-        })
+            pins: false,
+        }))
+    }
+
+    /// Pins a shard to that address, and moves it there. No rebalancing takes it from the member at that address.
+    ///
+    /// If that member leaves or dies, the shard goes to another like any shard. It comes back when a member joins at the
+    /// address. Both halves of a split keep the pin, and only shards with the same pin merge.
+    ///
+    /// Members of versions without pins stop with [`ClusterError::Format`].
+    ///
+    /// # Errors
+    ///
+    /// Those of [`move_shard`](Self::move_shard), except that an earlier pin is replaced. After `CalledOff` the pin stays,
+    /// and the next rebalancing tries the move again.
+    pub fn pin(&self, span: impl Into<Span>, address: impl Into<String>) -> Pending<()> {
+        self.request(Goal::Moved(Move {
+            span: span.into(),
+            address: address.into(),
+            pins: true,
+        }))
+    }
+
+    /// Removes a shard's pin, if it has one. The shard stays where it is until the next rebalancing.
+    ///
+    /// # Errors
+    ///
+    /// [`ClusterError::NoSuchShard`].
+    pub fn unpin(&self, span: impl Into<Span>) -> Pending<()> {
+        self.request(Goal::Unpinned(span.into()))
     }
 
     /// Splits a shard into these two. Both stay with its owner, and are served all the time.
@@ -273,7 +321,7 @@ impl Cluster {
     ///
     /// # Errors
     ///
-    /// [`ClusterError::NotAdjacent`], [`ClusterError::NoSuchShard`] or [`ClusterError::OutOfEpochs`].
+    /// [`ClusterError::NotAdjacent`], [`ClusterError::NoSuchShard`], [`ClusterError::Pinned`] or [`ClusterError::OutOfEpochs`].
     pub fn merge(&self, left: impl Into<Span>, right: impl Into<Span>) -> Pending<()> {
         self.reshape(Halves::new(left.into(), right.into()).map(Goal::Merged))
     }
@@ -292,7 +340,8 @@ impl Cluster {
     /// If another member has just died, this takes up to a term. Before the answer, the member delivers the calls that its
     /// guards have made so far. Its threads carry later ones until the last handle is dropped.
     ///
-    /// The last member closes its shards, and their leases end. A new member can serve them after a term.
+    /// The last member closes its shards, and a new member can serve them after a term. Their leases end, unless the
+    /// cluster has a [journal](ClusterBuilder::with_journal).
     ///
     /// # Errors
     ///

@@ -1,4 +1,6 @@
-//! One shard in the map: its span, owner, epoch and phase. `map.rs` says how these change.
+//! One shard in the map: its span, owner, epoch, phase and pin. `map.rs` says how these change.
+
+use std::sync::Arc;
 
 use super::SessionId;
 use crate::node::Span;
@@ -10,12 +12,16 @@ pub(super) struct Record {
     pub(super) owner: SessionId,
     pub(super) epoch: u64,
     pub(super) phase: Phase,
+    /// The address of the member that is to have it.
+    pub(super) pin: Option<Arc<str>>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Phase {
     Served,
-    /// The owner has to open it, empty.
+    /// No member has had it yet: the founder only routes. The owner is no member.
+    Vacant,
+    /// The owner has to open it: empty, or with the locks in its own stream.
     Opening,
     /// The owner has to split, merge or thaw what it has, or raise its epoch.
     Changing,
@@ -25,6 +31,8 @@ pub(super) enum Phase {
     Departing(SessionId),
     /// The owner has to import it.
     Arriving(Parcel),
+    /// The owner has to copy its locks from the stream of that session.
+    Recovering(SessionId),
 }
 
 /// The blobs that hold the exports of some shards, or a letter.
@@ -84,6 +92,16 @@ impl Record {
             owner,
             epoch: self.epoch + epochs,
             phase,
+            pin: self.pin.clone(),
+        }
+    }
+
+    /// The session whose stream has the shard's locks, if the cluster has a journal.
+    pub(super) fn stream(&self) -> SessionId {
+        match self.phase {
+            Phase::Arriving(parcel) => parcel.sender,
+            Phase::Recovering(source) => source,
+            _ => self.owner,
         }
     }
 

@@ -30,6 +30,8 @@ struct Chunk {
     records: Arc<Vec<Record>>,
     /// The number of records that are not `Served`.
     unsettled: usize,
+    /// The number of records with a pin.
+    pinned: usize,
 }
 
 fn is_unsettled(record: &Record) -> bool {
@@ -41,6 +43,7 @@ impl Chunk {
         Self {
             records: Arc::new(records.to_vec()),
             unsettled: records.iter().filter(|record| is_unsettled(record)).count(),
+            pinned: records.iter().filter(|record| record.pin.is_some()).count(),
         }
     }
 
@@ -71,8 +74,10 @@ impl Chunk {
     ) {
         let positions = self.overlapping(span);
         self.unsettled += usize::from(by.as_ref().is_some_and(is_unsettled));
+        self.pinned += usize::from(by.as_ref().is_some_and(|record| record.pin.is_some()));
         for old in Arc::make_mut(&mut self.records).splice(positions, by) {
             self.unsettled -= usize::from(is_unsettled(&old));
+            self.pinned -= usize::from(old.pin.is_some());
             match owners.get_mut(&old.owner) {
                 Some(count) if *count > 1 => *count -= 1,
                 _ => drop(owners.remove(&old.owner)),
@@ -106,6 +111,12 @@ impl Records {
             let unsettled = chunk.records.iter().filter(|record| is_unsettled(record));
             unsettled.take(chunk.unsettled)
         })
+    }
+
+    /// The records with a pin, in their order.
+    pub(super) fn pinned(&self) -> impl Iterator<Item = &Record> {
+        let chunks = self.chunks.iter().filter(|chunk| chunk.pinned > 0);
+        chunks.flat_map(|chunk| chunk.records.iter().filter(|record| record.pin.is_some()))
     }
 
     /// The position of the last chunk that starts at or before this place, or of the first chunk.

@@ -4,6 +4,8 @@
 //! map shows its goal, and else writes its next step into the draft. Changes wait while the shards are being spread,
 //! since that would undo them.
 
+use std::sync::Arc;
+
 use super::map::Map;
 use super::pending::Reply;
 use super::record::{Phase, Record, are_in_order};
@@ -19,9 +21,17 @@ pub(super) struct Request {
 pub(super) enum Goal {
     Served,
     Rebalanced,
-    Moved { span: Span, address: String },
+    Moved(Move),
+    Unpinned(Span),
     Split(Halves),
     Merged(Halves),
+}
+
+pub(super) struct Move {
+    pub(super) span: Span,
+    pub(super) address: String,
+    /// The shard is also pinned to that address.
+    pub(super) pins: bool,
 }
 
 /// Two neighbors, and the span of both.
@@ -49,6 +59,10 @@ pub(super) fn draft(requests: &mut [Request], map: &mut Map, max_epoch: u64) {
             request.progress = Progress::Drafted;
         }
     }
+}
+
+fn pin_of<'m>(map: &'m Map, span: &Span) -> Option<&'m str> {
+    map.shards.get(span)?.pin.as_deref()
 }
 
 impl Halves {
@@ -94,6 +108,7 @@ impl Request {
             }
             Some(_) => Ok(false),
         };
+        let pinned = |span: &Span| ClusterError::Pinned { span: span.clone() };
         // A shard that is gone was served first, since only such a shard can be split or merged.
         let has_settled = |span: &Span| {
             map.shards.get(span).is_none_or(|it| {
@@ -112,8 +127,27 @@ impl Request {
                 Some(spent) => needs(&spent.span, 1),
                 None => Ok(true),
             },
-            Goal::Moved { span, address } => {
+            Goal::Unpinned(span) => match map.shards.get(span) {
+                Some(record) => Ok(record.pin.is_none() || is_asked),
+                None => needs(span, 0),
+            },
+            Goal::Moved(Move {
+                span,
+                address,
+                pins,
+            }) => {
                 let (record, target) = (map.shards.get(span), map.member_at(address));
+                let pin = pin_of(map, span);
+                if self.progress == Progress::New && pin != Some(address) {
+                    match (pins, target) {
+                        (true, Some(target)) => {
+                            let is_there = record.is_some_and(|record| record.owner == target);
+                            return needs(span, if is_there { 0 } else { 2 });
+                        }
+                        (false, _) if pin.is_some() => return Err(pinned(span)),
+                        _ => {}
+                    }
+                }
                 if let Some(record) = record.filter(|it| Some(it.owner) == target) {
                     self.progress = Progress::Arrived(record.owner);
                 }
@@ -151,7 +185,11 @@ impl Request {
                 }
                 let owner = |span| map.shards.get(span).map(|it| it.owner);
                 needs(left, 1)?;
-                needs(right, if owner(left) == owner(right) { 1 } else { 2 })
+                needs(right, if owner(left) == owner(right) { 1 } else { 2 })?;
+                match (pin_of(map, left), pin_of(map, right)) {
+                    (one, other) if one == other => Ok(false),
+                    (one, _) => Err(pinned(if one.is_some() { left } else { right })),
+                }
             }
         }
     }
@@ -178,17 +216,39 @@ impl Request {
             owner: from.owner,
             epoch: epoch + 1,
             phase: Phase::Changing,
+            pin: from.pin.clone(),
         };
         match &self.goal {
             Goal::Served => return None,
             Goal::Rebalanced => map.is_uneven = true,
-            Goal::Moved { span, address } => {
-                let record = ready(map, span)?;
+            Goal::Unpinned(span) => {
+                let record = map.shards.get(span)?.clone();
+                map.shards.put(Record {
+                    pin: None,
+                    ..record
+                });
+            }
+            Goal::Moved(Move {
+                span,
+                address,
+                pins,
+            }) => {
+                let mut record = map.shards.get(span)?.clone();
                 let target = map.member_at(address)?;
-                if target == record.owner || !record.can_move(max_epoch) {
-                    return None;
+                if *pins {
+                    record.pin = Some(Arc::from(&**address));
                 }
-                map.shards.put(record.in_phase(Phase::Offered(target)));
+                if target == record.owner {
+                    // An offer that is under way would take the shard from its pin.
+                    if !*pins || !map.is_served(&record) {
+                        return None;
+                    }
+                } else {
+                    let is_free = record.pin.as_deref().is_none_or(|pin| pin == address);
+                    ready(map, span).filter(|record| is_free && record.can_move(max_epoch))?;
+                    record.phase = Phase::Offered(target);
+                }
+                map.shards.put(record);
             }
             Goal::Split(Halves { left, right, whole }) => {
                 let record = ready(map, whole)?;
@@ -197,6 +257,9 @@ impl Request {
             }
             Goal::Merged(Halves { left, right, whole }) => {
                 let (left, right) = (ready(map, left)?, ready(map, right)?);
+                if left.pin != right.pin {
+                    return None;
+                }
                 if left.owner != right.owner {
                     if right.can_move(max_epoch) && map.is_active(left.owner) {
                         map.shards.put(right.in_phase(Phase::Offered(left.owner)));

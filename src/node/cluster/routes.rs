@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::SessionId;
 use super::map::Map;
 use super::record::{Phase, Record};
 use crate::node::Span;
@@ -13,6 +14,15 @@ use crate::node::Span;
 pub struct Routes {
     map: Arc<Map>,
     version: u64,
+    viewer: Option<Viewer>,
+}
+
+/// The member that gives out the routes. It names itself only for the shards that it can serve.
+#[derive(Clone, Debug)]
+pub(super) struct Viewer {
+    pub(super) address: Arc<str>,
+    /// Its session, if its term is running.
+    pub(super) session: Option<SessionId>,
 }
 
 /// A shard, and the member to ask for it.
@@ -23,10 +33,12 @@ pub struct Route {
     pub span: Span,
     /// Its epoch. If a `NotServed` error has a higher one, this route is out of date.
     pub epoch: u64,
-    /// The address of its owner. `None` while it waits to be taken over.
+    /// The address of its owner. `None` while it waits to be taken over. A member that has no term does not name itself.
     pub address: Option<String>,
     /// Whether the owner has confirmed that it serves the shard, and no move has been asked for.
     pub is_settled: bool,
+    /// The address to which it is [pinned](super::Cluster::pin).
+    pub pinned_to: Option<String>,
 }
 
 /// A member of a cluster.
@@ -37,18 +49,31 @@ pub struct Member {
     pub address: String,
     /// Whether it is handing over its shards.
     pub is_leaving: bool,
+    /// Whether it [takes no shard](super::ClusterBuilder::routes_only).
+    pub only_routes: bool,
 }
 
 impl Routes {
     pub(super) fn new(map: Arc<Map>, version: u64) -> Self {
-        Self { map, version }
+        Self {
+            map,
+            version,
+            viewer: None,
+        }
+    }
+
+    pub(super) fn seen_by(&self, viewer: Viewer) -> Self {
+        Self {
+            viewer: Some(viewer),
+            ..self.clone()
+        }
     }
 
     pub(super) fn map(&self) -> &Map {
         &self.map
     }
 
-    /// A number that rises with each change of the cluster. Equal numbers mean equal routes, on all members.
+    /// A number that rises with each change of the cluster. Equal numbers mean equal routes, on all members that have a term.
     #[must_use]
     pub fn version(&self) -> u64 {
         self.version
@@ -62,6 +87,7 @@ impl Routes {
         let members = members.into_iter().map(|it| Member {
             address: it.address.clone(),
             is_leaving: it.is_leaving,
+            only_routes: it.only_routes,
         });
         members.collect()
     }
@@ -80,12 +106,23 @@ impl Routes {
     }
 
     pub(super) fn route(&self, record: &Record) -> Route {
-        let owner = self.map.members.get(&record.owner);
+        let is_stale = |address: &str| {
+            let viewer = self
+                .viewer
+                .as_ref()
+                .filter(|viewer| *viewer.address == *address);
+            viewer.is_some_and(|viewer| viewer.session != Some(record.owner))
+        };
+        let owner = self
+            .map
+            .address_of(record.owner)
+            .filter(|address| !is_stale(address));
         Route {
             span: record.span.clone(),
             epoch: record.epoch,
-            address: owner.map(|it| it.address.clone()),
+            address: owner.map(str::to_owned),
             is_settled: owner.is_some() && record.phase == Phase::Served,
+            pinned_to: record.pin.as_deref().map(str::to_owned),
         }
     }
 }

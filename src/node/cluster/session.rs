@@ -23,11 +23,11 @@ pub(super) struct Session {
 }
 
 impl Session {
-    pub(super) fn new(shared: &Arc<Shared>, id: SessionId) -> Self {
+    pub(super) fn new(shared: &Arc<Shared>, id: SessionId, holdings: Holdings) -> Self {
         Self {
             shared: Arc::clone(shared),
             id,
-            holdings: Holdings::new(Arc::clone(shared), id),
+            holdings,
             mail: Mail::new(id, shared.term, Arc::clone(&shared.outbox)),
             blobs: Blobs::new(id),
         }

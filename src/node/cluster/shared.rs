@@ -1,4 +1,4 @@
-//! What a member's handles and its two threads share.
+//! What a member's handles and its threads share.
 //!
 //! No call of the store, no call of the node that changes it, and no waker runs under the lock of `state`.
 
@@ -8,19 +8,28 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::{Condvar, Mutex};
 
+use super::hooks::Hooks;
 use super::lookup::Lookup;
 use super::outbox::Outbox;
 use super::pending::Reply;
 use super::request::Request;
+use super::routes::Viewer;
 use super::term::Term;
+use super::writer::Writer;
 use super::{ClusterError, Routes, StoreError};
+use crate::Timestamp;
 use crate::node::Node;
 
 const IDLE_POLL: Duration = Duration::from_millis(250);
 
 pub(super) struct Shared {
     pub(super) node: Node,
-    pub(super) address: String,
+    pub(super) address: Arc<str>,
+    pub(super) only_routes: bool,
+    pub(super) has_journal: bool,
+    /// `None` without a journal, and on a member that only routes.
+    pub(super) writer: Option<Arc<Writer>>,
+    pub(super) hooks: Option<Hooks>,
     pub(super) term: Duration,
     pub(super) margin: Duration,
     /// A shard with fewer tokens left gets a new epoch.
@@ -28,7 +37,7 @@ pub(super) struct Shared {
     pub(super) routes: ArcSwap<Routes>,
     pub(super) outbox: Arc<Outbox>,
     pub(super) state: Mutex<State>,
-    /// Both threads wait here for a change of `state`.
+    /// The worker and the thread of the term wait here for a change of `state`.
     pub(super) changed: Condvar,
 }
 
@@ -41,6 +50,8 @@ pub(super) struct State {
     pub(super) leavers: Vec<Reply<()>>,
     /// Callers that wait for routes above a version.
     pub(super) watchers: Vec<(u64, Reply<()>)>,
+    /// When this member's term last went on after an outage of the store, or what looked like one.
+    pub(super) outage_ended: Option<Timestamp>,
     /// The worker has a reason to begin a round now.
     pub(super) is_woken: bool,
     /// The index of the last entry that the worker has read.
@@ -60,7 +71,15 @@ impl Shared {
         IDLE_POLL.min(self.term / 8)
     }
 
-    /// Changes the state, and wakes both threads.
+    /// The routes as this member gives them out.
+    pub(super) fn own_routes(&self) -> Routes {
+        self.routes.load().seen_by(Viewer {
+            address: Arc::clone(&self.address),
+            session: self.running_session(Duration::ZERO),
+        })
+    }
+
+    /// Changes the state, and wakes the threads that wait for it.
     pub(super) fn update<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
         let mut state = self.state.lock();
         state.is_woken = true;
@@ -88,7 +107,17 @@ impl Shared {
             state.stopped.get_or_insert(reason).clone()
         });
         self.node.stop_forwarding();
+        self.end_hooks(&reason);
+        if let Some(writer) = &self.writer {
+            writer.end();
+        }
         reason
+    }
+
+    pub(super) fn end_hooks(&self, reason: &ClusterError) {
+        if let Some(hooks) = &self.hooks {
+            hooks.end(reason);
+        }
     }
 
     /// Takes note of a failed call of the store.

@@ -26,13 +26,23 @@ fn loads(map: &Map) -> BTreeMap<SessionId, usize> {
     loads
 }
 
-/// Gives each shard whose owner is gone to the member with the fewest shards, unless `must_wait` holds it back.
+/// Gives away each shard whose owner is gone, unless `must_wait` holds it back. It goes to the member to which it is
+/// pinned, or else to the one with the fewest shards.
 pub(super) fn take_over(map: &mut Map, max_epoch: u64, must_wait: impl Fn(&Record) -> bool) {
     let mut loads = loads(map);
     let give = |record: &Record| {
-        let (member, load) = loads.iter_mut().min_by_key(|(_, load)| **load)?;
+        let home = map.home(record);
+        let rank = |member: SessionId, load: usize| (Some(member) != home, load);
+        let (member, load) = loads
+            .iter_mut()
+            .min_by_key(|(member, load)| rank(**member, **load))?;
         *load += 1;
-        Some(record.advanced(*member, 1, Phase::Opening))
+        let phase = if map.settings.has_journal && record.phase != Phase::Vacant {
+            Phase::Recovering(record.stream())
+        } else {
+            Phase::Opening
+        };
+        Some(record.advanced(*member, 1, phase))
     };
     let ready = map
         .orphans()
@@ -69,20 +79,50 @@ pub(super) fn accept_offers(map: &mut Map, session: SessionId) {
     });
 }
 
-/// Asks for the fewest moves after which leaving members have no shard, and the others differ by one at most.
+fn is_movable(map: &Map, record: &Record, max_epoch: u64) -> bool {
+    map.is_served(record) && record.can_move(max_epoch)
+}
+
+/// Offers each pinned shard to its member. Returns how many are pinned to each.
+fn send_home(map: &mut Map, max_epoch: u64) -> BTreeMap<SessionId, usize> {
+    let (mut counts, mut offers) = (BTreeMap::new(), Vec::new());
+    for record in map.shards.pinned() {
+        if let Some(home) = map.home(record) {
+            *counts.entry(home).or_default() += 1;
+            if home != record.owner && is_movable(map, record, max_epoch) {
+                offers.push(record.in_phase(Phase::Offered(home)));
+            }
+        }
+    }
+    map.shards.extend(offers);
+    counts
+}
+
+/// Asks for the fewest moves after which leaving members have no shard, and the others differ by one at most. A member
+/// has more only if they are all pinned to it.
 ///
 /// Only a served shard can move, so it may take several calls. The last one clears `is_uneven`.
 pub(super) fn rebalance(map: &mut Map, max_epoch: u64) {
-    let mut loads: Vec<_> = loads(map).into_iter().collect();
-    if loads.is_empty() {
+    if !map.has_active_member() {
         return;
     }
-    // The members with the most shards keep the remainder of the division.
-    loads.sort_by_key(|(_, load)| Reverse(*load));
+    let pinned = send_home(map, max_epoch);
+    let pins_of = |member: &SessionId| pinned.get(member).copied().unwrap_or(0);
+    let mut loads: Vec<_> = loads(map).into_iter().collect();
     let spent = map
         .orphans()
         .filter(|record| map.is_spent(record, max_epoch));
-    let total = map.shards.len() - spent.count();
+    let mut total = map.shards.len() - spent.count();
+    // A member with more pinned shards than its share gets no quota, and the others divide the rest.
+    loads.sort_by_key(|(member, _)| pins_of(member));
+    while let [_, .., (last, _)] = &loads[..]
+        && pins_of(last) > total / loads.len()
+    {
+        total = total.saturating_sub(pins_of(last));
+        loads.pop();
+    }
+    // The members with the most shards keep the remainder of the division.
+    loads.sort_by_key(|(_, load)| Reverse(*load));
     let (share, remainder) = (total / loads.len(), total % loads.len());
     let mut surplus = BTreeMap::new();
     let mut vacancies = Vec::new();
@@ -96,12 +136,10 @@ pub(super) fn rebalance(map: &mut Map, max_epoch: u64) {
         let Some(&target) = vacancies.last() else {
             break;
         };
-        let is_movable = record.phase == Phase::Served
-            && record.can_move(max_epoch)
-            && map.members.contains_key(&record.owner);
-        // A leaving member has no quota, and gives up all.
+        let is_free = is_movable(map, record, max_epoch) && map.home(record).is_none();
+        // A member without a quota gives up all that it can.
         let surplus = surplus.get_mut(&record.owner);
-        if !is_movable || surplus.as_deref() == Some(&0) {
+        if !is_free || surplus.as_deref() == Some(&0) {
             continue;
         }
         vacancies.pop();

@@ -4,7 +4,8 @@
 //! |---|---|---|
 //! | running | grants | lapsed, a margin before the store may end the session |
 //! | lapsed | grants and confirms nothing, and keeps its shards, locks and waiters | running, if the store confirms a keep-alive |
-//! | lost | closes all shards | running, with a new session |
+//! | lost | the same, if it had lapsed; otherwise it closes all shards | withheld, with a new session |
+//! | withheld | still has no term, although the session is kept alive | running, once the map has each of its shards under the new session |
 //!
 //! A term is lost when the store says that the session has ended, or when keep-alives have failed for three terms.
 //!
@@ -14,9 +15,9 @@
 //!    can miss the session. A pause at any point only shortens the node's term.
 //! 2. A keep-alive succeeds only if no read has missed the session. So no shard was taken over during a lapse that ends
 //!    this way, and the locks are still the only ones on their keys.
-//! 3. A lost term never runs again. The next term would make its locks live, so the worker closes all shards before it
-//!    opens the next session. A late answer for the old session can't extend the node's term beyond the new one, since
-//!    its clock reading is older.
+//! 3. A lost term never runs again. The next term would make its locks live, so it is withheld until each shard is closed
+//!    or reclaimed (`holdings.rs`). A late answer for the old session is right, by rule 2. It can't extend the node's term
+//!    beyond the new one, since its clock reading is older.
 //! 4. The thread does no work on shards, so a long export can't starve the keep-alive.
 
 use std::hash::{BuildHasher, RandomState};
@@ -31,7 +32,7 @@ const LONGEST_WAIT: Duration = Duration::from_secs(1);
 
 /// A store that restarts may keep a session for longer than its term. But a member that is cut off must send its waiters
 /// elsewhere in the end. So it gives up so many terms after its last renewal.
-const TERMS_TO_TRY: u32 = 3;
+pub(super) const TERMS_TO_TRY: u32 = 3;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Term {
@@ -39,6 +40,7 @@ pub(super) struct Term {
     /// When the last call began that the store has confirmed.
     pub(super) renewed: Timestamp,
     pub(super) is_lost: bool,
+    pub(super) is_withheld: bool,
 }
 
 impl Shared {
@@ -52,12 +54,20 @@ impl Shared {
 
     /// Whether the node's term is running, and lasts for at least that long.
     pub(super) fn has_term_for(&self, time: Duration) -> bool {
-        let then = self.node.precise_now().saturating_add(time);
-        self.current_term()
-            .is_some_and(|term| !term.is_lost && then < self.end_of_term(term.renewed))
+        self.running_session(time).is_some()
     }
 
-    pub(super) fn begin_term(&self, store: &dyn Store) -> Result<(), StoreError> {
+    /// The session of such a term.
+    pub(super) fn running_session(&self, time: Duration) -> Option<SessionId> {
+        let then = self.node.precise_now().saturating_add(time);
+        let term = self
+            .current_term()
+            .filter(|term| !term.is_lost && !term.is_withheld)?;
+        (then < self.end_of_term(term.renewed)).then_some(term.session)
+    }
+
+    /// Opens a session. Its term is withheld.
+    pub(super) fn begin_term(&self, store: &dyn Store) -> Result<SessionId, StoreError> {
         let session = loop {
             if let Some(session) = SessionId::new(RandomState::new().hash_one(0_u8) >> 1) {
                 break session;
@@ -69,10 +79,35 @@ impl Shared {
             session,
             renewed,
             is_lost: false,
+            is_withheld: true,
         };
         self.update(|state| state.term = Some(term));
-        self.node.extend_term(self.end_of_term(renewed));
-        Ok(())
+        Ok(session)
+    }
+
+    /// Gives the node the term that was withheld.
+    pub(super) fn run_term(&self) {
+        // The node's term comes first: a thread that finds the term running relies on it.
+        let extend = |term: Option<Term>| {
+            if let Some(term) = term.filter(|term| !term.is_lost) {
+                self.node.extend_term(self.end_of_term(term.renewed));
+            }
+        };
+        extend(self.current_term());
+        // A keep-alive may have come meanwhile.
+        extend(self.update(|state| {
+            state.term.as_mut()?.is_withheld = false;
+            state.term
+        }));
+    }
+
+    /// Takes note that the store has ended the session.
+    pub(super) fn lose_term(&self, session: SessionId) {
+        self.update(|state| {
+            if let Some(term) = state.term.as_mut().filter(|term| term.session == session) {
+                term.is_lost = true;
+            }
+        });
     }
 
     /// Keeps the session alive, and extends the node's term. Returns whether that has worked.
@@ -89,14 +124,19 @@ impl Shared {
             Err(_) => started >= term.renewed.saturating_add(TERMS_TO_TRY * self.term),
         };
         let is_renewed = answer.is_ok() && !term.is_lost;
+        let is_withheld = term.is_withheld;
         if is_renewed {
-            term.renewed = term.renewed.max(started);
+            let (before, now) = (term.renewed, self.node.precise_now());
+            term.renewed = before.max(started);
+            if now >= before.saturating_add(self.term / 4 * 3) {
+                state.outage_ended = Some(now);
+            }
         } else if term.is_lost {
             state.is_woken = true;
             self.changed.notify_all();
         }
         drop(state);
-        if is_renewed {
+        if is_renewed && !is_withheld {
             self.node.extend_term(self.end_of_term(started));
         }
         if let Err(error) = answer {

@@ -20,13 +20,20 @@
 //!    may outlast the target's. So the target renews its session before it imports, and rule 3 then covers these deadlines.
 //!    A shard that is `Arriving` opens without its leases only a whole term after this member first saw the parcel.
 //! 5. A member closes its session early only if it has handed over all shards, or after its term.
+//! 6. A member that reclaims a shard for its next session is that shard's owner still, so rule 2 covers it.
+//!
+//! # After an outage of the store
+//!
+//! The sessions of all members may have ended, although no member has failed. The first one that is back must not take
+//! the shards that the others are about to reclaim. So a member whose own term was lost or nearly over takes nothing over
+//! for a term. That only delays a take-over, so safety does not depend on it.
 
 use std::collections::BTreeMap;
 use std::mem;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use super::holdings;
+use super::holdings::{self, Holdings};
 use super::log::Log;
 use super::lookup::Lookup;
 use super::mail::View;
@@ -36,6 +43,7 @@ use super::record::{Parcel, Phase, Record};
 use super::request::{self, Request};
 use super::session::Session;
 use super::shared::Shared;
+use super::sweeper::Sweeper;
 use super::term::Term;
 use super::tokens::TokenWatch;
 use super::{Cluster, ClusterError, Routes, SessionId, Store, StoreError, spread, tokens};
@@ -47,6 +55,9 @@ const BUSY_POLL: Duration = Duration::from_millis(20);
 
 /// How long a member holds back its change for the next piece of another member's long change.
 const PIECE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The owner of vacant shards. A member draws this number no more often than that of another member.
+const NO_OWNER: SessionId = SessionId::new(u64::MAX >> 1).expect("it is in range");
 
 /// The call of `join`, until it is answered.
 pub(super) struct Joining {
@@ -65,8 +76,12 @@ pub(super) struct Worker {
     joining: Option<Joining>,
     role: Role,
     session: Option<Session>,
-    /// A lost term whose session the store may still have.
-    former: Option<Term>,
+    /// The shards of a lost term, until the next session reclaims them.
+    retained: Option<Holdings>,
+    /// The lost terms whose sessions the store may still have.
+    former: Vec<Term>,
+    /// When each owner that has gone may be taken over.
+    graces: BTreeMap<SessionId, Timestamp>,
     requests: Vec<Request>,
     lookups: Vec<Lookup>,
     leavers: Vec<Reply<()>>,
@@ -76,6 +91,7 @@ pub(super) struct Worker {
     failures: u64,
     last_news: Instant,
     tokens: TokenWatch,
+    sweeper: Sweeper,
 }
 
 #[derive(Clone, Copy)]
@@ -109,7 +125,9 @@ impl Worker {
             joining: Some(joining),
             role: Role::Member,
             session: None,
-            former: None,
+            retained: None,
+            former: Vec::new(),
+            graces: BTreeMap::new(),
             requests: Vec::new(),
             lookups: Vec::new(),
             leavers: Vec::new(),
@@ -117,6 +135,7 @@ impl Worker {
             failures: 0,
             last_news: Instant::now(),
             tokens: TokenWatch::default(),
+            sweeper: Sweeper::default(),
         }
     }
 
@@ -169,21 +188,42 @@ impl Worker {
         if self.log.last != before {
             self.take_news()?;
         }
-        self.close_former_session();
         let Some(session) = self.session.as_ref().map(|session| session.id) else {
-            holdings::close_all(&self.shared.node)?;
-            if let Err(error) = self.shared.begin_term(&*self.store) {
-                return self.failed(error);
-            }
-            let term = self.shared.current_term();
-            self.session = term.map(|term| Session::new(&self.shared, term.session));
-            return Ok(Next::Now);
+            return self.begin_session();
         };
         if !changes.sessions.contains(&session) {
             self.give_up_term()?;
             return self.failed(StoreError::SessionEnded);
         }
+        self.close_former_sessions();
         self.work(&changes.sessions)
+    }
+
+    fn begin_session(&mut self) -> Result<Next, ClusterError> {
+        if self.retained.is_none() {
+            holdings::close_all(&self.shared.node)?;
+        }
+        let id = match self.shared.begin_term(&*self.store) {
+            Ok(id) => id,
+            Err(error) => return self.failed(error),
+        };
+        let is_guest = matches!(self.role, Role::Guest { .. });
+        let holdings = if let Some(mut holdings) = self.retained.take() {
+            // After a longer outage the other members have closed their shards too.
+            let now = self.shared.node.precise_now();
+            self.shared.state.lock().outage_ended = (!holdings.is_overdue()).then_some(now);
+            self.graces.clear();
+            holdings.pass_to(id);
+            holdings
+        } else {
+            let writer = self.shared.writer.clone().filter(|_| !is_guest);
+            Holdings::new(Arc::clone(&self.shared), id, writer)
+        };
+        if is_guest {
+            self.shared.run_term();
+        }
+        self.session = Some(Session::new(&self.shared, id, holdings));
+        Ok(Next::Now)
     }
 
     /// Takes the new calls. Returns whether a call of the store has failed since the last round began.
@@ -201,7 +241,9 @@ impl Worker {
             .retain(|it| it.is_change() || !it.reply.is_abandoned());
         if let Some(joining) = &self.joining
             && (joining.reply.is_abandoned()
-                || joining.deadline.is_some_and(|it| Instant::now() >= it))
+                || joining.deadline.is_some_and(|it| Instant::now() >= it)
+                // The writer's errors come this way.
+                || matches!(state.last_error.as_deref(), Some(StoreError::Refused(_))))
         {
             return Err(state
                 .last_error
@@ -211,11 +253,18 @@ impl Worker {
         Ok(mem::replace(&mut self.failures, state.failures) != state.failures)
     }
 
-    fn failed(&self, error: StoreError) -> Result<Next, ClusterError> {
+    fn failed(&mut self, error: StoreError) -> Result<Next, ClusterError> {
         if self.joining.is_some() && matches!(error, StoreError::Refused(_)) {
             return Err(error.into());
         }
         self.shared.report(error);
+        if let Some(holdings) = self
+            .retained
+            .as_mut()
+            .filter(|holdings| holdings.is_overdue())
+        {
+            holdings.release()?;
+        }
         Ok(Next::Now)
     }
 
@@ -226,11 +275,18 @@ impl Worker {
         }
     }
 
-    /// Closes all shards, if there is a term. A member that was leaving stops.
+    /// Ends the session, if there is one, and keeps its shards for the next. A member that was leaving stops.
     fn give_up_term(&mut self) -> Result<(), ClusterError> {
-        self.session = None;
         let term = self.shared.state.lock().term.take();
-        self.former = term.or(self.former);
+        self.former.extend(term);
+        if let Some(Session { mut holdings, .. }) = self.session.take() {
+            // The store has ended the session early. Only closing the shards stops the node now.
+            if self.shared.node.term_left() != Some(Duration::ZERO) {
+                holdings.release()?;
+            }
+            holdings.note_loss(term);
+            self.retained = Some(holdings);
+        }
         if self.leavers.is_empty() {
             Ok(())
         } else {
@@ -239,15 +295,17 @@ impl Worker {
     }
 
     /// A store that was down may keep a session for another term. Its shards are served sooner if it is closed.
-    fn close_former_session(&mut self) {
-        let now = self.shared.node.precise_now();
-        let term = self.shared.term;
-        if let Some(former) = self
-            .former
-            .take_if(|it| now >= it.renewed.saturating_add(term))
-            && let Err(error) = self.store.close_session(former.session)
-        {
-            self.shared.report(error);
+    /// That waits until this member has reclaimed those that it still has.
+    fn close_former_sessions(&mut self) {
+        if self.former.is_empty() || !self.shared.has_term_for(Duration::ZERO) {
+            return;
+        }
+        let (now, term) = (self.shared.node.precise_now(), self.shared.term);
+        let is_over = |former: &mut Term| now >= former.renewed.saturating_add(term);
+        for former in self.former.extract_if(.., is_over) {
+            if let Err(error) = self.store.close_session(former.session) {
+                self.shared.report(error);
+            }
         }
     }
 
@@ -261,6 +319,10 @@ impl Worker {
                 return Err(ClusterError::OtherTerm {
                     term: map.settings.term,
                 });
+            }
+            let has_journal = map.settings.has_journal;
+            if has_journal != shared.has_journal {
+                return Err(ClusterError::OtherJournal { has_journal });
             }
         }
         let now = shared.node.precise_now();
@@ -294,6 +356,9 @@ impl Worker {
         let (map, store) = (Arc::clone(&self.log.map), Arc::clone(&self.store));
         let mut draft = if matches!(self.role, Role::Guest { .. }) {
             Map::clone(&map)
+        } else if !session.holdings.has_stream() {
+            self.session = Some(session);
+            return Ok(Next::Later);
         } else {
             let is_over = |parcel| self.is_over(parcel);
             session
@@ -321,7 +386,9 @@ impl Worker {
         session.mail.draft(&mut draft, sessions);
 
         let has_change = !is_settled || draft.letters != map.letters;
-        let is_quiet = || !map.is_uneven && map.is_quiet(self.shared.node.max_epoch());
+        let is_quiet = || {
+            !map.has_active_member() || !map.is_uneven && map.is_quiet(self.shared.node.max_epoch())
+        };
         let next = if has_change {
             self.propose(&mut session, &draft)?
         } else if is_quiet() && !session.mail.is_busy() && self.leavers.is_empty() {
@@ -331,6 +398,12 @@ impl Worker {
         };
         session.remove_blobs(&*store, &map, has_change);
         self.session = Some(session);
+        if self.shared.writer.is_some()
+            && self.log.is_created()
+            && let Err(error) = self.sweeper.sweep(&*store, &map, sessions)
+        {
+            self.shared.report(error);
+        }
         if is_settled {
             self.advance_role()?;
         }
@@ -354,11 +427,9 @@ impl Worker {
             self.requests
                 .retain_mut(|request| request.goes_on(map, max_epoch));
         }
-        let routes = self.shared.routes.load_full();
-        let has_term = self.shared.has_term_for(Duration::ZERO);
-        let can_serve = |owner| sessions.contains(&owner) && (owner != session || has_term);
+        let routes = self.shared.own_routes();
         self.lookups
-            .retain(|lookup| lookup.goes_on(&routes, max_epoch, can_serve));
+            .retain(|lookup| lookup.goes_on(&routes, max_epoch, sessions));
     }
 
     /// The map with the next steps of this member, and of its callers.
@@ -373,18 +444,21 @@ impl Worker {
             .members
             .entry(session.id)
             .or_insert_with(|| Membership {
-                address: self.shared.address.clone(),
+                address: self.shared.address.to_string(),
                 joined: self.log.last,
                 is_leaving: false,
+                only_routes: self.shared.only_routes,
             });
         member.is_leaving = !self.leavers.is_empty();
-        draft.is_uneven |= draft.members != self.log.map.members;
-        session.holdings.draft(&mut draft);
+        session.holdings.draft(&mut draft, &self.log.map);
+        draft.is_uneven |= !draft.servers().eq(self.log.map.servers());
         spread::withdraw_offers(&mut draft);
         tokens::raise_epochs(&mut draft, &self.tokens.low_shards(&self.shared));
-        spread::take_over(&mut draft, max_epoch, |record| {
-            record.parcel().is_some_and(|parcel| !self.is_over(parcel))
-        });
+        // The shards that this member is about to reclaim look like orphans, and its load is not known yet.
+        if session.holdings.is_reclaiming() {
+            return draft;
+        }
+        self.take_over(&mut draft);
         if draft.is_uneven {
             spread::rebalance(&mut draft, max_epoch);
         }
@@ -394,6 +468,24 @@ impl Worker {
             spread::accept_offers(&mut draft, session.id);
         }
         draft
+    }
+
+    fn take_over(&mut self, draft: &mut Map) {
+        let (shared, now) = (&self.shared, self.shared.node.precise_now());
+        let outage_ended = shared.state.lock().outage_ended;
+        let grace = outage_ended.map_or(Timestamp::ZERO, |end| end.saturating_add(shared.term));
+        let owners = draft.shards.owners().map(|(owner, _)| owner);
+        let gone = owners.filter(|owner| !draft.members.contains_key(owner));
+        // The first grace counts, so that one outage after another can't put a take-over off for ever.
+        self.graces = gone
+            .map(|owner| (owner, *self.graces.get(&owner).unwrap_or(&grace)))
+            .collect();
+        let has_grace = |owner| self.graces.get(&owner).is_some_and(|end| now < *end);
+        // With a journal, the leases in a parcel are also in a stream.
+        let is_in_transit = |parcel| !shared.has_journal && !self.is_over(parcel);
+        spread::take_over(draft, shared.node.max_epoch(), |record| {
+            has_grace(record.owner) || record.parcel().is_some_and(is_in_transit)
+        });
     }
 
     fn propose(&mut self, session: &mut Session, draft: &Map) -> Result<Next, ClusterError> {
@@ -415,18 +507,20 @@ impl Worker {
 
     /// Takes the steps of leaving. The log shows whether this member is leaving.
     fn advance_role(&mut self) -> Result<(), ClusterError> {
-        let Some(session) = &self.session else {
+        let Some(session) = &mut self.session else {
             return Ok(());
         };
         let (map, term) = (&self.log.map, self.shared.term);
-        let has_heirs = map.members.keys().any(|member| map.is_active(*member));
+        let has_heirs = map.has_active_member();
         match self.role {
             Role::Member | Role::Flushing { .. } if self.leavers.is_empty() => {}
             Role::Member | Role::Flushing { .. } if !has_heirs => {
-                self.leave();
-                return Err(ClusterError::Stopped);
+                if session.holdings.is_flushed() {
+                    self.leave();
+                    return Err(ClusterError::Stopped);
+                }
             }
-            Role::Member if self.is_handing_over(session.id) => {}
+            Role::Member if is_handing_over(session, map, self.shared.node.max_epoch()) => {}
             Role::Member => {
                 let below = self.shared.outbox.next_number();
                 self.role = Role::Flushing {
@@ -455,19 +549,6 @@ impl Worker {
         Ok(())
     }
 
-    /// Whether a shard of this session can still go to another member, or is on its way there.
-    fn is_handing_over(&self, session: SessionId) -> bool {
-        let (shards, max_epoch) = (&self.log.map.shards, self.shared.node.max_epoch());
-        let is_under_way = |record: &Record| {
-            record.owner == session
-                || record
-                    .parcel()
-                    .is_some_and(|parcel| parcel.sender == session)
-        };
-        let can_go = |record: &Record| record.owner == session && record.can_move(max_epoch);
-        shards.unsettled().any(is_under_way) || shards.iter().any(can_go)
-    }
-
     fn leave(&mut self) {
         self.role = Role::Guest {
             last_busy: Instant::now(),
@@ -475,6 +556,7 @@ impl Worker {
         self.shared.update(|state| {
             state.stopped.get_or_insert(ClusterError::Stopped);
         });
+        self.shared.end_hooks(&ClusterError::Stopped);
         self.end_session();
         for leaver in self.leavers.drain(..) {
             leaver.send(Ok(()));
@@ -518,19 +600,36 @@ impl Worker {
     }
 }
 
+/// Whether a shard of this session can still go to another member, or is on its way there.
+fn is_handing_over(session: &Session, map: &Map, max_epoch: u64) -> bool {
+    let is_under_way =
+        |record: &Record| record.owner == session.id || record.stream() == session.id;
+    let can_go = |record: &Record| record.owner == session.id && record.can_move(max_epoch);
+    map.shards.unsettled().any(is_under_way)
+        || session.holdings.is_handing_over(map)
+        || map.shards.iter().any(can_go)
+}
+
 impl Joining {
     fn first_map(&self, shared: &Shared, session: SessionId) -> Map {
+        let (owner, phase) = if shared.only_routes {
+            (NO_OWNER, Phase::Vacant)
+        } else {
+            (session, Phase::Opening)
+        };
         let record = |span: &Span| Record {
             span: span.clone(),
-            owner: session,
+            owner,
             epoch: self.first_epoch,
-            phase: Phase::Opening,
+            phase,
+            pin: None,
         };
         Map {
             settings: Settings {
                 founder: session.get(),
                 fingerprint: shared.node.fingerprint(),
                 term: shared.term,
+                has_journal: shared.has_journal,
             },
             shards: self.spans.iter().map(record).collect(),
             ..Map::default()
@@ -542,7 +641,7 @@ impl Joining {
 impl Drop for Worker {
     fn drop(&mut self) {
         let reason = self.shared.stop(ClusterError::Stopped);
-        self.session = None;
+        (self.session, self.retained) = (None, None);
         self.shared.update(|state| state.term = None);
         self.refuse_calls(&reason);
         if let Some(joining) = &self.joining {

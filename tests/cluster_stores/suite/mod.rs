@@ -3,9 +3,12 @@
 
 pub(crate) mod contract;
 pub(crate) mod guards;
-mod lenient;
+pub(crate) mod journals;
+pub(crate) mod ledger;
+pub(crate) mod lenient;
 pub(crate) mod scenarios;
 pub(crate) mod streams;
+mod switch;
 pub(crate) mod terms;
 
 use std::collections::BTreeMap;
@@ -67,6 +70,16 @@ macro_rules! store_tests {
             a_lock_of_30_s_outlives_several_terms
             a_member_goes_on_with_its_locks_and_waiters_after_a_late_renewal
             shards_that_merge_or_arrive_during_a_lapse_keep_their_leases
+        );
+        $crate::suite::store_tests!($fixture, journals:
+            every_kind_of_lock_survives_a_crash
+            no_durable_lock_is_lost_or_revived_while_members_crash_under_load
+            locks_outlast_all_members_and_their_streams_are_removed
+            a_store_that_is_away_for_many_terms_ends_no_lock_with_a_journal
+            a_store_that_is_away_for_a_term_ends_no_lock_without_a_journal
+            guards_follow_the_locks_that_were_taken_over_from_their_member
+            locks_and_guards_follow_moves_splits_and_merges_of_journaled_shards
+            a_stream_is_compacted_and_does_not_grow_at_rest
         );
         $crate::suite::store_tests!($fixture, guards:
             a_commit_after_a_rebalance_frees_all_keys

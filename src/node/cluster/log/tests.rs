@@ -31,17 +31,20 @@ fn map_of(spans: impl IntoIterator<Item = Span>) -> Map {
         owner: session(7),
         epoch: 200,
         phase,
+        pin: None,
     };
     let member = Membership {
         address: "a".to_owned(),
         joined: 4,
         is_leaving: true,
+        only_routes: false,
     };
     Map {
         settings: Settings {
             founder: 7,
             fingerprint: 1 << 64 | 2,
             term: Duration::from_nanos(100),
+            has_journal: false,
         },
         is_uneven: true,
         members: [(session(7), member)].into(),
@@ -171,8 +174,8 @@ fn an_entry_that_differs_in_a_bit_or_in_length_is_refused() {
         }
     }
     assert!(matches!(
-        refusal(&|it| it[8] = 2),
-        ClusterError::Format { found: 2 }
+        refusal(&|it| it[8] = 3),
+        ClusterError::Format { found: 3 }
     ));
     assert!(matches!(
         refusal(&|it| it[9] = 0),
@@ -252,5 +255,33 @@ fn a_log_that_was_rolled_back_is_refused_even_if_it_has_grown_again() {
         let answer = log.follow(&restored.read(log.last - 1).unwrap());
         let is_refused = matches!(answer, Err(ClusterError::RolledBack { highest_epoch: 201 }));
         assert!(is_refused, "{grown}: {answer:?}");
+    }
+}
+
+#[test]
+fn only_a_journal_a_router_a_pin_or_a_vacant_shard_needs_format_2() {
+    let features: [fn(&mut Map); 5] = [
+        |_| {},
+        |map| {
+            map.settings.has_journal = true;
+            change_shard(map, 1, |record| {
+                record.phase = Phase::Recovering(session(3))
+            });
+        },
+        |map| map.members.get_mut(&session(7)).unwrap().only_routes = true,
+        |map| {
+            for (position, pin) in [(1, "a"), (2, "a"), (3, "b")] {
+                change_shard(map, position, |record| record.pin = Some(pin.into()));
+            }
+        },
+        |map| change_shard(map, 0, |record| record.phase = Phase::Vacant),
+    ];
+    for (feature, format) in features.into_iter().zip([1, 2, 2, 2, 2]) {
+        let (store, mut log, mut map) = (Memory::new(), Log::default(), slots());
+        feature(&mut map);
+        log.propose(&store, &map).unwrap();
+        let changes = store.read(0).unwrap();
+        log.follow(&changes).unwrap();
+        assert_eq!((changes.entries[0].1[8], &*log.map), (format, &map));
     }
 }

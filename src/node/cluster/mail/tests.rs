@@ -39,6 +39,7 @@ impl World {
                 address: String::new(),
                 joined: 0,
                 is_leaving: false,
+                only_routes: false,
             };
             map.members.insert(id(side), member);
             Side {
@@ -65,6 +66,7 @@ impl World {
             owner: id(owner),
             epoch: self.version,
             phase,
+            pin: None,
         });
     }
 

@@ -8,6 +8,7 @@ fn any_number_of_offers_is_accepted_in_16_batches() {
         owner,
         epoch: 1,
         phase: Phase::Offered(target),
+        pin: None,
     };
     let mut map = Map {
         shards: (0..32_000).map(offer).collect(),

@@ -1,0 +1,230 @@
+//! The steps by which a shard's locks get from the stream of one session into that of the next.
+//!
+//! A member has one [`Journal`] for all its shards. Its writer stores each delta in the stream of the member's session,
+//! and then applies it, which acknowledges the locks (`writer.rs`). The map names one stream for each shard
+//! ([`Record::stream`]):
+//!
+//! | phase | the stream of | the owner | next |
+//! |---|---|---|---|
+//! | `Recovering` | an earlier owner | reads that stream, and *adopts* the shard: stores its snapshot in its own | `Opening` |
+//! | `Arriving` | the sender | adopts the snapshot in the parcel; if that is lost, it reads the sender's stream | `Opening` |
+//! | `Opening` | the owner | leads the shard | `Served` |
+//! | `Served`, `Offered`, `Changing` | the owner | grants; splits and merges go into its deltas | |
+//! | `Departing` | the owner | freezes the shard, waits until its last delta is applied, and stores a parcel | `Arriving` |
+//!
+//! When the owner's session ends, the shard is `Recovering` from the stream that the map named until then. So a crash in
+//! the middle of a take-over or a move only repeats the step.
+//!
+//! # Why a durable lock survives
+//!
+//! The invariant: *the stream that the map names has every change of the shard that was ever acknowledged.*
+//!
+//! 1. A change is acknowledged only after the store has confirmed its record, which it does only while the session lives.
+//!    A member reads an owner's stream only after a read has missed that session, or after the owner has handed the shard
+//!    over. So it finds each acknowledged record.
+//! 2. A member leads a shard only after it has read that the map names its own stream. While it lives, only its own entry
+//!    names another, and that follows the last delta. So nothing is acknowledged in a stream that a successor would not read.
+//! 3. The map names a new stream only when that has a copy of the former one's shard. An adoption replaces all that the
+//!    stream has in the span, so no lock of an earlier stay comes back.
+//! 4. A member that reclaims its shards for a new session (`holdings.rs`) first stores its whole journal in the new stream.
+//!    Its writer then pauses until each shard is closed, or is named with that stream. So rules 2 and 3 hold here too.
+//! 5. A member forgets a shard only when the map names another stream for it. A stream is removed only when the map can
+//!    never name it again (`sweeper.rs`).
+//! 6. A member enters the map only when its stream has a base. So a stream without one is damaged, and the member reports
+//!    that. It does not open such a shard empty.
+//!
+//! A change that was not acknowledged may be lost. No holder was told a deadline beyond the owner's term for it, and that term
+//! is over before a take-over. A move loses no change. So a take-over waits for no parcel.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use super::map::Map;
+use super::parcel::{self, Blobs};
+use super::record::{Parcel, Phase, Record};
+use super::shared::Shared;
+use super::writer::{Order, Writer};
+use super::{SessionId, Store, StoreError, stream};
+use crate::node::{Journal, Node, ShardError, Span};
+use crate::{DurableError, Flush};
+
+pub(super) struct Journaled {
+    writer: Arc<Writer>,
+    /// The shards that are arriving or recovering, and were given to the writer.
+    adopted: BTreeMap<Span, Adoption>,
+    /// The shards that were handed over, each with the epoch of its next owner. The journal still has them.
+    departed: BTreeMap<Span, u64>,
+    /// The last changes of departing shards, with the epoch of each.
+    flushes: BTreeMap<Span, (u64, Flush)>,
+}
+
+struct Adoption {
+    epoch: u64,
+    is_stored: Arc<AtomicBool>,
+}
+
+impl Journaled {
+    pub(super) fn new(writer: Arc<Writer>) -> Self {
+        Self {
+            writer,
+            adopted: BTreeMap::new(),
+            departed: BTreeMap::new(),
+            flushes: BTreeMap::new(),
+        }
+    }
+
+    pub(super) fn writer(&self) -> &Writer {
+        &self.writer
+    }
+
+    /// Goes on with a new session. The shards that were on their way are in the streams that the map names.
+    pub(super) fn pass_to(&mut self, session: SessionId) {
+        self.writer.begin(session);
+        let spans = self.adopted.keys().chain(self.departed.keys());
+        self.forget(spans);
+        self.adopted.clear();
+        self.departed.clear();
+        self.flushes.clear();
+    }
+
+    pub(super) fn forget<'s>(&self, spans: impl IntoIterator<Item = &'s Span>) {
+        self.writer
+            .order(spans.into_iter().cloned().map(Order::Forget));
+    }
+
+    /// Takes note that the node has closed a shard that it had at that epoch.
+    pub(super) fn depart(&mut self, span: Span, epoch: u64) {
+        self.flushes.remove(&span);
+        self.departed.insert(span, epoch + 1);
+    }
+
+    /// Forgets the shards that have left, once their next owner serves them or the map names another stream.
+    pub(super) fn forget_departed(&mut self, map: &Map, session: SessionId) {
+        let is_needed = |span: &Span, epoch: u64| {
+            map.shards.get(span).is_some_and(|record| {
+                record.stream() == session
+                    || (record.epoch, record.phase) == (epoch, Phase::Opening)
+            })
+        };
+        let gone = self
+            .departed
+            .extract_if(.., |span, epoch| !is_needed(span, *epoch));
+        self.writer.order(gone.map(|(span, _)| Order::Forget(span)));
+    }
+
+    /// Whether a shard that has left is still on its way to a member.
+    pub(super) fn is_handing_over(&self, map: &Map) -> bool {
+        let mut records = self.departed.keys().filter_map(|span| map.shards.get(span));
+        records.any(|record| !map.is_orphan(record))
+    }
+
+    /// Reads the locks of these arriving or recovering shards, and has the writer store them.
+    pub(super) fn adopt(&mut self, shared: &Shared, store: &dyn Store, records: &[&Record]) {
+        let mut sources = BTreeMap::<_, Vec<_>>::new();
+        for record in records
+            .iter()
+            .filter(|record| self.adoption(record).is_none())
+        {
+            sources
+                .entry((record.stream(), record.parcel()))
+                .or_default()
+                .push(record);
+        }
+        for ((stream, parcel), records) in sources {
+            let source = match read(store, &shared.node, stream, parcel) {
+                Ok(source) => source,
+                Err(error) => {
+                    shared.report(error);
+                    continue;
+                }
+            };
+            let order = |&&Record {
+                             ref span, epoch, ..
+                         }: &&Record| {
+                let is_stored = Arc::<AtomicBool>::default();
+                // The shard may be coming back from this very stream. Then it must not be forgotten later.
+                self.departed.remove(span);
+                let adoption = Adoption {
+                    epoch,
+                    is_stored: Arc::clone(&is_stored),
+                };
+                self.adopted.insert(span.clone(), adoption);
+                Order::Adopt {
+                    span: span.clone(),
+                    snapshot: source.snapshot_of(span),
+                    is_stored,
+                }
+            };
+            self.writer.order(records.into_iter().map(order));
+        }
+    }
+
+    fn adoption(&self, record: &Record) -> Option<&Adoption> {
+        let adoption = self.adopted.get(&record.span);
+        adoption.filter(|adoption| adoption.epoch == record.epoch)
+    }
+
+    /// Whether the stream of this session has the shard.
+    pub(super) fn has_stored(&self, record: &Record) -> bool {
+        self.adoption(record)
+            .is_some_and(|adoption| adoption.is_stored.load(Ordering::SeqCst))
+    }
+
+    pub(super) fn lead(&mut self, span: &Span, epoch: u64) -> Result<(), ShardError> {
+        self.writer.journal.lead(span, epoch)?;
+        self.adopted.remove(span);
+        Ok(())
+    }
+
+    /// Stops the guards of a frozen shard. Returns the outcome once its last delta has one.
+    pub(super) fn hand_over(
+        &mut self,
+        record: &Record,
+    ) -> Result<Option<Result<(), DurableError>>, ShardError> {
+        let (span, epoch) = (&record.span, record.epoch);
+        if self
+            .flushes
+            .get(span)
+            .is_none_or(|(earlier, _)| *earlier != epoch)
+        {
+            self.flushes
+                .insert(span.clone(), (epoch, self.writer.journal.hand_over(span)?));
+        }
+        Ok(self
+            .flushes
+            .get_mut(span)
+            .and_then(|(_, flush)| flush.now()))
+    }
+
+    /// Stores the snapshots of these shards as a parcel. An empty item marks its end.
+    pub(super) fn send(
+        &self,
+        store: &dyn Store,
+        blobs: &mut Blobs,
+        records: &[&Record],
+    ) -> Result<Parcel, StoreError> {
+        let snapshots = records
+            .iter()
+            .map(|record| self.writer.journal.snapshot_of(&record.span));
+        blobs.send(store, snapshots.chain([Vec::new()]))
+    }
+}
+
+/// A journal with the shards of the parcel if that is whole, or else with those of the stream.
+fn read(
+    store: &dyn Store,
+    node: &Node,
+    stream: SessionId,
+    parcel: Option<Parcel>,
+) -> Result<Journal, StoreError> {
+    if let Some(parcel) = parcel {
+        let (bytes, journal) = (parcel::fetch(store, parcel)?, Journal::new(node));
+        let stop =
+            parcel::items(&bytes).find(|item| item.is_empty() || journal.apply(item).is_err());
+        if stop.is_some_and(<[u8]>::is_empty) {
+            return Ok(journal);
+        }
+    }
+    stream::replay(store, node, stream)
+}

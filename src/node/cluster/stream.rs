@@ -1,0 +1,177 @@
+//! The records of a session's stream, and the journal that they lead to.
+//!
+//! | bytes | part of a record |
+//! |---|---|
+//! | 1 | the format, which is 1 |
+//! | 1 | flags: 1 the change begins here, 2 it ends here, 4 it is a base |
+//! | any | a change, or a piece of it |
+//! | 8 | the checksum of the record's number and of all before, as in `log.rs` |
+//!
+//! A change that is too long for one record takes several in a row, and counts when its last piece is there. A *base*
+//! begins with a snapshot of the whole journal. Its last piece removes all records before its first piece. A stream begins
+//! with a base.
+//!
+//! A change is a list of steps. Each is a byte for its kind, and bytes as in `format.rs`:
+//!
+//! | kind | bytes | the journal |
+//! |---|---|---|
+//! | 0 | a delta or a snapshot | applies it |
+//! | 1 | a span | forgets it |
+
+use super::format::{Reader, decode_span, encode_span, flag, put_bytes};
+use super::log::checksum;
+use super::{MAX_VALUE, SessionId, Store, StoreError};
+use crate::node::{Journal, Node, Span};
+
+const FORMAT: u8 = 1;
+const BEGINS: u8 = 1;
+const ENDS: u8 = 2;
+const BASE: u8 = 4;
+const PIECE: usize = MAX_VALUE - 10;
+
+const APPLY: u8 = 0;
+const FORGET: u8 = 1;
+
+/// A base is due when the records after the last one are so many times as long, and longer than `MIN_TAIL`.
+const TAIL_PER_BASE: usize = 2;
+const MIN_TAIL: usize = 1 << 20;
+/// Each record counts as this much longer, so that a stream of short ones has 1,024 at most.
+const RECORD_COST: usize = 1 << 10;
+
+#[derive(Default)]
+pub(super) struct Change {
+    bytes: Vec<u8>,
+    is_base: bool,
+}
+
+impl Change {
+    pub(super) fn base(journal: &Journal) -> Self {
+        let mut base = Self {
+            bytes: Vec::new(),
+            is_base: true,
+        };
+        base.apply(&journal.snapshot());
+        base
+    }
+
+    pub(super) fn apply(&mut self, bytes: &[u8]) {
+        self.bytes.push(APPLY);
+        put_bytes(&mut self.bytes, bytes);
+    }
+
+    pub(super) fn forget(&mut self, span: &Span) {
+        self.bytes.push(FORGET);
+        put_bytes(&mut self.bytes, &encode_span(span));
+    }
+}
+
+/// The end of the stream that a member writes.
+pub(super) struct Stream {
+    pub(super) session: SessionId,
+    last: u64,
+    keep_from: u64,
+    base_bytes: usize,
+    tail_bytes: usize,
+}
+
+impl Stream {
+    pub(super) fn new(session: SessionId) -> Self {
+        Self {
+            session,
+            last: 0,
+            keep_from: 0,
+            base_bytes: 0,
+            tail_bytes: 0,
+        }
+    }
+
+    pub(super) fn needs_base(&self) -> bool {
+        self.tail_bytes > MIN_TAIL.max(TAIL_PER_BASE * self.base_bytes)
+    }
+
+    /// Passes each record to `append`, with its number and `keep_from`. After an error the stream must not be used again.
+    pub(super) fn write<E>(
+        &mut self,
+        change: &Change,
+        mut append: impl FnMut(u64, &[u8], u64) -> Result<(), E>,
+    ) -> Result<(), E> {
+        let first = self.last + 1;
+        let mut pieces = change.bytes.chunks(PIECE).peekable();
+        while let Some(piece) = pieces.next() {
+            self.last += 1;
+            self.tail_bytes += piece.len() + RECORD_COST;
+            let ends = pieces.peek().is_none();
+            if ends && change.is_base {
+                (self.keep_from, self.base_bytes, self.tail_bytes) = (first, change.bytes.len(), 0);
+            }
+            let flags =
+                flag(BEGINS, self.last == first) | flag(ENDS, ends) | flag(BASE, change.is_base);
+            let mut record = [&[FORMAT, flags], piece].concat();
+            record.extend(checksum(self.last, &record).to_le_bytes());
+            append(self.last, &record, self.keep_from)?;
+        }
+        Ok(())
+    }
+}
+
+/// Reads a stream into a new journal. The stream may grow meanwhile, and lose the records before a new base.
+pub(super) fn replay(
+    store: &dyn Store,
+    node: &Node,
+    session: SessionId,
+) -> Result<Journal, StoreError> {
+    let damaged = |cause: &dyn std::fmt::Display| {
+        StoreError::refused(format!(
+            "the journal of session {session} can't be read, so its shards are not served: {cause}"
+        ))
+    };
+    // All changes from the last base on, and the pieces of one that has not ended.
+    let (mut steps, mut unfinished) = (None::<Vec<u8>>, None::<Vec<u8>>);
+    let mut last = 0;
+    loop {
+        let records = store.records(session, last)?;
+        if records.is_empty() {
+            break;
+        }
+        for (number, record) in records {
+            let parsed = parse(number, &record).filter(|_| number > last);
+            let (flags, piece) =
+                parsed.ok_or_else(|| damaged(&format_args!("record {number} is damaged")))?;
+            if number != last + 1 {
+                (steps, unfinished) = (None, None);
+            }
+            last = number;
+            if flags & BEGINS != 0 {
+                unfinished = Some(Vec::new());
+            }
+            if let Some(change) = &mut unfinished {
+                change.extend_from_slice(piece);
+            }
+            match (unfinished.take_if(|_| flags & ENDS != 0), &mut steps) {
+                (Some(base), _) if flags & BASE != 0 => steps = Some(base),
+                (Some(change), Some(steps)) => steps.extend(change),
+                _ => {}
+            }
+        }
+    }
+    let steps = steps.ok_or_else(|| damaged(&"records are missing"))?;
+    let (journal, mut rest) = (Journal::new(node), Reader(&steps));
+    while let Some(kind) = rest.0.split_off_first() {
+        match (*kind, rest.bytes()) {
+            (APPLY, Some(bytes)) => journal.apply(bytes).map_err(|error| damaged(&error))?,
+            (FORGET, Some(bytes)) => {
+                journal.forget(decode_span(bytes).ok_or_else(|| damaged(&"a span is damaged"))?);
+            }
+            _ => return Err(damaged(&"a step is of an unknown kind")),
+        }
+    }
+    Ok(journal)
+}
+
+/// The flags and the piece.
+fn parse(number: u64, record: &[u8]) -> Option<(u8, &[u8])> {
+    let (summed, sum) = record.split_last_chunk()?;
+    let (&[format, flags], piece) = summed.split_first_chunk()?;
+    let is_known = format == FORMAT && flags <= BEGINS | ENDS | BASE;
+    (is_known && u64::from_le_bytes(*sum) == checksum(number, summed)).then_some((flags, piece))
+}

@@ -1,0 +1,57 @@
+//! Removes the streams that no shard needs. Each member does so when the sessions change, and calls nothing at rest.
+//!
+//! A stream is removed if its session had ended *before* a map was read, and that map neither lists the session as a member
+//! nor names its stream. No later map can name it: only the entry of a member names its own stream for the first time,
+//! and a member writes that on top of a map that lists it. So an entry that the store takes late does no harm.
+//!
+//! | round | step |
+//! |---|---|
+//! | 1 | the sessions have changed: list the streams |
+//! | 2 | those without a session have ended. One that was listed can't be about to begin |
+//! | 3 and later | remove each of these as soon as the map allows it |
+
+use std::collections::BTreeSet;
+use std::mem;
+
+use super::map::Map;
+use super::{SessionId, Store, StoreError};
+
+#[derive(Default)]
+pub(super) struct Sweeper {
+    /// The sessions at the last listing.
+    sessions: BTreeSet<SessionId>,
+    listed: Vec<SessionId>,
+    ended: BTreeSet<SessionId>,
+}
+
+impl Sweeper {
+    /// Call it once after each read, with what that has found.
+    pub(super) fn sweep(
+        &mut self,
+        store: &dyn Store,
+        map: &Map,
+        sessions: &[SessionId],
+    ) -> Result<(), StoreError> {
+        let is_needed = |stream: SessionId| {
+            map.members.contains_key(&stream)
+                || map.shards.owners().any(|(owner, _)| owner == stream)
+                || map
+                    .shards
+                    .unsettled()
+                    .any(|record| record.stream() == stream)
+        };
+        while let Some(&stream) = self.ended.iter().find(|stream| !is_needed(**stream)) {
+            store.remove_stream(stream)?;
+            self.ended.remove(&stream);
+        }
+        let sessions: BTreeSet<_> = sessions.iter().copied().collect();
+        let listed = mem::take(&mut self.listed).into_iter();
+        self.ended
+            .extend(listed.filter(|stream| !sessions.contains(stream)));
+        if sessions != self.sessions {
+            self.listed = store.streams()?;
+            self.sessions = sessions;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,273 @@
+//! The thread that stores the journal's deltas in the stream of the member's session. `journaled.rs` has the protocol.
+//!
+//! Only this thread applies anything to the member's journal, or makes it forget. It stores the same steps in the same
+//! order, so a replay of the stream gives that journal. All changes that come during one append make up the next delta.
+//!
+//! | the writer is | it | until |
+//! |---|---|---|
+//! | idle | waits | the worker names a session |
+//! | beginning | stores a base in that session's stream | the store confirms it |
+//! | paused | waits, and keeps the delta that was in flight | the worker resumes it |
+//! | running | stores that delta, the worker's orders, and new deltas | the session ends, or the worker names another |
+//!
+//! It repeats an append until the store confirms it, or the stream is given up. So a number never has two contents.
+
+use std::future::{Future, poll_fn};
+use std::mem;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Poll, Waker};
+use std::time::{Duration, Instant};
+
+use parking_lot::Mutex;
+
+use super::shared::Shared;
+use super::stream::{Change, Stream};
+use super::{ClusterError, SessionId, Store, StoreError};
+use crate::engine::block_on::block_on;
+use crate::node::{Journal, ShardError, Span};
+
+/// The pause before an append is repeated. It doubles up to the worker's pause at rest.
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
+
+/// A member's journal, and what the worker and the writer tell each other.
+pub(super) struct Writer {
+    pub(super) journal: Journal,
+    /// No other lock is taken under this one.
+    desk: Mutex<Desk>,
+}
+
+#[derive(Default)]
+struct Desk {
+    session: Option<SessionId>,
+    /// The last session whose stream has got its first base.
+    begun: Option<SessionId>,
+    is_running: bool,
+    orders: Vec<Order>,
+    is_ended: bool,
+    waker: Option<Waker>,
+}
+
+pub(super) enum Order {
+    /// No member will read that span from this stream. The next base leaves it out.
+    Forget(Span),
+    /// Replaces all that the journal has in the span, and sets the flag when the stream has that too.
+    Adopt {
+        span: Span,
+        snapshot: Vec<u8>,
+        is_stored: Arc<AtomicBool>,
+    },
+}
+
+enum Task {
+    End,
+    Begin(SessionId),
+    Orders(Vec<Order>),
+    Delta(Vec<u8>),
+}
+
+/// The stream takes no more records.
+struct GivenUp;
+
+impl Writer {
+    pub(super) fn new(journal: Journal) -> Self {
+        Self {
+            journal,
+            desk: Mutex::default(),
+        }
+    }
+
+    fn tell(&self, change: impl FnOnce(&mut Desk)) {
+        let mut desk = self.desk.lock();
+        change(&mut desk);
+        let waker = desk.waker.take();
+        drop(desk);
+        if let Some(waker) = waker {
+            waker.wake();
+        }
+    }
+
+    /// Gives up the present stream, begins that session's, and pauses.
+    pub(super) fn begin(&self, session: SessionId) {
+        self.tell(|desk| (desk.session, desk.is_running) = (Some(session), false));
+    }
+
+    pub(super) fn has_begun(&self, session: SessionId) -> bool {
+        self.desk.lock().begun == Some(session)
+    }
+
+    pub(super) fn resume(&self) {
+        self.tell(|desk| desk.is_running = true);
+    }
+
+    pub(super) fn order(&self, orders: impl IntoIterator<Item = Order>) {
+        let orders: Vec<_> = orders.into_iter().collect();
+        if !orders.is_empty() {
+            self.tell(|desk| desk.orders.extend(orders));
+        }
+    }
+
+    pub(super) fn end(&self) {
+        self.tell(|desk| desk.is_ended = true);
+    }
+
+    /// The body of the thread.
+    pub(super) fn run(&self, shared: &Shared, store: &dyn Store) {
+        // If the store panics, the worker has to stop too.
+        scopeguard::defer! { shared.stop(ClusterError::Stopped); }
+        if let Err(error) = self.serve(shared, store) {
+            shared.stop(error.into());
+        }
+    }
+
+    fn serve(&self, shared: &Shared, store: &dyn Store) -> Result<(), ShardError> {
+        let (mut session, mut stream, mut in_flight) = (None, None::<Stream>, None);
+        loop {
+            let task = self.next_task(session, stream.is_some(), &mut in_flight);
+            let begin_change = || match &stream {
+                // It shares the append of the next steps, so that no caller waits for one more round trip.
+                Some(stream) if stream.needs_base() => Change::base(&self.journal),
+                _ => Change::default(),
+            };
+            match task {
+                Task::End => return Ok(()),
+                Task::Begin(next) => {
+                    (session, stream) = (Some(next), Some(Stream::new(next)));
+                    if self.store(shared, store, &mut stream, &Change::base(&self.journal)) {
+                        self.desk.lock().begun = session;
+                        shared.update(|_| ());
+                    }
+                }
+                Task::Orders(orders) => {
+                    let is_adoption = |order: &Order| matches!(order, Order::Adopt { .. });
+                    let has_adoption = orders.iter().any(is_adoption);
+                    let mut change = if has_adoption {
+                        begin_change()
+                    } else {
+                        Change::default()
+                    };
+                    let flags = self.carry_out(orders, &mut change)?;
+                    if has_adoption && self.store(shared, store, &mut stream, &change) {
+                        for is_stored in flags {
+                            is_stored.store(true, Ordering::SeqCst);
+                        }
+                        shared.update(|_| ());
+                    }
+                }
+                Task::Delta(delta) => {
+                    let mut change = begin_change();
+                    change.apply(&delta);
+                    if self.store(shared, store, &mut stream, &change) {
+                        self.journal.apply(&delta)?;
+                    } else {
+                        in_flight = Some(delta);
+                    }
+                }
+            }
+        }
+    }
+
+    /// Waits for a task. The delta in flight comes before the orders, since these may forget its shards.
+    fn next_task(
+        &self,
+        session: Option<SessionId>,
+        has_stream: bool,
+        in_flight: &mut Option<Vec<u8>>,
+    ) -> Task {
+        let mut next_delta = pin!(self.journal.next());
+        let task = poll_fn(|context| {
+            let mut desk = self.desk.lock();
+            desk.waker = Some(context.waker().clone());
+            Poll::Ready(match desk.session {
+                _ if desk.is_ended => Task::End,
+                Some(next) if desk.session != session => Task::Begin(next),
+                _ if !desk.is_running || !has_stream => return Poll::Pending,
+                _ if in_flight.is_some() => Task::Delta(in_flight.take().unwrap_or_default()),
+                _ if !desk.orders.is_empty() => Task::Orders(mem::take(&mut desk.orders)),
+                _ => {
+                    drop(desk);
+                    return next_delta.as_mut().poll(context).map(Task::Delta);
+                }
+            })
+        });
+        block_on(task, None, None).unwrap_or(Task::End)
+    }
+
+    /// Returns the flags of the adoptions.
+    fn carry_out(
+        &self,
+        orders: Vec<Order>,
+        change: &mut Change,
+    ) -> Result<Vec<Arc<AtomicBool>>, ShardError> {
+        let mut flags = Vec::new();
+        for order in orders {
+            match order {
+                Order::Forget(span) => self.journal.forget(span),
+                Order::Adopt {
+                    span,
+                    snapshot,
+                    is_stored,
+                } => {
+                    change.forget(&span);
+                    change.apply(&snapshot);
+                    self.journal.forget(span);
+                    self.journal.apply(&snapshot)?;
+                    flags.push(is_stored);
+                }
+            }
+        }
+        Ok(flags)
+    }
+
+    /// Returns whether the change is durable. Otherwise the stream is gone.
+    fn store(
+        &self,
+        shared: &Shared,
+        store: &dyn Store,
+        stream: &mut Option<Stream>,
+        change: &Change,
+    ) -> bool {
+        let is_stored = stream.as_mut().is_some_and(|stream| {
+            let session = stream.session;
+            let append = |number, record: &[u8], keep_from| {
+                self.repeat(shared, session, || {
+                    store.append_record(session, number, record, keep_from)
+                })
+            };
+            stream.write(change, append).is_ok()
+        });
+        stream.take_if(|_| !is_stored);
+        is_stored
+    }
+
+    fn repeat(
+        &self,
+        shared: &Shared,
+        session: SessionId,
+        append: impl Fn() -> Result<(), StoreError>,
+    ) -> Result<(), GivenUp> {
+        let mut pause = FIRST_PAUSE;
+        loop {
+            match append() {
+                Ok(()) => return Ok(()),
+                Err(StoreError::SessionEnded) => {
+                    shared.lose_term(session);
+                    return Err(GivenUp);
+                }
+                Err(error) => shared.report(error),
+            }
+            let given_up = poll_fn(|context| {
+                let mut desk = self.desk.lock();
+                desk.waker = Some(context.waker().clone());
+                if desk.is_ended || desk.session != Some(session) {
+                    Poll::Ready(GivenUp)
+                } else {
+                    Poll::Pending
+                }
+            });
+            block_on(given_up, Some(Instant::now() + pause), None).map_or(Ok(()), Err)?;
+            pause = (pause * 2).min(shared.idle_poll());
+        }
+    }
+}

@@ -1,0 +1,284 @@
+//! Members with a journal on a store that fails in one chosen way, and members that don't fit. In real time.
+
+use std::cmp;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::task::{Context, Poll, Waker};
+use std::time::Duration;
+
+use tenure::FencingToken;
+use tenure::node::cluster::{
+    Cluster, ClusterError, MAX_VALUE, Memory, SessionId, Store, StoreError,
+};
+use tenure::node::{Node, Routing, Span};
+
+use crate::members::refusal;
+use crate::placement::formats;
+use crate::relay::{Call, Fate, Relay};
+use crate::suite::journals::{assert_kept, journaled, take_durably};
+use crate::suite::lenient::Lenient;
+use crate::suite::{Fixture, LONG, SLOTS, assert_held, done, eventually, member};
+
+const TERM: Duration = <Memory as Fixture>::SHORT_TERM;
+
+fn join(store: &Memory, address: &str, term: Duration) -> (Cluster, Relay) {
+    let relay = Relay::new(store);
+    (
+        done(
+            journaled(relay.clone(), address)
+                .shards(1)
+                .term(term)
+                .join(),
+        ),
+        relay,
+    )
+}
+
+/// Drops a member, and ends all sessions but these. The member has stopped granting by then.
+fn crash(store: &Memory, (member, relay): (Cluster, Relay), living: &[SessionId]) {
+    relay.rule(|_| Fate::Fails);
+    let node = member.node().clone();
+    drop(member);
+    eventually(|| node.shards().is_empty().then_some(()));
+    end_sessions(store, living);
+}
+
+fn end_sessions(store: &Memory, living: &[SessionId]) {
+    for session in store.read(0).unwrap().sessions {
+        if !living.contains(&session) {
+            store.close_session(session).unwrap();
+        }
+    }
+}
+
+#[test]
+fn a_member_that_disagrees_about_the_journal_or_has_no_streams_is_refused() {
+    let (with, without) = (Memory::new(), Memory::new());
+    let _members = [
+        journaled(with.connect(), "a"),
+        member(without.connect(), "a"),
+    ]
+    .map(|first| done(first.join()));
+    let error = refusal(member(with.connect(), "b").join());
+    assert!(matches!(
+        error,
+        ClusterError::OtherJournal { has_journal: true }
+    ));
+    let error = refusal(journaled(without.connect(), "b").join());
+    assert!(matches!(
+        error,
+        ClusterError::OtherJournal { has_journal: false }
+    ));
+    // 475c954 stops at any format but 1.
+    assert_eq!([formats(&with), formats(&without)], [[2], [1]]);
+    assert_eq!(without.streams().unwrap(), []);
+
+    let error = refusal(journaled(Lenient::new(Memory::new()), "a").join());
+    assert!(matches!(error, ClusterError::NoJournals));
+}
+
+#[test]
+fn no_lock_is_durable_before_the_store_has_confirmed_its_record() {
+    let (a, relay) = join(&Memory::new(), "a", LONG);
+    done(a.served());
+    for fate in [Fate::Fails, Fate::Unanswered, Fate::Late] {
+        relay.only(Call::AppendRecord, fate);
+        let before = relay.count(Call::AppendRecord);
+        let lease = a.node().try_acquire("key", 1, LONG).unwrap();
+        let durable = lease.durable();
+        eventually(|| (relay.count(Call::AppendRecord) > before + 3).then_some(()));
+        assert!(durable.now().is_none());
+        relay.heal();
+        durable.wait().unwrap();
+        relay.deliver();
+    }
+}
+
+/// An heir whose writes stop after so many. The answer to the last one is lost. Returns its lock, if that became durable.
+fn short_lived_heir(store: &Memory, writes: usize, key: u64) -> Option<FencingToken> {
+    let (relay, count) = (Relay::new(store), Arc::new(AtomicUsize::new(0)));
+    let counted = Arc::clone(&count);
+    relay.rule(move |call| {
+        if !matches!(call, Call::Append | Call::AppendRecord | Call::RemoveStream) {
+            return Fate::Works;
+        }
+        match counted.fetch_add(1, Ordering::SeqCst).cmp(&writes) {
+            cmp::Ordering::Less => Fate::Works,
+            cmp::Ordering::Equal => Fate::Unanswered,
+            cmp::Ordering::Greater => Fate::Fails,
+        }
+    });
+    let mut joining = pin!(journaled(relay.clone(), "heir").join());
+    let (mut heir, mut lock) = (None::<Cluster>, None);
+    let token = eventually(|| {
+        if heir.is_none()
+            && let Poll::Ready(joined) = joining
+                .as_mut()
+                .poll(&mut Context::from_waker(Waker::noop()))
+        {
+            heir = joined.ok();
+        }
+        if let (Some(heir), None) = (&heir, &lock) {
+            let lease = heir.node().try_acquire(key, key, LONG).ok();
+            lock = lease.map(|lease| (lease.durable(), lease.detach()));
+        }
+        match &lock {
+            Some((durable, token)) if matches!(durable.now(), Some(Ok(_))) => Some(Some(*token)),
+            _ => (count.load(Ordering::SeqCst) > writes + 1).then_some(None),
+        }
+    });
+    relay.rule(|_| Fate::Fails);
+    token
+}
+
+#[test]
+fn locks_survive_two_more_crashes_at_each_step_of_a_take_over() {
+    let mut survivors = 0;
+    for writes in 0..12 {
+        let store = Memory::new();
+        let a = join(&store, "a", LONG);
+        let tokens = take_durably(&[&a.0], 10);
+        crash(&store, a, &[]);
+        let locks = [10, 11].map(|key| {
+            let token = short_lived_heir(&store, writes, key);
+            end_sessions(&store, &[]);
+            token.map(|token| (key, token))
+        });
+        let (last, _) = join(&store, "last", LONG);
+        assert_kept(&[&last], &tokens);
+        for (key, token) in locks.into_iter().flatten() {
+            last.node().validate(key, token).unwrap();
+            survivors += 1;
+        }
+    }
+    assert!(survivors > 0, "no heir got through all steps");
+}
+
+#[test]
+fn locks_survive_when_the_target_of_a_move_dies_and_then_its_sender() {
+    for sender_dies in [false, true] {
+        let store = Memory::new();
+        let a = join(&store, "a", LONG);
+        let senders = store.read(0).unwrap().sessions;
+        let tokens = take_durably(&[&a.0], 10);
+        let b = join(&store, "b", LONG);
+        b.1.only(Call::AppendRecord, Fate::Fails);
+        drop(a.0.move_shard(0..SLOTS, "b"));
+        eventually(|| b.0.last_error());
+        assert_eq!(b.0.node().shards(), []);
+        if sender_dies {
+            a.1.rule(|_| Fate::Fails);
+            crash(&store, b, &senders);
+            crash(&store, a, &[]);
+            assert_kept(&[&join(&store, "c", LONG).0], &tokens);
+        } else {
+            crash(&store, b, &senders);
+            assert_kept(&[&a.0], &tokens);
+        }
+    }
+}
+
+#[test]
+fn a_shard_whose_parcel_is_lost_is_read_from_the_stream_of_its_sender() {
+    let store = Memory::new();
+    let (a, _) = join(&store, "a", LONG);
+    let sender = store.read(0).unwrap().sessions[0];
+    let tokens = take_durably(&[&a], 10);
+    let (b, to) = join(&store, "b", LONG);
+    let other = store.connect();
+    to.rule(move |call| {
+        if call == Call::Blob {
+            other.remove_blobs(sender, u64::MAX >> 1).unwrap();
+        }
+        Fate::Works
+    });
+    done(a.move_shard(0..SLOTS, "b"));
+    assert!(to.count(Call::Records) > 0);
+    assert_held(&[&b], &tokens);
+}
+
+#[test]
+fn a_lock_that_was_freed_elsewhere_does_not_come_back_with_its_shard() {
+    let store = Memory::new();
+    let (b, _) = join(&store, "b", LONG);
+    let living = store.read(0).unwrap().sessions;
+    let a = join(&store, "a", LONG);
+    done(b.move_shard(0..SLOTS, "a"));
+    let mut tokens = take_durably(&[&a.0], 20);
+    done(b.move_shard(0..SLOTS, "b"));
+    for key in 10..20_u64 {
+        b.node().release(key, tokens.remove(10)).unwrap();
+    }
+    done(b.split(0..SLOTS / 2, SLOTS / 2..SLOTS));
+    done(b.move_shard(0..SLOTS / 2, "a"));
+    crash(&store, a, &living);
+    assert_kept(&[&b], &tokens);
+    done(b.served());
+    assert_eq!(b.node().len(), 10);
+}
+
+#[test]
+fn a_shard_whose_stream_is_gone_is_not_served_and_the_member_says_why() {
+    let store = Memory::new();
+    let a = join(&store, "a", LONG);
+    take_durably(&[&a.0], 1);
+    crash(&store, a, &[]);
+    store.remove_stream(store.streams().unwrap()[0]).unwrap();
+    let relay = Relay::new(&store);
+    let error = match journaled(relay, "b").join().wait() {
+        Ok(b) => {
+            let error = eventually(|| b.last_error());
+            assert_eq!(b.node().shards(), []);
+            error
+        }
+        Err(ClusterError::Store(error)) => error,
+        Err(error) => panic!("{error}"),
+    };
+    assert!(
+        matches!(*error, StoreError::Refused(_)) && error.to_string().contains("missing"),
+        "{error}"
+    );
+}
+
+#[test]
+fn a_snapshot_of_several_records_is_taken_over_twice() {
+    let store = Memory::new();
+    let join = |address| {
+        let (relay, node) = (Relay::new(&store), Node::builder("test", Routing::Ranges));
+        let builder = Cluster::builder(node, relay.clone(), address).term(LONG);
+        let member = done(builder.with_journal().join());
+        done(member.served());
+        (member, relay)
+    };
+    let names = || (0..3 * MAX_VALUE / 1_000).map(|number| format!("{number:01000}"));
+    let a = join("a");
+    let take = |name| a.0.node().try_acquire(name, 1, LONG).unwrap().detach();
+    let tokens: Vec<_> = names().map(take).collect();
+    a.0.node().flush(Span::keys("", "")).wait().unwrap();
+    crash(&store, a, &[]);
+    crash(&store, join("b"), &[]);
+    let (c, _) = join("c");
+    for (name, token) in names().zip(tokens) {
+        c.node().validate(name, token).unwrap();
+    }
+}
+
+#[test]
+fn members_at_rest_call_nothing_for_their_streams() {
+    let store = Memory::new();
+    let [(a, relay), (b, _)] = ["a", "b"].map(|address| join(&store, address, 4 * TERM));
+    take_durably(&[&a, &b], 10);
+    let after_reads = |reads: usize| {
+        let goal = relay.count(Call::Read) + reads;
+        eventually(|| (relay.count(Call::Read) > goal).then_some(()));
+        [
+            Call::AppendRecord,
+            Call::Records,
+            Call::Streams,
+            Call::Append,
+        ]
+        .map(|call| relay.count(call))
+    };
+    assert_eq!(after_reads(3), after_reads(5));
+}
