@@ -15,6 +15,7 @@
 //! their keys. The member's next session takes it in an entry of its own, as `Changing`. It closes each shard that
 //! another entry has taken first. Only then does the node get a term again.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::mem;
 use std::sync::Arc;
@@ -246,7 +247,7 @@ impl Holdings {
             self.refusals.remove(&span);
             match (&mut self.journaled, epoch) {
                 (Some(journaled), Some(epoch)) if !self.is_withheld => {
-                    journaled.depart(span, epoch)
+                    journaled.depart(span, epoch);
                 }
                 (Some(journaled), _) => journaled.forget([&span]),
                 (None, _) => {}
@@ -384,9 +385,9 @@ impl Holdings {
             return Ok(());
         }
         for (parcel, records) in parcels {
-            if !self.received.contains_key(&parcel) {
+            if let Entry::Vacant(unread) = self.received.entry(parcel) {
                 match parcel::fetch_exports(store, parcel) {
-                    Ok(exports) => drop(self.received.insert(parcel, exports)),
+                    Ok(exports) => _ = unread.insert(exports),
                     Err(error) => self.shared.report(error),
                 }
             }

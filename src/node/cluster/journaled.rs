@@ -109,8 +109,13 @@ impl Journaled {
         };
         let gone = self
             .departed
-            .extract_if(.., |span, epoch| !is_needed(span, *epoch));
-        self.writer.order(gone.map(|(span, _)| Order::Forget(span)));
+            .iter()
+            .filter(|(span, epoch)| !is_needed(span, **epoch));
+        let gone: Vec<_> = gone.map(|(span, _)| span.clone()).collect();
+        for span in &gone {
+            self.departed.remove(span);
+        }
+        self.forget(&gone);
     }
 
     /// Whether a shard that has left is still on its way to a member.

@@ -1,8 +1,8 @@
 //! Removes the streams that no shard needs. Each member does so when the sessions change, and calls nothing at rest.
 //!
 //! A stream is removed if its session had ended *before* a map was read, and that map neither lists the session as a member
-//! nor names its stream. No later map can name it: only the entry of a member names its own stream for the first time,
-//! and a member writes that on top of a map that lists it. So an entry that the store takes late does no harm.
+//! nor names its stream. No later map can name it: an entry names a new stream only on top of a map that lists its
+//! session. (The founder's entry is the exception, and nothing is removed before it.) So an entry that the store takes late does no harm.
 //!
 //! | round | step |
 //! |---|---|

@@ -458,7 +458,7 @@ impl Worker {
         if session.holdings.is_reclaiming() {
             return draft;
         }
-        self.take_over(&mut draft);
+        self.take_over(&mut draft, session.id);
         if draft.is_uneven {
             spread::rebalance(&mut draft, max_epoch);
         }
@@ -470,7 +470,7 @@ impl Worker {
         draft
     }
 
-    fn take_over(&mut self, draft: &mut Map) {
+    fn take_over(&mut self, draft: &mut Map, session: SessionId) {
         let (shared, now) = (&self.shared, self.shared.node.precise_now());
         let outage_ended = shared.state.lock().outage_ended;
         let grace = outage_ended.map_or(Timestamp::ZERO, |end| end.saturating_add(shared.term));
@@ -483,8 +483,12 @@ impl Worker {
         let has_grace = |owner| self.graces.get(&owner).is_some_and(|end| now < *end);
         // With a journal, the leases in a parcel are also in a stream.
         let is_in_transit = |parcel| !shared.has_journal && !self.is_over(parcel);
+        // A vacant shard names its owner's stream at once. The sweeper counts on a member being listed before that.
+        let is_listed = self.log.map.members.contains_key(&session);
         spread::take_over(draft, shared.node.max_epoch(), |record| {
-            has_grace(record.owner) || record.parcel().is_some_and(is_in_transit)
+            has_grace(record.owner)
+                || record.phase == Phase::Vacant && !is_listed
+                || record.parcel().is_some_and(is_in_transit)
         });
     }
 
