@@ -12,7 +12,7 @@ use crate::engine::block_on::block_on;
 use crate::engine::journal::{Commit, Undurable};
 use crate::error::{DurableError, TransactionError};
 use crate::queue::LockName;
-use crate::routing::{NotServed, Span};
+use crate::routing::{NotServed, ShardState, Span};
 use crate::sync::Arc;
 use crate::types::{FencingToken, Key, Timestamp};
 
@@ -154,7 +154,7 @@ impl Flush {
         let commit = node.and_then(|node| match node.routes.routing.check(&span) {
             Ok(()) => Ok(node.journals().flush(span)),
             Err(_) => Err(DurableError::NotServed {
-                state: crate::ShardState::Unrouted,
+                state: ShardState::Unrouted,
                 epoch: 0,
             }),
         });
