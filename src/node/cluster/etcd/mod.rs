@@ -24,9 +24,9 @@ use crate::reservation::remote::etcd::{Connection, Servers};
 /// and stay in its history. So let etcd compact it: `--auto-compaction-retention=1h`.
 ///
 /// A journal takes a third connection. **Each record is a revision, and stays in the history after its removal.** So the
-/// database holds all that the journals write within the retention time, and etcd takes no writes once it reaches its quota
-/// (2 GiB by default). With a journal, use `--auto-compaction-retention=1m`. The store never compacts by itself, since that
-/// would cut the history of all other users of the etcd. Records need `--max-request-bytes` of 1.5 MiB, its default.
+/// database holds what the journals write in up to twice the retention time, and etcd takes no writes once it reaches its
+/// quota (2 GiB by default). With a journal, use `--auto-compaction-retention=1m`. The store never compacts by itself, since
+/// that would cut the history of all other users of the etcd. Keep `--max-request-bytes` at 1.5 MiB, its default, or above.
 ///
 /// # Requirements
 ///
