@@ -83,3 +83,11 @@ impl<T> SpanMap<T> {
         taken
     }
 }
+
+impl SpanMap<()> {
+    /// Whether its spans together have all of this one.
+    pub(super) fn covers(&self, span: &Span) -> bool {
+        let own = self.overlapping(span).map(|(own, ())| own);
+        span.without_all(own).is_empty()
+    }
+}
