@@ -114,7 +114,7 @@ impl<L: Layout> Table<L> {
         if !won {
             return false;
         }
-        self.note_change(local, contents.key);
+
         if reason == KILLED_EXPIRED {
             self.keep_expired(contents);
         }
@@ -125,7 +125,8 @@ impl<L: Layout> Table<L> {
         });
         failpoint!("kill/killed");
         ScopeGuard::into_inner(unfinished);
-        if self.finish_kill(local, hash, (at, cell), killed, contents) || local.observed {
+        if self.finish_kill(local, hash, (at, cell), killed, contents) || self.hears_all_ends(local)
+        {
             let mut unheard = guard(local, |local| local.lease_ends.push(note()));
             failpoint!("kill/finished");
             self.note_end(&mut unheard, note());

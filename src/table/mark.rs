@@ -210,9 +210,16 @@ impl<L: Layout> Table<L> {
         self.find_mark(local, key, hash).is_some()
     }
 
+    /// Whether [`note_end`](Self::note_end) has to be called also for a key without a mark.
+    #[inline(always)]
+    pub(super) fn hears_all_ends(&self, local: &Local) -> bool {
+        local.observed || self.has_journals()
+    }
+
     /// Called after a lease of the key has ended. If the key has a mark, or the manager has observers, the
     /// end goes on the thread's list, and the queue is told when the operation is over.
     pub(super) fn note_end(&self, local: &mut Local, note: LeaseEnd) {
+        self.note_change(local, note.key);
         if local.observed || self.find_mark(local, note.key, note.hash).is_some() {
             local.lease_ends.push(note);
         }

@@ -204,7 +204,7 @@ impl<L: Layout> Table<L> {
         if !bucket.change(word, word.with_head(keep)) {
             return None;
         }
-        self.note_change(local, lease.key);
+
         let note = || LeaseEnd::new(lease, hash, Loss::Released);
         let report = |local: &mut Local| {
             let taken = self.retire(local, (at, cell), state);
@@ -224,7 +224,7 @@ impl<L: Layout> Table<L> {
             // Its queue took it over before our CAS: it has to be released there.
             return Some(Err(Ended::Queued));
         }
-        if keep != Head::EMPTY && !word.head().has_hint() || local.observed {
+        if keep != Head::EMPTY && !word.head().has_hint() || self.hears_all_ends(local) {
             // Rule 8: is there a mark? Not if the bucket is empty now, or had a hint. A mark that comes
             // later is put by a thread that does not find this lease, so its queue waits for no such end.
             let mut unheard = guard(local, |local| local.lease_ends.push(note()));

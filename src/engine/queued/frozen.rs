@@ -36,7 +36,7 @@ impl<L: Layout> QueueHandler<'_, L> {
                 return;
             }
             let (mut locked, mut tokens) =
-                (self.lock_to_read(thread, key, table.hash(key)), vec![]);
+                (self.lock_unnoted(thread, key, table.hash(key)), vec![]);
             locked.survey(&mut |part, now| {
                 if let Surveyed::Lease(lease) = part {
                     tokens.push(lease.token);

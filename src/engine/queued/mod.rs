@@ -121,7 +121,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
     where
         'e: 'a,
     {
-        let locked = self.lock_to_read(thread, key, hash);
+        let locked = self.lock_unnoted(thread, key, hash);
         // Under the lock, so that a cut that takes the note waits for the change.
         self.engine.table.note_change(locked.thread, key);
         locked
@@ -129,7 +129,7 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
 
     /// The same without a note for the key's journal.
     #[inline(always)]
-    fn lock_to_read<'a>(self, thread: &'a mut ThreadState, key: Key, hash: u64) -> LockedKey<'a, L>
+    fn lock_unnoted<'a>(self, thread: &'a mut ThreadState, key: Key, hash: u64) -> LockedKey<'a, L>
     where
         'e: 'a,
     {

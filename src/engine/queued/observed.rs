@@ -66,7 +66,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         if engine.counts_leases() || engine.table.exact {
             return None;
         }
-        let locked = self.lock(thread, plain.key, hash);
+        // The gate of a journal refuses this grant.
+        let locked = self.lock_unnoted(thread, plain.key, hash);
         if locked.stripe.is_closed() || locked.has_queue() {
             return None;
         }
@@ -92,7 +93,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         if engine.counts_leases() {
             return false;
         }
-        let locked = self.lock(thread, key, engine.table.hash(key));
+        // Rule G needs no note.
+        let locked = self.lock_unnoted(thread, key, engine.table.hash(key));
         // Without observers no renewal or end needs that lock. None is under way any more, but for those that began
         // before the first observer came.
         let Some(lease) = engine.table.unchanged_lease(handle, key, token) else {

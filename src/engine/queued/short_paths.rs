@@ -15,7 +15,9 @@
 use super::{Entered, LockedKey, LockedQueue, QueueHandler};
 use crate::engine::after_op;
 use crate::engine::grant::{Denied, Hindrance, MAX_AT_LEAST};
+use crate::engine::thread_state::ThreadState;
 use crate::queue::{Acquired, Light, PlainRequest, Request, Waiter};
+use crate::routing::Routes;
 use crate::sync::failpoint::failpoint;
 use crate::table::{Ask, FIRST_ENTRY, Handle, Layout};
 use crate::types::{Key, Mode};
@@ -31,13 +33,14 @@ impl<L: Layout> QueueHandler<'_, L> {
     ) -> Option<R> {
         let engine = self.engine;
         let mut state = engine.take_fast()?;
-        let mut locked = self.lock(&mut state, key, engine.table.hash(key));
+        let mut locked = self.lock_unnoted(&mut state, key, engine.table.hash(key));
         let now = engine.time.now();
         let thread = &mut *locked.thread;
         (thread.now, thread.observed, thread.vacated) = (engine.time.tick_of(now), false, 0);
-        let result = match engine.shards().check(key) {
-            Ok(()) => f(&mut locked, now),
-            Err(_) => None,
+        let result = if !engine.shards().is_node() || self.note_if_served(thread, key) {
+            f(&mut locked, now)
+        } else {
+            None
         };
         drop(locked);
         if state.has_chores() || engine.counts_leases() {
@@ -46,6 +49,22 @@ impl<L: Layout> QueueHandler<'_, L> {
             after_op::put(state);
         }
         result
+    }
+
+    /// On a node: whether the key's shard is open. If so, the key is noted for its journal.
+    #[inline(never)]
+    fn note_if_served(self, thread: &mut ThreadState, key: Key) -> bool {
+        let table = &self.engine.table;
+        // Only a shard without a journal has a fast gate that is open.
+        let is_plain = |routes: &Routes| routes.fast_gate(key).load().is_open();
+        if table.routes.as_ref().is_some_and(is_plain) {
+            return true;
+        }
+        let is_served = self.engine.shards().check(key).is_ok();
+        if is_served {
+            table.note_change(thread, key);
+        }
+        is_served
     }
 
     /// Grants a plain lease in a mode that the table has room for, if that needs no wait. It does not find out which lease
