@@ -6,6 +6,7 @@ use std::time::Duration;
 use tenure::node::cluster::{Cluster, ClusterError, Etcd, Postgres, Status, Store};
 
 use crate::servers::{self, Control, unique};
+use crate::suite::journals::{assert_kept, journaled, take_durably};
 use crate::suite::{Fixture, LONG, assert_held, done, eventually, loads, member, take};
 
 /// A cluster's name on a server.
@@ -91,4 +92,36 @@ fn leases_outlast_a_restart_of_etcd_and_a_member_stops_if_it_comes_back_empty() 
     eventually(|| member.node().shards().is_empty().then_some(()));
     assert!(member.node().try_acquire("new", 1, LONG).is_err());
     assert_eq!(fixture.store().read(0).unwrap().last, 0);
+}
+
+/// The server is killed, and the member dies before it is back.
+fn durable_locks_outlast_the_server_and_their_member<F: Fixture>(
+    fixture: &F,
+    server: &dyn Control,
+) {
+    let join = |address| {
+        done(
+            journaled(fixture.store(), address)
+                .term(F::SHORT_TERM)
+                .join(),
+        )
+    };
+    let a = join("a");
+    let tokens = take_durably(&[&a], 50);
+    server.kill();
+    drop(a);
+    server.restart();
+    assert_kept(&[&join("b")], &tokens);
+}
+
+#[test]
+fn durable_locks_outlast_postgres_and_their_member() {
+    let fixture = On::<servers::Postgres>::server(servers::Postgres::start());
+    durable_locks_outlast_the_server_and_their_member(&fixture, &*fixture.server);
+}
+
+#[test]
+fn durable_locks_outlast_etcd_and_their_member() {
+    let fixture = On::<servers::Etcd>::server(servers::Etcd::start());
+    durable_locks_outlast_the_server_and_their_member(&fixture, &*fixture.server);
 }
