@@ -7,6 +7,7 @@
 
 use super::{Call, Failure, ForwardHandler, Member, Op, Stamp, Verdict};
 use crate::engine::Seen;
+use crate::engine::journal::Log;
 use crate::engine::ticks::{ENDLESS, nanos};
 use crate::error::TransactionError;
 use crate::queue::LockName;
@@ -43,11 +44,13 @@ impl<L: Layout> ForwardHandler<'_, L> {
     pub(super) fn receive_if_here(self, call: &Call) -> Option<Verdict> {
         let (engine, time) = (self.engine, &self.engine.time);
         let routes = engine.shards().node()?.routes;
-        engine.shards().calling(|| {
+        let mut journal = None;
+        let verdict = engine.shards().calling(|| {
             let map = routes.map();
             let is_here = |state| matches!(state, ShardState::Open | ShardState::Frozen);
             let record = map.find(&call.position);
             let record = record.filter(|it| is_here(it.gate.state()) && it.exported_for == 0)?;
+            journal = Log::of(record).filter(|_| call.op == Op::Prepare);
             let own = time.has_shard_terms().then(|| record.term());
             let term = time.safe_tick().min(own.unwrap_or(ENDLESS));
             let next = (routes.routing == Routing::Ranges && !record.span.end().is_empty())
@@ -69,7 +72,18 @@ impl<L: Layout> ForwardHandler<'_, L> {
                 stamp,
             };
             Some(self.apply_once(call).map_or(Verdict::Later, done))
-        })
+        })?;
+        // A `prepare` is answered when it is durable. Its sender asks again until then.
+        match (journal.zip(engine.journals()), call.member, &verdict) {
+            (
+                Some((log, journals)),
+                Member::Transaction { id, .. },
+                Verdict::Done { left: Ok(_), .. },
+            ) if !journals.check_prepared(&log, id, call.lock.0, &call.position) => {
+                Some(Verdict::Later)
+            }
+            _ => Some(verdict),
+        }
     }
 
     /// Read before the lock is checked. There is none while an intervention is under way.

@@ -18,13 +18,14 @@ use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::JournalHandler;
-use super::delta::shifted;
+use super::delta::{Header, Holder, shifted};
 use super::log::{Log, State};
-use crate::queue::LockName;
+use crate::queue::{LockName, Phase};
 use crate::routing::{NotServed, ShardState, Span};
 use crate::sync::Mutex;
 use crate::sync::wake::{postpone, wake_all};
 use crate::table::Layout;
+use crate::types::{HolderId, Key};
 
 /// Why a wait has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -144,6 +145,45 @@ impl<L: Layout> JournalHandler<'_, L> {
         let locate = |&lock: &LockName| Some((self.engine.forward().span_of(lock)?, Some(lock)));
         let wanted: Vec<_> = locks.iter().filter_map(locate).collect();
         self.wait(&wanted, u64::MAX, false)
+    }
+
+    /// Whether the image at that position has the transaction's lock on the key as it is now, and knows it as prepared. If not, the
+    /// next cut reads both. For a caller on another node, which asks again.
+    pub(in crate::engine) fn check_prepared(
+        self,
+        log: &Log,
+        id: HolderId,
+        key: Key,
+        position: &[u8],
+    ) -> bool {
+        let transactions = self.engine.transactions();
+        let Some(core) = transactions.find_by_id(id) else {
+            return true;
+        };
+        let lock = core.token_of(key).map(|token| (key, token));
+        let Some((lock, deadline)) =
+            lock.and_then(|lock| Some((lock, transactions.deadline(key, lock.1)?)))
+        else {
+            // It has given the lock up, unless the shard has closed since the call was carried out.
+            return !self.engine.shards().is_closed_at(position);
+        };
+        let (deadline, holder) = (
+            self.engine.time.nanos_until(deadline, 0),
+            Holder {
+                id,
+                is_session: false,
+            },
+        );
+        let is_active = core.state.lock().phase == Phase::Active;
+        let is_durable = log.state.lock().images.find(position).is_some_and(|(_, image)| {
+            let header = image.records.get(&holder).map(|record| &record.header);
+            image.deadline(lock).is_some_and(|known| shifted(known, image.offset) >= deadline)
+                && matches!(header, Some(&Header::Transaction { phase, .. }) if is_active || phase != Phase::Active)
+        });
+        if !is_durable {
+            self.note_transaction(&core, [lock]);
+        }
+        is_durable
     }
 
     /// Waits for all changes in a span.

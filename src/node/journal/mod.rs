@@ -177,7 +177,8 @@ impl Journal {
 
     /// Returns all that was applied, for [`apply`](Self::apply) on a new replica, or in place of the deltas so far.
     ///
-    /// It reads no lock on the node, and stops no grant. Applying it never replaces a shard by an earlier version.
+    /// It reads no lock on the node, and stops no grant. Applying it never replaces a shard by an earlier version, and
+    /// drops none. So a replica that installs it in place of its state first [forgets](Self::forget) all spans.
     #[must_use]
     pub fn snapshot(&self) -> Vec<u8> {
         format::write(
@@ -197,7 +198,8 @@ impl Journal {
 
     /// Drops what was applied in a span that has left this log, and closes the shards that the journal leads there.
     ///
-    /// Call it on every replica at the same place in the log. Late deltas for the span are ignored.
+    /// Call it on every replica at the same place in the log. Late deltas for the span are ignored, and a later
+    /// [`lead`](Self::lead) there needs a higher epoch than it had.
     pub fn forget(&self, span: impl Into<Span>) {
         // A span that does not fit the routing has nothing. Without memory for the sweep, a shard stays frozen.
         let _ = self.handler().forget(&self.0.log, &span.into());

@@ -133,7 +133,26 @@ fn the_prepare_of_a_guard_asks_the_next_leader() {
         let mut prepare = Task::pending(transaction.prepare_async());
         group.take_over(1, 2);
         let remedy = prepare.poll().unwrap().map_err(|error| error.remedy());
-        assert_eq!(remedy, has_committed.then_some(()).ok_or(Remedy::Over));
+        // This courier has no patience.
+        assert_eq!(
+            remedy,
+            Err(if has_committed {
+                Remedy::Retry
+            } else {
+                Remedy::Over
+            })
+        );
+        drop(prepare);
+        group.commit(1);
+        assert_eq!(transaction.prepare().is_ok(), has_committed);
+        if has_committed {
+            group.take_over(2, 3);
+            let part = group[2].transaction_by_id(transaction.detach(), TTL);
+            assert_eq!(
+                part.try_lock("b", Mode::Shared),
+                Err(AcquireError::Prepared)
+            );
+        }
     }
 }
 
