@@ -70,7 +70,7 @@ const SOMETIMES: u64 = 10_000;
 const RARELY: u64 = 1_000;
 
 /// The operations, by their names in `benches/instructions.txt`, with their repetitions.
-const OPERATIONS: [(&str, Operation, u64); 28] = [
+const OPERATIONS: [(&str, Operation, u64); 29] = [
     ("pair", pair, OFTEN),
     ("pair_1k_keys", pair_1k_keys, OFTEN),
     ("pair_beside", pair_beside, OFTEN),
@@ -83,6 +83,7 @@ const OPERATIONS: [(&str, Operation, u64); 28] = [
     ("pair_subscribed", pair_subscribed, SOMETIMES),
     ("node_pair", node_pair, OFTEN),
     ("node_pair_hashed", node_pair_hashed, OFTEN),
+    ("node_pair_journaled", node_pair_journaled, OFTEN),
     ("batch_16", batch_16, SOMETIMES),
     ("refused", refused, OFTEN),
     ("refused_by_sharer", refused_by_sharer, OFTEN),
@@ -436,6 +437,23 @@ fn node_pair(times: u64) -> Done {
 /// On the shard of each key's hash.
 fn node_pair_hashed(times: u64) -> Done {
     let node = &node(Routing::Hashed { slots: SHARDS })?;
+    let ttl = black_box(TTL);
+    measured(move || {
+        for key in 0..times {
+            node.try_acquire(key, ME, ttl)?.release()?;
+        }
+        Ok(())
+    })
+}
+
+/// The same in shards with a journal, without its cuts.
+fn node_pair_journaled(times: u64) -> Done {
+    let node = &node(Routing::Hashed { slots: SHARDS })?;
+    let spans: Vec<_> = node.shards().into_iter().map(|shard| shard.span).collect();
+    node.close_all(&spans)?;
+    let journal = tenure::node::Journal::new(node);
+    journal.lead(0..SHARDS, 2)?;
+    wake_clock(node);
     let ttl = black_box(TTL);
     measured(move || {
         for key in 0..times {
