@@ -146,11 +146,11 @@ fn ten(node: &Node, number: u64) -> bool {
 /// A call for a random number. Each gets a loop of its own, in which it is inlined.
 trait Operation {
     /// The nanoseconds with a journal and without one, and the speed of the first as a part of that of the second.
-    fn compare(&self, plan: &Plan, threads: usize, leader: &Replica, plain: &Node) -> [f64; 3];
+    fn compare(&self, plan: &Plan, threads: u64, leader: &Replica, plain: &Node) -> [f64; 3];
 }
 
 impl<F: Fn(&Node, u64) -> bool + Sync> Operation for F {
-    fn compare(&self, plan: &Plan, threads: usize, leader: &Replica, plain: &Node) -> [f64; 3] {
+    fn compare(&self, plan: &Plan, threads: u64, leader: &Replica, plain: &Node) -> [f64; 3] {
         let (rounds, budget) = if plan.test {
             (1, Budget::Operations(100))
         } else {
