@@ -1,7 +1,7 @@
 //! The journal against one log entry for each lock, on the same processes, log and connections; and the time of a takeover.
 //!
-//! A client takes some locks in one message, and waits until all are durable. Then it releases them in one message, and
-//! neither contender makes that wait for the log. The leader proposes all entries concurrently, so `openraft` batches them.
+//! A client takes some locks, waits until all are durable, and releases them in one message. The contender's releases never
+//! wait for the log. Its leader proposes all entries concurrently, so `openraft` batches them.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Cluster;
 use crate::client::Client;
-use crate::protocol::{Action, Answer, Entry, Refusal, Reply, Request};
+use crate::protocol::{Access, Action, Answer, Entry, Held, Refusal, Reply, Request};
 use crate::raft::Raft;
 
 const CLIENTS: u64 = 64;
@@ -74,16 +74,70 @@ async fn acquire(
     Ok(requests)
 }
 
+#[derive(Clone, Copy)]
+enum Load {
+    /// That many locks in one message.
+    Together(u32),
+    /// That many locks one after the other, as a transaction takes them while it reads.
+    InTurn(u32),
+}
+
+/// Takes the locks one after the other, and releases them. The contender grants when it applies an entry, so it waits for
+/// each. The journal waits at `prepare`, and for its commit.
+async fn transact(
+    client: &mut Client,
+    has_journal: bool,
+    owner: u64,
+    numbers: Range<u32>,
+) -> Result<()> {
+    let (id, mut last_step) = (fastrand::u64(..), Vec::new());
+    for number in numbers {
+        if has_journal {
+            let (key, mode) = (format!("b{owner}/{number}"), Access::Exclusive);
+            let token = client
+                .token(
+                    &key,
+                    Action::Lock {
+                        id,
+                        last: None,
+                        mode,
+                        wait: false,
+                    },
+                )
+                .await?;
+            let lock = Held { last: None, token };
+            last_step.push(Request {
+                key,
+                action: Action::Prepare { id, lock },
+            });
+        } else {
+            last_step.extend(acquire(client, false, owner, number..number + 1).await?);
+        }
+    }
+    let first = last_step[0].clone();
+    client.call_all(last_step).await?;
+    if let Action::Prepare { id, lock } = first.action {
+        client.call(&first.key, Action::Commit { id, lock }).await?;
+    }
+    Ok(())
+}
+
 /// Returns the durable locks a second.
-async fn round(cluster: &Cluster, has_journal: bool, batch: u32) -> Result<f64> {
+async fn round(cluster: &Cluster, has_journal: bool, load: Load) -> Result<f64> {
     let start = Instant::now();
     let clients = (0..CLIENTS).map(|id| {
         let mut client = cluster.client();
         tokio::spawn(async move {
             let mut count = 0;
             while start.elapsed() < ROUND {
-                let releases = acquire(&mut client, has_journal, id, count..count + batch).await?;
-                client.call_all(releases).await?;
+                let (Load::Together(batch) | Load::InTurn(batch)) = load;
+                let numbers = count..count + batch;
+                if let Load::InTurn(_) = load {
+                    transact(&mut client, has_journal, id, numbers).await?;
+                } else {
+                    let releases = acquire(&mut client, has_journal, id, numbers).await?;
+                    client.call_all(releases).await?;
+                }
                 count += batch;
             }
             anyhow::Ok(count)
@@ -147,17 +201,21 @@ pub(crate) async fn bench(mut cluster: Cluster, rounds: usize) -> Result<()> {
     println!(
         "Durable locks a second from {CLIENTS} clients: median of {rounds} interleaved rounds (lowest to highest)"
     );
-    for batch in [1, 10, 100] {
+    for (name, load) in [
+        ("one lock", Load::Together(1)),
+        ("10 in a message", Load::Together(10)),
+        ("10 in a transaction", Load::InTurn(10)),
+    ] {
         let (mut journal, mut entries) = (Vec::new(), Vec::new());
         for _ in 0..rounds {
-            journal.push(round(&cluster, true, batch).await?);
-            entries.push(round(&cluster, false, batch).await?);
+            journal.push(round(&cluster, true, load).await?);
+            entries.push(round(&cluster, false, load).await?);
         }
         let (journal, entries) = (spread(journal), spread(entries));
         let show = |[low, median, high]: [f64; 3]| format!("{median:.0} ({low:.0} to {high:.0})");
         let ratio = journal[1] / entries[1];
         println!(
-            "  {batch:3} a message: journal {}, an entry for each lock {}: {ratio:.2} times",
+            "  {name:19} journal {}, an entry for each lock {}: {ratio:.2} times",
             show(journal),
             show(entries)
         );
