@@ -13,9 +13,9 @@ use super::JournalHandler;
 use super::delta::{Delta, Holder, Row, Section, Start, Version};
 use super::image::{Image, range_within};
 use super::log::{InFlight, Log, State};
-use super::notes::Core;
+use super::notes::{Core, Leaving};
 use super::spans::SpanMap;
-use crate::checkpoint::SavedRange;
+use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::checkpoint::Saver;
 use crate::engine::observe::Surveyed;
 use crate::queue::{LockName, SessionCore};
@@ -40,6 +40,7 @@ pub(super) struct Round {
     keys: Vec<(Key, Vec<Core>)>,
     spaces: Vec<Key>,
     sessions: Vec<Arc<SessionCore>>,
+    leaving: Vec<Leaving>,
 }
 
 /// What a cut has read of one shard.
@@ -58,6 +59,8 @@ pub(super) struct Touched {
     pub(super) keys: BTreeSet<Key>,
     /// The leases that a queue holds for a session.
     pub(super) leases: BTreeSet<LockName>,
+    /// There if it is [leaving](Leaving).
+    pub(super) released: Option<Vec<(u64, Vec<Bounds>)>>,
 }
 
 /// The readings of a cut, by shard.
@@ -69,7 +72,20 @@ struct Readings {
 
 impl Round {
     fn is_done(&self) -> bool {
-        self.keys.is_empty() && self.spaces.is_empty() && self.sessions.is_empty()
+        self.keys.is_empty()
+            && self.spaces.is_empty()
+            && self.sessions.is_empty()
+            && self.leaving.is_empty()
+    }
+}
+
+impl Readings {
+    fn add_leaving(&mut self, state: &State, leaving: &Leaving) {
+        for (span, _) in state.led.overlapping(&leaving.span) {
+            let holders = &mut self.by_span.entry(span.clone()).or_default().holders;
+            holders.entry(leaving.holder).or_default().released = Some(leaving.released.clone());
+            self.size += HOLDER_SIZE + 16 * leaving.released.len();
+        }
     }
 }
 
@@ -165,6 +181,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             number,
             keys: inbox.take_keys(),
             spaces: inbox.spaces.keys().copied().collect(),
+            leaving: std::mem::take(&mut inbox.leaving),
             sessions: std::mem::take(&mut inbox.sessions).into_values().collect(),
         };
         drop(inbox);
@@ -192,6 +209,8 @@ impl<L: Layout> JournalHandler<'_, L> {
                 self.read_key(state, &mut readings, key, cores);
             } else if let Some(space) = round.spaces.pop() {
                 self.read_space(log, state, &mut readings, space);
+            } else if let Some(leaving) = round.leaving.pop() {
+                readings.add_leaving(state, &leaving);
             } else {
                 break;
             }

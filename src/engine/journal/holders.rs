@@ -134,7 +134,11 @@ impl<L: Layout> JournalHandler<'_, L> {
             .iter()
             .filter(|(lock, _)| !listed.contains_key(lock));
         let count = listed.len() + added.count() - change.unlisted.len();
-        if count == 0 && old.is_none() {
+        let is_leaving = touched.released.is_some();
+        change
+            .released
+            .extend(touched.released.into_iter().flatten());
+        if count == 0 && old.is_none() && !is_leaving {
             return None;
         }
         if count > 0 {
@@ -152,7 +156,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             && change.listed.is_empty()
             && change.unlisted.is_empty()
             && change.prolonged.is_none();
-        (has_lost || !is_same).then_some((present.change, read))
+        (has_lost || is_leaving || !is_same).then_some((present.change, read))
     }
 
     /// `None` if it has another id by now, after a restart.

@@ -23,10 +23,12 @@ use std::time::Duration;
 use foldhash::fast::RandomState;
 
 use super::JournalHandler;
+use super::delta::Holder;
 use super::log::{Log, State};
 use super::waits::Wait;
+use crate::checkpoint::Bounds;
 use crate::engine::thread_state::ThreadState;
-use crate::engine::{Engine, SpaceCore};
+use crate::engine::{Engine, Exported, Holders, SpaceCore};
 use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
 use crate::routing::Span;
 use crate::sync::shrink::shrink;
@@ -65,6 +67,7 @@ pub(super) struct Inbox {
     pub(super) spaces: BTreeMap<Key, BTreeMap<LockName, RangeNote>>,
     /// By the number of the session.
     pub(super) sessions: BTreeMap<u64, Arc<SessionCore>>,
+    pub(super) leaving: Vec<Leaving>,
     /// The number of rounds that have begun.
     pub(super) rounds: u64,
     /// The oldest first.
@@ -77,6 +80,14 @@ pub(super) struct Inbox {
     /// The tasks that wait for a delta, by a number of their own.
     cutters: BTreeMap<u64, Waker>,
     next_cutter: u64,
+}
+
+/// A holder that the next leader of a shard has to know, also if it has no lock there. So a late call revives nothing.
+#[derive(Debug)]
+pub(super) struct Leaving {
+    pub(super) span: Span,
+    pub(super) holder: Holder,
+    pub(super) released: Vec<(u64, Vec<Bounds>)>,
 }
 
 #[derive(Debug)]
@@ -133,6 +144,12 @@ impl Inbox {
         std::mem::take(&mut self.cutters).into_values().collect()
     }
 
+    /// Takes the keys for a round.
+    pub(super) fn take_keys(&mut self) -> Vec<(Key, Vec<Core>)> {
+        self.pruned = 0;
+        std::mem::take(&mut self.keys).into_iter().collect()
+    }
+
     pub(super) fn add_keys(&mut self, keys: impl IntoIterator<Item = Key>) {
         for key in keys {
             self.keys.entry(key).or_default();
@@ -164,6 +181,27 @@ impl Inbox {
 }
 
 impl Log {
+    /// Notes the holders in the export of a shard that is handed over.
+    pub(in crate::engine) fn note_leaving(&self, export: Exported) {
+        let Holders {
+            transactions,
+            sessions,
+            ..
+        } = export.holders;
+        let transactions = transactions
+            .into_iter()
+            .map(|saved| (saved.id, false, saved.released));
+        let sessions = sessions.into_iter().map(|saved| (saved.id, true, vec![]));
+        let leaving = transactions
+            .chain(sessions)
+            .map(|(id, is_session, released)| Leaving {
+                span: export.span.clone(),
+                holder: Holder { id, is_session },
+                released,
+            });
+        self.inbox.lock().leaving.extend(leaving);
+    }
+
     pub(super) fn wake_cutters(&self) {
         let wakers = self.inbox.lock().take_cutters();
         wake_all(wakers);
@@ -326,14 +364,6 @@ impl<L: Layout> JournalHandler<'_, L> {
         let in_flight = state.in_flight.as_ref();
         in_flight.is_some_and(|delta| delta.keys.binary_search(&key).is_ok())
             || self.node.routes.at(key, None, is_in_image) == Some(true)
-    }
-}
-
-impl Inbox {
-    /// Takes the keys for a round.
-    pub(super) fn take_keys(&mut self) -> Vec<(Key, Vec<Core>)> {
-        self.pruned = 0;
-        std::mem::take(&mut self.keys).into_iter().collect()
     }
 }
 

@@ -50,7 +50,8 @@ impl<'e, L: Layout> NodeHandler<'e, L> {
             self.freeze(std::slice::from_ref(span))?;
         }
         // Each key that it reads is noted.
-        self.export(span, gate.epoch() + 1).map(drop)
+        log.note_leaving(self.export(span, gate.epoch() + 1)?);
+        Ok(())
     }
 
     /// Closes the shards of the journal in these spans, as far as it no longer leads them.

@@ -81,6 +81,23 @@ fn a_planned_move_keeps_the_locks_that_no_caller_has_waited_for() {
 }
 
 #[test]
+fn a_planned_move_keeps_the_end_of_a_transaction_that_no_delta_has_had() {
+    let group = Group::new(HASHED, ALL);
+    let part = |at: usize| group[at].transaction_by_id(HolderId::new(1, 1), TTL);
+    let lock = ("a", part(0).try_lock("a", Mode::Exclusive).unwrap());
+    part(0).commit([lock]).wait().unwrap();
+    assert_eq!(group.journals[0].cut(), None);
+    drop(group.journals[0].hand_over(ALL).unwrap());
+    group.commit(0);
+    group.take_over(1, 2);
+    assert_eq!(
+        part(1).try_lock("a", Mode::Exclusive),
+        Err(AcquireError::Aborted { by: None })
+    );
+    assert_eq!(part(1).commit([lock]).wait(), Ok(()));
+}
+
+#[test]
 fn a_move_that_is_called_off_leaves_the_shard_its_journal() {
     let group = Group::new(HASHED, ALL);
     drop(group.journals[0].hand_over(ALL).unwrap());
