@@ -1,7 +1,7 @@
 //! Seeded scripts that mix all features, on a manager, a replica and clusters of nodes; see `simulator/mod.rs`.
 //!
 //! A failure prints its seed, and the shortest script that it has found with the same fault. `TENURE_TEST_SEED=17` runs
-//! that seed alone, and `TENURE_TEST_SEEDS=10000` sets the number of seeds.
+//! that seed alone, and `TENURE_TEST_SEEDS=10000` sets the number of seeds. The tests of journals take a part of them.
 
 mod simulator;
 
@@ -10,7 +10,10 @@ use std::sync::{Once, mpsc};
 use std::time::Duration;
 use std::{panic, thread};
 
-use self::simulator::script::{Acquisition, Begin, Options, Script, Step};
+use self::simulator::layout::{NODES, UNITS};
+use self::simulator::script::{
+    Acquisition, Begin, Failover, Handing, LogStep, Options, Script, Step,
+};
 use self::simulator::{Notes, SUBJECTS, Subject};
 
 /// The bytes of a script, which make some 200 steps.
@@ -80,6 +83,51 @@ const EVENTS: &[&str] = &[
     "permit in a transaction",
     "cycle through a permit",
     "several wakers panic",
+];
+
+/// The same for the subjects with journals. A failover counts as a move.
+const JOURNAL_EVENTS: &[&str] = &[
+    "lost delta proposed again",
+    "delta repeated",
+    "damaged delta refused",
+    "gap",
+    "replay after a snapshot",
+    "deposed leader's delta ignored",
+    "deposed leader grants in vain",
+    "late delta deposes the new leader",
+    "lock acknowledged",
+    "flush acknowledged",
+    "durable prepare",
+    "wait for a lost lock",
+    "wait on a deposed leader",
+    "wait for a stalled log",
+    "trial takeover with locks",
+    "prepare after a trial",
+    "session closed after a trial",
+    "transaction told of a loss",
+    "holder told of a loss",
+    "failover with locks",
+    "failover to a replica that lags",
+    "leader succeeds itself",
+    "crash after a flush",
+    "crash without a flush",
+    "hand-over",
+    "move to another log",
+    "move with waiters called off",
+    "split",
+    "merge",
+    "moved lease with several entries",
+    "moved session kept alive",
+    "moved transaction kept alive",
+    "commit by id after a move",
+    "commit after a move",
+    "rollback after a move",
+    "guard releases a moved lease",
+    "guard renews a moved lease",
+    "waiter follows its shard",
+    "range over several units",
+    "acquire_all",
+    "upgrade",
 ];
 
 thread_local! {
@@ -185,42 +233,97 @@ fn shrink(mut script: Script, subject: Subject, mut failure: String) -> (Script,
 /// So many failures are shrunk. Of the others, only the seeds are listed.
 const REPORTS: usize = 6;
 
-fn report(seed: u64, subject: Subject, failure: String) -> String {
+fn report(name: &str, script: Script, subject: Subject, failure: String) -> String {
     if failure == HANGS {
-        return format!("seed {seed} fails on {subject:?}: {failure}");
+        return format!("{name} fails on {subject:?}: {failure}");
     }
-    let (Script { setting, steps }, failure) = shrink(script(seed), subject, failure);
+    let (Script { setting, steps }, failure) = shrink(script, subject, failure);
     let lines: Vec<_> = steps.iter().map(|step| format!("    {step:?}")).collect();
     format!(
-        "seed {seed} fails on {subject:?}, in {} steps\n{setting:?}\n{}\n{failure}",
+        "{name} fails on {subject:?}, in {} steps\n{setting:?}\n{}\n{failure}",
         steps.len(),
         lines.join("\n")
     )
 }
 
-#[test]
-fn every_subject_does_what_the_specification_says() {
+/// Runs the scripts of each seed. It takes so many percent of the seeds.
+fn simulate(percent: u64, events: &[&str], runs: impl Fn(Script) -> Vec<(Script, Subject)>) {
     let count =
         variable("TENURE_TEST_SEEDS").unwrap_or(if cfg!(debug_assertions) { 100 } else { 1_000 });
-    let seeds = variable("TENURE_TEST_SEED").map_or(0..count, |seed| seed..seed + 1);
+    let seed = variable("TENURE_TEST_SEED");
+    let seeds = seed.map_or(0..(count * percent).div_ceil(100), |seed| seed..seed + 1);
     let (mut notes, mut failed) = (Notes::new(), vec![]);
-    for (seed, subject) in seeds
-        .clone()
-        .flat_map(|seed| SUBJECTS.map(|subject| (seed, subject)))
-    {
-        match check(&script(seed), subject) {
-            Ok(new) => notes.extend(new),
-            Err(failure) if failed.len() < REPORTS => failed.push(report(seed, subject, failure)),
-            Err(_) => failed.push(format!("seed {seed} fails on {subject:?}")),
+    for seed in seeds {
+        for (script, subject) in runs(script(seed)) {
+            let name = format!("seed {seed}");
+            match check(&script, subject) {
+                Ok(new) => notes.extend(new),
+                // For a patch of `tests/teeth`, the first failure is enough.
+                Err(failure) if std::env::var_os("TENURE_BROKEN").is_some() => {
+                    panic!("{name} fails on {subject:?}: {failure}");
+                }
+                Err(failure) if failed.len() < REPORTS => {
+                    failed.push(report(&name, script, subject, failure));
+                }
+                Err(_) => failed.push(format!("{name} fails on {subject:?}")),
+            }
         }
     }
     assert!(failed.is_empty(), "{}", failed.join("\n\n"));
-    let missing: Vec<_> = EVENTS
+    let missing: Vec<_> = events
         .iter()
         .filter(|event| !notes.contains(*event))
         .collect();
     assert!(
-        missing.is_empty() || seeds.count() < 100,
+        missing.is_empty() || count < 100 || seed.is_some(),
         "never happened: {missing:?}"
     );
+}
+
+fn on_subjects(script: &Script, has_journals: bool) -> Vec<(Script, Subject)> {
+    let subjects = SUBJECTS.into_iter();
+    let subjects = subjects.filter(|subject| subject.has_journals() == has_journals);
+    subjects.map(|subject| (script.clone(), subject)).collect()
+}
+
+#[test]
+fn every_subject_does_what_the_specification_says() {
+    simulate(100, EVENTS, |script| on_subjects(&script, false));
+}
+
+#[test]
+fn journals_keep_what_they_have_acknowledged() {
+    simulate(30, JOURNAL_EVENTS, |script| on_subjects(&script, true));
+}
+
+/// One run has a trial takeover after each step. In each other run, a leader fails after one of the steps.
+#[test]
+fn a_leader_may_fail_after_any_step() {
+    const STEPS: usize = 24;
+    let events = [
+        "crash after a flush",
+        "crash without a flush",
+        "trial takeover with locks",
+    ];
+    simulate(3, &events, |Script { setting, steps }| {
+        let trials = steps.iter().enumerate().flat_map(|(at, &step)| {
+            [
+                step,
+                Step::Log(LogStep::Trial(at % UNITS, at / UNITS % (NODES + 1))),
+            ]
+        });
+        let failures = (0..2 * STEPS).map(|run| {
+            let failover = Failover {
+                to: run % NODES,
+                flushes: run % 2 == 0,
+                handing: [Handing::Crash, Handing::Late][run / 2 % 2],
+            };
+            let (before, after) = steps[..STEPS].split_at(run / 2 + 1);
+            [before, &[Step::FailOver(run / 4 % UNITS, failover)], after].concat()
+        });
+        let scripts = failures.chain([trials.collect()]);
+        scripts
+            .map(|steps| (Script { setting, steps }, Subject::JournaledFaults))
+            .collect()
+    });
 }

@@ -1,5 +1,6 @@
 //! The subject: a plain manager, or nodes with their shards, terms and network.
 
+use std::cell::RefCell;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard};
 
@@ -9,6 +10,7 @@ use tenure::{Builder, Events, HashSeed, LockManager, ManualClock, Node, Space, T
 
 use super::Subject;
 use super::layout::{Layout, NODES, UNITS, ms, ticks};
+use super::logs::Logs;
 use super::script::{Link, Setting, Terms};
 use super::spec::{State, Unit};
 
@@ -36,6 +38,8 @@ pub(crate) enum Stage {
     Frozen,
     /// At that tick, with these bytes.
     Exported(u64, Vec<u8>),
+    /// Its journal has stopped its guards, and the next leader has yet to take over.
+    HandedOver,
     /// The old node has yet to close it.
     ImportedFrom(usize),
 }
@@ -45,6 +49,8 @@ pub(crate) enum Stage {
 pub(crate) struct Shard {
     pub(crate) units: Range<usize>,
     pub(crate) node: usize,
+    /// It counts only if shards have journals.
+    pub(crate) log: usize,
     pub(crate) stage: Stage,
     pub(crate) term: Term,
 }
@@ -65,6 +71,8 @@ pub(crate) struct Cluster {
     pub(crate) hosts: Vec<Host>,
     pub(crate) shards: Vec<Shard>,
     pub(crate) epoch: u64,
+    /// A `prepare` runs them while it waits.
+    pub(crate) logs: Option<RefCell<Logs>>,
     network: Arc<Mutex<Network>>,
     now: u64,
 }
@@ -113,6 +121,13 @@ fn start(setting: Setting, is_node: bool, at: usize) -> (LockManager, Option<Nod
     (LockManager::clone(&node), Some(node), clock)
 }
 
+/// Starts a node that needs no term, and is not in the network.
+pub(crate) fn start_standby(setting: Setting, at: usize) -> (Node, ManualClock) {
+    let terms = Terms::None;
+    let (_, node, clock) = start(Setting { terms, ..setting }, true, at);
+    (node.expect("it is a node"), clock)
+}
+
 fn deliver(network: &Mutex<Network>, from: usize, unit: usize, request: &[u8]) {
     let (link, nodes, to) = {
         let network = network.lock().unwrap();
@@ -152,6 +167,7 @@ impl Cluster {
         let shard = Shard {
             units: 0..UNITS,
             node: 0,
+            log: 0,
             stage: Stage::Open,
             term: Term::default(),
         };
@@ -161,6 +177,7 @@ impl Cluster {
             hosts: vec![],
             shards: vec![shard],
             epoch: 1,
+            logs: None,
             network: Arc::new(Mutex::new(network)),
             now: 0,
         };
@@ -168,7 +185,14 @@ impl Cluster {
         if subject.has_moves() {
             (1..NODES).for_each(|at| cluster.restart(at));
         }
-        if let Some(node) = &cluster.hosts[0].node {
+        if setting.has_journals {
+            let logs = Logs::new(setting, &cluster.layout, &cluster.network().nodes);
+            logs.replicas[0][0]
+                .journal
+                .lead(cluster.span(0), 1)
+                .unwrap();
+            cluster.logs = Some(RefCell::new(logs));
+        } else if let Some(node) = &cluster.hosts[0].node {
             node.open(cluster.span(0), 1).unwrap();
         }
         cluster.renew_terms();
@@ -322,6 +346,9 @@ impl Cluster {
         self.hosts
             .iter()
             .for_each(|host| host.clock.advance(ms(ticks)));
+        if let Some(logs) = &mut self.logs {
+            logs.get_mut().move_clock(ticks);
+        }
     }
 
     /// The tick of the run that a timestamp of this node stands for.
@@ -336,6 +363,7 @@ impl Cluster {
             self.network().routes[unit].1 = shard.node;
             let state = match shard.stage {
                 Stage::Exported(at, _) => State::Exported(at),
+                Stage::HandedOver => State::Exported(self.now),
                 _ if self.term_end(unit) <= self.now => State::Lapsed,
                 Stage::Frozen => State::Frozen,
                 _ => State::Served,

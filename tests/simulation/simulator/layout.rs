@@ -12,6 +12,7 @@ use tenure::node::{Routing, Span};
 use tenure::{HashSeed, Key, LockManager, Node, Space, ToKey};
 
 pub(crate) const NODES: usize = 3;
+pub(crate) const LOGS: usize = 2;
 pub(crate) const UNITS: usize = 4;
 pub(crate) const KEYS: usize = 2 * UNITS;
 pub(crate) const POSITIONS: usize = 2 * UNITS;
@@ -97,6 +98,8 @@ impl ToKey for Name {
 pub(crate) struct Layout {
     routing: Routing,
     pub(crate) names: Vec<Name>,
+    /// A further name in each unit, which the specification does not know.
+    pub(crate) spares: Vec<Name>,
     pub(crate) space: Name,
     pub(crate) keys: BTreeMap<Target, Key>,
     pub(crate) targets: BTreeMap<Key, Target>,
@@ -120,21 +123,22 @@ pub(crate) fn bounds(first: usize, last: usize) -> RangeInclusive<String> {
 impl Layout {
     /// `node` is `None` for a plain manager.
     pub(crate) fn new(routing: Routing, locks: &LockManager, node: Option<&Node>) -> Self {
-        let name = |key: usize| match (node, routing) {
+        let name = |key: usize, skips: usize| match (node, routing) {
             (Some(node), Routing::Caller { .. }) => {
-                Name::InSlot(node.shard(key as u32 / 2).key(text(key % 2, 0)))
+                Name::InSlot(node.shard(key as u32 / 2).key(text(key % 2, skips)))
             }
             (Some(node), Routing::Hashed { .. }) => {
-                let mut names = (0..).map(|number| text(key % 2, number));
+                let names = (0..).map(|number| text(key % 2, number));
                 Name::Text(
                     names
-                        .find(|name| node.slot_of(name) == Some(key as u32 / 2))
+                        .filter(|name| node.slot_of(name) == Some(key as u32 / 2))
+                        .nth(skips)
                         .expect("an endless search"),
                 )
             }
-            _ => Name::Text(text(key, 0)),
+            _ => Name::Text(text(key, skips)),
         };
-        let names: Vec<_> = (0..KEYS).map(name).collect();
+        let names: Vec<_> = (0..KEYS).map(|key| name(key, 0)).collect();
         let space = locks.space(&names[1]);
         let keys = (0..KEYS).map(|key| (Target::Key(key), locks.key(&names[key])));
         let ranges =
@@ -150,6 +154,7 @@ impl Layout {
         Self {
             routing,
             space: names[1].clone(),
+            spares: (0..UNITS).map(|unit| name(2 * unit + 1, 1)).collect(),
             names,
             keys,
             targets,

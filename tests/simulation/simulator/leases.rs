@@ -1,9 +1,10 @@
 //! Callers that use single leases: by guard, by token and by key.
 
 use std::cell::RefCell;
+use std::ops::Range;
 use std::rc::Rc;
 
-use tenure::{Acquire, FencingToken, Lease, Lost, Mode};
+use tenure::{Acquire, Durable, FencingToken, Lease, Lost, Mode};
 
 use super::Subject;
 use super::layout::{Target, ms, ticks, ttl};
@@ -633,6 +634,54 @@ impl World {
                 }
             }
         }
+    }
+
+    /// Waits for the journal of a lease, by its guard or else by its token. Also returns the node that is asked, the lock, and
+    /// whether that is in force.
+    pub(crate) fn durable_lease(&self, from: usize) -> Option<(Durable, usize, u64, bool)> {
+        let is_current = |slot: &Slot| {
+            let token = slot.token.map(FencingToken::get);
+            token.is_some()
+                && self
+                    .spec
+                    .lock(slot.lock)
+                    .is_none_or(|lock| Some(lock.token) == token)
+        };
+        let slot = self.leases[self.find_slot(from, is_current)?].as_ref()?;
+        let (node, name) = (
+            self.node_of(Target::Key(slot.key)),
+            &self.cluster.layout.names[slot.key],
+        );
+        let (durable, node) = match &slot.guard {
+            Some(guard) => (guard.borrow().durable(), slot.node),
+            None => (self.cluster.node(node).durable(name, slot.token?), node),
+        };
+        let is_live = self.is_live(self.lock_of(slot)) == Some(true);
+        Some((durable, node, slot.lock, is_live))
+    }
+
+    /// Asks after each lease in these units that their new leader lacks. Its guard must not say that it is live.
+    pub(crate) fn ask_for_lost_leases(&self, units: &Range<usize>) -> Vec<(Target, Durable)> {
+        let ask = |slot: &Slot| {
+            let (target, name) = (Target::Key(slot.key), &self.cluster.layout.names[slot.key]);
+            let (node, token) = (self.cluster.node(self.node_of(target)), slot.token?);
+            let is_current = self.spec.lock(slot.lock)?.token == token.get();
+            (is_current && node.validate(name, token).is_err()).then_some(())?;
+            let guard = slot
+                .guard
+                .as_ref()
+                .and_then(|guard| guard.try_borrow().ok());
+            assert!(
+                !guard.is_some_and(|guard| guard.is_live()),
+                "a lease that has not survived says that it is live"
+            );
+            Some((target, node.durable(name, token)))
+        };
+        let slots = self.leases.iter().flatten();
+        slots
+            .filter(|slot| units.contains(&(slot.key / 2)))
+            .filter_map(ask)
+            .collect()
     }
 
     pub(crate) fn forget_leases_on(&mut self, node: usize) {

@@ -5,6 +5,7 @@
 //! | `script.rs`, `layout.rs` | the steps of a run; its keys and spans |
 //! | `spec.rs`, `waits.rs`, `shortages.rs` | the specification of locks, and of requests |
 //! | `cluster.rs`, `shards.rs` | the nodes, their terms and their network; what the consensus does with them |
+//! | `logs.rs`, `durability.rs`, `failovers.rs` | the logs of journals; what they promise; changes of their leaders |
 //! | `world.rs`, `compare.rs` | time and waiters; the comparison of a subject with the specification |
 //! | `leases.rs`, `groups.rs`, `sets.rs`, `transactions.rs`, `wakers.rs` | the callers |
 //! | `replica.rs` | the steps that a `Replica` has commands for |
@@ -37,14 +38,32 @@
 //! - A crash or a takeover ends the locks and delays of its shards. It also loses their memory of rollbacks by id, so the node
 //!   that has granted such a lock may report it as lost.
 //! - A transaction may be wounded for a lock whose release has not arrived.
+//!
+//! # What a journal excuses
+//!
+//! A failover after a flush counts as a move, and has the same excuses. These come on top:
+//!
+//! - A takeover adds the lag of its replica to each lock and delay. In a run that is compared, no time passes during a lag.
+//! - A lock that came and went between two cuts is in no delta. So the next leader may grant a late call by id that the end of its
+//!   transaction, or a rollback, should have stopped.
+//! - A `prepare` that is forwarded waits for no journal.
+//! - After a timeout, any later wait may fail at once. The logs come to rest before a `prepare` then.
+//! - A wait for a journal may fail in any way if its holder was not in force, or was asked on a node that did not have its locks.
+//! - A trial takeover need not have a lock that its node renews, or that may have been released. It compares the mode only of a
+//!   lock with one entry. A lock that had expired at the last cut may last for the lag.
+//! - A failover without a flush ends in an empty shard, as a crash does. A transaction that has asked for a lock there may be over.
+//! - An `acquire_all` is cancelled before its node succeeds itself.
 
 mod cluster;
 mod compare;
+mod durability;
+mod failovers;
 mod groups;
-mod layout;
+pub(crate) mod layout;
 mod leases;
 #[path = "../../common/lock_modes.rs"]
 mod lock_modes;
+mod logs;
 mod replica;
 pub(crate) mod script;
 mod sets;
@@ -75,19 +94,29 @@ pub(crate) enum Subject {
     Moves,
     /// One healthy node with one shard. It runs the steps that `Moves` has run.
     Still,
+    /// `Faults` with journals, whose logs are slow and lose, repeat and damage deltas. Leaders fail with and without a flush.
+    JournaledFaults,
+    /// `Moves` with journals. Leaders fail after a flush.
+    JournaledMoves,
 }
 
-pub(crate) const SUBJECTS: [Subject; 4] = [
+pub(crate) const SUBJECTS: [Subject; 6] = [
     Subject::Manager,
     Subject::Replica,
     Subject::Moves,
     Subject::Faults,
+    Subject::JournaledMoves,
+    Subject::JournaledFaults,
 ];
 
 /// The kinds of events that have happened in a run.
 pub(crate) type Notes = BTreeSet<&'static str>;
 
 impl Subject {
+    pub(crate) fn has_journals(self) -> bool {
+        matches!(self, Self::JournaledFaults | Self::JournaledMoves)
+    }
+
     fn has_moves(self) -> bool {
         matches!(self, Self::Faults | Self::Moves)
     }
@@ -95,7 +124,11 @@ impl Subject {
 
 /// Panics if the subject does what the specification does not allow.
 pub(crate) fn run(script: &Script, subject: Subject) -> Notes {
-    let Script { setting, ref steps } = *script;
+    let Script {
+        mut setting,
+        ref steps,
+    } = *script;
+    setting.has_journals = subject.has_journals();
     match subject {
         Subject::Replica => replica::run(setting, steps),
         Subject::Manager => {
@@ -109,8 +142,10 @@ pub(crate) fn run(script: &Script, subject: Subject) -> Notes {
             )
             .notes
         }
-        Subject::Faults => World::run(setting, subject, steps).notes,
-        Subject::Moves | Subject::Still => {
+        Subject::Faults | Subject::JournaledFaults => {
+            World::run(setting, Subject::Faults, steps).notes
+        }
+        Subject::Moves | Subject::JournaledMoves | Subject::Still => {
             // The limit of a shard depends on its span.
             let setting = Setting {
                 forwards: true,
@@ -119,7 +154,15 @@ pub(crate) fn run(script: &Script, subject: Subject) -> Notes {
             };
             let moved = World::run(setting, Subject::Moves, steps);
             let steps: Vec<_> = moved.history.iter().map(|record| record.step).collect();
-            let still = World::run(setting, Subject::Still, &steps);
+            let has_journals = false;
+            let still = World::run(
+                Setting {
+                    has_journals,
+                    ..setting
+                },
+                Subject::Still,
+                &steps,
+            );
             for (moved, still) in moved.history.iter().zip(&still.history) {
                 assert_eq!(moved, still, "the answers differ with moves and without");
             }

@@ -7,7 +7,7 @@ use std::ops::Range;
 use tenure::node::Routing;
 use tenure::{Mode, Prevention, Victim};
 
-use super::layout::{KEYS, NODES, POSITIONS, Target, UNITS};
+use super::layout::{KEYS, LOGS, NODES, POSITIONS, Target, UNITS};
 
 /// The slots of leases.
 pub(crate) const LEASES: usize = 6;
@@ -37,6 +37,8 @@ pub(crate) struct Setting {
     pub(crate) routing: Routing,
     pub(crate) terms: Terms,
     pub(crate) forwards: bool,
+    /// The subject decides this.
+    pub(crate) has_journals: bool,
     pub(crate) prevention: Option<Prevention>,
     pub(crate) victim: Victim,
     pub(crate) has_ages: bool,
@@ -144,6 +146,49 @@ pub(crate) enum Change {
     Crash,
 }
 
+/// How the leader of a shard with a journal gives way.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Handing {
+    Close,
+    /// After a flush, it learns of its successor from the log. Without one, its last delta commits after the takeover.
+    Late,
+    /// The shard goes into the other log.
+    OtherLog,
+    Crash,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) struct Failover {
+    pub(crate) to: usize,
+    pub(crate) flushes: bool,
+    pub(crate) handing: Handing,
+}
+
+/// A step of the logs. A unit stands for its shard, and a log with a node for a replica.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum LogStep {
+    /// The leader of that unit cuts a delta, or proposes a lost one again.
+    Cut(usize),
+    Commit(usize),
+    Lose(usize),
+    /// That log commits an earlier delta again.
+    Repeat(usize, usize),
+    Apply(usize, usize),
+    /// All that was proposed is committed, and applied everywhere.
+    Drain,
+    /// The leader of that unit comes to rest.
+    Rest(usize),
+    Damage(usize, usize, usize),
+    Skip(usize, usize),
+    /// A follower starts from a snapshot, and has so many entries to replay.
+    Restart(usize, usize, usize),
+    /// A holder waits until its locks are durable.
+    Await(Caller),
+    Flush(usize),
+    /// A trial takeover of that unit, from the replica of that node.
+    Trial(usize, usize),
+}
+
 /// What the network does with forwarded messages.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Link {
@@ -182,6 +227,9 @@ pub(crate) enum Step {
     /// Moves the clocks to the deadline of that slot's lease, without a call of `advance`.
     Leap(usize),
     Shard(usize, Change),
+    /// Only shards with a journal have these two.
+    Log(LogStep),
+    FailOver(usize, Failover),
     Link(Link),
     /// Delivers an earlier message again.
     Replay(usize),
@@ -218,7 +266,14 @@ impl Script {
         let kinds: Vec<_> = (0..4)
             .flat_map(|kind| vec![kind; weights[kind] * [3, 3, 1, 1][kind]])
             .collect();
-        let mut steps = vec![];
+        // The steps of the logs are read from the other end, so that all subjects get the same other steps.
+        let reversed: Vec<_> = bytes.iter().rev().copied().collect();
+        let mut of_logs = Decoder {
+            bytes: &reversed,
+            keys: decoder.keys.clone(),
+            has_semaphore: false,
+        };
+        let (mut steps, pause) = (vec![], of_logs.pick(&[1, 2, 2, 4]));
         while !decoder.bytes.is_empty() {
             let step = match decoder.pick(&kinds) {
                 0 => decoder.lease_step(),
@@ -227,6 +282,9 @@ impl Script {
                 _ => decoder.time_step(),
             };
             steps.extend(decoder.with_company(step));
+            if !of_logs.bytes.is_empty() && of_logs.one_in(pause) {
+                steps.extend(of_logs.log_steps());
+            }
         }
         Self { setting, steps }
     }
@@ -339,6 +397,7 @@ impl Decoder<'_> {
             ]),
             terms: self.pick(&[Terms::None, Terms::OfNodes, Terms::OfShards]),
             forwards: !self.one_in(5),
+            has_journals: false,
             prevention,
             victim: self.pick(&[Victim::Requester, Victim::Youngest, Victim::FewestLocks]),
             has_ages: !self.one_in(3) || prevention.is_some(),
@@ -505,6 +564,42 @@ impl Decoder<'_> {
             _ => return Step::Replay(self.below(16)),
         };
         Step::Shard(unit, change)
+    }
+
+    fn log_steps(&mut self) -> Vec<Step> {
+        use LogStep::{
+            Apply, Await, Commit, Cut, Damage, Drain, Flush, Lose, Repeat, Rest, Restart, Skip,
+            Trial,
+        };
+        let (unit, number) = (self.key() / 2, self.below(256));
+        let (log, node) = (usize::from(number % 5 == 0) % LOGS, number % NODES);
+        let steps = match self.below(40) {
+            0..6 => vec![Cut(unit)],
+            6..9 => vec![Commit(number)],
+            9..12 => vec![Cut(unit), Commit(number), Apply(log, node)],
+            12..15 => vec![Cut(unit), Drain],
+            15..17 => vec![Apply(log, node)],
+            17..20 => vec![Rest(unit), Trial(unit, node)],
+            20 => vec![Cut(unit), Lose(number)],
+            21 => vec![Repeat(log, number)],
+            22 => vec![Damage(log, node, number)],
+            23..25 => vec![Skip(log, node)],
+            25 => vec![Restart(log, node, number % 7)],
+            26..29 => vec![Await(Caller::Lease(number % LEASES))],
+            29..31 => vec![Await(Caller::Group(SESSIONS.start + number % 3))],
+            31..33 => vec![Flush(unit)],
+            33..35 => vec![Trial(unit, number % (NODES + 1))],
+            _ => {
+                use Handing::{Close, Crash, Late, OtherLog};
+                let failover = Failover {
+                    to: node,
+                    flushes: number % 4 > 0,
+                    handing: self.pick(&[Close, Close, Late, Late, OtherLog, Crash]),
+                };
+                return vec![Step::FailOver(unit, failover)];
+            }
+        };
+        steps.into_iter().map(Step::Log).collect()
     }
 
     fn time_step(&mut self) -> Step {

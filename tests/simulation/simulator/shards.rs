@@ -3,18 +3,19 @@
 use std::ops::Range;
 
 use tenure::EventKind;
-use tenure::node::Export;
+use tenure::node::{Export, ShardError};
 
 use super::Subject;
 use super::cluster::{Shard, Stage, Term};
-use super::layout::{NODES, Target, UNITS, ms};
-use super::script::{Change, Link, Step, Terms};
+use super::layout::{LOGS, NODES, Target, UNITS, ms};
+use super::script::{Change, Failover, Handing, Link, Step, Terms};
 use super::sets::GATHERER;
 use super::spec::{Delay, Lock, State};
 use super::waits::Request;
 use super::world::World;
 
 impl World {
+    #[expect(clippy::too_many_lines, reason = "one arm for each change")]
     pub(crate) fn change(&mut self, unit: usize, change: Change) -> Option<()> {
         let at = self.cluster.shard_of(unit);
         let Shard {
@@ -22,22 +23,17 @@ impl World {
         } = self.cluster.shards[at].clone();
         let (state, is_faulty) = (self.spec.units[unit].state, self.subject == Subject::Faults);
         let (is_open, span) = (stage == Stage::Open, self.cluster.span(at));
+        let has_journals = self.spec.setting.has_journals;
+        let unflushed = |to, handing| Failover {
+            to,
+            flushes: false,
+            handing,
+        };
         let other = |to| if to == node { (to + 1) % NODES } else { to };
         match change {
             Change::Move { stages: ..4, .. } if is_open && !is_faulty => self.move_on(at, node),
             Change::Move { to, stages } => {
-                if !is_faulty {
-                    self.cancel_waiters(|world, request| {
-                        world.is_in(request.target, &units) && !world.can_follow(request.caller)
-                            || request.caller == GATHERER
-                                && world
-                                    .wanted_keys()
-                                    .iter()
-                                    .any(|&key| world.is_in(key, &units))
-                            || world.node_of(request.target) == other(to)
-                                && world.has_range_across(request, &units)
-                    });
-                }
+                self.prepare_move(&units, other(to));
                 self.note_frozen("move after a compared freeze", |lock| {
                     units.contains(&lock.unit)
                 });
@@ -85,14 +81,30 @@ impl World {
                 };
                 let right = self.cluster.shards.get(at + 1).filter(is_ready)?.clone();
                 let epoch = self.cluster.next_epoch();
-                self.cluster
+                let merged = self
+                    .cluster
                     .node(node)
-                    .merge(span, self.cluster.span(at + 1), epoch)
-                    .unwrap();
+                    .merge(span, self.cluster.span(at + 1), epoch);
+                if right.log != self.cluster.shards[at].log {
+                    assert!(matches!(merged, Err(ShardError::OtherJournal { .. })));
+                    return None;
+                }
+                merged.unwrap();
                 self.cluster.shards.remove(at + 1);
                 self.cluster.shards[at].units.end = right.units.end;
                 self.cluster.merge_terms(at, right.term);
                 self.note("merge");
+            }
+            Change::RaiseEpoch if is_open && has_journals && state == State::Lapsed => {
+                // It would end locks that are durable.
+                let raised = self
+                    .cluster
+                    .node(node)
+                    .raise_epoch(span, self.cluster.epoch + 2);
+                assert_eq!(raised, Err(ShardError::NoAuthority));
+            }
+            Change::TakeOver { to } if has_journals && state == State::Lapsed => {
+                self.fail_over(at, unflushed(other(to), Handing::Close))?;
             }
             Change::RaiseEpoch if is_open => self.raise_epoch(at),
             Change::ToggleTerm if is_faulty && self.spec.setting.terms != Terms::None => {
@@ -102,11 +114,26 @@ impl World {
             Change::TakeOver { to } if is_open && state == State::Lapsed => {
                 self.take_over(at, other(to));
             }
-            Change::Crash if is_faulty => self.crash(node),
+            Change::Crash if is_faulty => self.crash(node, unflushed(node, Handing::Crash)),
             _ => return None,
         }
         self.publish();
         Some(())
+    }
+
+    /// Cancels the waits whose answers a move to that node would change, in a run that is compared.
+    pub(crate) fn prepare_move(&mut self, units: &Range<usize>, to: usize) {
+        if self.subject != Subject::Faults {
+            self.cancel_waiters(|world, request| {
+                world.is_in(request.target, units) && !world.can_follow(request.caller)
+                    || request.caller == GATHERER
+                        && world
+                            .wanted_keys()
+                            .iter()
+                            .any(|&key| world.is_in(key, units))
+                    || world.node_of(request.target) == to && world.has_range_across(request, units)
+            });
+        }
     }
 
     fn raise_epoch(&mut self, at: usize) {
@@ -168,7 +195,7 @@ impl World {
     }
 
     /// Starts the terms of a shard and of a node again.
-    fn restore_terms(&mut self, at: usize, node: usize) {
+    pub(crate) fn restore_terms(&mut self, at: usize, node: usize) {
         self.cluster.term(at).is_stopped = false;
         self.cluster.hosts[node].term.is_stopped = false;
         self.cluster.renew_terms();
@@ -187,6 +214,20 @@ impl World {
             Stage::Open => {
                 self.cluster.node(node).freeze(span).unwrap();
                 self.cluster.shards[at].stage = Stage::Frozen;
+            }
+            Stage::Frozen if self.spec.setting.has_journals => {
+                self.cluster.next_epoch();
+                let journal = self.logs().replicas[self.leader(at).0][node]
+                    .journal
+                    .clone();
+                self.await_flush(journal.hand_over(span).unwrap(), node, units);
+                self.cluster.shards[at].stage = Stage::HandedOver;
+            }
+            Stage::HandedOver => {
+                self.restore_terms(at, to);
+                self.rest(at);
+                self.succeed(at, to, Handing::Close);
+                self.note("hand-over");
             }
             Stage::Frozen => {
                 let epoch = self.cluster.next_epoch();
@@ -234,7 +275,7 @@ impl World {
     }
 
     /// Counts the revocations that subscribers have seen since the last call.
-    fn revocations(&mut self) -> usize {
+    pub(crate) fn revocations(&mut self) -> usize {
         let subscribers = self
             .cluster
             .hosts
@@ -247,7 +288,7 @@ impl World {
             .count()
     }
 
-    fn place(&mut self, at: usize, node: usize, stage: Stage) {
+    pub(crate) fn place(&mut self, at: usize, node: usize, stage: Stage) {
         let shard = &mut self.cluster.shards[at];
         (shard.node, shard.stage, shard.term) = (node, stage, Term::default());
         self.placed[shard.units.clone()].fill(self.spec.next_id());
@@ -260,7 +301,11 @@ impl World {
         let Shard {
             units, node, stage, ..
         } = self.cluster.shards[at].clone();
-        matches!(stage, Stage::Frozen | Stage::Exported(..)).then_some(())?;
+        matches!(
+            stage,
+            Stage::Frozen | Stage::Exported(..) | Stage::HandedOver
+        )
+        .then_some(())?;
         self.restore_terms(at, node);
         let epoch = self.cluster.next_epoch();
         self.cluster
@@ -324,8 +369,8 @@ impl World {
         );
     }
 
-    /// Opens a shard without its locks.
-    fn reopen(&mut self, at: usize, to: usize) {
+    /// Takes the locks of a shard out of the specification.
+    pub(crate) fn wipe(&mut self, at: usize) {
         self.cluster.shards[at]
             .units
             .clone()
@@ -344,6 +389,11 @@ impl World {
                 .flat_map(|target| target.units(routing));
             self.spec.group(client.group).may_be_over |= asked.any(|unit| units.contains(&unit));
         }
+    }
+
+    /// Opens a shard without its locks.
+    fn reopen(&mut self, at: usize, to: usize) {
+        self.wipe(at);
         let epoch = self.cluster.next_epoch();
         self.cluster
             .node(to)
@@ -371,7 +421,7 @@ impl World {
     }
 
     /// A node loses all that it has, and its callers die with it.
-    fn crash(&mut self, node: usize) {
+    pub(crate) fn crash(&mut self, node: usize, failover: Failover) {
         for at in 0..self.cluster.shards.len() {
             let is_moving = |shard: &Shard| {
                 shard.stage == Stage::ImportedFrom(node)
@@ -381,18 +431,35 @@ impl World {
                 self.move_on(at, (node + 1) % NODES);
             }
         }
+        let has_journals = self.spec.setting.has_journals;
+        let is_at_rest = |at: usize| {
+            let is_led = has_journals && self.cluster.shards[at].node == node;
+            if is_led && failover.flushes {
+                self.rest(at);
+            }
+            is_led && self.is_at_rest(at)
+        };
+        let at_rest: Vec<_> = (0..self.cluster.shards.len()).map(is_at_rest).collect();
+        self.poll_durables();
+        self.durables.retain(|wait| wait.node != node);
         let link = std::mem::replace(&mut self.cluster.network().link, Link::LosesRequests);
         let sent = self.cluster.network().sent.len();
         self.forget_leases_on(node);
         self.forget_groups_on(node);
         self.cluster.network().sent.truncate(sent);
         self.cluster.restart(node);
+        for log in (0..LOGS).filter(|_| has_journals) {
+            self.restart_replica((log, node), 3 * failover.to);
+        }
         self.cluster.network().link = link;
         self.spec
             .locks
             .iter_mut()
             .for_each(|lock| lock.doubt.must_end = false);
-        for at in 0..self.cluster.shards.len() {
+        if has_journals {
+            self.succeed_crashed(node, failover, &at_rest);
+        }
+        for at in (0..self.cluster.shards.len()).filter(|_| !has_journals) {
             if self.cluster.shards[at].node == node {
                 self.reopen(at, node);
             }

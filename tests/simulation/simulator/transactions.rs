@@ -37,7 +37,7 @@ pub(crate) struct Grant {
 /// A lock call that has to be refused until that tick.
 pub(crate) struct LateLock {
     part: Part,
-    request: Request,
+    pub(crate) request: Request,
     until: u64,
 }
 
@@ -436,8 +436,8 @@ impl World {
                 })
                 .collect();
             let ask = || {
-                call(part.on(self.cluster.node(node)), locks.clone())
-                    .now()
+                let confirmation = call(part.on(self.cluster.node(node)), locks.clone());
+                self.drive(|| confirmation.now())
                     .map_or(Answer::Unconfirmed, Answer::of)
             };
             let answer = ask();
@@ -478,13 +478,23 @@ impl World {
         };
         match (call, guard) {
             (GroupCall::Prepare, guard) if !members.is_empty() => {
+                self.end_stall();
                 let answer = match guard {
+                    Some(guard) if self.spec.setting.has_journals => {
+                        let mut guard = guard.borrow_mut();
+                        let mut task = Task::new(guard.prepare_async());
+                        self.drive(|| task.poll())
+                            .map_or(Answer::Unconfirmed, Answer::of)
+                    }
                     Some(guard) => Answer::of(guard.borrow_mut().prepare()),
                     None => self.call_parts(at, false, |part, locks| part.prepare(locks)),
                 };
                 self.judge(answer, is_live, reach);
                 self.spec.group(id).is_prepared = answer == Answer::Done;
                 self.note_if(answer == Answer::Done, "prepare");
+                if answer == Answer::Done && self.spec.setting.has_journals {
+                    self.check_prepared(at);
+                }
                 if answer != Answer::Done {
                     self.abandon(at);
                 }

@@ -10,6 +10,7 @@ use std::pin::Pin;
 use tenure::{AcquireError, FencingToken, Holder, Lease};
 
 use super::cluster::Cluster;
+use super::durability::Wait;
 use super::groups::Client;
 use super::layout::{Target, UNITS};
 use super::leases::Slot;
@@ -68,6 +69,9 @@ pub(crate) struct World {
     pub(crate) leases: [Option<Slot>; LEASES],
     pub(crate) clients: [Option<Client>; SET + 1],
     pub(crate) late: Option<LateLock>,
+    pub(crate) durables: Vec<Wait>,
+    /// A wait for a journal has timed out.
+    pub(crate) has_stalled: bool,
     pub(crate) cluster: Cluster,
     pub(crate) spec: Spec,
     pub(crate) subject: Subject,
@@ -81,7 +85,7 @@ pub(crate) struct World {
     pub(crate) comparable: Option<usize>,
     pub(crate) history: Vec<Record>,
     answers: Vec<(Option<(Caller, Target)>, Answer)>,
-    notes: Notes,
+    pub(crate) notes: Notes,
 }
 
 impl World {
@@ -92,6 +96,8 @@ impl World {
             leases: Default::default(),
             clients: Default::default(),
             late: None,
+            durables: vec![],
+            has_stalled: false,
             cluster: Cluster::new(setting, subject),
             spec: Spec::new(setting),
             subject,
@@ -117,6 +123,7 @@ impl World {
 
     pub(crate) fn apply(&mut self, step: Step) {
         if self.perform(step).is_some() {
+            self.poll_durables();
             let answers = std::mem::take(&mut self.answers);
             self.history.push(Record { step, answers });
         }
@@ -125,6 +132,7 @@ impl World {
     /// Returns `None`, and has changed nothing, if the step does not apply.
     fn perform(&mut self, step: Step) -> Option<()> {
         let is_faulty = self.subject == Subject::Faults;
+        let has_journals = self.spec.setting.has_journals;
         match step {
             Step::Acquire(slot, acquisition) => return self.acquire(slot, acquisition),
             Step::Lock(slot, begin, target, mode, waits) => {
@@ -162,8 +170,15 @@ impl World {
                     self.checkpoint();
                 }
             }
-            Step::Shard(..) if self.subject == Subject::Still => {}
-            Step::Shard(..) | Step::Replay(_) | Step::Crowd => return None,
+            Step::Log(step) if has_journals => self.call_log(step)?,
+            Step::FailOver(unit, failover) if has_journals => {
+                self.fail_over(self.cluster.shard_of(unit), failover)?;
+            }
+            Step::Shard(..) | Step::Log(_) | Step::FailOver(..)
+                if self.subject == Subject::Still => {}
+            Step::Shard(..) | Step::Log(_) | Step::FailOver(..) | Step::Replay(_) | Step::Crowd => {
+                return None;
+            }
         }
         self.settle(vec![]);
         Some(())
@@ -573,7 +588,7 @@ impl World {
     }
 
     /// Time passes, the terms are renewed, and the wheels turn.
-    fn pass(&mut self, ticks: u64) {
+    pub(crate) fn pass(&mut self, ticks: u64) {
         // It is not specified whether an `acquire_all` keeps its keys through a lapse. A stranded one is not polled.
         let mut units = self
             .wanted_keys()
@@ -591,6 +606,12 @@ impl World {
     }
 
     fn move_clocks(&mut self, ticks: u64) {
+        if self.spec.setting.has_journals && self.subject == Subject::Moves {
+            // A replica that lags would prolong the locks that it takes over.
+            self.logs().propose_lost();
+            self.logs().drain();
+            self.poll_durables();
+        }
         self.spec.now += ticks;
         self.cluster.move_clocks(ticks);
         self.cluster.renew_terms();
@@ -637,6 +658,9 @@ impl World {
         assert!(left.is_empty(), "a release has never arrived: {left:?}");
         // An unconfirmed renewal has arrived by now.
         self.pass(2 * LONG);
+        if self.spec.setting.has_journals {
+            self.finish_logs();
+        }
         for host in &self.cluster.hosts {
             assert_eq!(
                 (host.locks.len(), host.locks.waiting()),

@@ -1,0 +1,516 @@
+//! What a journal promises: the steps of its logs, the callers that wait for it, and trial takeovers.
+//!
+//! In a *trial* a new node takes over a shard from a replica's snapshot, and the run goes on without that node. It has to
+//! have the locks that the specification had at the last cut that has committed. They end no earlier, and later by no more than the
+//! lag of the replica. A trial also follows each acknowledgement, and has to have what was acknowledged.
+
+use std::cell::RefMut;
+use std::ops::Range;
+use std::rc::Rc;
+
+use tenure::node::Journal;
+use tenure::{Durable, DurableError, FencingToken, Flush, HolderSnapshot, Node};
+
+use super::Subject;
+use super::cluster::{Shard, start_standby};
+use super::groups::Handle;
+use super::layout::{KEYS, POSITIONS, Target, ticks, ttl};
+use super::logs::{Committed, Logs, Moment, TIMEOUT, WITNESS};
+use super::script::{Caller, LONG, LogStep};
+use super::spec::{Kind, Lock};
+use super::waits::Answer;
+use super::world::World;
+
+enum Future {
+    Locks(Durable),
+    Flush(Flush, Range<usize>),
+}
+
+/// A caller that waits for a journal.
+pub(crate) struct Wait {
+    future: Future,
+    pub(crate) node: usize,
+    /// The tick and an id from its beginning.
+    since: (u64, u64),
+    /// The locks that it waits for, as they were then.
+    locks: Vec<Lock>,
+    highest: [u64; KEYS + POSITIONS],
+    /// Its holder was in force then, on the node that served all its locks.
+    is_sound: bool,
+}
+
+/// A new node that has taken over one shard.
+struct Trial {
+    node: Node,
+    journal: Journal,
+    units: Range<usize>,
+    /// Each lock with its deadline.
+    locks: Vec<(Target, HolderSnapshot, u64)>,
+    delays: [u64; KEYS],
+}
+
+impl Trial {
+    fn find(&self, lock: &Lock) -> Option<(&HolderSnapshot, u64)> {
+        let mut locks = self.locks.iter();
+        let found =
+            locks.find(|found| (found.0, found.1.token.get()) == (lock.target, lock.token))?;
+        Some((&found.1, found.2))
+    }
+}
+
+/// Whether a lock is in force at that tick, whatever its unconfirmed calls do.
+fn is_certain(lock: &Lock, now: u64) -> bool {
+    !lock.doubt.may_end && !lock.is_automatic && lock.deadline() > now
+}
+
+impl World {
+    pub(crate) fn logs(&self) -> RefMut<'_, Logs> {
+        let logs = self.cluster.logs.as_ref();
+        logs.expect("the shards have journals").borrow_mut()
+    }
+
+    pub(crate) fn moment(&self) -> Rc<Moment> {
+        // A cut leaves out the keys of an unfinished `acquire_all`.
+        let is_known = |lock: &&Lock| lock.group.is_none() || lock.group != self.gathering();
+        Rc::new(Moment {
+            at: self.spec.now,
+            locks: self.spec.locks.iter().filter(is_known).cloned().collect(),
+            delays: self.spec.delays,
+        })
+    }
+
+    /// The log of a shard, and its leader.
+    pub(crate) fn leader(&self, at: usize) -> (usize, usize) {
+        (self.cluster.shards[at].log, self.cluster.shards[at].node)
+    }
+
+    pub(crate) fn call_log(&mut self, step: LogStep) -> Option<()> {
+        let is_faulty = self.subject == Subject::Faults;
+        let follows = |world: &Self, replica| {
+            (0..world.cluster.shards.len()).all(|at| world.leader(at) != replica)
+        };
+        match step {
+            LogStep::Cut(unit) => {
+                let leader = self.leader(self.cluster.shard_of(unit));
+                self.logs().cut(&self.cluster, &self.moment(), leader);
+            }
+            LogStep::Commit(number) => self.logs().commit(number)?,
+            LogStep::Lose(number) => self.logs().lose(number)?,
+            LogStep::Repeat(log, number) => self.logs().repeat(log, number)?,
+            LogStep::Apply(log, node) => self.logs().apply(log, node)?,
+            LogStep::Drain => self.logs().drain(),
+            LogStep::Rest(unit) => self.rest(self.cluster.shard_of(unit)),
+            LogStep::Damage(log, node, place) => self.logs().damage(log, node, place)?,
+            LogStep::Skip(log, node) if is_faulty && follows(self, (log, node)) => {
+                self.logs().skip(log, node)?;
+            }
+            LogStep::Restart(log, node, replays) if follows(self, (log, node)) => {
+                self.restart_replica((log, node), if is_faulty { replays } else { 0 });
+            }
+            LogStep::Skip(..) | LogStep::Restart(..) => return None,
+            LogStep::Await(caller) => self.await_durable(caller)?,
+            LogStep::Flush(unit) => {
+                let node = self.spec.units[unit].node;
+                let span = self.cluster.layout.span(&(unit..unit + 1));
+                self.await_flush(self.cluster.node(node).flush(span), node, unit..unit + 1);
+            }
+            LogStep::Trial(unit, node) => self.try_takeover(self.cluster.shard_of(unit), node),
+        }
+        Some(())
+    }
+
+    pub(crate) fn restart_replica(&self, replica: (usize, usize), replays: usize) {
+        let node = self.cluster.node(replica.1);
+        self.logs().restart(replica, node, replays);
+    }
+
+    /// Cuts, commits and applies until the leader of a shard has no change left.
+    pub(crate) fn rest(&self, at: usize) {
+        let (moment, leader) = (self.moment(), self.leader(at));
+        let is_at_rest = |_| {
+            self.logs()
+                .advance(&self.cluster, &moment, leader)
+                .is_none()
+        };
+        assert!((0..1000).any(is_at_rest), "a journal never comes to rest");
+    }
+
+    /// Runs the logs until a call has its answer. `None` if they come to rest before.
+    pub(crate) fn drive<T>(&self, mut poll: impl FnMut() -> Option<T>) -> Option<T> {
+        let moment = self.cluster.logs.is_some().then(|| self.moment());
+        for at in (0..self.cluster.shards.len()).filter(|_| moment.is_some()) {
+            loop {
+                if let answer @ Some(_) = poll() {
+                    return answer;
+                }
+                let (moment, leader) = (moment.as_ref()?, self.leader(at));
+                if self.logs().advance(&self.cluster, moment, leader).is_none() {
+                    break;
+                }
+            }
+        }
+        poll()
+    }
+
+    pub(crate) fn await_flush(&mut self, flush: Flush, node: usize, units: Range<usize>) {
+        let future = Future::Flush(flush, units.clone());
+        self.add_wait(future, node, |lock| units.contains(&lock.unit), true);
+    }
+
+    fn await_durable(&mut self, caller: Caller) -> Option<()> {
+        let (future, node, ids, is_live) = match caller {
+            Caller::Lease(slot) => {
+                let (future, node, id, is_live) = self.durable_lease(slot)?;
+                (future, node, vec![id], is_live)
+            }
+            Caller::Group(slot) => {
+                let client = self.clients[slot].as_ref()?;
+                let future = match &client.handle {
+                    Handle::Session(session) => session.durable(),
+                    Handle::Set(set) => set.durable(),
+                    _ => return None,
+                };
+                // A session waits for its leases on its own node.
+                let group = &self.spec.groups[&client.group];
+                let members = group.members.iter();
+                let ids = members
+                    .filter(|member| {
+                        group.kind == Kind::Set || self.is_on(member.target, client.node)
+                    })
+                    .map(|member| member.id);
+                let has_stayed = self.placed.iter().all(|&placed| placed < client.since);
+                let is_live = has_stayed && self.standing(slot).0 == Some(true);
+                (future, client.node, ids.collect(), is_live)
+            }
+        };
+        self.add_wait(
+            Future::Locks(future),
+            node,
+            |lock| ids.contains(&lock.id),
+            is_live,
+        );
+        Some(())
+    }
+
+    fn add_wait(
+        &mut self,
+        future: Future,
+        node: usize,
+        which: impl Fn(&Lock) -> bool,
+        is_live: bool,
+    ) {
+        let locks = self.moment().locks.clone();
+        let locks: Vec<_> = locks.into_iter().filter(which).collect();
+        let wait = Wait {
+            future,
+            node,
+            since: (self.spec.now, self.spec.next_id()),
+            is_sound: is_live
+                && locks
+                    .iter()
+                    .all(|lock| self.spec.units[lock.unit].node == node),
+            locks,
+            highest: self.spec.highest,
+        };
+        self.durables.push(wait);
+    }
+
+    /// Checks the answers that the journals have given.
+    pub(crate) fn poll_durables(&mut self) {
+        for wait in std::mem::take(&mut self.durables) {
+            let answer = match &wait.future {
+                Future::Locks(future) => future.now().map(|result| result.map(Some)),
+                Future::Flush(future, _) => future.now().map(|result| result.map(|()| None)),
+            };
+            match answer {
+                Some(Ok(until)) => {
+                    let until = until.map(|until| self.cluster.tick_of(wait.node, until));
+                    self.check_acknowledgement(&wait, until);
+                }
+                Some(Err(error)) => self.check_refusal(&wait, error),
+                None => {
+                    let is_due = self.spec.now > wait.since.0 + TIMEOUT + 1;
+                    assert!(!is_due, "a wait for a journal outlasts its timeout");
+                    self.durables.push(wait);
+                }
+            }
+        }
+    }
+
+    /// The same piece of a lock, if it still has its token.
+    fn present(&self, old: &Lock) -> Option<&Lock> {
+        let mut locks = self.spec.locks.iter();
+        locks.find(|lock| (lock.id, lock.unit, lock.token) == (old.id, old.unit, old.token))
+    }
+
+    fn check_acknowledgement(&mut self, wait: &Wait, until: Option<u64>) {
+        self.check_durable(&wait.locks, until);
+        let Future::Flush(_, units) = &wait.future else {
+            return self.note_if(!wait.locks.is_empty(), "lock acknowledged");
+        };
+        let trial = self.trial(self.cluster.shard_of(units.start), WITNESS);
+        let slack = self.slack(units.start, WITNESS);
+        for (target, holder, deadline) in &trial.locks {
+            let (token, own) = (holder.token.get(), self.spec.units_of(*target).len() == 1);
+            let was_there = |lock: &Lock| (lock.target, lock.token) == (*target, token);
+            let is_old = token <= wait.highest[*target.points().start()];
+            assert!(
+                !(own && self.is_in(*target, units) && is_old)
+                    || wait.locks.iter().any(was_there)
+                    || *deadline <= wait.since.0 + slack
+                    || holder.owner.0 >= 1_000,
+                "a release was flushed, and the lock revives: {holder:?} of {target:?}"
+            );
+        }
+        self.note("flush acknowledged");
+    }
+
+    /// After a timeout, a `prepare` would fail at once.
+    pub(crate) fn end_stall(&self) {
+        if self.has_stalled {
+            (0..self.cluster.shards.len()).for_each(|at| self.rest(at));
+        }
+    }
+
+    /// Checks that the locks of a transaction are durable after its `prepare`, unless that was forwarded.
+    pub(crate) fn check_prepared(&mut self, slot: usize) {
+        let client = self.clients[slot].as_ref().expect("the slot is in use");
+        let is_direct = |lock: &&Lock| match client.id() {
+            Some(_) => {
+                !(lock.has_moved && client.calls_old_nodes && self.subject == Subject::Moves)
+            }
+            None => self.is_on(lock.target, client.node),
+        };
+        let members = &self.spec.groups[&client.group].members;
+        let locks = self.spec.locks.iter();
+        let locks = locks.filter(|lock| members.iter().any(|member| member.id == lock.id));
+        let locks: Vec<_> = locks.filter(is_direct).cloned().collect();
+        self.check_durable(&locks, None);
+        self.note_if(!locks.is_empty(), "durable prepare");
+    }
+
+    /// Checks that these locks would survive their leader, until that tick or else until their deadline.
+    fn check_durable(&self, locks: &[Lock], until: Option<u64>) {
+        let now = self.spec.now;
+        for old in locks {
+            // Later calls may have ended or shortened it.
+            let Some(lock) = self.present(old).filter(|lock| !lock.doubt.may_end) else {
+                continue;
+            };
+            let until = until.or(is_certain(old, now).then(|| old.deadline()));
+            let until = until.unwrap_or(0).min(lock.deadline());
+            let trial = self.trial(self.cluster.shard_of(lock.unit), WITNESS);
+            let safe = trial.find(lock).map_or(now, |(_, deadline)| deadline);
+            assert!(
+                safe >= until,
+                "a lock was acknowledged until {until}, and is durable until {safe}: {lock:?} at tick {now}"
+            );
+        }
+    }
+
+    fn check_refusal(&mut self, wait: &Wait, error: DurableError) {
+        let is_lost = |old: &Lock| {
+            let lock = self.present(old);
+            !is_certain(old, self.spec.now)
+                || lock.is_none_or(|lock| !is_certain(lock, self.spec.now))
+        };
+        let has_moved = self.placed.iter().any(|&placed| placed > wait.since.1);
+        let (is_allowed, event) = match error {
+            DurableError::Lost { .. } | DurableError::SessionOver => {
+                (wait.locks.iter().any(is_lost), "wait for a lost lock")
+            }
+            DurableError::NotServed { .. } => (has_moved, "wait on a deposed leader"),
+            // Further waits fail at once.
+            DurableError::Stalled => {
+                self.has_stalled |= self.spec.now > wait.since.0 + TIMEOUT;
+                (self.has_stalled, "wait for a stalled log")
+            }
+            _ => panic!("a wait for a journal is answered {error:?}"),
+        };
+        assert!(
+            is_allowed || !wait.is_sound,
+            "a wait for {:?} is answered {error:?}",
+            wait.locks
+        );
+        self.note(event);
+    }
+
+    /// By so many ticks a takeover from that replica may prolong the locks of a unit.
+    fn slack(&self, unit: usize, node: usize) -> u64 {
+        let (logs, (log, _)) = (self.logs(), self.leader(self.cluster.shard_of(unit)));
+        logs.committed[unit].added + logs.replicas[log][node].lag[unit]
+    }
+
+    fn trial(&self, at: usize, from: usize) -> Trial {
+        let Shard { units, log, .. } = self.cluster.shards[at].clone();
+        self.logs().catch_up(log, from);
+        let (node, _) = start_standby(self.spec.setting, WITNESS + 1);
+        let (journal, now) = (Journal::new(&node), self.spec.now);
+        let snapshot = self.logs().replicas[log][from].journal.snapshot();
+        journal.apply(&snapshot).unwrap();
+        let epoch = self.cluster.epoch + 1;
+        journal.lead(self.cluster.span(at), epoch).unwrap();
+        let (mut locks, mut delays) = (vec![], [now; KEYS]);
+        for key in node.snapshot() {
+            let target = self.cluster.layout.targets[&key.key];
+            if let (Target::Key(at), Some(left)) = (target, key.delayed) {
+                delays[at] += ticks(left);
+            }
+            for holder in key.holders {
+                let deadline = now + ticks(holder.remaining);
+                locks.push((target, holder, deadline));
+            }
+        }
+        Trial {
+            node,
+            journal,
+            units,
+            locks,
+            delays,
+        }
+    }
+
+    /// Compares a trial takeover from that replica with the last cuts that have committed.
+    pub(crate) fn try_takeover(&mut self, at: usize, from: usize) {
+        let (trial, now) = (self.trial(at, from), self.spec.now);
+        let committed = self.logs().committed.clone();
+        for unit in trial.units.clone() {
+            let moment = &committed[unit].moment;
+            for lock in &moment.locks {
+                let deadline = trial.find(lock).map_or(now, |(_, deadline)| deadline);
+                assert!(
+                    lock.unit != unit || !is_certain(lock, now) || deadline >= lock.deadline(),
+                    "a lock ends at {deadline} after a takeover (I3): {lock:?} at tick {now}"
+                );
+            }
+            for key in 2 * unit..2 * unit + 2 {
+                let is_held = trial.locks.iter().any(|found| found.0 == Target::Key(key));
+                assert!(
+                    is_held || trial.delays[key] >= moment.delays[key].earliest,
+                    "the delay of key {key} ends early after a takeover"
+                );
+            }
+        }
+        for (target, holder, deadline) in &trial.locks {
+            let explains = |unit: usize| {
+                let (Committed { moment, .. }, slack) = (&committed[unit], self.slack(unit, from));
+                let is_it = |lock: &Lock| {
+                    let latest = lock.deadline().max(moment.at + lock.doubt.renewal);
+                    (lock.unit, lock.target, lock.token, lock.owner)
+                        == (unit, *target, holder.token.get(), holder.owner.0)
+                        && (holder.mode == lock.mode()
+                            || Some(holder.mode) == lock.doubt.may_become
+                            // Some may have lapsed since.
+                            || lock.entries.len() > 1)
+                        && *deadline <= latest + slack
+                };
+                *deadline <= moment.at + slack || moment.locks.iter().any(is_it)
+            };
+            assert!(
+                trial.units.clone().any(explains),
+                "a takeover has {holder:?} of {target:?} at tick {now}, and the log {:?}",
+                &committed[trial.units.clone()]
+            );
+        }
+        self.note_if(!trial.locks.is_empty(), "trial takeover with locks");
+        self.try_holders(&trial);
+    }
+
+    /// A transaction by id prepares after a takeover just if all its locks are there. Its end, or a session's, releases them.
+    fn try_holders(&mut self, trial: &Trial) {
+        let (committed, mut events) = (self.logs().committed.clone(), vec![]);
+        for client in self.clients.iter().flatten() {
+            let (Some(id), group) = (client.id(), &self.spec.groups[&client.group]) else {
+                continue;
+            };
+            let is_own =
+                |lock: &&Lock| lock.group == Some(client.group) && trial.units.contains(&lock.unit);
+            let locks: Vec<_> = self.spec.locks.iter().filter(is_own).collect();
+            let is_inside = |lock: &&Lock| {
+                let mut units = lock.target.units(self.spec.setting.routing);
+                units.all(|unit| trial.units.contains(&unit)) && !lock.doubt.may_end
+            };
+            if locks.is_empty() || !locks.iter().all(is_inside) {
+                continue;
+            }
+            let name = |lock: &&Lock| {
+                let token = FencingToken::new(lock.token).unwrap();
+                (self.cluster.layout.keys[&lock.target], token)
+            };
+            if group.kind == Kind::Session {
+                let session = trial.node.session_by_id(id, ttl(group.ttl));
+                drop(session.map(tenure::Session::close));
+                events.push("session closed after a trial");
+            } else {
+                let part = || trial.node.transaction_by_id(id, ttl(group.ttl));
+                let prepared = part().prepare(locks.iter().map(name));
+                while let Some(delta) = trial.journal.cut() {
+                    trial.journal.apply(&delta).unwrap();
+                }
+                let answer = prepared.now().map(Answer::of);
+                let has_all = locks.iter().all(|lock| trial.find(lock).is_some());
+                let is_current = |unit: usize| {
+                    let old = committed[unit].moment.locks.iter();
+                    let old = old.filter(|lock| is_own(lock) && lock.unit == unit);
+                    let new = locks.iter().filter(|lock| lock.unit == unit);
+                    old.map(|lock| lock.token).eq(new.map(|lock| lock.token))
+                };
+                let is_sound = trial.units.clone().all(is_current)
+                    && !self.spec.is_over(client.group)
+                    && !group.may_be_over;
+                assert!(
+                    if has_all {
+                        !is_sound || answer == Some(Answer::Done)
+                    } else {
+                        answer != Some(Answer::Done)
+                    },
+                    "a prepare after a takeover is answered {:?} for {locks:?}",
+                    prepared.now()
+                );
+                events.push(if has_all {
+                    "prepare after a trial"
+                } else {
+                    "transaction told of a loss"
+                });
+                drop(part().abort());
+            }
+            let left = trial.node.snapshot().into_iter();
+            let mut left = left.flat_map(|key| {
+                key.holders
+                    .into_iter()
+                    .map(move |holder| (key.key, holder.token))
+            });
+            // The lease of a session that has expired in the log is no longer its own.
+            let is_due = |lock: &&&Lock| {
+                let mut old = committed[lock.unit].moment.locks.iter();
+                old.any(|old| old.id == lock.id && is_certain(old, self.spec.now))
+            };
+            assert!(
+                !left.any(|left| locks.iter().filter(is_due).map(name).any(|own| own == left)),
+                "a lock has lost its holder in a takeover: {locks:?}"
+            );
+        }
+        self.notes.extend(events);
+    }
+
+    /// All callers have gone. The logs come to rest, and have nothing left.
+    pub(crate) fn finish_logs(&mut self) {
+        let shards = 0..self.cluster.shards.len();
+        for _ in 0..2 {
+            shards.clone().for_each(|at| self.rest(at));
+            self.logs().drain();
+            self.poll_durables();
+            assert!(
+                self.durables.is_empty(),
+                "a wait outlasts the rest of its log"
+            );
+            self.pass(4 * LONG);
+        }
+        let shards: Vec<_> = shards
+            .map(|at| (self.leader(at).0, self.cluster.span(at)))
+            .collect();
+        self.logs().assert_empty(self.spec.setting, &shards);
+        let notes = std::mem::take(&mut self.logs().notes);
+        self.notes.extend(notes);
+    }
+}
