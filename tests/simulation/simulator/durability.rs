@@ -265,26 +265,26 @@ impl World {
         self.note("flush acknowledged");
     }
 
-    /// After a timeout, a `prepare` would fail at once.
-    pub(crate) fn end_stall(&self) {
-        if self.has_stalled {
-            (0..self.cluster.shards.len()).for_each(|at| self.rest(at));
+    /// Repeats a `prepare` after a rest of the logs. It fails at once after a timeout, and a node refuses a forwarded one until that is
+    /// durable. Each shard of a range may do so in turn.
+    pub(crate) fn repeat_prepare(&self, mut prepare: impl FnMut() -> Answer) -> Answer {
+        let (mut answer, shards) = (prepare(), 0..self.cluster.shards.len());
+        for _ in (0..=shards.end).filter(|_| self.spec.setting.has_journals) {
+            if answer == Answer::Unconfirmed {
+                shards.clone().for_each(|at| self.rest(at));
+                answer = prepare();
+            }
         }
+        answer
     }
 
-    /// Checks that the locks of a transaction are durable after its `prepare`, unless that was forwarded.
+    /// Checks that the locks of a transaction are durable after its `prepare`.
     pub(crate) fn check_prepared(&mut self, slot: usize) {
         let client = self.clients[slot].as_ref().expect("the slot is in use");
-        let is_direct = |lock: &&Lock| match client.id() {
-            Some(_) => {
-                !(lock.has_moved && client.calls_old_nodes && self.subject == Subject::Moves)
-            }
-            None => self.is_on(lock.target, client.node),
-        };
         let members = &self.spec.groups[&client.group].members;
         let locks = self.spec.locks.iter();
         let locks = locks.filter(|lock| members.iter().any(|member| member.id == lock.id));
-        let locks: Vec<_> = locks.filter(is_direct).cloned().collect();
+        let locks: Vec<_> = locks.cloned().collect();
         self.check_durable(&locks, None);
         self.note_if(!locks.is_empty(), "durable prepare");
     }

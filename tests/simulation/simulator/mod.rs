@@ -46,8 +46,7 @@
 //! - A takeover adds the lag of its replica to each lock and delay. In a run that is compared, no time passes during a lag.
 //! - A lock that came and went between two cuts is in no delta. So the next leader may grant a late call by id that the end of its
 //!   transaction, or a rollback, should have stopped.
-//! - A `prepare` that is forwarded waits for no journal.
-//! - After a timeout, any later wait may fail at once. The logs come to rest before a `prepare` then.
+//! - After a timeout, any later wait may fail at once. A `prepare` without an answer is repeated when the logs are at rest.
 //! - A wait for a journal may fail in any way if its holder was not in force, or was asked on a node that did not have its locks.
 //! - A trial takeover need not have a lock that its node renews, or that may have been released. It compares the mode only of a
 //!   lock with one entry. A lock that had expired at the last cut may last for the lag.

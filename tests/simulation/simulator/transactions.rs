@@ -478,8 +478,7 @@ impl World {
         };
         match (call, guard) {
             (GroupCall::Prepare, guard) if !members.is_empty() => {
-                self.end_stall();
-                let answer = match guard {
+                let answer = self.repeat_prepare(|| match &guard {
                     Some(guard) if self.spec.setting.has_journals => {
                         let mut guard = guard.borrow_mut();
                         let mut task = Task::new(guard.prepare_async());
@@ -488,7 +487,7 @@ impl World {
                     }
                     Some(guard) => Answer::of(guard.borrow_mut().prepare()),
                     None => self.call_parts(at, false, |part, locks| part.prepare(locks)),
-                };
+                });
                 self.judge(answer, is_live, reach);
                 self.spec.group(id).is_prepared = answer == Answer::Done;
                 self.note_if(answer == Answer::Done, "prepare");
