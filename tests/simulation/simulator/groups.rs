@@ -8,7 +8,8 @@ use tenure::{Acquire, HolderId, MultiLease, Session, Transaction};
 
 use super::Subject;
 use super::layout::{Target, ttl};
-use super::script::{Begin, Caller, GroupCall, SET, TRANSACTIONS};
+use super::logs::WITNESS;
+use super::script::{Begin, Caller, GroupCall, SESSIONS, SET, TRANSACTIONS};
 use super::spec::{Group, Kind, Lock, State};
 use super::task::Task;
 use super::transactions::{Grant, Mark};
@@ -257,6 +258,16 @@ impl World {
         match call {
             GroupCall::Abort => self.abandon(at),
             _ if self.waiters.contains_key(&Caller::Group(at)) => return None,
+            GroupCall::KeepAlive if self.spec.setting.has_journals && SESSIONS.contains(&at) => {
+                // The comparison after each step notes the keys that have a queue. That would hide a heartbeat without a note.
+                let shards = 0..self.cluster.shards.len();
+                shards.clone().for_each(|shard| self.rest(shard));
+                self.keep_alive(at);
+                for shard in shards {
+                    self.rest(shard);
+                    self.try_takeover(shard, WITNESS);
+                }
+            }
             GroupCall::KeepAlive => self.keep_alive(at),
             GroupCall::Finish => self.finish_group(at, true),
             _ => return self.call_transaction(at, call),

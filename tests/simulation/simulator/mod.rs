@@ -44,7 +44,7 @@
 //! A failover after a flush counts as a move, and has the same excuses. These come on top:
 //!
 //! - A takeover adds the lag of its replica to each lock and delay. In a run that is compared, no time passes during a lag.
-//! - A lock that came and went between two cuts is in no delta. So the next leader may grant a late call by id that the end of its
+//! - A lock that came and went between two cuts is in no delta. So after a failover the next leader may grant a late call by id that the end of its
 //!   transaction, or a rollback, should have stopped.
 //! - After a timeout, any later wait may fail at once. A `prepare` without an answer is repeated when the logs are at rest.
 //! - A wait for a journal may fail in any way if its holder was not in force, or was asked on a node that did not have its locks.

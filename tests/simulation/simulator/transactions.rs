@@ -488,6 +488,7 @@ impl World {
                     Some(guard) => Answer::of(guard.borrow_mut().prepare()),
                     None => self.call_parts(at, false, |part, locks| part.prepare(locks)),
                 });
+                drop(guard);
                 self.judge(answer, is_live, reach);
                 self.spec.group(id).is_prepared = answer == Answer::Done;
                 self.note_if(answer == Answer::Done, "prepare");
