@@ -236,6 +236,7 @@ impl Transaction {
                 Some(token) if commit => Action::Commit {
                     id,
                     lock: Held { last: None, token },
+                    wait: true,
                 },
                 _ => Action::Abort { id },
             };

@@ -47,6 +47,7 @@ pub(crate) enum Action {
     Commit {
         id: u64,
         lock: Held,
+        wait: bool,
     },
     Abort {
         id: u64,

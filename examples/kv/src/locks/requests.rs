@@ -104,9 +104,9 @@ impl Leader<'_> {
                 part(id).prepare([self.held(key, lock)?]).await?;
                 Ok(Answer::Done)
             }
-            Action::Commit { id, lock } => {
+            Action::Commit { id, lock, wait } => {
                 let result = part(id).commit([self.held(key, lock)?]).await;
-                self.released(result, true).await
+                self.released(result, wait).await
             }
             Action::Abort { id } => self.released(part(id).abort().await, true).await,
             Action::Change(change) => raft.propose(term, Entry::Change(key.into(), change)).await,

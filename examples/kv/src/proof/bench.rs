@@ -82,43 +82,47 @@ enum Load {
     InTurn(u32),
 }
 
-/// Takes the locks one after the other, and releases them. The contender grants when it applies an entry, so it waits for
-/// each. The journal waits at `prepare`, and for its commit.
+/// Takes the locks one after the other, and releases them in one message. The contender grants when it applies an entry, so it
+/// waits for each. The journal waits once, at `prepare`.
 async fn transact(
     client: &mut Client,
     has_journal: bool,
     owner: u64,
     numbers: Range<u32>,
 ) -> Result<()> {
-    let (id, mut last_step) = (fastrand::u64(..), Vec::new());
-    for number in numbers {
-        if has_journal {
-            let (key, mode) = (format!("b{owner}/{number}"), Access::Exclusive);
-            let token = client
-                .token(
-                    &key,
-                    Action::Lock {
-                        id,
-                        last: None,
-                        mode,
-                        wait: false,
-                    },
-                )
-                .await?;
-            let lock = Held { last: None, token };
-            last_step.push(Request {
-                key,
-                action: Action::Prepare { id, lock },
-            });
-        } else {
-            last_step.extend(acquire(client, false, owner, number..number + 1).await?);
+    if !has_journal {
+        let mut releases = Vec::new();
+        for number in numbers {
+            releases.extend(acquire(client, false, owner, number..number + 1).await?);
         }
+        return client.call_all(releases).await.map(drop);
     }
-    let first = last_step[0].clone();
-    client.call_all(last_step).await?;
-    if let Action::Prepare { id, lock } = first.action {
-        client.call(&first.key, Action::Commit { id, lock }).await?;
+    let (id, mut key, mut token) = (fastrand::u64(..), String::new(), 0);
+    for number in numbers {
+        key = format!("b{owner}/{number}");
+        let lock = Action::Lock {
+            id,
+            last: None,
+            mode: Access::Exclusive,
+            wait: false,
+        };
+        token = client.token(&key, lock).await?;
     }
+    // Both calls cover all locks of the transaction on that node, whichever they name.
+    let lock = || Held { last: None, token };
+    client
+        .call(&key, Action::Prepare { id, lock: lock() })
+        .await?;
+    client
+        .call(
+            &key,
+            Action::Commit {
+                id,
+                lock: lock(),
+                wait: false,
+            },
+        )
+        .await?;
     Ok(())
 }
 

@@ -134,7 +134,11 @@ async fn hold(client: &mut Client) -> Result<Vec<Holding>> {
         let release = if is_lease {
             Action::Release { token, wait: true }
         } else {
-            Action::Commit { id, lock }
+            Action::Commit {
+                id,
+                lock,
+                wait: true,
+            }
         };
         is_live(client.call(&holding.covers[0], release).await)?;
         holding.until = holding.until.min(released);
