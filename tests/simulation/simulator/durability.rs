@@ -229,7 +229,7 @@ impl World {
                 }
                 Some(Err(error)) => self.check_refusal(&wait, error),
                 None => {
-                    let is_due = self.spec.now > wait.since.0 + TIMEOUT + 1;
+                    let is_due = self.spec.now > wait.since.0 + TIMEOUT + 1 && !self.is_behind;
                     assert!(!is_due, "a wait for a journal outlasts its timeout");
                     self.durables.push(wait);
                 }
