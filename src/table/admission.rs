@@ -17,7 +17,7 @@ use crate::types::Key;
 
 /// How a grant finds its gate. It is a constant where the grant is inlined.
 ///
-/// The first three make no call, and give up if they would need one. Even a call that is never made would cost the caller
+/// All but the last make no call, and give up if they would need one. Even a call that is never made would cost the caller
 /// registers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Checks<'r> {
@@ -27,10 +27,10 @@ pub(crate) enum Checks<'r> {
     Gate(SlotGate<'r>),
     /// The table may have gates.
     Inlined,
-    /// The same, with a call or a lock if it takes one.
+    /// The same, but the gate of a journal refuses it: for a lease whose end might not be noted (`changes.rs`).
+    Unnoted,
+    /// Like `Inlined`, with a call or a lock if it takes one.
     All,
-    /// The same, and the gate of a journal lets it through. Its caller [notes](Table::note_grant) the key.
-    Noting,
 }
 
 impl<L: Layout> Table<L> {
@@ -49,16 +49,17 @@ impl<L: Layout> Table<L> {
         (version, counter): (u64, u64),
     ) -> Option<u64> {
         let token = match (checks, &self.routes) {
-            (Checks::Gate(gate), _) => self.pass(local, (ask.key, gate), counter)?,
+            (Checks::Gate(gate), _) => self.pass(local, (ask, gate), counter, true)?,
             (Checks::Ungated, _) | (_, None) => counter,
-            (Checks::Inlined, Some(routes)) => {
-                self.pass(local, (ask.key, routes.fast_gate(ask.key)), counter)?
+            (Checks::Inlined | Checks::Unnoted, Some(routes)) => {
+                let notes = matches!(checks, Checks::Inlined);
+                self.pass(local, (ask, routes.fast_gate(ask.key)), counter, notes)?
             }
-            (Checks::All, Some(_)) => self.gated(local, ask.key, counter)?,
-            (Checks::Noting, Some(routes)) => {
+            (Checks::All, Some(routes)) => {
+                unlikely();
                 let gate = self.gate_for(routes, local, ask.key, counter);
-                local.is_journaled.set(gate.is_journaled());
-                gate.noting().token(counter)?
+                gate.token(counter)
+                    .or_else(|| self.pass_journal(local, (ask, gate), counter))?
             }
         };
         if token < ask.at_least {
@@ -73,15 +74,37 @@ impl<L: Layout> Table<L> {
         Some(token)
     }
 
-    /// The token by the gate of the key's slot, or else by that of its range.
+    /// The token by the gate of the key's slot, or else by that of its range. A journal gives one only if the grant `notes` its key.
     #[inline(always)]
-    fn pass(&self, local: &Local, (key, gate): (Key, SlotGate<'_>), counter: u64) -> Option<u64> {
-        if let token @ Some(_) = gate.load().token(counter) {
+    fn pass(
+        &self,
+        local: &Local,
+        (ask, gate): (&Ask, SlotGate<'_>),
+        counter: u64,
+        notes: bool,
+    ) -> Option<u64> {
+        let mut gate = gate.load();
+        if let token @ Some(_) = gate.token(counter) {
             return token;
         }
         unlikely();
-        let routes = self.routes.as_ref()?;
-        routes.indexed_gate_fast(&local.ranges, key)?.token(counter)
+        if !gate.is_journaled() {
+            gate = self
+                .routes
+                .as_ref()?
+                .indexed_gate_fast(&local.ranges, ask.key)?;
+            if let token @ Some(_) = gate.token(counter) {
+                return token;
+            }
+        }
+        notes.then(|| self.pass_journal(local, (ask, gate), counter))?
+    }
+
+    /// Rule O: the token by the gate of a journal, if the key could be noted.
+    #[inline(always)]
+    fn pass_journal(&self, local: &Local, (ask, gate): (&Ask, Gate), counter: u64) -> Option<u64> {
+        (gate.is_journaled() && self.note_grant(local, ask))
+            .then(|| gate.noting().token(counter))?
     }
 
     /// Checks a version beyond the thread's bound, and counts the lease if there is a limit.
@@ -103,7 +126,7 @@ impl<L: Layout> Table<L> {
         match (checks, &self.routes) {
             (Checks::Ungated, _) | (_, None) => true,
             _ if !self.counts_leases => true,
-            (Checks::All | Checks::Noting, Some(routes)) => routes.count(key),
+            (Checks::All, Some(routes)) => routes.count(key),
             (_, Some(routes)) => routes.count_fast(key),
         }
     }

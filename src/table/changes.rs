@@ -1,15 +1,22 @@
 //! Rule O: the keys that each thread has changed in shards with a journal (`engine/journal`).
 //!
-//! A thread *notes* a key after it has changed a lease of it, and before its call returns. It writes only to a list of its
+//! A thread *notes* each key of which it changes a lease, before its call returns. It writes only to a list of its
 //! own. One thread at a time *takes* the notes of all threads.
 //!
 //! | the change | its note | a taker |
 //! |---|---|---|
-//! | a short grant | goes into the thread's ring, by plain stores | drops it if the key has no lease any more |
+//! | a short grant | goes into the thread's ring, by plain stores, before the CAS | drops it if the key has no lease any more |
 //! | a release by the word of its grant (rule G) | none | |
-//! | all others | goes into the thread's list, under a mutex that only a taker shares | keeps it |
+//! | all others | goes into the thread's list afterwards, under a mutex that only a taker shares | keeps it |
 //!
 //! So a lease that comes and goes between two cuts costs a few stores and one look at its bucket.
+//!
+//! # A note against its grant
+//!
+//! A short grant notes its key after it has loaded the bucket, and before its CAS. So nothing follows that CAS on the fast path.
+//! Only the last note of a ring can be of a CAS that is still to come. For that one, the taker raises the version of the bucket,
+//! *then* looks for the key. If the CAS comes first, it finds the lease, and notes the key itself. If the raise does, the grant
+//! fails, and notes its key again.
 //!
 //! # Why rule G needs no note
 //!
@@ -24,7 +31,7 @@
 
 use super::layout::Layout;
 use super::local::Local;
-use super::{Due, Table};
+use super::{Ask, Due, Table};
 use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, MODELLED, Mutex, Ordering};
 use crate::types::Key;
 
@@ -48,7 +55,8 @@ pub(super) struct Changes {
 #[derive(Debug)]
 #[repr(align(128))]
 pub(super) struct Notes {
-    ring: [[AtomicU64; 2]; RING],
+    /// The halves of each key, and its hash.
+    ring: [[AtomicU64; 3]; RING],
     /// Counts the keys that were put into the ring.
     tail: AtomicUsize,
     /// Counts those that were taken out. It changes under the mutex of the list.
@@ -59,7 +67,7 @@ pub(super) struct Notes {
 impl Notes {
     fn new() -> Self {
         Self {
-            ring: std::array::from_fn(|_| [AtomicU64::new(0), AtomicU64::new(0)]),
+            ring: std::array::from_fn(|_| std::array::from_fn(|_| AtomicU64::new(0))),
             tail: AtomicUsize::new(0),
             head: AtomicUsize::new(0),
             list: Mutex::new(vec![]),
@@ -79,26 +87,23 @@ impl<L: Layout> Table<L> {
         self.changes.is_on.store(true, Ordering::SeqCst);
     }
 
-    /// Notes a key that a short grant has just given a lease, if its gate was that of a journal. May leave chores.
+    /// Notes the key of a short grant, after it has loaded the bucket and before its CAS. If this returns false, the grant has to
+    /// take the slow way, which empties the ring and sets the alarm.
     #[inline(always)]
-    pub(crate) fn note_grant(&self, local: &mut Local, key: Key) {
-        if !local.is_journaled.get() {
-            return;
-        }
+    pub(super) fn note_grant(&self, local: &Local, ask: &Ask) -> bool {
         let Some(notes) = local.notes.as_deref() else {
-            return self.note_slow(local, key);
+            return false;
         };
         let tail = notes.tail.load(Ordering::Relaxed);
         if tail.wrapping_sub(notes.head.load(Ordering::Acquire)) == RING {
-            return self.note_slow(local, key);
+            return false;
         }
-        let [low, high] = &notes.ring[tail % RING];
-        low.store(key.as_raw() as u64, Ordering::Relaxed);
-        high.store((key.as_raw() >> 64) as u64, Ordering::Relaxed);
+        let [low, high, hash] = &notes.ring[tail % RING];
+        low.store(ask.key.as_raw() as u64, Ordering::Relaxed);
+        high.store((ask.key.as_raw() >> 64) as u64, Ordering::Relaxed);
+        hash.store(ask.hash, Ordering::Relaxed);
         notes.tail.store(tail.wrapping_add(1), Ordering::Release);
-        if !self.changes.is_watched.load(Ordering::Relaxed) {
-            local.add_due(Due::Changes);
-        }
+        self.changes.is_watched.load(Ordering::Relaxed)
     }
 
     /// Notes a key whose leases have changed, or that the thread has locked, unless its shard has no journal. May leave chores.
@@ -143,37 +148,53 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Moves the keys of a ring that still have a lease to its locked list.
-    fn empty_ring(&self, local: &Local, notes: &Notes, list: &mut Vec<Key>) {
-        let (mut head, tail) = (
+    /// Moves the keys of a ring that have a lease to its locked list. Returns the last key of the ring.
+    fn empty_ring(&self, local: &Local, notes: &Notes, list: &mut Vec<Key>) -> Option<Key> {
+        let (head, tail) = (
             notes.head.load(Ordering::Relaxed),
             notes.tail.load(Ordering::Acquire),
         );
-        while head != tail {
-            let [low, high] = &notes.ring[head % RING];
+        let key_at = |at: usize| {
+            let [low, high, _] = &notes.ring[at % RING];
             let (low, high) = (low.load(Ordering::Relaxed), high.load(Ordering::Relaxed));
-            let key = Key::from_raw(u128::from(high) << 64 | u128::from(low));
-            if self.may_have(local, key) && list.last() != Some(&key) {
-                list.push(key);
+            Key::from_raw(u128::from(high) << 64 | u128::from(low))
+        };
+        let array = &*local.array;
+        for at in (0..tail.wrapping_sub(head)).map(|count| head.wrapping_add(count)) {
+            let hash = notes.ring[at % RING][2].load(Ordering::Relaxed);
+            if !array.bucket(hash).load::<L>().is_empty() && self.may_have(local, key_at(at)) {
+                list.push(key_at(at));
             }
-            head = head.wrapping_add(1);
         }
+        let last = (head != tail).then(|| key_at(tail.wrapping_sub(1)));
         notes.head.store(tail, Ordering::Release);
+        last
     }
 
-    /// Passes the notes of all threads to `deliver`. No other call of this begins before that has returned.
-    pub(crate) fn take_changes<R>(&self, local: &Local, deliver: impl FnOnce(Vec<Key>) -> R) -> R {
-        let (mut threads, mut keys) = (self.changes.threads.lock(), vec![]);
+    /// Passes the notes of all threads to `deliver`. No other call of this takes notes before that has returned. May leave chores.
+    pub(crate) fn take_changes<R>(
+        &self,
+        local: &mut Local,
+        deliver: impl FnOnce(Vec<Key>) -> R,
+    ) -> R {
+        let (mut threads, mut keys, mut undecided) = (self.changes.threads.lock(), vec![], vec![]);
         threads.retain_mut(|notes| {
             // First: a thread that has ended notes nothing more.
             let has_ended = Arc::get_mut(notes).is_some();
             let mut list = notes.list.lock();
-            self.empty_ring(local, notes, &mut list);
+            undecided.extend(self.empty_ring(local, notes, &mut list));
             keys.append(&mut list);
             list.shrink_to(RING);
             !has_ended
         });
-        deliver(keys)
+        let delivered = deliver(keys);
+        drop(threads);
+        for key in undecided {
+            if self.sweep_key(local, key).is_err() || self.may_have(local, key) {
+                self.note_slow(local, key);
+            }
+        }
+        delivered
     }
 
     /// Says whether an alarm will take the notes, and returns whether one would have.

@@ -221,7 +221,7 @@ impl<L: Layout> Table<L> {
             local,
             ask,
             |_| *stamp,
-            Checks::Inlined,
+            Checks::Unnoted,
             |_, _, word| word.is_empty().then_some(Head::EMPTY).ok_or(None),
         )
         .granted()
@@ -283,7 +283,7 @@ impl<L: Layout> Table<L> {
     pub(crate) fn grant_chain(
         &self,
         local: &mut Local,
-        (ask, checks): (&Ask, Checks<'_>),
+        ask: &Ask,
         stamp: impl Fn(&Local) -> Stamp,
         is_live: impl Fn(u64) -> bool,
     ) -> ChainGrant<'_> {
@@ -291,7 +291,7 @@ impl<L: Layout> Table<L> {
             local,
             ask,
             stamp,
-            checks,
+            Checks::All,
             #[inline(always)]
             |_, bucket, word| {
                 self.walk_short::<false>(word, ask, |at, cell, state| {

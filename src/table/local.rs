@@ -291,8 +291,7 @@ pub(crate) struct Local {
     pub(super) notes: Option<Arc<Notes>>,
     /// They are so many that they have to be taken now.
     pub(crate) has_many_notes: bool,
-    /// The last gate that a grant has read for [`Checks::Noting`](super::Checks::Noting) was that of a journal.
-    pub(super) is_journaled: Cell<bool>,
+
     pub(crate) last: LastStamp,
     /// The clock's tick, as read at the start of the operation under way.
     pub(crate) now: u64,
@@ -367,7 +366,7 @@ impl Local {
             ranges: LastIndex::default(),
             notes: None,
             has_many_notes: false,
-            is_journaled: Cell::new(false),
+
             last: LastStamp::default(),
             now: 0,
             moved: Vec::new(),

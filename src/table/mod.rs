@@ -63,7 +63,7 @@
 //! | L | Raise: one CAS on the bucket raises its version and leaves the chain as it is | `raise.rs` |
 //! | M | Hints in the bucket's word spare a grant and an end the walk | `bucket.rs` |
 //! | N | On a node, a grant reads its key's gate between the load of the bucket and the CAS; a sweep stops those under way | `sweep.rs`, `shard_index.rs` |
-//! | O | In a shard with a journal, a thread notes the key after each change, but for a release by rule G | `changes.rs` |
+//! | O | In a shard with a journal, a thread notes the key of each change, but for a release by rule G | `changes.rs` |
 //!
 //! `docs/architecture.md` defines all of them in full. The protocol is model-checked: `tests/model`.
 //!

@@ -126,7 +126,13 @@ impl<L: Layout> Table<L> {
     #[cold]
     #[inline(never)]
     fn grant_in_chain(&self, local: &mut Local, ask: Ask, stamp: Stamp) -> Option<Granted> {
-        self.grant_beside(local, (&ask, Checks::All), &stamp, |_| true)
+        // A journal would not hear of its end. With fast gates, the others take the short way too.
+        let checks = if self.has_journals() {
+            Checks::Unnoted
+        } else {
+            Checks::All
+        };
+        self.grant_beside_by(local, (&ask, checks), &stamp, |_| true)
     }
 
     /// Who has the lease that stands where the handle points. The answer counts only if the lease still stands

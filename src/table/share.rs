@@ -26,6 +26,18 @@ impl<L: Layout> Table<L> {
     pub(crate) fn grant_beside(
         &self,
         local: &mut Local,
+        ask: &Ask,
+        stamp: &Stamp,
+        is_live: impl Fn(u64) -> bool,
+    ) -> Option<Granted> {
+        self.grant_beside_by(local, (ask, Checks::All), stamp, is_live)
+    }
+
+    /// The same with those checks.
+    #[inline(always)]
+    pub(super) fn grant_beside_by(
+        &self,
+        local: &mut Local,
         (ask, checks): (&Ask, Checks<'_>),
         stamp: &Stamp,
         is_live: impl Fn(u64) -> bool,

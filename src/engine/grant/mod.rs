@@ -7,7 +7,6 @@
 //! 2. `grant_stamped`: the bucket of the key is empty, and one compare-and-swap grants the lease. Or the first lease in
 //!    the bucket is the key's, and the caller is refused.
 //! 3. `grant_chain`, or `grant_beside` for a lease that is not exclusive: the bucket has a few leases and no mark.
-//!    On a node with journals, `noting.rs` takes their place.
 //! 4. `grant_slow` in `slow.rs`: everything else that the table can decide, such as expired leases, a resize, or a
 //!    thread that has no place left under the limit on leases.
 //! 5. `enter_now` in `queued/enter.rs`: the key has a queue, which decides.
@@ -18,7 +17,6 @@
 
 mod batches;
 mod denied;
-mod noting;
 mod slow;
 
 use std::time::Duration;
@@ -237,8 +235,7 @@ impl<L: Layout> Engine<L> {
         let ask = plain.ask(hash, stamp.deadline, Mode::Exclusive);
         let is_live = move |deadline| self.time.is_before(now, deadline);
         let stamp = |local: &Local| local.last.stamp;
-        self.table
-            .grant_chain(thread, (&ask, Checks::All), stamp, is_live)
+        self.table.grant_chain(thread, &ask, stamp, is_live)
     }
 
     /// Grants the lease or refuses it, in a bucket with a few leases. Falls back on `grant_slow`. (Called
@@ -251,9 +248,6 @@ impl<L: Layout> Engine<L> {
         hash: u64,
         rest: &Unstamped,
     ) -> Result<Acquired, AcquireError> {
-        if self.table.has_journals() {
-            return self.grant_noting(state, hash, rest);
-        }
         let plain = rest.with(&state.last);
         let answer = self.ask_chain(&mut state, hash, &plain);
         match self.conclude(state, answer, true) {
@@ -276,9 +270,6 @@ impl<L: Layout> Engine<L> {
         rest: &Unstamped,
         mode: Mode,
     ) -> Result<Acquired, AcquireError> {
-        if self.table.has_journals() {
-            return self.share_noting(state, hash, rest, mode);
-        }
         let (now, plain) = (state.last.now, &rest.with(&state.last));
         self.try_beside(state, hash, plain, mode)
             .or_else(|state| Ok(self.grants().grant_slow(state, (now, hash), plain, mode)?))
@@ -296,10 +287,7 @@ impl<L: Layout> Engine<L> {
         let (now, stamp) = (state.last.now, state.last.stamp.of_mode(mode));
         let ask = plain.ask(hash, stamp.deadline, mode);
         let is_live = |deadline| self.time.is_before(now, deadline);
-        let Some(granted) =
-            self.table
-                .grant_beside(&mut state, (&ask, Checks::All), &stamp, is_live)
-        else {
+        let Some(granted) = self.table.grant_beside(&mut state, &ask, &stamp, is_live) else {
             return Err(state);
         };
         self.schedule(granted.handle.cell(), granted.wheel, ask.deadline);

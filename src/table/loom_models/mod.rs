@@ -36,7 +36,6 @@ use super::lookup::NotFound;
 use super::*;
 use crate::sync::Ordering;
 use crate::sync::exploring::explore;
-use crate::table::Checks;
 use crate::types::{HashSeed, Key};
 
 type Small = Table<Wide>;
@@ -161,9 +160,7 @@ impl Hand {
                 |_| stamp,
                 |_, deadline| is_live(deadline),
             ) {
-                ChainGrant::Neither => {
-                    table.grant_chain(local, (&ask, Checks::All), |_| stamp, is_live)
-                }
+                ChainGrant::Neither => table.grant_chain(local, &ask, |_| stamp, is_live),
                 answer => answer,
             };
             match answer {

@@ -3,7 +3,6 @@
 use loom::sync::Mutex;
 
 use super::*;
-use crate::table::Checks;
 
 impl Hand {
     fn share(&mut self, raw: u128, mode: Mode, deadline: u64) -> Result<Lease, Refused> {
@@ -21,9 +20,7 @@ impl Hand {
         if *path == Path::Fast {
             let stamp = Stamp::new::<Wide>(deadline).of_mode(mode);
             let now = local.now;
-            if let Some(granted) =
-                table.grant_beside(local, (&ask, Checks::All), &stamp, |it| it > now)
-            {
+            if let Some(granted) = table.grant_beside(local, &ask, &stamp, |it| it > now) {
                 return Ok(lease(granted));
             }
         }

@@ -2,7 +2,6 @@
 
 use super::*;
 use crate::routing::{Gate, Record, Routing, ShardState, Span};
-use crate::table::Checks;
 
 /// With one shard, which is open.
 fn node_table() -> Arc<Small> {
@@ -35,7 +34,7 @@ impl Hand {
                 let gate = table.routes.as_ref()?.fast_gate(ask.key);
                 table.grant_fast(local, &ask, Checks::Gate(gate), |_| stamp, |_, _| true)
             }
-            Path::ByKey => table.grant_chain(local, (&ask, Checks::All), |_| stamp, |_| true),
+            Path::ByKey => table.grant_chain(local, &ask, |_| stamp, |_| true),
             Path::Slow => ChainGrant::Neither,
         };
         let granted = short.granted().or_else(|| table.grant(local, &ask).ok())?;

@@ -2,7 +2,6 @@
 
 use super::short_paths::ask;
 use super::*;
-use crate::table::Checks;
 
 fn head(bench: &Bench) -> Head {
     bench.local.array.at(0).load::<Narrow>().head()
@@ -13,7 +12,7 @@ fn grant(bench: &mut Bench, key: u128) -> Option<Granted> {
     let (ask, stamp) = (ask(bench, key, 0), Stamp::new::<Narrow>(10));
     match bench
         .table
-        .grant_chain(&mut bench.local, (&ask, Checks::All), |_| stamp, |_| true)
+        .grant_chain(&mut bench.local, &ask, |_| stamp, |_| true)
     {
         ChainGrant::Neither => bench.table.grant(&mut bench.local, &ask).ok(),
         answer => answer.granted(),

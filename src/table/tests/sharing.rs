@@ -1,7 +1,6 @@
 //! Leases that others may stand beside.
 
 use super::*;
-use crate::table::Checks;
 
 const KEY: u128 = 1;
 
@@ -21,11 +20,9 @@ impl Bench {
         // The short way and the long one agree.
         let stamp = Stamp::new::<Narrow>(ask.deadline).of_mode(mode);
         let now = self.local.now;
-        let short =
-            self.table
-                .grant_beside(&mut self.local, (&ask, Checks::All), &stamp, |deadline| {
-                    deadline > now
-                });
+        let short = self
+            .table
+            .grant_beside(&mut self.local, &ask, &stamp, |deadline| deadline > now);
         short.map_or_else(|| self.table.grant(&mut self.local, &ask), Ok)
     }
 

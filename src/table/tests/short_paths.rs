@@ -1,7 +1,6 @@
 //! The paths of single operations where nothing is in their way: each does what the long way would, or nothing.
 
 use super::*;
-use crate::table::Checks;
 use crate::table::grant::FEW;
 use crate::table::renew::Wanted;
 
@@ -56,10 +55,9 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_short_path() {
         let stamp = Stamp::new::<Narrow>(10);
         for key in 0..few {
             let ask = ask(&bench, key, 0);
-            let beside =
-                bench
-                    .table
-                    .grant_chain(&mut bench.local, (&ask, Checks::All), |_| stamp, live);
+            let beside = bench
+                .table
+                .grant_chain(&mut bench.local, &ask, |_| stamp, live);
             let is_seen = few - key < FEW as u128;
             match beside {
                 ChainGrant::Held(held) => assert!(is_seen && held.key == ask.key),
@@ -67,10 +65,9 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_short_path() {
                 ChainGrant::Granted(..) => panic!("{key} is held"),
             }
             let over = |_| false;
-            let beside =
-                bench
-                    .table
-                    .grant_chain(&mut bench.local, (&ask, Checks::All), |_| stamp, over);
+            let beside = bench
+                .table
+                .grant_chain(&mut bench.local, &ask, |_| stamp, over);
             assert!(
                 matches!(beside, ChainGrant::Neither),
                 "a thief takes the long way"
@@ -86,10 +83,9 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_short_path() {
             .bucket(ask.hash)
             .load::<Narrow>()
             .version();
-        let beside =
-            bench
-                .table
-                .grant_chain(&mut bench.local, (&ask, Checks::All), |_| stamp, live);
+        let beside = bench
+            .table
+            .grant_chain(&mut bench.local, &ask, |_| stamp, live);
         match beside {
             ChainGrant::Granted(granted, _) => {
                 assert!(few < most && granted.token == last + 1);
