@@ -76,7 +76,7 @@ pub(crate) fn weigh(plan: &Plan) -> impl Sized + use<> {
         replica
     });
     let snapshots =
-        (0..SHARDS).filter_map(|shard| Some(leader.as_ref()?.journal.snapshot_of(shard)));
+        (0..SHARDS).filter_map(|shard| leader.as_ref()?.journal.snapshot_of(shard).ok());
     log.borrow_mut().extend(snapshots);
     let follower = leader.as_ref().and_then(|_| {
         measure("on a follower", &|| {

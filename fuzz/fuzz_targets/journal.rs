@@ -48,7 +48,7 @@ fuzz_target!(|input: &[u8]| {
             .map(|shard| (shard.span, shard.epoch, shard.number, shard.locks))
             .collect::<Vec<_>>()
     };
-    assert_eq!(follower.apply(&leader.snapshot()), Ok(()));
+    assert_eq!(follower.install(&leader.snapshot()), Ok(()));
     assert_eq!(versions(&follower), versions(&leader));
 
     clock.advance(Duration::from_secs(u64::from(options >> 2)));

@@ -40,20 +40,22 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use crate::engine::Member;
 use crate::engine::Op;
 use crate::engine::block_on::block_on;
 use crate::engine::ticks::BadTtl;
 use crate::error::{AcquireError, RenewError, SessionError};
-use crate::manager::Durable;
 use crate::manager::Lost;
 use crate::manager::Session;
 use crate::manager::away::{Wait, blocking};
+use crate::manager::durable::{Durable, Losses};
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::lease::bad_ttl;
 use crate::manager::{Acquire, LockManager};
 use crate::queue::{PlainRequest, Request, WaitPolicy};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
+use crate::table::BY_TOKEN;
 use crate::table::InSession;
 use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
 
@@ -561,10 +563,11 @@ impl MultiLease<'_> {
             .iter()
             .map(|(key, token)| (*key, token.get()))
             .collect();
-        Durable::new(
+        Durable::of_guard(
             session.engine_ref().get(),
             &leases,
             session.core().deadline(),
+            (Member::Guard(BY_TOKEN), Losses::Fail),
         )
     }
 

@@ -3,13 +3,13 @@
 use std::fmt;
 use std::future::poll_fn;
 use std::pin::Pin;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
 use super::away::{Wait, may_wait};
-use crate::engine::Engine;
 use crate::engine::block_on::block_on;
 use crate::engine::journal::{Commit, Undurable};
+use crate::engine::{Answers, Engine, Failure, Member, Op, Outcome};
 use crate::error::{DurableError, TransactionError};
 use crate::queue::LockName;
 use crate::routing::{NotServed, ShardState, Span};
@@ -19,7 +19,8 @@ use crate::types::{FencingToken, Key, Timestamp};
 /// Resolves when locks are durable, with the time until which they are safe whichever node fails.
 ///
 /// Made by [`Lease::durable`](crate::Lease::durable) and [`Node::durable`](crate::Node::durable), among others. It covers what was
-/// done before that call: after a renewal, wait again.
+/// done before that call: after a renewal, wait again. A guard whose lease has moved asks the
+/// next node, if this one [forwards](crate::Node::forward_with).
 ///
 /// # Cancel safety
 ///
@@ -28,6 +29,23 @@ use crate::types::{FencingToken, Key, Timestamp};
 pub struct Durable {
     engine: Arc<Engine>,
     commit: Result<Arc<Commit>, DurableError>,
+    away: Option<Away>,
+}
+
+/// The calls for the leases that have left this node.
+struct Away {
+    answers: Arc<Answers>,
+    /// No call was made after this tick.
+    asked: u64,
+    losses: Losses,
+}
+
+/// What a wait makes of a lease that has ended on another node.
+#[derive(Clone, Copy)]
+pub(super) enum Losses {
+    Fail,
+    /// A session goes on without it.
+    AreSkipped,
 }
 
 /// Resolves when all changes are durable that were made in some shards before [`Node::flush`](crate::Node::flush).
@@ -87,7 +105,7 @@ pub(super) async fn outcome(
 }
 
 impl Durable {
-    /// Waits for locks that end at that tick at the latest.
+    /// Waits for locks on this node, which end at that tick at the latest.
     pub(crate) fn new(engine: &Engine, locks: &[LockName], deadline: u64) -> Self {
         let until = engine
             .time
@@ -97,26 +115,66 @@ impl Durable {
             Some(node) => Ok(node.journals().wait_for_all(locks, until)),
             None => Err(DurableError::NoJournal),
         };
+        Self::of(engine, commit)
+    }
+
+    /// The same for the leases of a guard, which asks the next node for those that have left.
+    pub(super) fn of_guard(
+        engine: &Engine,
+        leases: &[LockName],
+        deadline: u64,
+        (member, losses): (Member, Losses),
+    ) -> Self {
+        let forward = engine.forward();
+        let has_left = |lease: &&LockName| forward.is_on() && engine.shards().is_exported(lease.0);
+        let (away, here): (Vec<_>, Vec<_>) = leases.iter().partition(has_left);
+        let mut durable = Self::new(engine, &here, deadline);
+        if let Some(&first) = away.first() {
+            let answers = forward.ask(away, Op::Durable, member);
+            match forward.patience() {
+                Duration::ZERO => answers.give_up(first),
+                patience => forward.give_up_after(patience, &answers, first),
+            }
+            let asked = engine.time.tick_of(engine.time.now());
+            durable.away = Some(Away {
+                answers,
+                asked,
+                losses,
+            });
+        }
+        durable
+    }
+
+    pub(crate) fn of(engine: &Engine, commit: Result<Arc<Commit>, DurableError>) -> Self {
         Self {
             engine: engine.share(),
             commit,
-        }
-    }
-
-    pub(crate) fn failed(engine: &Engine, error: DurableError) -> Self {
-        Self {
-            engine: engine.share(),
-            commit: Err(error),
+            away: None,
         }
     }
 
     /// Returns the answer, if it has come.
     #[must_use]
     pub fn now(&self) -> Option<Result<Timestamp, DurableError>> {
-        match &self.commit {
-            Ok(commit) => Some(commit.now()?.map(Timestamp::from_nanos).map_err(Into::into)),
-            Err(error) => Some(Err(*error)),
+        match self.answer(
+            |commit| commit.now().map_or(Poll::Pending, Poll::Ready),
+            |answers| answers.outcome().map_or(Poll::Pending, Poll::Ready),
+        ) {
+            Poll::Ready(answer) => Some(answer),
+            Poll::Pending => None,
         }
+    }
+
+    fn answer(
+        &self,
+        here: impl FnOnce(&Commit) -> Poll<Result<u64, Undurable>>,
+        elsewhere: impl FnOnce(&Answers) -> Poll<Outcome>,
+    ) -> Poll<Result<Timestamp, DurableError>> {
+        let mut until = ready!(here(self.commit.as_ref().map_err(|error| *error)?))?;
+        if let Some(away) = &self.away {
+            until = until.min(away.judge(&self.engine, ready!(elsewhere(&away.answers)))?);
+        }
+        Poll::Ready(Ok(Timestamp::from_nanos(until)))
     }
 
     /// Blocks the thread until the answer has come. Never call it on the thread that cuts or applies the journal's deltas.
@@ -141,10 +199,31 @@ impl Durable {
     }
 
     fn poll_ref(&self, context: &Context<'_>) -> Poll<Result<Timestamp, DurableError>> {
-        let commit = self.commit.as_ref().map_err(|error| *error)?;
-        commit
-            .poll(context)
-            .map(|answer| Ok(Timestamp::from_nanos(answer?)))
+        self.answer(
+            |commit| commit.poll(context),
+            |answers| answers.poll(context),
+        )
+    }
+}
+
+impl Away {
+    /// The reading until which its leases are safe.
+    fn judge(&self, engine: &Engine, mut outcome: Outcome) -> Result<u64, DurableError> {
+        if let Losses::AreSkipped = self.losses {
+            outcome
+                .failed
+                .retain(|(_, failure)| *failure == Failure::Unanswered);
+        }
+        match outcome.result() {
+            Ok(until) if until <= self.asked => Err(DurableError::NoJournal),
+            Ok(until) => Ok(engine
+                .time
+                .nanos_until(until.min(engine.time.last_tick()), 0)),
+            Err((lease, Failure::Unanswered)) => {
+                Err(Undurable::NotServed(engine.forward().refusal(&outcome, lease.0), None).into())
+            }
+            Err((lease, _)) => Err(Undurable::Lost(lease).into()),
+        }
     }
 }
 
@@ -158,10 +237,7 @@ impl Flush {
                 epoch: 0,
             }),
         });
-        Self(Durable {
-            engine: engine.share(),
-            commit,
-        })
+        Self(Durable::of(engine, commit))
     }
 
     /// Returns the answer, if it has come.

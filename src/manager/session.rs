@@ -4,17 +4,18 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::engine::ticks::{BadTtl, ENDLESS};
-use crate::engine::{Answers, Failure, Op};
+use crate::engine::{Answers, Failure, Member, Op};
 use crate::error::{AcquireError, DurableError, SessionError};
 use crate::manager::Lease;
 use crate::manager::away::{Sent, Wait, blocking};
+use crate::manager::durable::{Durable, Losses};
 use crate::manager::engine_ref::EngineRef;
 use crate::manager::lost::Lost;
-use crate::manager::{Acquire, Durable, LockManager};
+use crate::manager::{Acquire, LockManager};
 use crate::queue::{PlainRequest, SessionCore, Signal, add_watch};
 use crate::routing::ShardState;
 use crate::sync::Arc;
-use crate::table::Wanted;
+use crate::table::{BY_TOKEN, Wanted};
 use crate::types::{FencingToken, HolderId, Key, Loss, Mode, OwnerId, Timestamp, ToKey};
 
 impl LockManager {
@@ -201,15 +202,19 @@ impl<'m> Session<'m> {
         self.len() == 0
     }
 
-    /// Waits until the session's leases on this node are durable in the [journals](crate::node::Journal) of their shards, with its
-    /// last heartbeat. Takes time in their number.
+    /// Waits until the session's leases are durable in the [journals](crate::node::Journal) of their shards, with its last heartbeat.
+    /// Takes time in their number.
+    ///
+    /// A node that does not [forward](crate::Node::forward_with) can't answer for a lease that has left, and fails. Only for a
+    /// [session by id](crate::Node::session_by_id) it answers for the others: ask each node that has a lease.
     pub fn durable(&self) -> Durable {
         let (engine, book) = (self.engine.get(), self.core.book.lock());
         let (mut leases, moved) = (book.all_leases(), book.moved.clone());
         drop(book);
         if self.core.is_over(engine.time.tick_of(engine.time.now())) && !engine.is_closed() {
-            return Durable::failed(engine, DurableError::SessionOver);
+            return Durable::of(engine, Err(DurableError::SessionOver));
         }
+        let has_left = |lease: &(Key, u64)| engine.shards().is_exported(lease.0);
         // One that has moved here is not taken off the list by its release.
         let is_live = |&(key, token): &(Key, u64)| {
             engine
@@ -217,18 +222,16 @@ impl<'m> Session<'m> {
                 .owned_until(&engine.name(key, token))
                 .is_some()
         };
-        leases.retain(|lease| {
-            !moved.contains(lease) || !engine.shards().is_exported(lease.0) && is_live(lease)
-        });
-        if leases.is_empty() {
-            // The caller is told to ask the node that has them now.
-            leases.extend(
-                moved
-                    .iter()
-                    .find(|(key, _)| engine.shards().is_exported(*key)),
-            );
+        leases.retain(|lease| !moved.contains(lease) || is_live(lease) || has_left(lease));
+        if self.is_by_id && !engine.forward().is_on() && !leases.iter().all(has_left) {
+            leases.retain(|lease| !has_left(lease));
         }
-        Durable::new(engine, &leases, self.core.deadline())
+        Durable::of_guard(
+            engine,
+            &leases,
+            self.core.deadline(),
+            (Member::Guard(BY_TOKEN), Losses::AreSkipped),
+        )
     }
 
     /// Makes the session and all its leases last for the TTL from now, and returns the new

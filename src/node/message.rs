@@ -7,7 +7,7 @@
 //! | fingerprint of the cluster | `u128` |
 //! | the caller's node, and the number of the call there | two `u64` |
 //! | a call | 0, lock, position as a string, operation, holder, steps |
-//! | (operation) | 0 check; 1 renew, TTL; 2 weaken, mode; 3 release; 4 the same after a panic; 5 close; 6 the same after a panic; 7 prepare; 8 commit; 9 abort, option of owner `u64`; 10 roll back, two `u64`; 11 detach |
+//! | (operation) | 0 check; 1 renew, TTL; 2 weaken, mode; 3 release; 4 the same after a panic; 5 close; 6 the same after a panic; 7 prepare; 8 commit; 9 abort, option of owner `u64`; 10 roll back, two `u64`; 11 detach; 12 wait until durable |
 //! | (holder) | 0 a guard, its entry `u64` (all bits set for the whole lease); 1 an owner; 2 a session, id; 3 a transaction, id, TTL, option of age `u64` |
 //! | or an answer | 1 held, remaining `u64`; 2 over; 3 aborted, option of owner `u64`. Then an option of the next position, and an option of a stamp (two `u64`) |
 //! | or no answer yet | 4 |
@@ -101,6 +101,7 @@ impl Writer {
             Op::Release { unclean } => self.put([3 + u8::from(unclean)]),
             Op::Close { unclean } => self.put([5 + u8::from(unclean)]),
             Op::Detach => self.put([11]),
+            Op::Durable => self.put([12]),
             Op::Prepare => self.put([7]),
             Op::Commit => self.put([8]),
             Op::Abort(by) => {
@@ -174,6 +175,7 @@ impl Reader<'_> {
             [code @ (3 | 4)] => Op::Release { unclean: code == 4 },
             [code @ (5 | 6)] => Op::Close { unclean: code == 6 },
             [11] => Op::Detach,
+            [12] => Op::Durable,
             [7] => Op::Prepare,
             [8] => Op::Commit,
             [9] => Op::Abort(self.owner()?),

@@ -28,6 +28,7 @@ pub use self::served::Served;
 pub use self::shard::Shard;
 use crate::engine::{NodeHandler, ShardCounts};
 use crate::error::{AcquireError, BuildError};
+pub use crate::manager::{Durable, Flush};
 use crate::manager::{Lease, LockManager};
 pub use crate::routing::{NotServed, Routing, ShardError, ShardState, Span};
 use crate::routing::{Record, SlotGate};

@@ -248,7 +248,7 @@ impl fmt::Display for ShardError {
                 f,
                 "no shard can have the content of this export or delta ({reason}): have its node make it again"
             ),
-            Self::NotADelta => f.write_str("the bytes are no delta: pass those of `Journal::cut` or `Journal::snapshot`"),
+            Self::NotADelta => f.write_str("the bytes are not what this call reads: pass those of `Journal::cut` to `apply`, and those of `snapshot` to `install`"),
             Self::Gap { span, epoch, number } => write!(
                 f,
                 "the journal lacks what comes before delta {number} of epoch {epoch} for {span}: apply the entries of \

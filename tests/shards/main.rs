@@ -9,7 +9,7 @@ mod following;
 mod frozen;
 mod index;
 mod journal;
-mod journal_faults;
+
 mod limits;
 mod losses;
 mod names;

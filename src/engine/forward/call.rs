@@ -50,6 +50,8 @@ pub(crate) enum Op {
     },
     /// The guard is given up, and its lock stays.
     Detach,
+    /// Like a check, but it is answered when the lease is durable. A shard without a journal promises no time.
+    Durable,
     Prepare,
     Commit,
     Abort(Option<OwnerId>),
@@ -187,7 +189,7 @@ impl Answers {
     }
 
     /// Counts the verdicts that are missing against that lock, and waits for them no longer.
-    pub(super) fn give_up(&self, lock: LockName) {
+    pub(crate) fn give_up(&self, lock: LockName) {
         let mut state = self.0.lock();
         state.given_up = Some(lock);
         let waker = state.waker.take();

@@ -423,7 +423,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         let mut calls = self.engine.outbox.calls.lock();
         let is_useless = |pending: &Pending| match pending.call.op {
             _ if time.after(pending.heard, PATIENCE) <= tick => true,
-            Op::Check | Op::Prepare => pending.answers.strong_count() == 0,
+            Op::Check | Op::Prepare | Op::Durable => pending.answers.strong_count() == 0,
             Op::Renew(ttl) => time.after(time.tick_of(pending.asked), ttl) <= tick,
             _ => false,
         };

@@ -44,13 +44,13 @@ impl<L: Layout> ForwardHandler<'_, L> {
     pub(super) fn receive_if_here(self, call: &Call) -> Option<Verdict> {
         let (engine, time) = (self.engine, &self.engine.time);
         let routes = engine.shards().node()?.routes;
-        let mut journal = None;
+        let (mut journal, mut lasts_until) = (None, 0);
         let verdict = engine.shards().calling(|| {
             let map = routes.map();
             let is_here = |state| matches!(state, ShardState::Open | ShardState::Frozen);
             let record = map.find(&call.position);
             let record = record.filter(|it| is_here(it.gate.state()) && it.exported_for == 0)?;
-            journal = Log::of(record).filter(|_| call.op == Op::Prepare);
+            journal = Log::of(record).filter(|_| matches!(call.op, Op::Prepare | Op::Durable));
             let own = time.has_shard_terms().then(|| record.term());
             let term = time.safe_tick().min(own.unwrap_or(ENDLESS));
             let next = (routes.routing == Routing::Ranges && !record.span.end().is_empty())
@@ -64,26 +64,35 @@ impl<L: Layout> ForwardHandler<'_, L> {
                 self.prolong_unconfirmed(call);
                 return Some(Verdict::Later);
             }
-            let left = |until: u64| time.nanos_until(until.min(term).min(time.last_tick()), now);
+            let safe = match (call.op, &journal) {
+                (Op::Durable, Some(_)) => time.last_tick(),
+                (Op::Durable, None) => 0,
+                _ => term.min(time.last_tick()),
+            };
+            let left = |until: u64| time.nanos_until(until.min(safe), now);
             let stamp = self.stamp(call);
             let done = |until: Result<u64, Failure>| Verdict::Done {
                 left: until.map(left),
                 next,
                 stamp,
             };
-            Some(self.apply_once(call).map_or(Verdict::Later, done))
+            let applied = self.apply_once(call);
+            lasts_until = applied.and_then(Result::ok).unwrap_or(0);
+            Some(applied.map_or(Verdict::Later, done))
         })?;
-        // A `prepare` is answered when it is durable. Its sender asks again until then.
-        match (journal.zip(engine.journals()), call.member, &verdict) {
-            (
-                Some((log, journals)),
-                Member::Transaction { id, .. },
-                Verdict::Done { left: Ok(_), .. },
-            ) if !journals.check_prepared(&log, id, call.lock.0, &call.position) => {
-                Some(Verdict::Later)
+        let Some((log, journals)) = journal.zip(engine.journals()).filter(|_| lasts_until > 0)
+        else {
+            return Some(verdict);
+        };
+        // These two calls are answered when they are durable. Their senders ask again until then.
+        let is_durable = match (call.op, call.member) {
+            (Op::Prepare, Member::Transaction { id, .. }) => {
+                journals.check_prepared(&log, id, call.lock.0, &call.position)
             }
-            _ => Some(verdict),
-        }
+            (Op::Durable, _) => journals.check_lease(&log, call.lock, lasts_until, &call.position),
+            _ => true,
+        };
+        Some(if is_durable { verdict } else { Verdict::Later })
     }
 
     /// Read before the lock is checked. There is none while an intervention is under way.

@@ -43,7 +43,7 @@ pub(crate) struct Log {
 #[derive(Debug, Default)]
 pub(super) struct State {
     pub(super) images: SpanMap<Image>,
-    /// The spans that have left this log, with their last epochs here, or 0 if they had none. Their late deltas are ignored.
+    /// The spans that have left this log, with their last epochs here. Their late deltas are ignored.
     forgotten: SpanMap<u64>,
     /// The versions of the deltas that could not be applied.
     gaps: SpanMap<Version>,
@@ -86,10 +86,11 @@ pub(crate) struct Summary {
     pub(crate) is_led: bool,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// Of a section with several parts, the greatest counts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Outcome {
-    Applied,
     Ignored,
+    Applied,
     Gap,
 }
 
@@ -182,7 +183,7 @@ impl State {
     /// Whether all of the span has left this log, with that epoch.
     fn has_left(&self, span: &Span, epoch: u64) -> bool {
         let forgotten = self.forgotten.overlapping(span);
-        let left = forgotten.filter(|(_, last)| *last == 0 || *last >= epoch);
+        let left = forgotten.filter(|(_, last)| *last >= epoch);
         span.without_all(left.map(|(own, _)| own)).is_empty()
     }
 
@@ -196,7 +197,7 @@ impl State {
     fn apply(&mut self, mut section: Section, offset: i128, routes: &Routes) -> Outcome {
         match std::mem::replace(&mut section.start, Start::Previous) {
             Start::Previous => self.apply_next(section, offset, routes),
-            Start::Bases(bases) => self.apply_first(section, &bases, offset, routes),
+            Start::Bases(bases) => self.apply_first(&section, &bases, offset, routes),
             Start::Empty => self.apply_snapshot(section, offset, routes),
             Start::Forgotten => {
                 let known = self.images.spans_in(&section.span);
@@ -242,6 +243,38 @@ impl State {
 
     fn apply_first(
         &mut self,
+        section: &Section,
+        bases: &[Base],
+        offset: i128,
+        routes: &Routes,
+    ) -> Outcome {
+        // A part may have left this log since the cut.
+        let has_left = |(span, last): &&(Span, u64)| {
+            let is_continued =
+                |base: &Base| base.span.overlaps(span) && base.version.epoch <= *last;
+            *last >= section.version.epoch || bases.iter().any(is_continued)
+        };
+        let left = self.forgotten.overlapping(&section.span).filter(has_left);
+        let mut outcome = Outcome::Ignored;
+        for span in section.span.without_all(left.map(|(span, _)| span)) {
+            let within = |base: &Base| {
+                Some(Base {
+                    span: base.span.within(&span)?,
+                    ..*base
+                })
+            };
+            let bases: Vec<_> = bases.iter().filter_map(within).collect();
+            let part = Section {
+                span,
+                ..section.clone()
+            };
+            outcome = outcome.max(self.begin_epoch(part, &bases, offset, routes));
+        }
+        outcome
+    }
+
+    fn begin_epoch(
+        &mut self,
         section: Section,
         bases: &[Base],
         offset: i128,
@@ -251,7 +284,6 @@ impl State {
         if parts
             .iter()
             .any(|part| part.version.epoch >= section.version.epoch)
-            || self.forgotten_epoch(&section.span) >= section.version.epoch
         {
             return Outcome::Ignored;
         }
@@ -268,19 +300,11 @@ impl State {
         {
             return Outcome::Ignored;
         }
-        let missing: Vec<_> = bases
+        if bases
             .iter()
-            .flat_map(|base| {
-                let spans = compare(base, &parts, Version::eq).into_iter();
-                spans.map(|span| self.has_left(&span, base.version.epoch))
-            })
-            .collect();
-        if !missing.is_empty() {
-            return if missing.into_iter().all(|has_left| has_left) {
-                Outcome::Ignored
-            } else {
-                Outcome::Gap
-            };
+            .any(|base| !compare(base, &parts, Version::eq).is_empty())
+        {
+            return Outcome::Gap;
         }
         let mut image = Image::default();
         for base in bases {
@@ -316,6 +340,12 @@ impl State {
             self.put(part, within);
         }
         Outcome::Applied
+    }
+
+    fn stop_leading_all(&mut self) -> Vec<Span> {
+        let spans = self.led.iter().map(|(span, _)| span.clone()).collect();
+        (self.led, self.new, self.in_flight) = Default::default();
+        spans
     }
 
     /// Stops leading the shards that overlap the span, and returns them.
@@ -499,20 +529,41 @@ impl<L: Layout> JournalHandler<'_, L> {
             state.forget(&own, image.version.epoch);
         }
         state.gaps.take(span, |known, _| *known);
-        state.forget(span, 0);
+
         drop(state);
         log.wake_cutters();
+        self.node.close_led(log, &led)
+    }
+
+    /// Puts a snapshot in place of all that the journal has, and closes the shards that it leads.
+    pub(crate) fn install(self, log: &Arc<Log>, snapshot: Delta) -> Result<(), ShardError> {
+        let is_whole = |section: &Section| matches!(section.start, Start::Empty | Start::Forgotten);
+        if snapshot.source != (0, 0) || !snapshot.sections.iter().all(is_whole) {
+            return Err(ShardError::NotADelta);
+        }
+        snapshot
+            .sections
+            .iter()
+            .try_for_each(|section| self.check(section))?;
+        let _postponed = postpone();
+        let mut state = log.state.lock();
+        let led = state.stop_leading_all();
+        (state.images, state.forgotten, state.gaps) = Default::default();
+        let now = i128::from(self.engine.time.precise_now());
+        for section in snapshot.sections {
+            let offset = now - i128::from(section.time);
+            state.apply(section, offset, self.node.routes);
+        }
+        self.purge_later(log, &mut state, None);
+        drop(state);
         self.node.close_led(log, &led)
     }
 
     /// Closes all shards that the journal leads.
     pub(crate) fn resign(self, log: &Arc<Log>) -> Result<(), ShardError> {
         let _postponed = postpone();
-        let mut state = log.state.lock();
-        let spans: Vec<_> = state.led.iter().map(|(span, _)| span.clone()).collect();
-        (state.led, state.new, state.in_flight) = Default::default();
-        drop(state);
-        self.node.close_led(log, &spans)
+        let led = log.state.lock().stop_leading_all();
+        self.node.close_led(log, &led)
     }
 
     /// Called when these shards have taken the place of those in `whole`.

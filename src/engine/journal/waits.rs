@@ -13,17 +13,18 @@
 //! A wait enters the inbox under the read lock of the map. A shard closes under its write lock, and *then* fails its waits.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
 use super::JournalHandler;
 use super::delta::{Header, Holder, shifted};
+use super::image::Image;
 use super::log::{Log, State};
 use crate::queue::{LockName, Phase};
 use crate::routing::{NotServed, ShardState, Span};
 use crate::sync::Mutex;
-use crate::sync::wake::{postpone, wake_all};
+use crate::sync::wake::{discard, postpone, wake_all};
 use crate::table::Layout;
 use crate::types::{HolderId, Key};
 
@@ -59,7 +60,19 @@ pub(super) struct Wait {
     /// The tick at which it began.
     since: u64,
     wanted: Vec<Wanted>,
-    commit: Arc<Commit>,
+    /// Its caller may have dropped it.
+    commit: Weak<Commit>,
+}
+
+impl Wait {
+    /// The caller wakes the result.
+    fn answer(&self, result: Result<u64, Undurable>) -> Option<Waker> {
+        let commit = self.commit.upgrade()?;
+        let waker = commit.answer(result);
+        // The last reference drops a waker, which must not happen under a lock.
+        discard(vec![commit]);
+        waker
+    }
 }
 
 impl Commit {
@@ -119,7 +132,7 @@ impl Log {
         inbox.waits.retain(|wait| {
             let closed = wait.wanted.iter().find(|(own, _)| own.overlaps(span));
             let failure = closed.map(|&(_, lock)| Undurable::NotServed(refusal, lock));
-            wakers.extend(failure.and_then(|why| wait.commit.answer(Err(why))));
+            wakers.extend(failure.and_then(|why| wait.answer(Err(why))));
             failure.is_none()
         });
         drop(inbox);
@@ -177,11 +190,29 @@ impl<L: Layout> JournalHandler<'_, L> {
         let is_active = core.state.lock().phase == Phase::Active;
         let is_durable = log.state.lock().images.find(position).is_some_and(|(_, image)| {
             let header = image.records.get(&holder).map(|record| &record.header);
-            image.deadline(lock).is_some_and(|known| shifted(known, image.offset) >= deadline)
+            lasts(image, lock, deadline)
                 && matches!(header, Some(&Header::Transaction { phase, .. }) if is_active || phase != Phase::Active)
         });
         if !is_durable {
             self.note_transaction(&core, [lock]);
+        }
+        is_durable
+    }
+
+    /// The same for a lease that has to last until that tick.
+    pub(in crate::engine) fn check_lease(
+        self,
+        log: &Log,
+        lease: LockName,
+        until: u64,
+        position: &[u8],
+    ) -> bool {
+        let until = self.engine.time.nanos_until(until, 0);
+        let is_durable = (log.state.lock().images.find(position))
+            .is_some_and(|(_, image)| lasts(image, lease, until));
+        if !is_durable {
+            log.inbox.lock().add_keys([lease.0]);
+            log.wake_cutters();
         }
         is_durable
     }
@@ -233,7 +264,12 @@ impl<L: Layout> JournalHandler<'_, L> {
             if inbox.is_stalled {
                 commit.answer(Err(Undurable::Stalled));
             } else {
-                let (round, commit) = (inbox.rounds + 1, Arc::clone(&commit));
+                let (round, commit) = (inbox.rounds + 1, Arc::downgrade(&commit));
+                if inbox.waits.len() == inbox.waits.capacity() {
+                    inbox.waits.retain(|wait| wait.commit.strong_count() > 0);
+                    let room = inbox.waits.len();
+                    inbox.waits.reserve(room);
+                }
                 inbox.waits.push_back(Wait {
                     round,
                     since,
@@ -254,13 +290,14 @@ impl<L: Layout> JournalHandler<'_, L> {
 
     /// Fails the waits whose time is up, and sets an alarm for the next one.
     fn watch_waits(self, log: &Arc<Log>) {
+        let _postponed = postpone();
         let (time, mut wakers) = (&self.engine.time, vec![]);
         let (tick, mut inbox) = (time.tick_of(time.now()), log.inbox.lock());
         let timeout = inbox.timeout;
         let due = |wait: &Wait| time.after(wait.since + 1, timeout);
         while inbox.waits.front().is_some_and(|wait| due(wait) <= tick) {
             let wait = inbox.waits.pop_front();
-            wakers.extend(wait.and_then(|wait| wait.commit.answer(Err(Undurable::Stalled))));
+            wakers.extend(wait.and_then(|wait| wait.answer(Err(Undurable::Stalled))));
             inbox.is_stalled = true;
         }
         let next = inbox.waits.front().map(due);
@@ -297,10 +334,15 @@ impl<L: Layout> JournalHandler<'_, L> {
             let result = wanted.try_fold(u64::MAX, |until, wanted| {
                 Ok(until.min(judge(state, wanted, now)?))
             });
-            wait.commit.answer(result)
+            wait.answer(result)
         };
         wake_all(waits.into_iter().filter_map(answer).collect());
     }
+}
+
+fn lasts(image: &Image, lock: LockName, until: u64) -> bool {
+    let deadline = image.deadline(lock);
+    deadline.is_some_and(|deadline| shifted(deadline, image.offset) >= until)
 }
 
 /// Until when the images have a lock.

@@ -88,6 +88,11 @@
 //! | `a_lease_is_never_told_to_be_over_while_its_shard_thaws` | a thaw against a call by token (I3) | the call is not repeated although the gate has opened meanwhile |
 //! | `a_close_finds_a_waiter_for_a_free_key_in_the_index` | the index of keys by shard | the index is read without a wait for the locks of queues; a lone mark does not note its key |
 //! | `a_close_finds_the_first_lock_of_a_space` | the regions of spaces | the region is added after the gate is read |
+//! | `a_change_is_in_a_cut_or_noted_for_the_next` | notes against cuts (rule O) | a cut does not raise the bucket's version, or does not look again afterwards (in 20,000 runs); it drops the last note of a ring |
+//! | `a_hand_over_is_in_a_cut_or_noted_for_the_next` | the same with a queue | the key is noted before its queue is locked |
+//! | `a_heartbeat_is_in_a_cut_or_noted_for_the_next` | the same with a session | a cut reads the deadline before the session's book |
+//! | `a_durable_lock_outlives_the_close_of_its_shard` | a wait for a commit, against a close | the journal learns of the close after the leases have ended (in 20,000 runs) |
+//! | `no_cut_falls_between_a_range_and_its_upgrade` | a cut of a space | its notes are taken before the space is locked |
 
 mod blocks;
 mod deferred;

@@ -7,8 +7,8 @@ use super::{Lease, bad_ttl, release_error, renew_error};
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, Failure, Member, Op, Unreleased};
 use crate::error::{ReleaseError, RenewError};
-use crate::manager::Durable;
 use crate::manager::away::{self, Sent, Wait, blocking};
+use crate::manager::durable::{Durable, Losses};
 use crate::queue::LockName;
 use crate::table::{Handle, Wide};
 use crate::types::{FencingToken, Key, Mode, Timestamp};
@@ -226,9 +226,18 @@ impl Lease<'_> {
     ///
     /// Await the result, or call its `wait`. It gives the time until which the lease is safe, whichever node fails.
     pub fn durable(&self) -> Durable {
-        // One that is over has no deadline here. The journal says why.
-        let deadline = self.current_deadline().unwrap_or(self.known_deadline());
-        Durable::new(self.engine.get(), &[self.lock_name()], deadline)
+        let engine = self.engine.get();
+        // One that is over or has left has no deadline here. The journal or the next node answers for it.
+        let deadline = engine
+            .shards()
+            .for_holder(self.key, || self.current_deadline());
+        let deadline = deadline.flatten().unwrap_or(u64::MAX);
+        Durable::of_guard(
+            engine,
+            &[self.lock_name()],
+            deadline,
+            (self.member(), Losses::Fail),
+        )
     }
 }
 

@@ -157,7 +157,8 @@ impl Journaled {
                 self.adopted.insert(span.clone(), adoption);
                 Order::Adopt {
                     span: span.clone(),
-                    snapshot: source.snapshot_of(span),
+                    // With a span that does not fit the routing, the writer fails on these bytes, and the member stops.
+                    snapshot: source.snapshot_of(span).unwrap_or_default(),
                     is_stored,
                 }
             };
@@ -212,7 +213,10 @@ impl Journaled {
         let snapshots = records
             .iter()
             .map(|record| self.writer.journal.snapshot_of(&record.span));
-        blobs.send(store, snapshots.chain([Vec::new()]))
+        let snapshots: Vec<_> = snapshots
+            .collect::<Result<_, _>>()
+            .map_err(StoreError::refused)?;
+        blobs.send(store, snapshots.into_iter().chain([Vec::new()]))
     }
 }
 

@@ -160,7 +160,8 @@ pub(super) fn replay(
         match (*kind, rest.bytes()) {
             (APPLY, Some(bytes)) => journal.apply(bytes).map_err(|error| damaged(&error))?,
             (FORGET, Some(bytes)) => {
-                journal.forget(decode_span(bytes).ok_or_else(|| damaged(&"a span is damaged"))?);
+                let span = decode_span(bytes).ok_or_else(|| damaged(&"a span is damaged"))?;
+                journal.forget(span).map_err(|error| damaged(&error))?;
             }
             _ => return Err(damaged(&"a step is of an unknown kind")),
         }

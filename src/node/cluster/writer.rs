@@ -203,7 +203,7 @@ impl Writer {
         let mut flags = Vec::new();
         for order in orders {
             match order {
-                Order::Forget(span) => self.journal.forget(span),
+                Order::Forget(span) => self.journal.forget(span)?,
                 Order::Adopt {
                     span,
                     snapshot,
@@ -211,7 +211,7 @@ impl Writer {
                 } => {
                     change.forget(&span);
                     change.apply(&snapshot);
-                    self.journal.forget(span);
+                    self.journal.forget(span)?;
                     self.journal.apply(&snapshot)?;
                     flags.push(is_stored);
                 }

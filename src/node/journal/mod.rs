@@ -112,7 +112,7 @@ impl Journal {
         self.0.node.handler().journals()
     }
 
-    /// Applies a delta that has committed, or a [snapshot](Self::snapshot).
+    /// Applies a delta that has committed, or the [snapshot of a span](Self::snapshot_of).
     ///
     /// Call it on every replica, in the order of the log. On the leader this is what makes locks durable, and lets it cut again.
     /// A repeated delta changes nothing, and neither does one of a leader that has been replaced. If a delta of another leader
@@ -170,15 +170,15 @@ impl Journal {
 
     /// Waits until [`cut`](Self::cut) has a delta. Await the result, or call its `wait`.
     ///
-    /// A change that a caller waits for is cut at once, and any other within a few ticks of the node's clock.
+    /// A change that a caller waits for is cut at once, and any other within a few ticks of the node's clock. The wait does not end
+    /// when the journal resigns: drop the future, or give it a timeout.
     pub fn next(&self) -> NextDelta {
         NextDelta::new(self.clone())
     }
 
-    /// Returns all that was applied, for [`apply`](Self::apply) on a new replica, or in place of the deltas so far.
+    /// Returns all that was applied, for [`install`](Self::install). It takes the place of the deltas so far.
     ///
-    /// It reads no lock on the node, and stops no grant. Applying it never replaces a shard by an earlier version, and
-    /// drops none. So a replica that installs it in place of its state first [forgets](Self::forget) all spans.
+    /// It reads no lock on the node, and stops no grant.
     #[must_use]
     pub fn snapshot(&self) -> Vec<u8> {
         format::write(
@@ -187,22 +187,39 @@ impl Journal {
         )
     }
 
-    /// Returns the same for one span, to move it into another log.
-    #[must_use]
-    pub fn snapshot_of(&self, span: impl Into<Span>) -> Vec<u8> {
+    /// Puts a [snapshot](Self::snapshot) in place of all that was applied, and [resigns](Self::resign). Apply the later entries next.
+    ///
+    /// # Errors
+    ///
+    /// Those of [`apply`](Self::apply) for bytes that it can't read. [`NotADelta`](ShardError::NotADelta) also if they are a delta.
+    pub fn install(&self, snapshot: &[u8]) -> Result<(), ShardError> {
+        let snapshot = format::read(self.0.node.fingerprint, snapshot)?;
+        self.handler().install(&self.0.log, snapshot)
+    }
+
+    /// Returns what was applied in one span, to move it into another log. There it is an entry for [`apply`](Self::apply), which
+    /// replaces only what is earlier.
+    ///
+    /// # Errors
+    ///
+    /// [`BadSpan`](ShardError::BadSpan) if the span does not fit the routing.
+    pub fn snapshot_of(&self, span: impl Into<Span>) -> Result<Vec<u8>, ShardError> {
         let span = span.into();
-        let fits = self.0.node.routing.check(&span).is_ok();
-        let delta = fits.then(|| self.handler().snapshot(&self.0.log, Some(&span)));
-        format::write(self.0.node.fingerprint, &delta.unwrap_or_default())
+        self.0.node.routing.check(&span)?;
+        let snapshot = self.handler().snapshot(&self.0.log, Some(&span));
+        Ok(format::write(self.0.node.fingerprint, &snapshot))
     }
 
     /// Drops what was applied in a span that has left this log, and closes the shards that the journal leads there.
     ///
     /// Call it on every replica at the same place in the log. Late deltas for the span are ignored, and a later
     /// [`lead`](Self::lead) there needs a higher epoch than it had.
-    pub fn forget(&self, span: impl Into<Span>) {
-        // A span that does not fit the routing has nothing. Without memory for the sweep, a shard stays frozen.
-        let _ = self.handler().forget(&self.0.log, &span.into());
+    ///
+    /// # Errors
+    ///
+    /// [`BadSpan`](ShardError::BadSpan) if the span does not fit the routing.
+    pub fn forget(&self, span: impl Into<Span>) -> Result<(), ShardError> {
+        self.handler().forget(&self.0.log, &span.into())
     }
 
     /// Returns what was applied, in the order of the spans. Takes time in the number of locks.
@@ -266,7 +283,7 @@ impl Node {
             && state == ShardState::Unrouted
             && engine.spaces().of(raw).is_none()
         {
-            return Durable::failed(engine, DurableError::NotServed { state, epoch });
+            return Durable::of(engine, Err(DurableError::NotServed { state, epoch }));
         }
         let deadline = engine.transactions().deadline(raw, token.get());
         Durable::new(engine, &[(raw, token.get())], deadline.unwrap_or(u64::MAX))

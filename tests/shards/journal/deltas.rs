@@ -40,7 +40,7 @@ fn a_replica_that_has_missed_a_delta_leads_only_after_it_has_caught_up() {
         assert!(is_gap(follower.apply(&next)));
         assert!(is_gap(follower.lead(0..1, 2)));
         if by_snapshot {
-            follower.apply(&leader.snapshot()).unwrap();
+            follower.install(&leader.snapshot()).unwrap();
         } else {
             follower.apply(&missed).unwrap();
             assert!(is_gap(follower.lead(ALL, 2)));

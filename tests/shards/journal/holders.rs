@@ -225,6 +225,38 @@ fn a_session_lasts_as_long_as_it_was_told_and_stays_closed() {
 }
 
 #[test]
+fn a_guard_learns_from_the_next_leader_whether_its_renewal_is_durable() {
+    let group = Group::new(BY_CALLER, 0);
+    group.journals[0].lead(1, 1).unwrap();
+    let session = group[0].session(1, TTL).unwrap();
+    let _in_both = [0, 1].map(|slot| session.try_acquire(group[0].shard(slot).key("a")).unwrap());
+    let lease = group[0].shard(0).try_acquire("b", 1, TTL).unwrap();
+    group.commit(0);
+    group.take_over(1, 2);
+    group.net.pass(20, || ());
+    let deadlines = [session.keep_alive().unwrap(), lease.renew(TTL).unwrap()];
+    let ask = || {
+        let waits = [session.durable(), lease.durable()];
+        group.commit(0);
+        waits.map(|wait| wait.wait().map_err(|error| error.remedy()))
+    };
+    // This courier has no patience.
+    assert_eq!(ask(), [Err(Remedy::Retry); 2]);
+    group.commit(1);
+    assert_eq!(ask(), deadlines.map(Ok));
+    group[0].stop_forwarding();
+    assert_eq!(ask(), [Err(Remedy::Elsewhere); 2]);
+}
+
+#[test]
+fn a_lease_that_has_moved_to_a_shard_without_a_journal_is_not_durable() {
+    let group = Group::new(HASHED, ALL);
+    let lease = group[0].try_acquire("a", 1, TTL).unwrap();
+    group.net.hand_over(ALL, 0, 1);
+    assert_eq!(lease.durable().wait(), Err(DurableError::NoJournal));
+}
+
+#[test]
 fn a_set_is_in_the_journal_once_it_has_all_its_keys() {
     let group = Group::new(HASHED, ALL);
     let in_the_way = ["a", "b"].map(|key| group[0].try_acquire(key, 2, TTL).unwrap());

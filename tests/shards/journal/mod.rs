@@ -3,6 +3,7 @@
 mod deltas;
 mod holders;
 mod reshaping;
+mod snapshots;
 mod threads;
 mod waits;
 

@@ -46,8 +46,8 @@ fn a_half_moves_into_another_log_while_a_delta_of_the_whole_is_in_flight() {
     group[0].split(&left, &right, epochs.at(1)).unwrap();
     let others = [0, 1, 2].map(|at| Journal::new(&group[at]));
     for (old, new) in group.journals.iter().zip(&others) {
-        new.apply(&old.snapshot_of(&right)).unwrap();
-        old.forget(&right);
+        new.apply(&old.snapshot_of(&right).unwrap()).unwrap();
+        old.forget(&right).unwrap();
     }
     group.apply(&in_flight);
     group.commit(0);

@@ -296,7 +296,8 @@ impl Logs {
         if let Some(next) = next {
             let bytes = self.replicas[log][WITNESS]
                 .journal
-                .snapshot_of(span.clone());
+                .snapshot_of(span.clone())
+                .unwrap();
             self.append(next, Content::Arrival(bytes, self.as_of(log)));
         }
         self.append(log, Content::Forget(span));
@@ -470,8 +471,8 @@ impl Logs {
                 self.catch_up(*log, node);
                 let journal = &self.replicas[*log][node].journal;
                 assert_eq!(
-                    journal.snapshot_of(span.clone()).len(),
-                    empty.snapshot_of(span.clone()).len(),
+                    journal.snapshot_of(span.clone()).unwrap().len(),
+                    empty.snapshot_of(span.clone()).unwrap().len(),
                     "something is left in the journal (I9) of node {node}: {:?}",
                     journal.shards()
                 );
@@ -493,10 +494,7 @@ impl Content {
         match self {
             Self::Delta(proposal) => journal.apply(&proposal.bytes),
             Self::Arrival(bytes, _) => journal.apply(bytes),
-            Self::Forget(span) => {
-                journal.forget(span.clone());
-                Ok(())
-            }
+            Self::Forget(span) => journal.forget(span.clone()),
         }
     }
 }

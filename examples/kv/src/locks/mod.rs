@@ -150,8 +150,7 @@ impl Group {
     pub(crate) fn restore(&self, snapshot: &[u8]) -> Result<()> {
         let (restored, locks): (State, &[u8]) = postcard::from_bytes(snapshot)?;
         let mut state = self.state.lock();
-        self.journal.forget(&Keys::default());
-        self.journal.apply(locks)?;
+        self.journal.install(locks)?;
         *state = restored;
         Ok(())
     }

@@ -183,6 +183,12 @@ impl From<tenure::TokenError> for Refusal {
     }
 }
 
+impl From<tenure::node::ShardError> for Refusal {
+    fn from(error: tenure::node::ShardError) -> Self {
+        Self::Failed(error.to_string())
+    }
+}
+
 /// An error's remedy says what the client does next.
 macro_rules! refusals {
     ($($error:ident $(: $busy:pat)?),*) => {$(

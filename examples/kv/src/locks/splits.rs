@@ -61,8 +61,8 @@ impl Group {
         };
         let (keys, rows) = (state.shards.remove(index), std::mem::take(&mut state.rows));
         let (rows, kept) = rows.into_iter().partition(|(key, _)| keys.has(key));
-        let locks = self.journal.snapshot_of(&keys).into();
-        self.journal.forget(&keys);
+        let locks = self.journal.snapshot_of(&keys)?.into();
+        self.journal.forget(&keys)?;
         let epoch = RaftEpochs::new(state.epochs).at(term);
         let parcel = Parcel {
             keys,
