@@ -166,9 +166,9 @@ impl<L: Layout> Table<L> {
                 list.push(key_at(at));
             }
         }
-        let last = (head != tail).then(|| key_at(tail.wrapping_sub(1)));
+        let newest = (head != tail).then(|| key_at(tail.wrapping_sub(1)));
         notes.head.store(tail, Ordering::Release);
-        last
+        newest
     }
 
     /// Passes the notes of all threads to `deliver`. No other call of this takes notes before that has returned. May leave chores.

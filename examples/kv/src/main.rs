@@ -5,17 +5,17 @@ mod locks;
 mod proof;
 mod protocol;
 mod raft;
-
 mod rows;
 mod server;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 
 const USAGE: &str = "\
 Usage: tenure-kv                         kill a leader in the middle of a transaction
        tenure-kv kills N [--broken]      kill N nodes under load, and check all that was acknowledged
        tenure-kv bench [ROUNDS]          compare the journal with one log entry for each lock
-Option: --election-timeout MS            raise it on a slow machine";
+Options: --election-timeout MS           raise it on a slow machine
+         --sync-delay MS                 each sync of a log takes that much longer, as on a slow disk";
 
 #[tokio::main]
 async fn main() -> Result<()> {
@@ -24,19 +24,19 @@ async fn main() -> Result<()> {
         .extract_if(.., |argument| argument == "--broken")
         .count()
         > 0;
-    let mut election_timeout = 200;
-    if let Some(at) = arguments
-        .iter()
-        .position(|argument| argument == "--election-timeout")
-    {
+    let mut option = |name: &str, default: u64| {
+        let Some(at) = arguments.iter().position(|argument| argument == name) else {
+            return Ok(default);
+        };
         let value = arguments.drain(at..arguments.len().min(at + 2)).nth(1);
-        election_timeout = value
-            .and_then(|value| value.parse().ok())
-            .filter(|&value| value >= 20)
-            .context(USAGE)?;
-    }
-    let cluster =
-        |snapshot_interval| proof::Cluster::start(election_timeout, snapshot_interval, is_broken);
+        value.and_then(|value| value.parse().ok()).context(USAGE)
+    };
+    let timing = raft::Timing {
+        election_timeout: option("--election-timeout", 200)?,
+        sync_delay: option("--sync-delay", 0)?,
+    };
+    ensure!(timing.election_timeout >= 20, USAGE);
+    let cluster = |snapshot_interval| proof::Cluster::start(timing, snapshot_interval, is_broken);
     match arguments.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => proof::demo(cluster(500)?).await,
         ["kills", count] => proof::kills(cluster(500)?, count.parse().context(USAGE)?).await,
@@ -51,7 +51,7 @@ async fn main() -> Result<()> {
                     .map(|address| address.parse())
                     .collect::<Result<Vec<_>, _>>()?,
                 directory: directory.as_ref(),
-                election_timeout,
+                timing,
                 snapshot_interval: snapshot_interval.parse()?,
             };
             server::serve(options, is_broken).await

@@ -324,15 +324,16 @@ impl Image {
                 .locks
                 .retain(|&lock, _| part.deadline(lock).is_some() || self.deadline(lock).is_none());
             if !(had_locks && record.locks.is_empty() && record.released.is_empty()) {
+                part.listed
+                    .extend(record.locks.keys().map(|&(key, _)| (key, holder)));
                 part.add_record(holder, record);
             }
         }
         part
     }
 
+    /// The caller adds its locks to `listed`.
     fn add_record(&mut self, holder: Holder, other: Record) {
-        let keys = other.locks.keys().map(|&(key, _)| (key, holder));
-        self.listed.extend(keys);
         let record = match self.records.entry(holder) {
             Entry::Vacant(vacant) => vacant.insert(other),
             Entry::Occupied(known) => {
@@ -370,6 +371,10 @@ impl Image {
             std::mem::swap(&mut self.rows, &mut other.rows);
         }
         self.rows.extend(other.rows);
+        if self.listed.len() < other.listed.len() {
+            std::mem::swap(&mut self.listed, &mut other.listed);
+        }
+        self.listed.extend(other.listed);
         for (lock, mut range) in other.ranges {
             range.remaining = convert(range.remaining);
             match self.ranges.entry(lock) {

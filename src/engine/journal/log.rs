@@ -63,10 +63,11 @@ pub(super) struct State {
 #[derive(Debug, Default)]
 pub(super) struct Led {
     pub(super) epoch: u64,
-
-    /// Keep the names of the keys in its image, so that the note of a release finds the way (`routing/names.rs`).
-    pub(super) pins: HashMap<Key, Arc<str>, foldhash::fast::RandomState>,
+    pub(super) pins: Pins,
 }
+
+/// Keep the names of the keys in an image, so that the note of a release finds the way (`routing/names.rs`).
+pub(super) type Pins = HashMap<Key, Arc<str>, foldhash::fast::RandomState>;
 
 /// The delta of the last cut, until it is applied.
 #[derive(Debug)]

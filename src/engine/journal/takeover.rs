@@ -9,7 +9,7 @@ use std::time::Duration;
 use super::JournalHandler;
 use super::delta::{Header, Row, SessionState, convert_times};
 use super::image::{Image, Record};
-use super::log::{Led, Log};
+use super::log::{Led, Log, Pins};
 use super::notes::RangeChange;
 use crate::checkpoint::{Content, Kept, Saved, SavedRange, Terms};
 use crate::clock::limits::LONGEST_TTL;
@@ -24,6 +24,7 @@ use crate::types::{HolderId, Key};
 /// An export in the making.
 #[derive(Default)]
 struct Parts {
+    /// In the times of the image.
     now: u64,
     leases: Vec<Saved>,
     kept: Vec<Kept>,
@@ -48,31 +49,43 @@ impl<L: Layout> JournalHandler<'_, L> {
         let mut state = log.state.lock();
         state.check_gaps(span)?;
         self.node.check_epoch(epoch, state.forgotten_epoch(span))?;
-        let mut image = Image::default();
         for (_, part) in state.images.overlapping(span) {
             self.node.check_epoch(epoch, part.version.epoch)?;
-            image.absorb(part.within(span, routes), part.offset);
         }
-        let mut led = Led {
-            epoch,
-            ..Led::default()
-        };
+        let (now, mut joined) = (engine.time.now(), Image::default());
+        // The image of just that span is read in place, by its own times.
+        let own_now = |image: &Image| u64::try_from(i128::from(now) - image.offset).ok();
+        let whole = state
+            .images
+            .get(span)
+            .and_then(|image| Some((image, own_now(image)?)));
+        let (image, now) = whole.unwrap_or_else(|| {
+            for (_, part) in state.images.overlapping(span) {
+                joined.absorb(part.within(span, routes), part.offset);
+            }
+            (&joined, now)
+        });
+        let mut pins = Pins::default();
         let mut parts = Parts {
-            now: engine.time.now(),
+            now,
             ..Parts::default()
         };
         for (key, row) in image.rows() {
             let needs_name = routes.needs_name(key);
             let pin = needs_name.then(|| engine.shards().pin_slow(key, row.name.as_deref()));
-            led.pins.extend(pin.flatten().map(|pin| (key, pin)));
+            pins.extend(pin.flatten().map(|pin| (key, pin)));
             parts.add_row(key, row, needs_name);
         }
-        parts.add_ranges_and_holders(&image);
+        parts.add_ranges_and_holders(image);
         let (over, over_ranges) = (
             std::mem::take(&mut parts.over),
             std::mem::take(&mut parts.over_ranges),
         );
         let export = parts.finish(span, epoch)?;
+        let led = Led {
+            epoch,
+            ..Led::default()
+        };
         state.led.insert(span.clone(), led);
         state.new.insert(span.clone());
         state.takeovers += 1;
@@ -83,6 +96,9 @@ impl<L: Layout> JournalHandler<'_, L> {
         let mut state = log.state.lock();
         state.takeovers -= 1;
         if opened.is_ok() {
+            if let Some(led) = state.led.get_mut(span) {
+                led.pins = pins;
+            }
             let mut inbox = log.inbox.lock();
             inbox.add_keys(over);
             for (space, lock) in over_ranges {

@@ -21,7 +21,7 @@ use crate::queue::{LockName, Numbering};
 use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
 use crate::sync::Ordering;
 use crate::table::Layout;
-use crate::types::{HolderId, Key, Loss};
+use crate::types::{HolderId, Key, Loss, Mode};
 
 /// What the freeze of a shard has found. No other key of it can get a lease or a queue.
 #[derive(Debug, Default)]
@@ -363,7 +363,9 @@ impl<L: Layout> NodeHandler<'_, L> {
             return Err(ShardError::NoAuthority);
         }
         let pin = |(key, name): &(Key, Arc<[u8]>)| engine.shards().pin_slow(*key, Some(name));
-        let _pins: Vec<_> = export.names.iter().map(pin).collect();
+        // A takeover has pinned them.
+        let unpinned = export.names.iter().filter(|_| journal.is_none());
+        let _pins: Vec<_> = unpinned.map(pin).collect();
         // The leases are counted in a record of their own, which stays closed until all are there. Until
         // then it counts as exported, so that a guard of a lease that is coming back does not take it for lost.
         engine.shards.has_exported.store(true, Ordering::SeqCst);
@@ -402,7 +404,10 @@ impl<L: Layout> NodeHandler<'_, L> {
     fn open_imported(self, export: &Exported, journal: Option<&Arc<Log>>) {
         let (engine, span) = (self.engine, &export.span);
         let (transactions, sessions) = (engine.transactions(), engine.sessions());
-        let join = |saved| (saved, transactions.import(saved, span, &export.content));
+        let leases = export.content.leases.iter();
+        let permits = leases.filter(|it| matches!(it.mode, Mode::Permit { .. }));
+        let permits: Vec<_> = permits.map(Saved::place).collect();
+        let join = |saved| (saved, transactions.import(saved, span, &permits));
         let parts: Vec<_> = export.holders.transactions.iter().map(join).collect();
         let join = |saved| Some((saved, sessions.import(saved, span)?));
         let joined: Vec<_> = export.holders.sessions.iter().filter_map(join).collect();

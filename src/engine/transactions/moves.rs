@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use super::parts::check_not_aborted;
 use super::{Publishers, TransactionHandler};
-use crate::checkpoint::{Bounds, Content, Saved};
+use crate::checkpoint::{Bounds, Content};
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
 use crate::queue::{LockName, Part, Phase, Steps, TransactionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Layout;
-use crate::types::{FencingToken, HolderId, Mode};
+use crate::types::{FencingToken, HolderId};
 
 /// A transaction in an export.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -198,12 +198,13 @@ impl<L: Layout> TransactionHandler<'_, L> {
         })
     }
 
-    /// Joins a record to its transaction here. The leases are there, and the gate is still closed.
+    /// Joins a record to its transaction here. The leases are there, and the gate is still closed. `permits` has those
+    /// that are permits, in order.
     pub(in crate::engine) fn import(
         self,
         saved: &SavedTransaction,
         span: &Span,
-        content: &Content,
+        permits: &[LockName],
     ) -> Joined {
         let (time, home) = (&self.engine.time, self.with_guard(saved.id));
         let core = home
@@ -252,9 +253,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             // Only the record can say whether an earlier lock of the key was upgraded, or lost.
             state.locks.remove(&lock.0);
             state.list(*lock, positions.as_ref().or(Some(&shard)));
-            let lease = content.leases.binary_search_by_key(lock, Saved::place);
-            let is_permit = |at: usize| matches!(content.leases[at].mode, Mode::Permit { .. });
-            state.has_permit |= lease.is_ok_and(is_permit);
+            state.has_permit |= permits.binary_search(lock).is_ok();
             if let Some(part) = &mut state.part {
                 part.add_steps(lock.0, steps);
             }

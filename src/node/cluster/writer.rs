@@ -31,6 +31,11 @@ use crate::node::{Journal, ShardError, Span};
 /// The pause before an append is repeated. It doubles up to the worker's pause at rest.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 
+/// A longer delta has woken many callers. The writer lingers for a quarter of its append, so that their next locks share
+/// the next one. Otherwise they form two groups, and each waits for the append of the other.
+const CROWDED: usize = 1 << 10;
+const LONGEST_LINGER: Duration = Duration::from_micros(300);
+
 /// A member's journal, and what the worker and the writer tell each other.
 pub(super) struct Writer {
     pub(super) journal: Journal,
@@ -158,8 +163,13 @@ impl Writer {
                 Task::Delta(delta) => {
                     let mut change = begin_change();
                     change.apply(&delta);
+                    let begin = Instant::now();
                     if self.store(shared, store, &mut stream, &change) {
+                        let took = begin.elapsed();
                         self.journal.apply(&delta)?;
+                        if delta.len() > CROWDED {
+                            std::thread::sleep((took / 4).min(LONGEST_LINGER));
+                        }
                     } else {
                         in_flight = Some(delta);
                     }

@@ -88,7 +88,9 @@ fn of_two_leaders_with_one_epoch_only_the_first_in_the_log_stays() {
         group.journals[at].lead(ALL, 2).unwrap();
         group.journals[at].cut().unwrap()
     });
-    deltas.iter().for_each(|delta| group.apply(delta));
+    for delta in &deltas {
+        group.apply(delta);
+    }
     assert_eq!([0, 1, 2].map(|at| group[at].shards().len()), [0, 1, 0]);
     let stale = ShardError::StaleEpoch { epoch: 2, known: 2 };
     assert_eq!(group.journals[0].lead(ALL, 2), Err(stale));

@@ -116,25 +116,26 @@ fn a_lease_of_each_mode_keeps_its_token_and_its_time_through_two_takeovers() {
 
 #[test]
 fn each_change_of_a_lease_reaches_the_followers() {
-    let changes: [(&str, fn(&Node, tenure::Lease<'_>)); 9] = [
+    type Change = fn(&Node, tenure::Lease<'_>);
+    let changes: [(&str, Change); 9] = [
         ("renew", |_, lease| {
             lease.renew(2 * TTL).unwrap();
             let _ = lease.detach();
         }),
         ("renew by token", |node, lease| {
-            _ = node.renew(LONG_NAME, lease.detach(), 2 * TTL).unwrap()
+            node.renew(LONG_NAME, lease.detach(), 2 * TTL).unwrap();
         }),
         ("shorten", |node, lease| {
-            _ = node.set_ttl(LONG_NAME, lease.detach(), SECOND).unwrap()
+            node.set_ttl(LONG_NAME, lease.detach(), SECOND).unwrap();
         }),
         ("release", |_, lease| lease.release().unwrap()),
         ("drop", |_, lease| drop(lease)),
         ("release by token", |node, lease| {
-            node.release(LONG_NAME, lease.detach()).unwrap()
+            node.release(LONG_NAME, lease.detach()).unwrap();
         }),
         ("revoke", |node, _| _ = node.revoke(LONG_NAME).unwrap()),
         ("transfer", |node, lease| {
-            node.transfer(LONG_NAME, lease.detach(), 9).unwrap()
+            node.transfer(LONG_NAME, lease.detach(), 9).unwrap();
         }),
         ("downgrade", |_, mut lease| {
             lease.downgrade().unwrap();
@@ -224,16 +225,18 @@ fn takeovers_prolong_no_lock_whatever_the_clocks_show() {
     let journals = nodes.each_ref().map(Journal::new);
     let commit = |leader: usize| {
         while let Some(delta) = journals[leader].cut() {
-            journals
-                .iter()
-                .for_each(|journal| journal.apply(&delta).unwrap());
+            for journal in &journals {
+                journal.apply(&delta).unwrap();
+            }
         }
     };
     journals[0].lead(ALL, 1).unwrap();
     let token = hold(&nodes[0], "a");
     commit(0);
     for second in 1..=31 {
-        clocks.iter().for_each(|clock| clock.advance(SECOND));
+        for clock in &clocks {
+            clock.advance(SECOND);
+        }
         let leader = second % 3;
         journals[leader].lead(ALL, 1 + second as u64).unwrap();
         commit(leader);

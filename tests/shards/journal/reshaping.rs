@@ -59,9 +59,9 @@ fn a_half_moves_into_another_log_while_a_delta_of_the_whole_is_in_flight() {
         .unwrap();
     group[1].validate("z", durable[1]).unwrap();
     let first = others[1].cut().unwrap();
-    others
-        .iter()
-        .for_each(|journal| journal.apply(&first).unwrap());
+    for journal in &others {
+        journal.apply(&first).unwrap();
+    }
     assert!(hold(&group[1], "y") > hold(&group[0], "c"));
 }
 

@@ -19,9 +19,9 @@ fn at_rest_a_follower_has_the_locks_of_its_leader() {
             let nodes = [(); 2].map(|()| Node::new("test", routing).unwrap());
             let journals = nodes.each_ref().map(Journal::new);
             let apply = |delta: Vec<u8>| {
-                journals
-                    .iter()
-                    .for_each(|journal| journal.apply(&delta).unwrap())
+                for journal in &journals {
+                    journal.apply(&delta).unwrap();
+                }
             };
             journals[0].lead(&span, 1).unwrap();
             let running = AtomicUsize::new(3);
@@ -113,9 +113,9 @@ fn durable_locks_exclude_each_other_while_the_leader_changes_without_warning() {
             in_use[key].store(false, Ordering::SeqCst);
             count += 1;
             while is_durable() {
-                nodes
-                    .iter()
-                    .for_each(|node| _ = node.release(key as u64, token));
+                for node in &nodes {
+                    _ = node.release(key as u64, token);
+                }
             }
         }
     };
@@ -137,9 +137,9 @@ fn durable_locks_exclude_each_other_while_the_leader_changes_without_warning() {
             // The deltas of rival leaders commit in any order.
             if !log.is_empty() && random.bool() {
                 let delta = log.swap_remove(random.usize(..log.len()));
-                journals
-                    .iter()
-                    .for_each(|journal| journal.apply(&delta).unwrap());
+                for journal in &journals {
+                    journal.apply(&delta).unwrap();
+                }
             }
             thread::yield_now();
         }

@@ -87,7 +87,7 @@ fn the_next_delta_comes_for_each_kind_of_change() {
         &mut || {
             _ = transaction
                 .try_lock_range(&group[0].space("index"), .., Mode::Shared)
-                .unwrap()
+                .unwrap();
         },
     ];
     for change in changes {

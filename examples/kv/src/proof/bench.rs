@@ -95,7 +95,8 @@ async fn transact(
         for number in numbers {
             releases.extend(acquire(client, false, owner, number..number + 1).await?);
         }
-        return client.call_all(releases).await.map(drop);
+        client.call_all(releases).await?;
+        return Ok(());
     }
     let (id, mut key, mut token) = (fastrand::u64(..), String::new(), 0);
     for number in numbers {

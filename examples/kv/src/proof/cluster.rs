@@ -8,6 +8,7 @@ use tempfile::TempDir;
 use tokio::net::TcpSocket;
 
 use crate::client::Client;
+use crate::raft::Timing;
 use crate::server::bind;
 
 pub(super) const NODES: usize = 3;
@@ -21,11 +22,7 @@ pub(crate) struct Cluster {
 }
 
 impl Cluster {
-    pub(crate) fn start(
-        election_timeout: u64,
-        snapshot_interval: u64,
-        is_broken: bool,
-    ) -> Result<Self> {
+    pub(crate) fn start(timing: Timing, snapshot_interval: u64, is_broken: bool) -> Result<Self> {
         let directory = TempDir::with_prefix("tenure-kv-")?;
         let ports: Vec<_> = (0..NODES)
             .map(|_| bind((Ipv4Addr::LOCALHOST, 0).into()))
@@ -43,7 +40,8 @@ impl Cluster {
             command
                 .arg(snapshot_interval.to_string())
                 .args(addresses.iter().map(ToString::to_string));
-            command.args(["--election-timeout", &election_timeout.to_string()]);
+            command.args(["--election-timeout", &timing.election_timeout.to_string()]);
+            command.args(["--sync-delay", &timing.sync_delay.to_string()]);
             command
                 .args(is_broken.then_some("--broken"))
                 .stdin(Stdio::piped());

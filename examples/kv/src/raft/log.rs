@@ -10,6 +10,7 @@ use std::io::{self, Write};
 use std::ops::RangeBounds;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, mpsc};
+use std::time::Duration;
 
 use openraft::storage::{IOFlushed, RaftLogStorage};
 use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
@@ -93,7 +94,12 @@ pub(super) fn replace(path: &Path, bytes: &[u8]) -> io::Result<File> {
     Ok(file)
 }
 
-fn write(path: &Path, mut file: File, jobs: &mpsc::Receiver<Job>) -> io::Result<()> {
+fn write(
+    path: &Path,
+    mut file: File,
+    jobs: &mpsc::Receiver<Job>,
+    delay: Duration,
+) -> io::Result<()> {
     while let Ok(first) = jobs.recv() {
         let batch: Vec<Job> = [first].into_iter().chain(jobs.try_iter()).collect();
         let mut bytes = Vec::new();
@@ -106,6 +112,7 @@ fn write(path: &Path, mut file: File, jobs: &mpsc::Receiver<Job>) -> io::Result<
         }
         file.write_all(&bytes)?;
         file.sync_data()?;
+        std::thread::sleep(delay);
         for job in batch {
             (job.synced)();
         }
@@ -114,7 +121,7 @@ fn write(path: &Path, mut file: File, jobs: &mpsc::Receiver<Job>) -> io::Result<
 }
 
 impl Log {
-    pub(super) fn open(path: PathBuf) -> io::Result<Self> {
+    pub(super) fn open(path: PathBuf, sync_delay: Duration) -> io::Result<Self> {
         let bytes = if path.try_exists()? {
             fs::read(&path)?
         } else {
@@ -129,7 +136,7 @@ impl Log {
         let (writer, jobs) = mpsc::channel();
         std::thread::spawn(move || {
             // After a failed sync, nothing is known about the file.
-            if let Err(error) = write(&path, file, &jobs) {
+            if let Err(error) = write(&path, file, &jobs, sync_delay) {
                 eprintln!("can't write {}: {error}", path.display());
                 std::process::exit(1);
             }

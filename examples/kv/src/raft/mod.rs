@@ -42,10 +42,18 @@ pub(crate) struct Options<'o> {
     pub(crate) id: u64,
     pub(crate) addresses: &'o [SocketAddr],
     pub(crate) directory: &'o Path,
-    /// A follower stands for election after 1.5 to 2 times this many milliseconds without its leader.
-    pub(crate) election_timeout: u64,
+    pub(crate) timing: Timing,
     /// The number of entries between two snapshots.
     pub(crate) snapshot_interval: u64,
+}
+
+/// In milliseconds.
+#[derive(Clone, Copy)]
+pub(crate) struct Timing {
+    /// A follower stands for election after 1.5 to 2 times this without its leader.
+    pub(crate) election_timeout: u64,
+    /// Each sync of the log takes that much longer.
+    pub(crate) sync_delay: u64,
 }
 
 #[derive(Clone)]
@@ -65,10 +73,14 @@ impl Raft {
         number: usize,
         group: Arc<Group>,
     ) -> Result<Self> {
+        let Timing {
+            election_timeout,
+            sync_delay,
+        } = options.timing;
         let config = Config {
-            heartbeat_interval: options.election_timeout / 4,
-            election_timeout_min: options.election_timeout / 2,
-            election_timeout_max: options.election_timeout,
+            heartbeat_interval: election_timeout / 4,
+            election_timeout_min: election_timeout / 2,
+            election_timeout_max: election_timeout,
             install_snapshot_timeout: 10_000,
             max_payload_entries: 4096,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_interval),
@@ -81,7 +93,7 @@ impl Raft {
         };
         let file = |kind| options.directory.join(format!("{kind}-{number}"));
         let (log, machine) = (
-            Log::open(file("log"))?,
+            Log::open(file("log"), Duration::from_millis(sync_delay))?,
             Machine::open(file("snapshot"), group)?,
         );
         let peers = Peers {

@@ -265,7 +265,7 @@ fn only_a_journal_a_router_a_pin_or_a_vacant_shard_needs_format_2() {
         |map| {
             map.settings.has_journal = true;
             change_shard(map, 1, |record| {
-                record.phase = Phase::Recovering(session(3))
+                record.phase = Phase::Recovering(session(3));
             });
         },
         |map| map.members.get_mut(&session(7)).unwrap().only_routes = true,
