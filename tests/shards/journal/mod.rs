@@ -7,6 +7,8 @@ mod snapshots;
 mod threads;
 mod waits;
 
+use std::task::{Context, Poll, Waker};
+
 use tenure::node::Journal;
 use tenure::{DurableError, FencingToken, HolderId, Remedy, TransactionError};
 
@@ -152,6 +154,46 @@ fn each_change_of_a_lease_reaches_the_followers() {
             group.take_over(1, 2);
             assert_eq!(group[1].holders(LONG_NAME).unwrap(), before, "{name}");
         }
+    }
+}
+
+/// These take the short paths of a queue.
+#[test]
+fn each_sharer_of_a_crowd_and_each_waiter_that_is_served_reaches_the_followers() {
+    for group in Group::of_each_routing() {
+        let request = |owner: u64| group[0].acquire(LONG_NAME, owner, TTL);
+        let mut crowd = vec![];
+        for count in 1..=40 {
+            crowd.push(request(count as u64).mode(Mode::Shared).wait().unwrap());
+            group.commit(0);
+            assert_eq!(group.counts(), [count; 3]);
+        }
+        while crowd.pop().is_some() {
+            group.commit(0);
+            assert_eq!(group.counts(), [crowd.len(); 3]);
+        }
+
+        let mut lease = request(0).wait().unwrap();
+        let mut waiters: Vec<_> = (1..=5)
+            .map(|owner| Box::pin(request(owner).into_future()))
+            .collect();
+        let mut context = Context::from_waker(Waker::noop());
+        assert!(
+            waiters
+                .iter_mut()
+                .all(|waiter| waiter.as_mut().poll(&mut context).is_pending())
+        );
+        for waiter in &mut waiters {
+            group.commit(0);
+            drop(lease);
+            assert_eq!(group.commit(0).len(), 1);
+            let Poll::Ready(granted) = waiter.as_mut().poll(&mut context) else {
+                panic!("it is not served");
+            };
+            lease = granted.unwrap();
+        }
+        group.take_over(1, 2);
+        group[1].validate(LONG_NAME, lease.token()).unwrap();
     }
 }
 
