@@ -5,11 +5,12 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use anyhow::{Context, Result};
-use futures_util::future::{join_all, try_join_all};
+use futures_util::future::try_join_all;
 use tenure::node::{Node, Routing};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::locks::{Group, Store};
+use crate::proof::Caller;
 use crate::protocol::Status;
 use crate::raft::network::{Call, Connection};
 use crate::raft::{Options, Raft};
@@ -81,10 +82,10 @@ async fn converse(stream: TcpStream, store: Arc<Store>) -> Result<()> {
                 let (_, raft) = store.groups.get(group).context("no such group")?;
                 raft.answer(call, &mut caller).await?;
             }
-            Call::Requests(requests) => {
-                let replies =
-                    join_all(requests.into_iter().map(|request| store.answer(request))).await;
-                caller.send(&replies).await?;
+            Call::Requests(requests) => caller.send(&store.answer_all(requests).await).await?,
+            Call::Bench(round) => {
+                let rate = round.run(|| Caller::Task(Arc::clone(&store))).await?;
+                caller.send(&rate).await?;
             }
         }
     }

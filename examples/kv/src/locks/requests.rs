@@ -7,6 +7,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tenure::node::{Node, Span};
 use tenure::{AcquireError, FencingToken, HashSeed, HolderId, Key, Mode, Remedy, ToKey};
 use tokio::time::timeout;
@@ -26,7 +27,12 @@ pub(crate) struct Store {
 }
 
 impl Store {
-    pub(crate) async fn answer(&self, Request { key, action }: Request) -> Reply {
+    /// The requests run concurrently.
+    pub(crate) async fn answer_all(&self, requests: Vec<Request>) -> Vec<Reply> {
+        join_all(requests.into_iter().map(|request| self.answer(request))).await
+    }
+
+    async fn answer(&self, Request { key, action }: Request) -> Reply {
         if let Action::Split { group } | Action::Take { group, .. } = action {
             let unknown = Refusal::Failed(format!("there is no group {group}"));
             let (group, raft) = self.groups.get(group).ok_or(unknown)?;

@@ -16,7 +16,7 @@ pub(super) const NODES: usize = 3;
 pub(crate) struct Cluster {
     commands: Vec<Command>,
     processes: Vec<Child>,
-    addresses: Vec<SocketAddr>,
+    pub(super) addresses: Vec<SocketAddr>,
     _ports: Vec<TcpSocket>,
     _directory: TempDir,
 }

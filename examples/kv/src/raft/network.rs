@@ -20,6 +20,7 @@ use tokio::net::TcpStream;
 use super::Raft;
 use super::machine::Saved;
 use super::types::Types;
+use crate::proof::Round;
 use crate::protocol::Request;
 
 #[derive(Serialize, Deserialize)]
@@ -30,6 +31,8 @@ pub(crate) enum Call {
     },
     /// They run concurrently, and get one list of replies.
     Requests(Vec<Request>),
+    /// The node runs a round of the benchmark on its own tasks.
+    Bench(Round),
 }
 
 #[derive(Serialize, Deserialize)]
