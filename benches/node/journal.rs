@@ -214,7 +214,7 @@ fn takeovers(plan: &Plan) {
             let follower = Replica::new(Routing::Ranges);
             follower
                 .journal
-                .apply(&leader.journal.snapshot())
+                .apply(&leader.journal.snapshot().expect("no gap"))
                 .expect("a snapshot");
             let start = Instant::now();
             follower.journal.lead(&all, 2).expect("closed");

@@ -48,7 +48,10 @@ fuzz_target!(|input: &[u8]| {
             .map(|shard| (shard.span, shard.epoch, shard.number, shard.locks))
             .collect::<Vec<_>>()
     };
-    assert_eq!(follower.install(&leader.snapshot()), Ok(()));
+    let Ok(snapshot) = leader.snapshot() else {
+        return assert!(leader.lead(&all, nodes[0].max_epoch()).is_err(), "a gap");
+    };
+    assert_eq!(follower.install(&snapshot), Ok(()));
     assert_eq!(versions(&follower), versions(&leader));
 
     clock.advance(Duration::from_secs(u64::from(options >> 2)));

@@ -151,8 +151,11 @@ impl<L: Layout> JournalHandler<'_, L> {
         keys.sort_unstable();
 
         state.in_flight = Some(InFlight { spans, keys });
-        let source = (log.origin, state.cuts);
-        Some(Delta { source, sections })
+        Some(Delta {
+            source: (log.origin, state.cuts),
+            index: state.sequence.next(),
+            sections,
+        })
     }
 
     /// The first sections of the shards with a new epoch. They have no content, so that later cuts find an image to compare with.

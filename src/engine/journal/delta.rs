@@ -17,7 +17,15 @@ use crate::types::{HolderId, Key};
 pub(crate) struct Delta {
     /// The journal that has cut it, and the count of its cuts. Zeros in a snapshot.
     pub(crate) source: (u64, u64),
+    /// Its place in the log: see `sequence.rs`. Zero in the snapshot of a span.
+    pub(crate) index: u64,
     pub(crate) sections: Vec<Section>,
+}
+
+impl Delta {
+    pub(super) fn is_snapshot(&self) -> bool {
+        self.source == (0, 0)
+    }
 }
 
 /// The place of a delta in the history of a shard. Later ones are greater.

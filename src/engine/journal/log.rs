@@ -21,6 +21,7 @@ use super::cut::Round;
 use super::delta::{Base, Delta, Section, Start, Version, shifted};
 use super::image::Image;
 use super::notes::Inbox;
+use super::sequence::Sequence;
 use super::spans::SpanMap;
 use crate::routing::{NotServed, Record, Routes, ShardError, Span};
 use crate::sync::Mutex;
@@ -47,6 +48,7 @@ pub(super) struct State {
     forgotten: SpanMap<u64>,
     /// The versions of the deltas that could not be applied.
     gaps: SpanMap<Version>,
+    pub(super) sequence: Sequence,
     /// An alarm will purge the images.
     is_purging: bool,
     pub(super) led: SpanMap<Led>,
@@ -128,6 +130,11 @@ impl Log {
         self.wake_cutters();
     }
 
+    /// Keeps the journal from leading until it has applied another entry.
+    pub(crate) fn fail_to_read(&self, error: ShardError) {
+        self.state.lock().sequence.fail_to_read(error);
+    }
+
     /// Whether it leads a part of the span.
     pub(in crate::engine) fn leads(&self, span: &Span) -> bool {
         self.state.lock().led.overlapping(span).next().is_some()
@@ -149,6 +156,7 @@ impl State {
 
     /// Fails if a delta for the span was missed, and nothing has made up for it.
     pub(super) fn check_gaps(&self, span: &Span) -> Result<(), ShardError> {
+        self.sequence.check_gap()?;
         for (gap, version) in self.gaps.overlapping(span) {
             let wanted = gap.within(span).unwrap_or_else(|| gap.clone());
             let images = self.images.overlapping(&wanted);
@@ -382,21 +390,29 @@ fn gap_at(span: &Span, Version { epoch, number }: Version) -> ShardError {
 }
 
 impl<L: Layout> JournalHandler<'_, L> {
-    /// Applies a delta that has committed, or a snapshot. After a gap it still applies the other sections.
-    pub(crate) fn apply(self, log: &Arc<Log>, delta: Delta) -> Result<(), ShardError> {
-        for section in &delta.sections {
-            self.check(section)?;
-        }
+    /// Applies a delta that has committed, or a snapshot. It was made `age` nanoseconds ago, or earlier.
+    pub(crate) fn apply(self, log: &Arc<Log>, delta: Delta, age: u64) -> Result<(), ShardError> {
         let _postponed = postpone();
         let mut state = log.state.lock();
+        if !delta.is_snapshot() && delta.index > state.sequence.next() {
+            let first = delta.sections.first();
+            let first = first.ok_or_else(|| ShardError::malformed("it has no shard"))?;
+            let gap = gap_at(&first.span, first.version);
+            state.sequence.refuse(delta.index, gap.clone());
+            // The missing entry may have taken any of its shards over.
+            let led = state.stop_leading_all();
+            drop(state);
+            return self.node.close_led(log, &led).and(Err(gap));
+        }
+        state.sequence.advance(delta.index);
         // A reading that lags would take time off the locks.
-        let now = self.engine.time.precise_now();
+        let made = i128::from(self.engine.time.precise_now()) - i128::from(age);
         let is_own = delta.source.0 == log.origin;
         let is_awaited = is_own && delta.source.1 == state.cuts && state.in_flight.is_some();
         let (mut result, mut deposed) = (Ok(()), vec![]);
         for section in delta.sections {
             let (span, version) = (section.span.clone(), section.version);
-            let since_cut = i128::from(now) - i128::from(section.time);
+            let since_cut = made - i128::from(section.time);
             let outcome = state.apply(
                 section,
                 if is_own { 0 } else { since_cut },
@@ -437,7 +453,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         result.and(self.node.close_led(log, &deposed))
     }
 
-    fn check(self, section: &Section) -> Result<(), ShardError> {
+    /// Checks a section that was read from bytes, before it is applied or installed.
+    pub(crate) fn check(self, section: &Section) -> Result<(), ShardError> {
         let routing = self.node.routes.routing;
         routing
             .check(&section.span)
@@ -488,36 +505,42 @@ impl<L: Layout> JournalHandler<'_, L> {
         });
     }
 
-    /// The images within that span, or all.
-    pub(crate) fn snapshot(self, log: &Log, within: Option<&Span>) -> Delta {
+    /// All images. Fails after a gap, which a replica that installs them would not know of.
+    pub(crate) fn snapshot(self, log: &Log) -> Result<Delta, ShardError> {
         let (state, now) = (log.state.lock(), self.engine.time.now());
-        let Some(span) = within else {
-            let images = state.images.iter();
-            let images = images.map(|(own, image)| image.snapshot(own.clone(), now));
-            let forgotten = state.forgotten.iter();
-            let forgotten = forgotten.map(|&(ref own, epoch)| {
-                Section::new(
-                    own.clone(),
-                    Version { epoch, number: 0 },
-                    0,
-                    Start::Forgotten,
-                )
-            });
-            return Delta {
-                sections: images.chain(forgotten).collect(),
-                ..Delta::default()
-            };
-        };
+        state.sequence.check_gap()?;
+        for (span, _) in state.gaps.iter() {
+            state.check_gaps(span)?;
+        }
+        let images = state.images.iter();
+        let images = images.map(|(own, image)| image.snapshot(own.clone(), now));
+        let forgotten = state.forgotten.iter().map(|&(ref own, epoch)| {
+            let version = Version { epoch, number: 0 };
+            Section::new(own.clone(), version, 0, Start::Forgotten)
+        });
+        Ok(Delta {
+            index: state.sequence.applied(),
+            sections: images.chain(forgotten).collect(),
+            ..Delta::default()
+        })
+    }
+
+    /// The images within a span. Another log will lead them, so it fails where a takeover would.
+    pub(crate) fn snapshot_of(self, log: &Log, span: &Span) -> Result<Delta, ShardError> {
+        self.node.routes.routing.check(span)?;
+        let (state, now) = (log.state.lock(), self.engine.time.now());
+        state.check_gaps(span)?;
+        state.sequence.check_last_entry()?;
         let part = |(own, image): &(Span, Image)| {
             Some(match own.within(span)? {
                 part if part == *own => image.snapshot(part, now),
                 part => image.within(&part, self.node.routes).snapshot(part, now),
             })
         };
-        Delta {
+        Ok(Delta {
             sections: state.images.overlapping(span).filter_map(part).collect(),
             ..Delta::default()
-        }
+        })
     }
 
     /// Drops the images within a span, and closes the shards that the journal leads there.
@@ -539,17 +562,14 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// Puts a snapshot in place of all that the journal has, and closes the shards that it leads.
     pub(crate) fn install(self, log: &Arc<Log>, snapshot: Delta) -> Result<(), ShardError> {
         let is_whole = |section: &Section| matches!(section.start, Start::Empty | Start::Forgotten);
-        if snapshot.source != (0, 0) || !snapshot.sections.iter().all(is_whole) {
+        if !snapshot.is_snapshot() || !snapshot.sections.iter().all(is_whole) {
             return Err(ShardError::NotADelta);
         }
-        snapshot
-            .sections
-            .iter()
-            .try_for_each(|section| self.check(section))?;
         let _postponed = postpone();
         let mut state = log.state.lock();
         let led = state.stop_leading_all();
-        (state.images, state.forgotten, state.gaps) = Default::default();
+        (state.images, state.forgotten, state.gaps, state.sequence) = Default::default();
+        state.sequence.advance(snapshot.index);
         let now = i128::from(self.engine.time.precise_now());
         for section in snapshot.sections {
             let offset = now - i128::from(section.time);

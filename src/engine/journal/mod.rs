@@ -6,7 +6,7 @@
 //! |---|---|---|
 //! | note | `notes.rs`, `table/changes.rs` | a change of a key, a space or a holder is noted before its call returns |
 //! | cut | `cut.rs`, `holders.rs` | reads what was noted, compares it with the *image*, and makes a *delta* of the differences |
-//! | apply | `log.rs`, `image.rs` | each replica, the leader too, changes its image of the shard by a delta that has committed |
+//! | apply | `log.rs`, `sequence.rs`, `image.rs` | each replica, the leader too, changes its image of the shard by a delta that has committed |
 //! | wait | `waits.rs` | a caller learns that the image has its lock |
 //! | take over | `takeover.rs` | an image becomes an export, and is imported |
 //!
@@ -44,6 +44,7 @@ mod holders;
 mod image;
 mod log;
 mod notes;
+mod sequence;
 mod spans;
 mod takeover;
 mod waits;

@@ -48,6 +48,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         let (engine, routes) = (self.engine, self.node.routes);
         let mut state = log.state.lock();
         state.check_gaps(span)?;
+        state.sequence.check_last_entry()?;
         self.node.check_epoch(epoch, state.forgotten_epoch(span))?;
         for (_, part) in state.images.overlapping(span) {
             self.node.check_epoch(epoch, part.version.epoch)?;

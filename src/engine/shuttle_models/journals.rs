@@ -20,12 +20,12 @@ impl World {
     fn commit(&self, log: &Arc<Log>) {
         let journals = self.shards().journals();
         while let Some(delta) = journals.cut(log) {
-            assert_eq!(journals.apply(log, delta), Ok(()));
+            assert_eq!(journals.apply(log, delta, 0), Ok(()));
         }
     }
 
     fn image(&self, log: &Log) -> Delta {
-        self.shards().journals().snapshot(log, None)
+        self.shards().journals().snapshot(log).expect("no gap")
     }
 
     /// The tokens and deadlines that the image has for the key.
@@ -159,7 +159,7 @@ fn shuttle_no_cut_falls_between_a_range_and_its_upgrade() {
         let journals = world.shards().journals();
         for _ in 0..3 {
             if let Some(delta) = journals.cut(&log) {
-                assert_eq!(journals.apply(&log, delta), Ok(()));
+                assert_eq!(journals.apply(&log, delta, 0), Ok(()));
             }
             assert_eq!(world.image(&log).sections[0].ranges.len(), 1);
         }

@@ -4,12 +4,16 @@
 //! |---|---|
 //! | 1 | the format, which is 1 |
 //! | 1 | flags: 1 the change begins here, 2 it ends here, 4 it is a base |
+//! | 8 | a reading of the writer's clock from after the change was made, in nanoseconds, little-endian |
 //! | any | a change, or a piece of it |
 //! | 8 | the checksum of the record's number and of all before, as in `log.rs` |
 //!
 //! A change that is too long for one record takes several in a row, and counts when its last piece is there. A *base*
 //! begins with a snapshot of the whole journal. Its last piece removes all records before its first piece. A stream begins
 //! with a base.
+//!
+//! The readings tell a replay how long before the last record each change was made. Without them, a lock in an idle shard would
+//! get all of its TTL again at each crash.
 //!
 //! A change is a list of steps. Each is a byte for its kind, and bytes as in `format.rs`:
 //!
@@ -21,13 +25,13 @@
 use super::format::{Reader, decode_span, encode_span, flag, put_bytes};
 use super::log::checksum;
 use super::{MAX_VALUE, SessionId, Store, StoreError};
-use crate::node::{Journal, Node, Span};
+use crate::node::{Journal, Node, ShardError, Span};
 
 const FORMAT: u8 = 1;
 const BEGINS: u8 = 1;
 const ENDS: u8 = 2;
 const BASE: u8 = 4;
-const PIECE: usize = MAX_VALUE - 10;
+const PIECE: usize = MAX_VALUE - 18;
 
 const APPLY: u8 = 0;
 const FORGET: u8 = 1;
@@ -45,13 +49,13 @@ pub(super) struct Change {
 }
 
 impl Change {
-    pub(super) fn base(journal: &Journal) -> Self {
+    pub(super) fn base(journal: &Journal) -> Result<Self, ShardError> {
         let mut base = Self {
             bytes: Vec::new(),
             is_base: true,
         };
-        base.apply(&journal.snapshot());
-        base
+        base.apply(&journal.snapshot()?);
+        Ok(base)
     }
 
     pub(super) fn apply(&mut self, bytes: &[u8]) {
@@ -93,9 +97,10 @@ impl Stream {
     pub(super) fn write<E>(
         &mut self,
         change: &Change,
+        node: &Node,
         mut append: impl FnMut(u64, &[u8], u64) -> Result<(), E>,
     ) -> Result<(), E> {
-        let first = self.last + 1;
+        let (first, time) = (self.last + 1, node.locks.engine().time.precise_now());
         let mut pieces = change.bytes.chunks(PIECE).peekable();
         while let Some(piece) = pieces.next() {
             self.last += 1;
@@ -106,7 +111,7 @@ impl Stream {
             }
             let flags =
                 flag(BEGINS, self.last == first) | flag(ENDS, ends) | flag(BASE, change.is_base);
-            let mut record = [&[FORMAT, flags], piece].concat();
+            let mut record = [&[FORMAT, flags][..], &time.to_le_bytes(), piece].concat();
             record.extend(checksum(self.last, &record).to_le_bytes());
             append(self.last, &record, self.keep_from)?;
         }
@@ -125,8 +130,8 @@ pub(super) fn replay(
             "the journal of session {session} can't be read, so its shards are not served: {cause}"
         ))
     };
-    // All changes from the last base on, and the pieces of one that has not ended.
-    let (mut steps, mut unfinished) = (None::<Vec<u8>>, None::<Vec<u8>>);
+    // All changes from the last base on, with their times, and the pieces of one that has not ended.
+    let (mut changes, mut unfinished) = (Vec::new(), None::<Vec<u8>>);
     let mut last = 0;
     loop {
         let records = store.records(session, last)?;
@@ -135,10 +140,10 @@ pub(super) fn replay(
         }
         for (number, record) in records {
             let parsed = parse(number, &record).filter(|_| number > last);
-            let (flags, piece) =
+            let (flags, time, piece) =
                 parsed.ok_or_else(|| damaged(&format_args!("record {number} is damaged")))?;
             if number != last + 1 {
-                (steps, unfinished) = (None, None);
+                (changes, unfinished) = (Vec::new(), None);
             }
             last = number;
             if flags & BEGINS != 0 {
@@ -147,32 +152,47 @@ pub(super) fn replay(
             if let Some(change) = &mut unfinished {
                 change.extend_from_slice(piece);
             }
-            match (unfinished.take_if(|_| flags & ENDS != 0), &mut steps) {
-                (Some(base), _) if flags & BASE != 0 => steps = Some(base),
-                (Some(change), Some(steps)) => steps.extend(change),
+            match unfinished.take_if(|_| flags & ENDS != 0) {
+                Some(base) if flags & BASE != 0 => changes = vec![(time, base)],
+                Some(change) if !changes.is_empty() => changes.push((time, change)),
                 _ => {}
             }
         }
     }
-    let steps = steps.ok_or_else(|| damaged(&"records are missing"))?;
-    let (journal, mut rest) = (Journal::new(node), Reader(&steps));
-    while let Some(kind) = rest.0.split_off_first() {
-        match (*kind, rest.bytes()) {
-            (APPLY, Some(bytes)) => journal.apply(bytes).map_err(|error| damaged(&error))?,
-            (FORGET, Some(bytes)) => {
-                let span = decode_span(bytes).ok_or_else(|| damaged(&"a span is damaged"))?;
-                journal.forget(span).map_err(|error| damaged(&error))?;
-            }
-            _ => return Err(damaged(&"a step is of an unknown kind")),
-        }
+    let &(end, _) = changes
+        .last()
+        .ok_or_else(|| damaged(&"records are missing"))?;
+    let journal = Journal::new(node);
+    for (time, change) in changes {
+        carry_out(&journal, &change, end.saturating_sub(time)).map_err(|error| damaged(&error))?;
     }
     Ok(journal)
 }
 
-/// The flags and the piece.
-fn parse(number: u64, record: &[u8]) -> Option<(u8, &[u8])> {
-    let (summed, sum) = record.split_last_chunk()?;
-    let (&[format, flags], piece) = summed.split_first_chunk()?;
-    let is_known = format == FORMAT && flags <= BEGINS | ENDS | BASE;
-    (is_known && u64::from_le_bytes(*sum) == checksum(number, summed)).then_some((flags, piece))
+/// Does the steps of a change that was made `age` nanoseconds before the end of its stream.
+fn carry_out(journal: &Journal, change: &[u8], age: u64) -> Result<(), ShardError> {
+    let mut rest = Reader(change);
+    while let Some(kind) = rest.0.split_off_first() {
+        match (*kind, rest.bytes()) {
+            (APPLY, Some(bytes)) => journal.apply_aged(bytes, age)?,
+            (FORGET, Some(bytes)) => {
+                journal.forget(decode_span(bytes).ok_or(ShardError::Damaged)?)?
+            }
+            _ => return Err(ShardError::Damaged),
+        }
+    }
+    Ok(())
 }
+
+/// The flags, the time and the piece.
+fn parse(number: u64, record: &[u8]) -> Option<(u8, u64, &[u8])> {
+    let (summed, sum) = record.split_last_chunk()?;
+    let (&[format, flags], rest) = summed.split_first_chunk()?;
+    let (time, piece) = rest.split_first_chunk()?;
+    let is_known = format == FORMAT && flags <= BEGINS | ENDS | BASE;
+    let is_whole = u64::from_le_bytes(*sum) == checksum(number, summed);
+    (is_known && is_whole).then_some((flags, u64::from_le_bytes(*time), piece))
+}
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests;

@@ -133,13 +133,13 @@ impl Writer {
             let begin_change = || match &stream {
                 // It shares the append of the next steps, so that no caller waits for one more round trip.
                 Some(stream) if stream.needs_base() => Change::base(&self.journal),
-                _ => Change::default(),
+                _ => Ok(Change::default()),
             };
             match task {
                 Task::End => return Ok(()),
                 Task::Begin(next) => {
                     (session, stream) = (Some(next), Some(Stream::new(next)));
-                    if self.store(shared, store, &mut stream, &Change::base(&self.journal)) {
+                    if self.store(shared, store, &mut stream, &Change::base(&self.journal)?) {
                         self.desk.lock().begun = session;
                         shared.update(|_| ());
                     }
@@ -148,7 +148,7 @@ impl Writer {
                     let is_adoption = |order: &Order| matches!(order, Order::Adopt { .. });
                     let has_adoption = orders.iter().any(is_adoption);
                     let mut change = if has_adoption {
-                        begin_change()
+                        begin_change()?
                     } else {
                         Change::default()
                     };
@@ -161,7 +161,7 @@ impl Writer {
                     }
                 }
                 Task::Delta(delta) => {
-                    let mut change = begin_change();
+                    let mut change = begin_change()?;
                     change.apply(&delta);
                     let begin = Instant::now();
                     if self.store(shared, store, &mut stream, &change) {
@@ -245,7 +245,7 @@ impl Writer {
                     store.append_record(session, number, record, keep_from)
                 })
             };
-            stream.write(change, append).is_ok()
+            stream.write(change, &shared.node, append).is_ok()
         });
         stream.take_if(|_| !is_stored);
         is_stored

@@ -7,6 +7,7 @@
 //! |---|---|
 //! | fingerprint of the cluster | `u128` |
 //! | the journal that has cut it, and the count of its cuts; zeros in a snapshot | two `u64` |
+//! | its index in the log; zero in the snapshot of a span | `u64` |
 //! | sections | list of: span, version, time of the cut, start, list of rows, list of locks in spaces, list of holders |
 //! | (version) | epoch `u64`, number `u64` |
 //! | (start) | 0: the previous version; 1 and a list of bases; 2: nothing; 3: the span has left the log |
@@ -36,6 +37,7 @@ pub(super) fn write(fingerprint: u128, delta: &Delta) -> Vec<u8> {
     out.put(fingerprint.to_le_bytes());
     out.number(delta.source.0);
     out.number(delta.source.1);
+    out.number(delta.index);
     out.list(&delta.sections, Writer::section);
     out.finish()
 }
@@ -165,6 +167,7 @@ impl Reader<'_> {
     fn delta(&mut self) -> Option<Delta> {
         Some(Delta {
             source: (self.number()?, self.number()?),
+            index: self.number()?,
             sections: self.list(Self::section)?,
         })
     }

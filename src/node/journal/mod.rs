@@ -11,7 +11,7 @@ use std::time::Duration;
 pub use self::next::NextDelta;
 pub use self::raft::RaftEpochs;
 use super::{Node, NotServed, ShardError, ShardState, Span};
-use crate::engine::journal::{JournalHandler, Log};
+use crate::engine::journal::{Delta, JournalHandler, Log};
 use crate::error::DurableError;
 use crate::manager::{Durable, Flush};
 use crate::table::Wide;
@@ -122,13 +122,32 @@ impl Journal {
     ///
     /// # Errors
     ///
-    /// - [`NotADelta`](ShardError::NotADelta), [`Format`](ShardError::Format), [`Damaged`](ShardError::Damaged),
-    ///   [`Malformed`](ShardError::Malformed) or [`ForeignExport`](ShardError::ForeignExport). Nothing has changed. Do not lead
-    ///   before you have applied the right bytes.
-    /// - [`Gap`](ShardError::Gap) if an earlier delta of a shard is missing. The other shards are applied.
+    /// - [`NotADelta`](ShardError::NotADelta) for an entry of another kind. Nothing has changed.
+    /// - [`Format`](ShardError::Format), [`Damaged`](ShardError::Damaged),
+    ///   [`Malformed`](ShardError::Malformed) or [`ForeignExport`](ShardError::ForeignExport). No lock has changed. Apply the right
+    ///   bytes next: until then, [`lead`](Self::lead) fails in the same way.
+    /// - [`Gap`](ShardError::Gap) if an earlier delta is missing. Apply the log again from there, or [install](Self::install) a
+    ///   snapshot. Until then, the journal leads no shard that the delta may have changed.
     pub fn apply(&self, bytes: &[u8]) -> Result<(), ShardError> {
+        self.apply_aged(bytes, 0)
+    }
+
+    /// The same for bytes that were made at least `age` nanoseconds ago. That time is taken off their locks.
+    pub(super) fn apply_aged(&self, bytes: &[u8], age: u64) -> Result<(), ShardError> {
+        let delta = self.read(bytes).inspect_err(|error| {
+            if *error != ShardError::NotADelta {
+                self.0.log.fail_to_read(error.clone());
+            }
+        })?;
+        self.handler().apply(&self.0.log, delta, age)
+    }
+
+    fn read(&self, bytes: &[u8]) -> Result<Delta, ShardError> {
         let delta = format::read(self.0.node.fingerprint, bytes)?;
-        self.handler().apply(&self.0.log, delta)
+        for section in &delta.sections {
+            self.handler().check(section)?;
+        }
+        Ok(delta)
     }
 
     /// Takes over: opens `span` on the node at `epoch`, with the locks, transactions and sessions that were applied there.
@@ -142,7 +161,7 @@ impl Journal {
     /// # Errors
     ///
     /// Those of [`Node::open`]. [`StaleEpoch`](ShardError::StaleEpoch) also if the journal has that epoch there, or a higher one.
-    /// [`Gap`](ShardError::Gap) if it has missed a delta, [`NoAuthority`](ShardError::NoAuthority) and
+    /// The error of [`apply`](Self::apply) if it lacks an entry. [`NoAuthority`](ShardError::NoAuthority) and
     /// [`OutOfMemory`](ShardError::OutOfMemory).
     pub fn lead(&self, span: impl Into<Span>, epoch: u64) -> Result<(), ShardError> {
         self.0.node.handler().lead(&self.0.log, &span.into(), epoch)
@@ -179,12 +198,13 @@ impl Journal {
     /// Returns all that was applied, for [`install`](Self::install). It takes the place of the deltas so far.
     ///
     /// It reads no lock on the node, and stops no grant.
-    #[must_use]
-    pub fn snapshot(&self) -> Vec<u8> {
-        format::write(
-            self.0.node.fingerprint,
-            &self.handler().snapshot(&self.0.log, None),
-        )
+    ///
+    /// # Errors
+    ///
+    /// [`Gap`](ShardError::Gap) if the journal has missed a delta. Install the snapshot of another replica.
+    pub fn snapshot(&self) -> Result<Vec<u8>, ShardError> {
+        let snapshot = self.handler().snapshot(&self.0.log)?;
+        Ok(format::write(self.0.node.fingerprint, &snapshot))
     }
 
     /// Puts a [snapshot](Self::snapshot) in place of all that was applied, and [resigns](Self::resign). Apply the later entries next.
@@ -193,8 +213,7 @@ impl Journal {
     ///
     /// Those of [`apply`](Self::apply) for bytes that it can't read. [`NotADelta`](ShardError::NotADelta) also if they are a delta.
     pub fn install(&self, snapshot: &[u8]) -> Result<(), ShardError> {
-        let snapshot = format::read(self.0.node.fingerprint, snapshot)?;
-        self.handler().install(&self.0.log, snapshot)
+        self.handler().install(&self.0.log, self.read(snapshot)?)
     }
 
     /// Returns what was applied in one span, to move it into another log. There it is an entry for [`apply`](Self::apply), which
@@ -202,11 +221,10 @@ impl Journal {
     ///
     /// # Errors
     ///
-    /// [`BadSpan`](ShardError::BadSpan) if the span does not fit the routing.
+    /// [`BadSpan`](ShardError::BadSpan) if the span does not fit the routing. The error of [`apply`](Self::apply) if the journal
+    /// lacks an entry.
     pub fn snapshot_of(&self, span: impl Into<Span>) -> Result<Vec<u8>, ShardError> {
-        let span = span.into();
-        self.0.node.routing.check(&span)?;
-        let snapshot = self.handler().snapshot(&self.0.log, Some(&span));
+        let snapshot = self.handler().snapshot_of(&self.0.log, &span.into())?;
         Ok(format::write(self.0.node.fingerprint, &snapshot))
     }
 

@@ -7,7 +7,7 @@ fn repeats_change_nothing_in_any_order() {
     let group = Group::new(HASHED, ALL);
     let token = hold(&group[0], "a");
     let mut deltas = group.commit(0);
-    deltas.push(group.journals[1].snapshot());
+    deltas.push(group.journals[1].snapshot().unwrap());
     group[0].release("a", token).unwrap();
     deltas.extend(group.commit(0));
     deltas.iter().rev().for_each(|delta| group.apply(delta));
@@ -40,7 +40,7 @@ fn a_replica_that_has_missed_a_delta_leads_only_after_it_has_caught_up() {
         assert!(is_gap(follower.apply(&next)));
         assert!(is_gap(follower.lead(0..1, 2)));
         if by_snapshot {
-            follower.install(&leader.snapshot()).unwrap();
+            follower.install(&leader.snapshot().unwrap()).unwrap();
         } else {
             follower.apply(&missed).unwrap();
             assert!(is_gap(follower.lead(ALL, 2)));
@@ -188,4 +188,60 @@ fn a_log_of_format_1_opens() {
     );
     part.rollback(2..3).wait().unwrap();
     assert_eq!((node.len(), mode("row")), (3, Some(Mode::Shared)));
+}
+
+/// Leads slots 0 and 1 as two shards. Returns a delta for a lock in each, which only the leader has applied.
+fn deltas_of_two_shards() -> (Group, [Vec<u8>; 2]) {
+    let group = Group::new(BY_CALLER, 0);
+    group.journals[0].lead(1, 1).unwrap();
+    group.commit(0);
+    let deltas = [0, 1].map(|slot| {
+        let _ = group[0]
+            .shard(slot)
+            .try_acquire("a", 1, TTL)
+            .unwrap()
+            .detach();
+        let delta = group.journals[0].cut().unwrap();
+        group.journals[0].apply(&delta).unwrap();
+        delta
+    });
+    (group, deltas)
+}
+
+#[test]
+fn a_missed_delta_of_an_idle_shard_is_noticed_at_the_next_one_of_any_shard() {
+    let (group, [missed, next]) = deltas_of_two_shards();
+    let [_, follower, restarted] = &group.journals;
+    restarted.install(&follower.snapshot().unwrap()).unwrap();
+    for journal in [follower, restarted] {
+        let gap = journal.apply(&next).unwrap_err();
+        assert!(matches!(gap, ShardError::Gap { .. }));
+        assert_eq!(journal.lead(0, 2), Err(gap.clone()), "I1");
+        assert_eq!(journal.snapshot(), Err(gap.clone()));
+        assert_eq!(journal.snapshot_of(0), Err(gap));
+    }
+    follower.apply(&missed).unwrap();
+    follower.apply(&next).unwrap();
+    follower.lead(0..2, 2).unwrap();
+    assert_eq!(group[1].len(), 2);
+}
+
+#[test]
+fn a_leader_that_has_missed_a_delta_closes_all_its_shards() {
+    let (group, [_, next]) = deltas_of_two_shards();
+    group.journals[1].lead(0, 2).unwrap();
+    assert!(group.journals[1].apply(&next).is_err());
+    assert_eq!(group[1].shards(), []);
+}
+
+#[test]
+fn a_replica_that_could_not_read_its_last_entry_does_not_lead() {
+    let (group, [delta, _]) = deltas_of_two_shards();
+    let follower = &group.journals[1];
+    assert_eq!(follower.apply(&delta[..99]), Err(ShardError::Damaged));
+    assert_eq!(follower.lead(0, 2), Err(ShardError::Damaged), "I1");
+    assert_eq!(follower.snapshot_of(0), Err(ShardError::Damaged));
+    follower.apply(&delta).unwrap();
+    follower.lead(0, 2).unwrap();
+    assert_eq!(group[1].len(), 1);
 }

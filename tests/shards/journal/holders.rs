@@ -274,12 +274,12 @@ fn a_set_is_in_the_journal_once_it_has_all_its_keys() {
 #[test]
 fn ended_holders_are_forgotten_without_a_delta() {
     let group = Group::new(HASHED, ALL);
-    let empty = group.journals[1].snapshot().len();
+    let empty = group.journals[1].snapshot().unwrap().len();
     let token = part(&group[0]).try_lock("a", Mode::Exclusive).unwrap();
     group.commit(0);
     part(&group[0]).commit([("a", token)]).wait().unwrap();
     group.commit(0);
-    assert!(group.journals[1].snapshot().len() > empty);
+    assert!(group.journals[1].snapshot().unwrap().len() > empty);
     group
         .net
         .pass(70, || assert_eq!(group.journals[0].cut(), None));
@@ -287,7 +287,7 @@ fn ended_holders_are_forgotten_without_a_delta() {
         group
             .journals
             .each_ref()
-            .map(|journal| journal.snapshot().len()),
+            .map(|journal| journal.snapshot().unwrap().len()),
         [empty; 3]
     );
 }

@@ -24,7 +24,7 @@ fn a_repeated_first_delta_does_not_bring_back_a_span_that_has_left() {
     follower.apply(&first).unwrap();
     follower.forget(0).unwrap();
     let restarted = Journal::new(&node(BY_CALLER, &ManualClock::new()));
-    restarted.install(&follower.snapshot()).unwrap();
+    restarted.install(&follower.snapshot().unwrap()).unwrap();
     for journal in [follower, restarted] {
         journal.apply(&first).unwrap();
         assert_eq!(journal.shards(), []);
@@ -55,7 +55,7 @@ fn a_follower_that_has_installed_a_snapshot_still_reports_a_gap_in_a_new_shard()
         if forgets {
             follower.forget(0..64).unwrap();
         }
-        follower.install(&leader.snapshot()).unwrap();
+        follower.install(&leader.snapshot().unwrap()).unwrap();
         follower.forget(1).unwrap();
         leader.lead(1, 1).unwrap();
         commit(&leader);
@@ -71,7 +71,7 @@ fn a_follower_that_has_installed_a_snapshot_still_reports_a_gap_in_a_new_shard()
 fn a_journal_goes_back_to_an_earlier_snapshot_and_replays_its_log() {
     let (node, [leader, _]) = replicas();
     commit(&leader);
-    let snapshot = leader.snapshot();
+    let snapshot = leader.snapshot().unwrap();
     leader.lead(1, 1).unwrap();
     let token = node.shard(1).try_acquire("a", 1, TTL).unwrap().detach();
     let later = [commit(&leader), commit(&leader)];

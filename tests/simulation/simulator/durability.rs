@@ -346,7 +346,7 @@ impl World {
         self.logs().catch_up(log, from);
         let (node, _) = start_standby(self.spec.setting, WITNESS + 1);
         let (journal, now) = (Journal::new(&node), self.spec.now);
-        let snapshot = self.logs().replicas[log][from].journal.snapshot();
+        let snapshot = self.logs().replicas[log][from].journal.snapshot().unwrap();
         journal.apply(&snapshot).unwrap();
         let epoch = self.cluster.epoch + 1;
         journal.lead(self.cluster.span(at), epoch).unwrap();

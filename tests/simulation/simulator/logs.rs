@@ -318,7 +318,7 @@ impl Logs {
             "a whole log has a gap"
         );
         witness.applied += 1;
-        let snapshot = witness.journal.snapshot();
+        let snapshot = witness.journal.snapshot().unwrap();
         self.count_lag((log, WITNESS), before, content.as_of());
         let (versions, as_of) = (self.versions(log, WITNESS), self.as_of(log));
         self.entries[log].push(Rc::new(Entry {

@@ -143,7 +143,7 @@ impl Group {
     /// All that was applied, for log compaction and for a replica that is far behind.
     pub(crate) fn snapshot(&self) -> Result<Bytes> {
         let state = self.state.lock();
-        let locks = Bytes::from(self.journal.snapshot());
+        let locks = Bytes::from(self.journal.snapshot()?);
         Ok(postcard::to_allocvec(&(&*state, locks))?.into())
     }
 

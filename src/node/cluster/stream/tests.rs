@@ -1,0 +1,96 @@
+//! What a replay makes of time, and of records that no member would write.
+
+use std::time::Duration;
+
+use proptest::prelude::*;
+
+use super::*;
+use crate::node::Routing;
+use crate::node::cluster::Memory;
+use crate::{LockManager, ManualClock};
+
+const MINUTE: Duration = Duration::from_secs(60);
+const SESSION: u64 = 7;
+
+fn node(clock: &ManualClock) -> Node {
+    let locks = LockManager::builder().clock(clock.clone()).driver(false);
+    let node = Node::builder("test", Routing::Caller { slots: 2 });
+    node.locks(locks).build().unwrap()
+}
+
+/// A stream with a lock of an hour in slot 0, and 50 minutes later one in slot 1.
+fn records() -> Vec<Vec<u8>> {
+    let clock = ManualClock::new();
+    let (node, mut records) = (node(&clock), Vec::new());
+    let (journal, mut stream) = (
+        Journal::new(&node),
+        Stream::new(SessionId::new(SESSION).unwrap()),
+    );
+    let mut change = Change::base(&journal).unwrap();
+    for slot in 0..2 {
+        change.forget(&slot.into());
+        journal.lead(slot, 1).unwrap();
+        let _ = node
+            .shard(slot)
+            .try_acquire("a", 1, 60 * MINUTE)
+            .unwrap()
+            .detach();
+        while let Some(delta) = journal.cut() {
+            journal.apply(&delta).unwrap();
+            change.apply(&delta);
+            let append = |_, record: &[u8], _| {
+                records.push(record.to_vec());
+                Ok::<_, ()>(())
+            };
+            stream
+                .write(&std::mem::take(&mut change), &node, append)
+                .unwrap();
+        }
+        clock.advance(50 * MINUTE);
+    }
+    records
+}
+
+fn replay_of(records: &[Vec<u8>], node: &Node) -> Result<Journal, StoreError> {
+    let (store, session) = (Memory::new(), SessionId::new(SESSION).unwrap());
+    store.open_session(session, 60 * MINUTE).unwrap();
+    for (number, record) in (1..).zip(records) {
+        store.append_record(session, number, record, 1).unwrap();
+    }
+    replay(&store, node, session)
+}
+
+#[test]
+fn a_lock_of_an_idle_shard_gets_the_time_that_it_had_left_at_the_last_record() {
+    let heir = node(&ManualClock::new());
+    let replayed = replay_of(&records(), &heir).unwrap();
+    let journal = Journal::new(&heir);
+    for (slot, minutes) in [(0, 10), (1, 60)] {
+        journal.apply(&replayed.snapshot_of(slot).unwrap()).unwrap();
+        journal.lead(slot, 2).unwrap();
+        let holder = heir.shard(slot).holder("a").unwrap().unwrap();
+        assert_eq!(holder.remaining.as_secs(), minutes * 60);
+    }
+}
+
+proptest! {
+    #[test]
+    fn a_changed_record_is_refused_and_with_a_new_checksum_causes_no_panic(
+        record: prop::sample::Index,
+        // The head and the first step; the rest is the delta, which has a checksum of its own.
+        at in 0..48_usize,
+        bits in 1..=u8::MAX,
+    ) {
+        let (mut records, heir) = (records(), node(&ManualClock::new()));
+        let index = record.index(records.len());
+        records[index][at] ^= bits;
+        prop_assert!(replay_of(&records, &heir).is_err());
+
+        let (summed, sum) = records[index].split_last_chunk_mut().unwrap();
+        *sum = checksum(index as u64 + 1, summed).to_le_bytes();
+        match replay_of(&records, &heir) {
+            Ok(journal) => prop_assert_eq!(journal.lead(0..2, 2), Ok(())),
+            Err(error) => prop_assert!(matches!(error, StoreError::Refused(_))),
+        }
+    }
+}
