@@ -29,7 +29,7 @@ pub(crate) struct Part {
     undone: BTreeMap<u64, u64>,
     /// The [`fingerprint`]s of the locks that the transaction has given up while they were in force.
     pub(crate) released: HashSet<u64, RandomState>,
-    /// The same by position, so that an export has only its own.
+    /// The same by position, so that an export has only its own. Some may have been taken back.
     pub(crate) released_by_position: ByPosition<u64>,
     /// For those among them that are ranges in several shards: the pieces of which that is not known yet.
     pub(crate) unreleased: HashMap<u64, Vec<Interval>, RandomState>,
@@ -41,6 +41,8 @@ pub(crate) struct Part {
         reason = "the inner one is that of `Phase::Aborted`"
     )]
     pub(crate) aborted: Option<Option<OwnerId>>,
+    /// The locks that it had when it was wounded.
+    pub(crate) wounded: Box<[LockName]>,
     /// It is forgotten after this tick, unless it has a live lock.
     pub(crate) kept_until: u64,
     /// The step of the request that has the turn. One request at a time asks for a lock.
@@ -174,6 +176,12 @@ impl Part {
         self.unreleased
             .get(&fingerprint(lock))
             .map_or(&[], Vec::as_slice)
+    }
+
+    /// Takes back the release of the lock with that fingerprint.
+    pub(crate) fn forget_release(&mut self, lock: u64) {
+        self.released.remove(&lock);
+        self.unreleased.remove(&lock);
     }
 
     /// Notes that the lock with that fingerprint was released at these positions, but for these pieces.

@@ -61,7 +61,7 @@ pub(crate) struct Book {
     pub(crate) moved: BTreeSet<(Key, u64)>,
     /// With its owner, its id in the cluster, if it has one.
     pub(crate) number: Option<u64>,
-    /// The spans that shards had when their journals read a lease of it (`engine/journal/notes.rs`).
+    /// The spans that shards had when their journals read a lease of it, or took it over (`engine/journal/notes.rs`).
     pub(crate) journaled: BTreeSet<Span>,
 }
 

@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::JournalHandler;
 use super::delta::{Delta, Holder, Row, Section, Start, Version};
 use super::image::{Image, range_within};
-use super::log::{InFlight, Log, State};
+use super::log::{InFlight, Led, Log, State};
 use super::notes::{Core, Leaving};
 use super::spans::SpanMap;
 use crate::checkpoint::{Bounds, SavedRange};
@@ -26,11 +26,16 @@ use crate::sync::wake::postpone;
 use crate::table::Layout;
 use crate::types::Key;
 
-/// A cut reads no further key or space once its rows take about so many bytes.
+/// A cut reads no further shard, key or space once its sections take about so many bytes.
 const SIZE: usize = if MODELLED { 1 } else { 400 << 10 };
 /// About the bytes of a lock in a space without its bounds, and of a holder.
 const RANGE_SIZE: usize = 120;
 const HOLDER_SIZE: usize = 150;
+
+/// About the bytes of an empty section for that span, or of a base.
+fn size_of_head(span: &Span) -> usize {
+    70 + span.start().len() + span.end().len()
+}
 
 /// The notes that a round has yet to read.
 #[derive(Debug)]
@@ -80,11 +85,20 @@ impl Round {
 }
 
 impl Readings {
+    /// The reading of a shard, and the size of all.
+    fn of(&mut self, span: Span) -> (&mut Reading, &mut usize) {
+        let reading = self.by_span.entry(span).or_insert_with_key(|span| {
+            self.size += size_of_head(span);
+            Reading::default()
+        });
+        (reading, &mut self.size)
+    }
+
     fn add_leaving(&mut self, state: &State, leaving: &Leaving) {
         for (span, _) in state.led.overlapping(&leaving.span) {
-            let holders = &mut self.by_span.entry(span.clone()).or_default().holders;
+            let (Reading { holders, .. }, size) = self.of(span.clone());
             holders.entry(leaving.holder).or_default().released = Some(leaving.released.clone());
-            self.size += HOLDER_SIZE + 16 * leaving.released.len();
+            *size += HOLDER_SIZE + 16 * leaving.released.len();
         }
     }
 }
@@ -160,14 +174,22 @@ impl<L: Layout> JournalHandler<'_, L> {
 
     /// The first sections of the shards with a new epoch. They have no content, so that later cuts find an image to compare with.
     fn begin_epochs(self, state: &mut State) -> Vec<Section> {
-        let now = self.engine.time.now();
-        let section = |span: Span| {
-            let epoch = state.led.get(&span)?.epoch;
-            let start = Start::Bases(state.bases(&span));
-            Some(Section::new(span, Version { epoch, number: 1 }, now, start))
-        };
-        let sections = state.new.iter().cloned().filter_map(section).collect();
-        state.new = BTreeSet::new();
+        let (now, mut sections, mut size) = (self.engine.time.now(), vec![], 0);
+        while size < SIZE
+            && let Some(span) = state.new.pop_first()
+        {
+            let Some(&Led { epoch, .. }) = state.led.get(&span) else {
+                continue;
+            };
+            let (bases, version) = (state.bases(&span), Version { epoch, number: 1 });
+            let spans = bases.iter().map(|base| &base.span).chain([&span]);
+            size += spans.map(size_of_head).sum::<usize>();
+            sections.push(Section::new(span, version, now, Start::Bases(bases)));
+        }
+        if state.new.is_empty() {
+            // A tree that has become empty keeps its root.
+            state.new = BTreeSet::new();
+        }
         sections
     }
 
@@ -233,9 +255,9 @@ impl<L: Layout> JournalHandler<'_, L> {
         };
         let spans = session.book.lock().journaled.clone();
         for (span, _) in spans.iter().flat_map(|span| state.led.overlapping(span)) {
-            let reading = readings.by_span.entry(span.clone()).or_default();
+            let (reading, size) = readings.of(span.clone());
             reading.holders.entry(holder).or_default().core = Some(core.clone());
-            readings.size += HOLDER_SIZE;
+            *size += HOLDER_SIZE;
         }
     }
 
@@ -258,7 +280,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         } else if led.pins.remove(&key).is_some() {
             shrink(&mut led.pins);
         }
-        let reading = readings.by_span.entry(span).or_default();
+        let (reading, size) = readings.of(span);
         for (token, session) in sessions {
             let (holder, core) = self.identify(Core::Session(session));
             reading
@@ -270,7 +292,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             cores.push(core);
         }
         let cores = cores.into_iter().map(|core| self.identify(core)).collect();
-        readings.size += row.size() + HOLDER_SIZE * reading.touch(key, image, cores);
+        *size += row.size() + HOLDER_SIZE * reading.touch(key, image, cores);
         reading.rows.insert(key, row);
     }
 
@@ -325,14 +347,13 @@ impl<L: Layout> JournalHandler<'_, L> {
                 let bytes: usize = bounds
                     .map(|bounds| bounds.start.len() + bounds.end.as_ref().map_or(0, Vec::len))
                     .sum();
-                let reading = readings.by_span.entry(span.clone()).or_default();
+                let (reading, size) = readings.of(span.clone());
                 let cores = note
                     .cores
                     .iter()
                     .map(|core| self.identify(core.clone()))
                     .collect();
-                readings.size +=
-                    RANGE_SIZE + bytes + HOLDER_SIZE * reading.touch(lock.0, image, cores);
+                *size += RANGE_SIZE + bytes + HOLDER_SIZE * reading.touch(lock.0, image, cores);
                 reading.ranges.insert(lock, part);
             }
         }

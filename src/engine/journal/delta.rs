@@ -235,9 +235,11 @@ impl Header {
     pub(super) fn join(&mut self, other: Self) {
         let rank = |phase: &Phase| match phase {
             Phase::Active => 0,
-            Phase::Prepared => 1,
-            Phase::Ended => 2,
-            Phase::Aborted(_) => 3,
+            // See `transactions/takeover.rs`.
+            Phase::Aborted(Some(_)) => 1,
+            Phase::Prepared => 2,
+            Phase::Ended => 3,
+            Phase::Aborted(None) => 4,
         };
         match (self, other) {
             (

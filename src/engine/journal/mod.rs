@@ -32,6 +32,7 @@
 //!    other, so no cut takes a closed shard for an empty one.
 //! 4. A delta has each key, and each space, as it was at one moment. So no image has two locks that exclude each other.
 //! 5. A replica counts the leader's times from its own apply, which comes after the cut. So no lock ends earlier there.
+//! 6. A deposed leader's wounds end no lock of a prepared transaction (`transactions/takeover.rs`).
 //!
 //! # Locks
 //!

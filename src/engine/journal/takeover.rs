@@ -61,10 +61,16 @@ impl<L: Layout> JournalHandler<'_, L> {
             .get(span)
             .and_then(|image| Some((image, own_now(image)?)));
         let (image, now) = whole.unwrap_or_else(|| {
-            for (_, part) in state.images.overlapping(span) {
-                joined.absorb(part.within(span, routes), part.offset);
+            // On the clock that is furthest ahead, so that no time falls before its start.
+            let parts = || state.images.overlapping(span).map(|(_, part)| part);
+            let ahead = parts().map(|part| -part.offset).fold(0, i128::max);
+            for part in parts() {
+                joined.absorb(part.within(span, routes), part.offset + ahead);
             }
-            (&joined, now)
+            (
+                &joined,
+                u64::try_from(i128::from(now) + ahead).unwrap_or(u64::MAX),
+            )
         });
         let mut pins = Pins::default();
         let mut parts = Parts {

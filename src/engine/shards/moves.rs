@@ -407,10 +407,19 @@ impl<L: Layout> NodeHandler<'_, L> {
         let leases = export.content.leases.iter();
         let permits = leases.filter(|it| matches!(it.mode, Mode::Permit { .. }));
         let permits: Vec<_> = permits.map(Saved::place).collect();
-        let join = |saved| (saved, transactions.import(saved, span, &permits));
+        let join = |saved| {
+            if journal.is_some() {
+                transactions.forget_uncommitted(saved, export);
+            }
+            (saved, transactions.import(saved, span, &permits))
+        };
         let parts: Vec<_> = export.holders.transactions.iter().map(join).collect();
         let join = |saved| Some((saved, sessions.import(saved, span)?));
         let joined: Vec<_> = export.holders.sessions.iter().filter_map(join).collect();
+        // The image has their deadlines, so it needs their heartbeats, with or without a lease.
+        for (_, core) in joined.iter().filter(|_| journal.is_some()) {
+            core.book.lock().journaled.insert(span.clone());
+        }
         // Any of these leases may be a transaction's on another node, which relies on the count from now on.
         engine.interventions.begin_counting();
         engine.forward().import_receipts(&export.holders.receipts);

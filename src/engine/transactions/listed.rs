@@ -55,7 +55,7 @@ impl Published {
         }
     }
 
-    fn unlist(&mut self, lock: LockName) {
+    pub(super) fn unlist(&mut self, lock: LockName) {
         if self.lists(lock) {
             self.locks.remove(&lock.0);
             if let Some(part) = &mut self.part {
@@ -159,12 +159,18 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let home = self.with_guard(id);
         let core = home.clone().unwrap_or_else(|| self.part(id, ttl));
         let applied = if home.is_some() {
+            if self.ignores(&core, call.op) {
+                return Ok(ENDLESS);
+            }
             self.apply_to_lock(call.lock, call.op, Some(&core))
         } else {
             let _call = core.calls.lock();
             self.touch(id, &call.position);
             self.adopt(&core, (id, age), call.lock);
             self.follow(&core, call);
+            if self.ignores(&core, call.op) {
+                return Ok(ENDLESS);
+            }
             self.apply_forwarded(&core, call.lock, call.op)
         };
         // Afterwards: a wound may have released the lock just now.

@@ -8,6 +8,7 @@
 //! | `locks.rs` | operations on one lock, be it a key's or a space's |
 //! | `parts.rs`, `listed.rs` | on a node: calls by id; calls for one lock of a part |
 //! | `moves.rs`, `publishers.rs` | exports and imports |
+//! | `takeover.rs` | where a journal's record overrules what the node remembers |
 
 mod listed;
 mod locks;
@@ -15,6 +16,7 @@ mod moves;
 mod parts;
 mod publishers;
 mod renewal;
+mod takeover;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -280,6 +282,7 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
         let mut state = core.state.lock();
         let has_locks = !state.locks.is_empty();
         match (state.phase, &mut state.part) {
+            (phase, _) if self.spares(by, phase) => return,
             (Phase::Prepared, _) => state.phase = Phase::Active,
             (Phase::Ended, Some(part)) if has_locks => _ = part.aborted.get_or_insert(by),
             _ => {}
@@ -296,7 +299,11 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
                 (Phase::Active, _) | (Phase::Prepared, None) => state.phase = Phase::Aborted(by),
                 _ => return None,
             }
-            (std::mem::take(&mut state.locks), state.waiter.upgrade())
+            let locks = std::mem::take(&mut state.locks);
+            if let Some(part) = state.part.as_mut().filter(|_| by.is_some()) {
+                part.wounded = locks.iter().map(|(&key, &token)| (key, token)).collect();
+            }
+            (locks, state.waiter.upgrade())
         };
         let mut locks: Vec<_> = locks.into_iter().collect();
         locks.sort_unstable();

@@ -176,7 +176,8 @@ impl<L: Layout> TransactionHandler<'_, L> {
         };
         let released = part
             .iter()
-            .flat_map(|part| part.released_by_position.overlapping(span));
+            .flat_map(|part| part.released_by_position.overlapping(span))
+            .filter(|lock| part.is_some_and(|part| part.released.contains(lock)));
         let released = released.map(with_rest).collect();
         let with_steps = |lock: LockName| (lock, steps(lock.0).unwrap_or_default());
         Some(SavedTransaction {

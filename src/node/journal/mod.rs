@@ -180,7 +180,8 @@ impl Journal {
     /// Returns `None` if nothing has, and while the last delta has not been applied. So changes gather while the log is busy.
     /// Propose each delta until it has committed, again if need be, or else [`resign`](Self::resign).
     ///
-    /// A delta stays below 512 KiB, unless one key or one space has more changes than that.
+    /// A delta stays below 512 KiB, unless one key, space or holder has more changes than that, or one shard takes the place of
+    /// thousands.
     #[must_use = "no further delta comes until this one is applied"]
     pub fn cut(&self) -> Option<Vec<u8>> {
         let delta = self.handler().cut(&self.0.log)?;

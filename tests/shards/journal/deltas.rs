@@ -245,3 +245,28 @@ fn a_replica_that_could_not_read_its_last_entry_does_not_lead() {
     follower.lead(0, 2).unwrap();
     assert_eq!(group[1].len(), 1);
 }
+
+#[test]
+fn thousands_of_shards_are_taken_over_in_short_deltas() {
+    let name = |number: u32| format!("{number:0100}");
+    let span = |number| Span::keys(name(number), name(number + 1));
+    let group = Group::new(Routing::Ranges, span(0));
+    for leader in 0..2 {
+        for number in 1..=3_000 {
+            group.journals[leader]
+                .lead(span(number), 1 + leader as u64)
+                .unwrap();
+            hold(&group[leader], format!("{}/{leader}", name(number)));
+        }
+        assert!(
+            group
+                .commit(leader)
+                .iter()
+                .all(|delta| delta.len() < 512 << 10)
+        );
+    }
+    assert_eq!(
+        (group.counts(), group.net.lens()),
+        ([6_000; 3], [0, 6_000, 0])
+    );
+}

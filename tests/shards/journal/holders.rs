@@ -291,3 +291,18 @@ fn ended_holders_are_forgotten_without_a_delta() {
         [empty; 3]
     );
 }
+
+#[test]
+fn the_heartbeats_of_a_session_without_a_lease_reach_the_journal_that_knows_it() {
+    let group = Group::new(HASHED, ALL);
+    let session = |at: usize| group[at].session_by_id(HolderId::new(1, 1), TTL).unwrap();
+    let token = session(0).try_acquire("a").unwrap().detach();
+    group.commit(0);
+    group[0].release("a", token).unwrap();
+    group.commit(0);
+    group.take_over(1, 2);
+    group.net.pass(40, || _ = session(1).keep_alive().unwrap());
+    group.commit(1);
+    group.take_over(2, 3);
+    session(2).keep_alive().unwrap();
+}

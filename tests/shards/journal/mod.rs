@@ -1,6 +1,7 @@
 //! Shards with a journal. The simulator tries all features together; these tests name single rules.
 
 mod deltas;
+mod deposed;
 mod holders;
 mod reshaping;
 mod snapshots;
@@ -26,7 +27,10 @@ struct Group {
 
 impl Group {
     fn new(routing: Routing, span: impl Into<Span>) -> Self {
-        let (net, span) = (Net::closed(routing, |locks| locks), span.into());
+        Self::on(Net::closed(routing, |locks| locks), span.into())
+    }
+
+    fn on(net: Net, span: Span) -> Self {
         let journals = [0, 1, 2].map(|at| Journal::new(&net[at]));
         journals[0].lead(&span, 1).unwrap();
         let group = Self {

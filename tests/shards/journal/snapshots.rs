@@ -118,3 +118,23 @@ fn a_span_that_does_not_fit_the_routing_is_refused() {
         ));
     }
 }
+
+#[test]
+fn a_lock_that_has_ended_before_a_node_began_does_not_come_back_there() {
+    let group = Group::new(BY_CALLER, 0..2);
+    let lease = group[0]
+        .shard(0)
+        .acquire("a", 1, TTL)
+        .lock_delay(TTL)
+        .wait();
+    let _ = lease.unwrap().detach();
+    group.commit(0);
+    group.net.pass(100, || ());
+    let new = node(BY_CALLER, &ManualClock::new());
+    let journal = Journal::new(&new);
+    journal
+        .install(&group.journals[1].snapshot().unwrap())
+        .unwrap();
+    journal.lead(0, 2).unwrap();
+    assert!(new.shard(0).try_acquire("a", 2, TTL).is_ok());
+}

@@ -1,0 +1,111 @@
+//! What a node has done to a transaction by id as a deposed leader, and has never committed.
+//!
+//! After a move, all that the old node remembers is true. After a takeover it may not be, since the coordinator has gone on with
+//! the next leader. So the journal's record counts for more:
+//!
+//! | the deposed leader remembers | the record has | result |
+//! |---|---|---|
+//! | a wound | a prepared transaction | it is prepared. The locks that the wound has released are listed again, live or lost |
+//! | a further lock | a prepared transaction | the lock is forgotten: the `prepare` has not named it |
+//! | an upgrade | the earlier lock | that one is listed |
+//! | an abort, a commit or a rollback | the locks | it stands, since the coordinator has asked for it |
+//!
+//! A wound also reaches other nodes, as a forwarded call or in the record of another shard. There it spares a prepared transaction. If
+//! the wound has taken a lock for good, the `prepare` that names this lock fails, and the coordinator aborts all parts.
+
+use super::{SavedTransaction, TransactionHandler};
+use crate::checkpoint::{Saved, SavedRange};
+use crate::engine::Exported;
+use crate::engine::forward::Op;
+use crate::queue::{LockName, Phase, TransactionCore, fingerprint};
+use crate::table::Layout;
+use crate::types::OwnerId;
+
+impl Exported {
+    fn has(&self, lock: LockName) -> bool {
+        let (leases, ranges) = (&self.content.leases, &self.content.ranges);
+        leases.binary_search_by_key(&lock, Saved::place).is_ok()
+            || ranges.binary_search_by_key(&lock, SavedRange::name).is_ok()
+    }
+}
+
+impl<L: Layout> TransactionHandler<'_, L> {
+    /// Whether an abort from another node is a wound that a transaction in that phase ignores.
+    pub(super) fn spares(self, by: Option<OwnerId>, phase: Phase) -> bool {
+        by.is_some() && phase == Phase::Prepared && self.engine.table.has_journals()
+    }
+
+    /// The same for a forwarded call. Such a wound aborts an active transaction here, so that no `prepare` gets in between.
+    pub(super) fn ignores(self, core: &TransactionCore, op: Op) -> bool {
+        matches!(op, Op::Abort(by) if self.spares(by, Phase::Prepared)
+            && !self.abort(core, by)
+            && core.state.lock().phase == Phase::Prepared)
+    }
+
+    /// Corrects the part of a record, before a takeover imports that.
+    pub(in crate::engine) fn forget_uncommitted(self, saved: &SavedTransaction, export: &Exported) {
+        let Some(core) = self.engine.transactions.parts.get(saved.id) else {
+            return;
+        };
+        let _call = core.calls.lock();
+        if matches!(saved.phase, Phase::Prepared | Phase::Ended) {
+            core.take_wound_back();
+            self.forget_unprepared(&core, saved, export);
+        }
+        for &(lock @ (key, token), _) in saved.locks.iter().filter(|(lock, _)| export.has(*lock)) {
+            let is_lost = |own| !export.has((key, own)) && self.deadline(key, own).is_none();
+            if let Some(upgrade) = core
+                .token_of(key)
+                .filter(|&own| own > token && is_lost(own))
+            {
+                let mut state = core.state.lock();
+                state.unlist((key, upgrade));
+                if let Some(part) = &mut state.part {
+                    part.forget_release(fingerprint(lock));
+                }
+            }
+        }
+    }
+
+    /// Takes the locks within the shard off the list if the record has none of their keys.
+    fn forget_unprepared(
+        self,
+        core: &TransactionCore,
+        saved: &SavedTransaction,
+        export: &Exported,
+    ) {
+        let state = core.state.lock();
+        let part = state.part.as_ref().filter(|_| state.phase != Phase::Ended);
+        let keys = part
+            .into_iter()
+            .flat_map(|part| part.keys_by_position.overlapping(&export.span));
+        let unknown = keys.filter(|key| {
+            saved
+                .locks
+                .binary_search_by_key(key, |((key, _), _)| *key)
+                .is_err()
+        });
+        let locks: Vec<_> = unknown
+            .filter_map(|key| Some((key, *state.locks.get(&key)?)))
+            .collect();
+        drop(state);
+        for lock in locks.into_iter().filter(|&lock| !export.has(lock)) {
+            let span = self.engine.forward().span_of(lock);
+            if span.is_some_and(|span| export.span.contains(&span)) {
+                core.state.lock().unlist(lock);
+            }
+        }
+    }
+}
+
+impl TransactionCore {
+    fn take_wound_back(&self) {
+        let state = &mut *self.state.lock();
+        if let (Phase::Aborted(Some(_)), Some(part)) = (state.phase, &mut state.part) {
+            state.phase = Phase::Prepared;
+            for (key, token) in std::mem::take(&mut part.wounded) {
+                state.locks.entry(key).or_insert(token);
+            }
+        }
+    }
+}
