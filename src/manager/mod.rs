@@ -449,19 +449,30 @@ impl LockManager {
         let (lock, space) = ((name.key, name.token), self.in_space(name.key, token));
         let term = engine.authority().term_end(name.key, name.token);
         let deadline = engine.authority().deadline_within(term, now, ttl);
-        let deadline = deadline.map_err(|bad| self.unrenewed(named, ttl, bad))?;
+        let deadline = deadline.map_err(|bad| {
+            if bad == BadTtl::NoAuthority
+                && shards.is_node()
+                && let Ok(deadline) = engine.time.deadline_of(now, ttl)
+            {
+                // The term may come back. Until then the renewals keep the lease, as those of a guard do.
+                let _ = self.renew_slow(&name, deadline, now);
+            }
+            self.unrenewed(named, ttl, bad)
+        })?;
         let deadline = match space {
             Some(space) => space.renew(deadline)?,
             // A frozen lease is prolonged, too, although the call fails. So heartbeats keep it alive until a thaw.
-            None => shards.while_open(name.key, named, || {
-                match engine.renew_by_key_fast(&name, &wanted) {
-                    Some(deadline) => {
-                        engine.note_renewal(name.key);
-                        Ok(deadline)
+            None => shards
+                .while_open(name.key, named, || {
+                    match engine.renew_by_key_fast(&name, &wanted) {
+                        Some(deadline) => {
+                            engine.note_renewal(name.key);
+                            Ok(deadline)
+                        }
+                        None => lease::renew_by_key(engine, &name, deadline, now).map(|it| it.0),
                     }
-                    None => lease::renew_by_key(engine, &name, deadline, now).map(|it| it.0),
-                }
-            })?,
+                })
+                .map_err(|error| self.unless_deposed(named, &name, error))?,
         };
         let until = engine.authority().confirm(lock, deadline);
         Ok(engine
@@ -477,6 +488,16 @@ impl LockManager {
             .refusal(key)
             .filter(|_| bad == BadTtl::NoAuthority && key.space_of_lock().is_none());
         refusal.map_or(bad_ttl(ttl, bad), Into::into)
+    }
+
+    /// The error for a lease that was not found, unless a later leader has granted it.
+    #[cold]
+    fn unless_deposed<E: From<NotServed>>(&self, named: &impl ToKey, name: &Name, error: E) -> E {
+        let leader = self
+            .engine
+            .shards()
+            .check_leader(named, name.key, name.token);
+        leader.err().map_or(error, E::from)
     }
 
     /// Releases a lease by its token.
@@ -523,7 +544,8 @@ impl LockManager {
         if self.engine.spaces().of(name.key).is_some() {
             self.release_by_name(name)?;
         } else {
-            self.in_shard(name.key, named, || self.release_by_name(name))?;
+            self.in_shard(name.key, named, || self.release_by_name(name))
+                .map_err(|error| self.unless_deposed(named, name, error))?;
         }
         confirmed.map(drop).ok_or(ReleaseError::AuthorityLost)
     }
@@ -572,8 +594,15 @@ impl LockManager {
                         Ended::NeverGranted => ValidateError::NeverGranted { token },
                     })
             }),
-        }?;
+        };
         let confirmed = engine.authority().confirm((key, token.get()), 0);
+        let seen = seen.map_err(|error| match self.unless_deposed(&named, name, error) {
+            // The next leader may have renewed it.
+            ValidateError::Expired { .. } if confirmed.is_none() && engine.journals().is_some() => {
+                ValidateError::AuthorityLost
+            }
+            error => error,
+        })?;
         confirmed.ok_or(ValidateError::AuthorityLost)?;
         Ok(self.holder_of(&seen, now))
     }

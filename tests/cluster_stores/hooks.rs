@@ -1,12 +1,14 @@
 //! Members that wait for the embedder, with and without a journal. In real time.
 
 use std::thread;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use tenure::AcquireError;
 use tenure::node::ShardState;
-use tenure::node::cluster::{Cluster, ClusterError, Hook, HookKind, Hooks, Memory, Status};
+use tenure::node::cluster::{Cluster, ClusterError, Hook, HookKind, Hooks, Memory, Status, Store};
 
 use crate::members::refusal;
+use crate::suite::switch::Switch;
 use crate::suite::{LONG, SLOTS, assert_held, done, eventually, loads, member, take};
 
 const TERM: Duration = Duration::from_secs(2);
@@ -89,6 +91,56 @@ fn a_move_waits_for_both_hooks_and_keeps_its_locks_however_long_they_take() {
         done(moved);
         assert_held(&[&b.cluster], &tokens);
     }
+}
+
+#[test]
+fn the_time_of_a_lock_stands_still_while_its_shard_waits_for_a_hook() {
+    for has_journal in [false, true] {
+        let [a, b] = pair(has_journal, LONG);
+        let token = a.cluster.node().try_acquire("a", 1, LONG).unwrap().detach();
+        let (begin, moved) = (Instant::now(), a.cluster.move_shard(0..SLOTS, "b"));
+        a.hand_over("b").complete();
+        let hook = b.serve(Some("a"));
+        thread::sleep(TERM);
+        hook.complete();
+        done(moved);
+        let refusal = b.cluster.node().try_acquire("a", 2, LONG);
+        let Err(AcquireError::Held {
+            token: held,
+            remaining,
+            ..
+        }) = refusal
+        else {
+            panic!("{refusal:?}");
+        };
+        assert_eq!(held, token);
+        assert!(
+            remaining + begin.elapsed() > LONG + TERM / 4,
+            "{remaining:?}"
+        );
+    }
+}
+
+#[test]
+fn a_hook_that_comes_again_after_an_outage_still_names_the_member_that_has_the_data() {
+    let (store, switch, hooks) = (Memory::new(), Switch::default(), Hooks::new());
+    let builder = |address| {
+        member(switch.wire(store.connect()), address)
+            .term(TERM)
+            .shards(1)
+            .with_journal()
+    };
+    let a = done(builder("a").join());
+    let b = Hooked {
+        cluster: done(builder("b").hooks(&hooks).join()),
+        hooks,
+    };
+    let _pinned = a.pin(0..SLOTS, "b");
+    let _first = b.serve(Some("a"));
+    switch.cut_off();
+    eventually(|| store.read(0).unwrap().sessions.is_empty().then_some(()));
+    switch.reconnect();
+    b.serve(Some("a")).complete();
 }
 
 #[test]

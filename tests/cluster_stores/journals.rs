@@ -282,3 +282,12 @@ fn members_at_rest_call_nothing_for_their_streams() {
     };
     assert_eq!(after_reads(3), after_reads(5));
 }
+
+#[test]
+fn the_last_member_is_told_if_it_leaves_before_the_store_has_its_locks() {
+    let (a, relay) = join(&Memory::new(), "a", LONG);
+    done(a.served());
+    relay.only(Call::AppendRecord, Fate::Fails);
+    let _ = a.node().try_acquire("key", 1, LONG).unwrap().detach();
+    assert!(matches!(refusal(a.leave()), ClusterError::TermLost));
+}

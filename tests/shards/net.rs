@@ -50,15 +50,16 @@ impl Net {
 
     /// No node has a shard.
     pub(crate) fn closed(routing: Routing, options: fn(Builder) -> Builder) -> Self {
+        Self::of(|clock| {
+            Node::builder("test", routing)
+                .locks(options(LockManager::builder().clock(clock.clone())))
+        })
+    }
+
+    pub(crate) fn of(node: impl Fn(&ManualClock) -> tenure::node::NodeBuilder) -> Self {
         let clock = ManualClock::new();
-        let locks = || options(LockManager::builder().clock(clock.clone()));
         let wire = Arc::new(Wire {
-            nodes: [(); 3].map(|()| {
-                Node::builder("test", routing)
-                    .locks(locks())
-                    .build()
-                    .unwrap()
-            }),
+            nodes: [(); 3].map(|()| node(&clock).build().unwrap()),
             is_cut: AtomicBool::new(false),
             sent: Mutex::default(),
         });

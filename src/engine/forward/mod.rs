@@ -196,6 +196,12 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         self.engine.outbox.courier.lock().is_some()
     }
 
+    /// Whether a guard's release during a lapse is also sent as a call. Another node may have taken the lock over from a journal.
+    /// The call waits here until the shard closes, or finds nothing to do when the term is back.
+    pub(crate) fn repeats_lapsed(self) -> bool {
+        self.engine.table.has_journals() && self.is_on()
+    }
+
     /// How long a guard waits for a verdict.
     pub(crate) fn patience(self) -> Duration {
         let courier = self.engine.outbox.courier.lock();

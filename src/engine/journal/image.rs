@@ -18,6 +18,8 @@ pub(super) struct Image {
     pub(super) version: Version,
     /// What turns its times into readings of this node's clock.
     pub(super) offset: i128,
+    /// Its time stands still at this one until the next epoch: the shard is on its way, and no heartbeat reaches it.
+    pub(super) paused_at: Option<u64>,
     rows: BTreeMap<Key, Packed>,
     pub(super) ranges: BTreeMap<LockName, SavedRange>,
     pub(super) records: BTreeMap<Holder, Record>,
@@ -145,6 +147,11 @@ fn join_range(range: &mut SavedRange, other: &SavedRange) {
 }
 
 impl Image {
+    /// Its time at that reading of this node's clock.
+    pub(super) fn time_at(&self, now: u64) -> u64 {
+        self.paused_at.unwrap_or(shifted(now.max(1), -self.offset))
+    }
+
     pub(super) fn row(&self, key: Key) -> Option<Row> {
         Some(self.rows.get(&key)?.unpack(key))
     }
@@ -307,6 +314,7 @@ impl Image {
         let mut part = Self {
             version: self.version,
             offset: self.offset,
+            paused_at: self.paused_at,
             ..Self::default()
         };
         let rows = self.rows.iter();
@@ -391,7 +399,7 @@ impl Image {
 
     /// All of it, at that reading of this node's clock.
     pub(super) fn snapshot(&self, span: Span, now: u64) -> Section {
-        let time = shifted(now.max(1), -self.offset);
+        let time = self.time_at(now);
         let change = |(&holder, record): (&Holder, &Record)| HolderChange {
             holder,
             ttl: record.ttl,

@@ -18,7 +18,7 @@ use std::time::Duration;
 
 use super::JournalHandler;
 use super::cut::Round;
-use super::delta::{Base, Delta, Section, Start, Version, shifted};
+use super::delta::{Base, Delta, Section, Start, Version};
 use super::image::Image;
 use super::notes::Inbox;
 use super::sequence::Sequence;
@@ -499,7 +499,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             };
             state.is_purging = false;
             for image in state.images.values_mut() {
-                image.purge(shifted(engine.time.now(), -image.offset));
+                image.purge(image.time_at(engine.time.now()));
             }
             node.journals().purge_later(&log, &mut state, None);
         });

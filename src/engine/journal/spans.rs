@@ -55,6 +55,13 @@ impl<T> SpanMap<T> {
         overlapping.map(|(other, _)| other.clone()).collect()
     }
 
+    /// Changes the value of each entry that overlaps the span.
+    pub(super) fn change_in(&mut self, span: &Span, change: impl Fn(&mut T)) {
+        for own in self.spans_in(span) {
+            self.get_mut(&own).into_iter().for_each(&change);
+        }
+    }
+
     /// Adds an entry that overlaps no other.
     pub(super) fn insert(&mut self, span: Span, value: T) {
         self.0.insert(span.start().into(), (span, value));

@@ -37,7 +37,27 @@ struct Parts {
     over_ranges: Vec<(Key, LockName)>,
 }
 
+impl Log {
+    pub(crate) fn paused(&self) -> Vec<Span> {
+        let state = self.state.lock();
+        let paused = state
+            .images
+            .iter()
+            .filter(|(_, image)| image.paused_at.is_some());
+        paused.map(|(span, _)| span.clone()).collect()
+    }
+}
+
 impl<L: Layout> JournalHandler<'_, L> {
+    /// Stops the time of the images in a span as of `age` nanoseconds ago. It goes on at their takeover.
+    pub(crate) fn pause(self, log: &Log, span: &Span, age: u64) {
+        let now = self.engine.time.now();
+        log.state.lock().images.change_in(span, |image| {
+            let time = image.time_at(now).saturating_sub(age);
+            image.paused_at.get_or_insert(time);
+        });
+    }
+
     /// Opens a closed span with the locks in its images. Called during a change of shards.
     pub(in crate::engine) fn take_over(
         self,
@@ -54,6 +74,11 @@ impl<L: Layout> JournalHandler<'_, L> {
             self.node.check_epoch(epoch, part.version.epoch)?;
         }
         let (now, mut joined) = (engine.time.now(), Image::default());
+        state.images.change_in(span, |image| {
+            if let Some(time) = image.paused_at {
+                image.offset = i128::from(now) - i128::from(time);
+            }
+        });
         // The image of just that span is read in place, by its own times.
         let own_now = |image: &Image| u64::try_from(i128::from(now) - image.offset).ok();
         let whole = state

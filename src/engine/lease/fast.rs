@@ -243,7 +243,7 @@ impl<L: Layout> Engine<L> {
     #[cold]
     #[inline(never)]
     fn drop_in_place_or_slow(&self, handle: Handle, key: Key, token: u64, now: u64) {
-        if self.release_in_place(handle, token, now) {
+        if !self.leases().may_be_taken_over(key) && self.release_in_place(handle, token, now) {
             self.leases().released_in_table(key, token);
         } else {
             self.drop_slow(handle, key, token, now);
@@ -279,7 +279,7 @@ impl<L: Layout> Engine<L> {
         dropped: bool,
     ) -> Result<(), Unreleased> {
         let leases = self.leases();
-        if dropped || leases.is_sure(key, now) {
+        if dropped && !leases.may_be_taken_over(key) || leases.is_sure(key, now) {
             match leases.release_slow(handle, key, token, now, dropped) {
                 Err(_) if self.shards().has_exported() => {}
                 released => return released.map_err(Unreleased::Ended),

@@ -36,6 +36,12 @@ impl<L: Layout> LeaseHandler<'_, L> {
             && !engine.shards().is_exported(key)
     }
 
+    /// Whether another node may have the key's leases from a journal by now. Then a drop has to be forwarded too.
+    #[inline(always)]
+    pub(super) fn may_be_taken_over(self, key: Key) -> bool {
+        self.engine.table.has_journals() && self.engine.authority().has_lapsed(key)
+    }
+
     /// Called after a holder has ended a lease in the table. An export may have read it just before. False if no courier
     /// takes the release there: then it counts as failed.
     #[inline(always)]
@@ -89,9 +95,13 @@ impl<L: Layout> LeaseHandler<'_, L> {
         dropped: bool,
     ) -> Result<(), Unreleased> {
         let release = || self.release_slow(handle, key, token, self.engine.time.now(), dropped);
+        let _pin = self.engine.shards().pin(key, &key);
         let released = self.release_here(key, release);
-        if dropped && released == Err(Unreleased::Exported) {
-            self.forward_release((key, token), handle.entry(), std::thread::panicking());
+        if dropped && released == Err(Unreleased::Exported)
+            || released == Err(Unreleased::Lapsed) && self.engine.forward().repeats_lapsed()
+        {
+            let unclean = dropped && std::thread::panicking();
+            self.forward_release((key, token), handle.entry(), unclean);
         }
         released
     }

@@ -190,6 +190,31 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
             .filter(|it| !self.is_nameless(key, *it))
     }
 
+    /// Fails if the token is of a later leader of the key's journal. This node knows nothing of that lease.
+    #[cold]
+    pub(crate) fn check_leader(
+        self,
+        named: &impl ToKey,
+        key: Key,
+        token: u64,
+    ) -> Result<(), NotServed> {
+        let has_journal = self.engine.table.has_journals() && key.space_of_lock().is_none();
+        let Some(node) = self.node().filter(|_| has_journal) else {
+            return Ok(());
+        };
+        let _pin = self.pin(key, named);
+        let led = node.routes.record_of(key, |record| {
+            record.journal.is_some().then(|| record.gate.epoch())
+        });
+        match led.flatten() {
+            Some(epoch) if token > node.routes.last_token(epoch) => Err(NotServed {
+                state: ShardState::Closed,
+                epoch,
+            }),
+            _ => Ok(()),
+        }
+    }
+
     /// Whether the key's leases here are only copies of exported ones, or have left (`lease/holder.rs`).
     #[inline(always)]
     pub(crate) fn is_exported(self, key: Key) -> bool {

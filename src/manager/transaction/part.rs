@@ -270,7 +270,11 @@ impl<'n> TransactionPart<'n> {
                     engine.spaces().of(key).is_some()
                         && engine.forward().is_elsewhere((key, token.get()))
                 }
-                None => is_closed || shards.is_exported(key),
+                None => {
+                    is_closed
+                        || shards.is_exported(key)
+                        || shards.check_leader(&named, key, token.get()).is_err()
+                }
             };
             ((key, token.get()), !is_elsewhere)
         };

@@ -598,7 +598,8 @@ impl State {
                     if matches!(released, Ok(()) | Err(TransactionError::AuthorityLost)) {
                         released = Err(lost);
                     }
-                    if engine.transactions().has_rest(lock.name()) {
+                    if engine.transactions().has_rest(lock.name()) || is_repeated(engine, Err(lost))
+                    {
                         moved.push(lock.name());
                     }
                 }
@@ -653,7 +654,7 @@ impl State {
         self.locks.clear();
         if self.rare.is_some() || !moved.is_empty() {
             let sent = self.end_rare(engine, core.as_deref(), moved);
-            if !sent.is_empty() {
+            if !sent.is_empty() && !is_repeated(engine, released) {
                 released = released.and(confirm(sent));
             }
         }
@@ -711,4 +712,10 @@ impl State {
         self.valid_until = engine.time.horizon_tick();
         self.is_plain = !old.is_shared;
     }
+}
+
+/// Whether a release with that result is also forwarded. It has no answer before the lapse ends, so no caller waits for one.
+#[cold]
+fn is_repeated(engine: &Engine, released: Result<(), TransactionError>) -> bool {
+    released == Err(TransactionError::AuthorityLost) && engine.forward().repeats_lapsed()
 }

@@ -84,8 +84,8 @@ pub enum ClusterError {
     },
     /// The move was called off, or another change of the shard overtook it. The target does not have the shard.
     CalledOff,
-    /// The member lost its session before it had left. The leases of any shards that it still had have ended, unless
-    /// they are durable.
+    /// The member lost its session before it had left, or could not store its journal. The leases of any shards that it still had
+    /// have ended, unless they are durable.
     TermLost,
     /// The member has left, or was dropped.
     Stopped,
@@ -153,7 +153,7 @@ impl fmt::Display for ClusterError {
                 f.write_str("the move was called off or overtaken: look at `routes`, and ask again")
             }
             Self::TermLost => f.write_str(
-                "the member lost its term before it had left; of the shards that it still had, only durable leases are left",
+                "the member lost its term or its store before it had left; of the shards that it still had, only durable leases are left",
             ),
             Self::Stopped => f.write_str("the member has stopped: join again"),
             Self::TimedOut => f.write_str("the time to wait has passed; the change may still happen"),

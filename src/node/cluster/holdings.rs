@@ -31,7 +31,7 @@ use super::term::{TERMS_TO_TRY, Term};
 use super::writer::Writer;
 use super::{ClusterError, SessionId, Store};
 use crate::node::{Export, Node, ShardError, Span};
-use crate::{Flush, Timestamp};
+use crate::{DurableError, Flush, Timestamp};
 
 /// After so many failures in a row to store exports, their moves are called off.
 const UPLOAD_TRIES: u32 = 3;
@@ -160,10 +160,10 @@ impl Holdings {
         journaled.is_some_and(|journaled| journaled.is_handing_over(map))
     }
 
-    /// Whether the stream has all that was done before the first call, or will not get it.
-    pub(super) fn is_flushed(&mut self) -> bool {
+    /// Whether the stream has all that was done before the first call. Fails if the store has not taken it in time.
+    pub(super) fn is_flushed(&mut self) -> Result<bool, ClusterError> {
         if self.journaled.is_none() {
-            return true;
+            return Ok(true);
         }
         let flush_all = || {
             self.held
@@ -172,8 +172,13 @@ impl Holdings {
                 .collect()
         };
         let flushes = self.last_flushes.get_or_insert_with(flush_all);
-        flushes.retain_mut(|flush| flush.now().is_none());
-        flushes.is_empty()
+        while let Some(flushed) = flushes.last().and_then(Flush::now) {
+            if flushed == Err(DurableError::Stalled) {
+                return Err(ClusterError::TermLost);
+            }
+            flushes.pop();
+        }
+        Ok(flushes.is_empty())
     }
 
     /// Makes the node follow the map. `is_over` tells whether no holder counts on the leases in a parcel any more.

@@ -228,7 +228,12 @@ impl Drop for Hook {
 
 /// The hooks that the worker has asked for, one for each shard at most.
 #[derive(Default)]
-pub(super) struct Questions(BTreeMap<Span, Question>);
+pub(super) struct Questions {
+    by_span: BTreeMap<Span, Question>,
+    /// The addresses of the sessions that have handed a shard over, while it is on its way. An outage of the store ends a session,
+    /// but its member still has the data.
+    senders: BTreeMap<SessionId, String>,
+}
 
 struct Question {
     epoch: u64,
@@ -242,7 +247,15 @@ struct Question {
 impl Questions {
     /// Forgets the hooks of shards that wait for this session no longer.
     pub(super) fn follow(&mut self, map: &Map, session: SessionId) {
-        self.0.retain(|span, question| {
+        let sender = |record: &Record| {
+            let listed = record
+                .parcel()
+                .and_then(|parcel| map.address_of(parcel.sender));
+            let address = listed.or_else(|| Some(self.senders.get(&record.stream())?));
+            Some((record.stream(), address?.to_owned()))
+        };
+        self.senders = map.shards.unsettled().filter_map(sender).collect();
+        self.by_span.retain(|span, question| {
             map.shards.get(span).is_some_and(|record| {
                 (record.owner, record.epoch) == (session, question.epoch)
                     && record.phase != Phase::Served
@@ -274,7 +287,7 @@ impl Questions {
             tries: 0,
             due: Some(now),
         };
-        let question = self.0.entry(record.span.clone()).or_insert_with(new);
+        let question = self.by_span.entry(record.span.clone()).or_insert_with(new);
         if (question.epoch, question.is_hand_over) != (epoch, is_hand_over) {
             *question = new();
         }
@@ -290,7 +303,7 @@ impl Questions {
         }
         if question.due.take_if(|due| *due <= now).is_some() {
             hooks.push(Hook {
-                kind: kind_of(map, record),
+                kind: kind_of(map, &self.senders, record),
                 span: record.span.clone(),
                 epoch,
                 answer: Arc::downgrade(&question.answer),
@@ -301,7 +314,7 @@ impl Questions {
     }
 }
 
-fn kind_of(map: &Map, record: &Record) -> HookKind {
+fn kind_of(map: &Map, senders: &BTreeMap<SessionId, String>, record: &Record) -> HookKind {
     let address = |session| map.address_of(session).map(str::to_owned);
     match record.phase {
         Phase::Departing(target) => HookKind::HandOver {
@@ -309,7 +322,14 @@ fn kind_of(map: &Map, record: &Record) -> HookKind {
         },
         Phase::Opening => HookKind::Serve { from: None },
         _ => HookKind::Serve {
-            from: address(record.stream()),
+            from: address(record.stream()).or_else(|| {
+                let is_back = |sender: &&String| {
+                    map.members
+                        .values()
+                        .any(|member| member.address == **sender)
+                };
+                senders.get(&record.stream()).filter(is_back).cloned()
+            }),
         },
     }
 }

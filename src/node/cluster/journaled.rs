@@ -15,6 +15,8 @@
 //! When the owner's session ends, the shard is `Recovering` from the stream that the map named until then. So a crash in
 //! the middle of a take-over or a move only repeats the step.
 //!
+//! No heartbeat reaches a shard on its way, and a hook may take any time. So both journals *pause* its time, as in an export.
+//!
 //! # Why a durable lock survives
 //!
 //! The invariant: *the stream that the map names has every change of the shard that was ever acknowledged.*
@@ -96,6 +98,7 @@ impl Journaled {
     /// Takes note that the node has closed a shard that it had at that epoch.
     pub(super) fn depart(&mut self, span: Span, epoch: u64) {
         self.flushes.remove(&span);
+        self.writer.order([Order::Pause(span.clone())]);
         self.departed.insert(span, epoch + 1);
     }
 

@@ -21,6 +21,7 @@
 //! |---|---|---|
 //! | 0 | a delta or a snapshot | applies it |
 //! | 1 | a span | forgets it |
+//! | 2 | a span | stops its time until its next epoch |
 
 use super::format::{Reader, decode_span, encode_span, flag, put_bytes};
 use super::log::checksum;
@@ -35,6 +36,7 @@ const PIECE: usize = MAX_VALUE - 18;
 
 const APPLY: u8 = 0;
 const FORGET: u8 = 1;
+const PAUSE: u8 = 2;
 
 /// A base is due when the records after the last one are so many times as long, and longer than `MIN_TAIL`.
 const TAIL_PER_BASE: usize = 2;
@@ -55,12 +57,20 @@ impl Change {
             is_base: true,
         };
         base.apply(&journal.snapshot()?);
+        for span in journal.paused() {
+            base.pause(&span);
+        }
         Ok(base)
     }
 
     pub(super) fn apply(&mut self, bytes: &[u8]) {
         self.bytes.push(APPLY);
         put_bytes(&mut self.bytes, bytes);
+    }
+
+    pub(super) fn pause(&mut self, span: &Span) {
+        self.bytes.push(PAUSE);
+        put_bytes(&mut self.bytes, &encode_span(span));
     }
 
     pub(super) fn forget(&mut self, span: &Span) {
@@ -171,13 +181,14 @@ pub(super) fn replay(
 
 /// Does the steps of a change that was made `age` nanoseconds before the end of its stream.
 fn carry_out(journal: &Journal, change: &[u8], age: u64) -> Result<(), ShardError> {
-    let mut rest = Reader(change);
+    let (mut rest, span) = (Reader(change), |bytes| {
+        decode_span(bytes).ok_or(ShardError::Damaged)
+    });
     while let Some(kind) = rest.0.split_off_first() {
         match (*kind, rest.bytes()) {
             (APPLY, Some(bytes)) => journal.apply_aged(bytes, age)?,
-            (FORGET, Some(bytes)) => {
-                journal.forget(decode_span(bytes).ok_or(ShardError::Damaged)?)?
-            }
+            (FORGET, Some(bytes)) => journal.forget(span(bytes)?)?,
+            (PAUSE, Some(bytes)) => journal.pause(&span(bytes)?, age),
             _ => return Err(ShardError::Damaged),
         }
     }

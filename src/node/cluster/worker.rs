@@ -519,7 +519,7 @@ impl Worker {
         match self.role {
             Role::Member | Role::Flushing { .. } if self.leavers.is_empty() => {}
             Role::Member | Role::Flushing { .. } if !has_heirs => {
-                if session.holdings.is_flushed() {
+                if session.holdings.is_flushed()? {
                     self.leave();
                     return Err(ClusterError::Stopped);
                 }

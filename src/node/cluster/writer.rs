@@ -57,7 +57,9 @@ struct Desk {
 pub(super) enum Order {
     /// No member will read that span from this stream. The next base leaves it out.
     Forget(Span),
-    /// Replaces all that the journal has in the span, and sets the flag when the stream has that too.
+    /// The shard has left. If its next owner dies, another one reads it from this stream.
+    Pause(Span),
+    /// Replaces all that the journal has in the span, pauses it, and sets the flag when the stream has that too.
     Adopt {
         span: Span,
         snapshot: Vec<u8>,
@@ -145,15 +147,16 @@ impl Writer {
                     }
                 }
                 Task::Orders(orders) => {
-                    let is_adoption = |order: &Order| matches!(order, Order::Adopt { .. });
-                    let has_adoption = orders.iter().any(is_adoption);
-                    let mut change = if has_adoption {
+                    let has_steps = orders
+                        .iter()
+                        .any(|order| !matches!(order, Order::Forget(_)));
+                    let mut change = if has_steps {
                         begin_change()?
                     } else {
                         Change::default()
                     };
                     let flags = self.carry_out(orders, &mut change)?;
-                    if has_adoption && self.store(shared, store, &mut stream, &change) {
+                    if has_steps && self.store(shared, store, &mut stream, &change) {
                         for is_stored in flags {
                             is_stored.store(true, Ordering::SeqCst);
                         }
@@ -214,6 +217,10 @@ impl Writer {
         for order in orders {
             match order {
                 Order::Forget(span) => self.journal.forget(span)?,
+                Order::Pause(span) => {
+                    change.pause(&span);
+                    self.journal.pause(&span, 0);
+                }
                 Order::Adopt {
                     span,
                     snapshot,
@@ -221,8 +228,10 @@ impl Writer {
                 } => {
                     change.forget(&span);
                     change.apply(&snapshot);
-                    self.journal.forget(span)?;
+                    change.pause(&span);
+                    self.journal.forget(&span)?;
                     self.journal.apply(&snapshot)?;
+                    self.journal.pause(&span, 0);
                     flags.push(is_stored);
                 }
             }

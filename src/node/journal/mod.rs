@@ -142,6 +142,16 @@ impl Journal {
         self.handler().apply(&self.0.log, delta, age)
     }
 
+    /// Stops the time of the locks in a span until it is led again, as of `age` nanoseconds ago.
+    pub(super) fn pause(&self, span: &Span, age: u64) {
+        self.handler().pause(&self.0.log, span, age);
+    }
+
+    /// The spans that are paused. A snapshot does not say so.
+    pub(super) fn paused(&self) -> Vec<Span> {
+        self.0.log.paused()
+    }
+
     fn read(&self, bytes: &[u8]) -> Result<Delta, ShardError> {
         let delta = format::read(self.0.node.fingerprint, bytes)?;
         for section in &delta.sections {

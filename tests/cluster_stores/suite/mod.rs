@@ -8,7 +8,7 @@ pub(crate) mod ledger;
 pub(crate) mod lenient;
 pub(crate) mod scenarios;
 pub(crate) mod streams;
-mod switch;
+pub(crate) mod switch;
 pub(crate) mod terms;
 
 use std::collections::BTreeMap;

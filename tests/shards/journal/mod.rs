@@ -3,6 +3,7 @@
 mod deltas;
 mod deposed;
 mod holders;
+mod lapses;
 mod reshaping;
 mod snapshots;
 mod threads;

@@ -274,14 +274,9 @@ impl World {
             .and_then(|lock| lock.group)
             .map_or(0, |group| self.spec.groups[&group].renewal);
         for lock in self.spec.pieces(id) {
-            // A frozen shard does not confirm a renewal, but counts it.
-            let is_local = node.is_some_and(|node| {
-                node == units[lock.unit].node && !self.cluster.has_lapsed(node)
-            });
-            let counts = is_local
-                && !lock.has_moved
-                && lock.deadline() > now
-                && self.cluster.term_end(lock.unit) > now;
+            // A shard that is frozen or has no term does not confirm a renewal, but counts it.
+            let counts =
+                node == Some(units[lock.unit].node) && !lock.has_moved && lock.deadline() > now;
             if answer == Answer::Done || answer == Answer::Unconfirmed && counts {
                 let entries = lock
                     .entries

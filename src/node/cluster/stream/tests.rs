@@ -18,8 +18,8 @@ fn node(clock: &ManualClock) -> Node {
     node.locks(locks).build().unwrap()
 }
 
-/// A stream with a lock of an hour in slot 0, and 50 minutes later one in slot 1.
-fn records() -> Vec<Vec<u8>> {
+/// A stream with a lock of an hour in slot 0, and 50 minutes later one in slot 1. The first shard may leave at once.
+fn records(leaves: bool) -> Vec<Vec<u8>> {
     let clock = ManualClock::new();
     let (node, mut records) = (node(&clock), Vec::new());
     let (journal, mut stream) = (
@@ -38,6 +38,9 @@ fn records() -> Vec<Vec<u8>> {
         while let Some(delta) = journal.cut() {
             journal.apply(&delta).unwrap();
             change.apply(&delta);
+            if leaves && records.len() == 1 {
+                change.pause(&slot.into());
+            }
             let append = |_, record: &[u8], _| {
                 records.push(record.to_vec());
                 Ok::<_, ()>(())
@@ -60,17 +63,26 @@ fn replay_of(records: &[Vec<u8>], node: &Node) -> Result<Journal, StoreError> {
     replay(&store, node, session)
 }
 
-#[test]
-fn a_lock_of_an_idle_shard_gets_the_time_that_it_had_left_at_the_last_record() {
+/// The minutes that the two locks have left after a take-over.
+fn minutes_left(records: &[Vec<u8>]) -> [u64; 2] {
     let heir = node(&ManualClock::new());
-    let replayed = replay_of(&records(), &heir).unwrap();
-    let journal = Journal::new(&heir);
-    for (slot, minutes) in [(0, 10), (1, 60)] {
+    let (replayed, journal) = (replay_of(records, &heir).unwrap(), Journal::new(&heir));
+    [0, 1].map(|slot| {
         journal.apply(&replayed.snapshot_of(slot).unwrap()).unwrap();
         journal.lead(slot, 2).unwrap();
         let holder = heir.shard(slot).holder("a").unwrap().unwrap();
-        assert_eq!(holder.remaining.as_secs(), minutes * 60);
-    }
+        (holder.remaining + MINUTE / 2).as_secs() / 60
+    })
+}
+
+#[test]
+fn a_lock_of_an_idle_shard_gets_the_time_that_it_had_left_at_the_last_record() {
+    assert_eq!(minutes_left(&records(false)), [10, 60]);
+}
+
+#[test]
+fn a_lock_of_a_shard_that_has_left_gets_the_time_that_it_had_then() {
+    assert_eq!(minutes_left(&records(true)), [60, 60]);
 }
 
 proptest! {
@@ -81,7 +93,7 @@ proptest! {
         at in 0..48_usize,
         bits in 1..=u8::MAX,
     ) {
-        let (mut records, heir) = (records(), node(&ManualClock::new()));
+        let (mut records, heir) = (records(false), node(&ManualClock::new()));
         let index = record.index(records.len());
         records[index][at] ^= bits;
         prop_assert!(replay_of(&records, &heir).is_err());
