@@ -408,6 +408,7 @@ impl Reader<'_> {
 
     fn transaction(&mut self) -> Option<SavedTransaction> {
         Some(SavedTransaction {
+            earlier: vec![],
             id: self.id()?,
             ttl: self.time()?,
             age: self.option(Self::number)?,

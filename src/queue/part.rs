@@ -29,10 +29,12 @@ pub(crate) struct Part {
     undone: BTreeMap<u64, u64>,
     /// The [`fingerprint`]s of the locks that the transaction has given up while they were in force.
     pub(crate) released: HashSet<u64, RandomState>,
-    /// The same by position, so that an export has only its own. Some may have been taken back.
+    /// The same by position, so that an export has only its own.
     pub(crate) released_by_position: ByPosition<u64>,
     /// For those among them that are ranges in several shards: the pieces of which that is not known yet.
     pub(crate) unreleased: HashMap<u64, Vec<Interval>, RandomState>,
+    /// The earlier tokens of its upgraded locks. They count only while that lock is listed, since a takeover may undo an upgrade.
+    pub(crate) earlier: BTreeMap<LockName, Vec<u64>>,
     /// The first lock that a commit has found lost.
     pub(crate) lost: Option<LockName>,
     /// Set if it has ended by an abort: with the transaction that has wounded it, if any.
@@ -178,10 +180,9 @@ impl Part {
             .map_or(&[], Vec::as_slice)
     }
 
-    /// Takes back the release of the lock with that fingerprint.
-    pub(crate) fn forget_release(&mut self, lock: u64) {
-        self.released.remove(&lock);
-        self.unreleased.remove(&lock);
+    /// The tokens that a lock had before its upgrades, in their order.
+    pub(crate) fn earlier_tokens(&self, lock: LockName) -> &[u64] {
+        self.earlier.get(&lock).map_or(&[], Vec::as_slice)
     }
 
     /// Notes that the lock with that fingerprint was released at these positions, but for these pieces.

@@ -119,6 +119,14 @@ pub(crate) enum SessionState {
     Closed,
 }
 
+/// How a holder has come by a lock.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Listing {
+    pub(crate) steps: Steps,
+    /// Its tokens from before upgrades, in their order.
+    pub(crate) earlier: Vec<u64>,
+}
+
 /// The changes of one holder in one shard.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct HolderChange {
@@ -129,7 +137,7 @@ pub(crate) struct HolderChange {
     pub(crate) header: Header,
     pub(crate) unlisted: Vec<LockName>,
     /// One that the image lacks is lost.
-    pub(crate) listed: Vec<(LockName, Steps)>,
+    pub(crate) listed: Vec<(LockName, Listing)>,
     /// See [`SavedTransaction::released`](crate::engine::SavedTransaction).
     pub(crate) released: Vec<(u64, Vec<Bounds>)>,
     /// A heartbeat: all its locks last until then, or longer.

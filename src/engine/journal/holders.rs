@@ -13,12 +13,12 @@ use std::sync::Arc;
 
 use super::JournalHandler;
 use super::cut::{Reading, Touched};
-use super::delta::{Header, Holder, HolderChange, SessionState};
+use super::delta::{Header, Holder, HolderChange, Listing, SessionState};
 use super::image::{Image, Record};
 use super::notes::Core;
 use crate::checkpoint::Bounds;
 use crate::engine::ticks::nanos;
-use crate::queue::{LockName, Part, Phase, SessionCore, Steps, TransactionCore, fingerprint};
+use crate::queue::{LockName, Part, Phase, SessionCore, TransactionCore, fingerprint};
 use crate::routing::Span;
 use crate::table::Layout;
 use crate::types::{HolderId, Key};
@@ -27,7 +27,7 @@ use crate::types::{HolderId, Key};
 struct Present {
     /// Nothing is listed or unlisted yet.
     change: HolderChange,
-    locks: BTreeMap<LockName, Steps>,
+    locks: BTreeMap<LockName, Listing>,
     /// Those of its listed locks that it has released, with their pieces that may be left.
     released: BTreeMap<LockName, Vec<Bounds>>,
 }
@@ -101,7 +101,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         for &key in &touched.keys {
             let own =
                 || of_key(&present.locks, key).filter(|(lock, _)| reading.is_live(**lock, image));
-            for (&lock, _) in of_key(listed, key) {
+            for (&lock, listing) in of_key(listed, key) {
                 let (is_live, is_own) = (
                     reading.is_live(lock, image),
                     present.locks.contains_key(&lock),
@@ -115,16 +115,17 @@ impl<L: Layout> JournalHandler<'_, L> {
                 };
                 if !stays {
                     change.unlisted.push(lock);
-                    let rest = present.released.remove(&lock);
-                    change
-                        .released
-                        .extend(rest.map(|rest| (fingerprint(lock), rest)));
+                    if let Some(rest) = present.released.remove(&lock) {
+                        change.released.push((fingerprint(lock), rest));
+                        let released = |&token| (fingerprint((key, token)), vec![]);
+                        change.released.extend(listing.earlier.iter().map(released));
+                    }
                 }
                 has_lost |= stays && !is_live && image.deadline(lock).is_some();
             }
-            for (&lock, steps) in own() {
-                if listed.get(&lock) != Some(steps) {
-                    change.listed.push((lock, steps.clone()));
+            for (&lock, listing) in own() {
+                if listed.get(&lock) != Some(listing) {
+                    change.listed.push((lock, listing.clone()));
                 }
                 read.push(lock);
             }
@@ -186,10 +187,13 @@ impl<L: Layout> JournalHandler<'_, L> {
         let has_locks = part.is_some() || state.phase != Phase::Ended;
         for &key in &touched.keys {
             if let Some(&token) = state.locks.get(&key).filter(|_| has_locks) {
-                let steps = part.and_then(|part| part.steps.get(&key));
+                let listing = part.map(|part| Listing {
+                    steps: part.steps.get(&key).cloned().unwrap_or_default(),
+                    earlier: part.earlier_tokens((key, token)).to_vec(),
+                });
                 present
                     .locks
-                    .insert((key, token), steps.cloned().unwrap_or_default());
+                    .insert((key, token), listing.unwrap_or_default());
             }
             for (&lock, _) in old.iter().flat_map(|old| of_key(&old.locks, key)) {
                 if let Some(part) = part.filter(|part| part.has_released(lock)) {
@@ -219,7 +223,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             .flat_map(|&key| book.moved.range((key, 0)..=(key, u64::MAX)));
         let locks = imported
             .chain(&touched.leases)
-            .map(|&lock| (lock, vec![]))
+            .map(|&lock| (lock, Listing::default()))
             .collect();
         let has_id = book.number.is_some();
         drop(book);

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::delta::{Header, Holder, HolderChange, Row, Section, Start, Version, shifted};
+use super::delta::{Header, Holder, HolderChange, Listing, Row, Section, Start, Version, shifted};
 use crate::checkpoint::{Bounds, Saved, SavedRange};
 use crate::engine::ticks::nanos;
-use crate::queue::{LockName, Steps};
+use crate::queue::LockName;
 use crate::routing::{Routes, Span};
 use crate::types::{HolderId, Key, Mode};
 
@@ -48,7 +48,7 @@ pub(super) struct Record {
     pub(super) ttl: Duration,
     pub(super) kept_until: u64,
     pub(super) header: Header,
-    pub(super) locks: BTreeMap<LockName, Steps>,
+    pub(super) locks: BTreeMap<LockName, Listing>,
     pub(super) released: BTreeMap<u64, Vec<Bounds>>,
 }
 
@@ -234,9 +234,9 @@ impl Image {
                 self.listed.remove(&(key, holder));
             }
         }
-        for (lock, steps) in change.listed {
+        for (lock, listing) in change.listed {
             self.listed.insert((lock.0, holder));
-            locks.insert(lock, steps);
+            locks.insert(lock, listing);
         }
         released.extend(change.released);
         if let Some(until) = change.prolonged {

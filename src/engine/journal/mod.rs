@@ -51,7 +51,7 @@ mod takeover;
 mod waits;
 
 pub(crate) use self::delta::{
-    Base, Delta, Header, Holder, HolderChange, Row, Section, SessionState, Start, Version,
+    Base, Delta, Header, Holder, HolderChange, Listing, Row, Section, SessionState, Start, Version,
 };
 pub(crate) use self::log::Log;
 pub(crate) use self::notes::{Core, RangeChange};

@@ -255,7 +255,12 @@ impl Parts {
                 renewed_until,
                 ref undone,
             } => {
-                let mut locks: Vec<_> = record.locks.clone().into_iter().rev().collect();
+                let listed = || record.locks.iter();
+                let upgraded = listed().filter(|(_, listing)| !listing.earlier.is_empty());
+                let mut locks: Vec<_> = listed()
+                    .rev()
+                    .map(|(&lock, listing)| (lock, listing.steps.clone()))
+                    .collect();
                 // Two shards that have merged may each have listed a lock of one key.
                 locks.dedup_by_key(|((key, _), _)| *key);
                 locks.reverse();
@@ -267,6 +272,9 @@ impl Parts {
                     renewed_for: self.until(renewed_until),
                     kept_for,
                     locks,
+                    earlier: upgraded
+                        .map(|(&lock, listing)| (lock, listing.earlier.clone()))
+                        .collect(),
                     undone: undone.clone(),
                     released: record.released.clone().into_iter().collect(),
                 });

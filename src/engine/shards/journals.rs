@@ -50,7 +50,7 @@ impl<'e, L: Layout> NodeHandler<'e, L> {
             self.freeze(std::slice::from_ref(span))?;
         }
         // Each key that it reads is noted.
-        log.note_leaving(self.export(span, gate.epoch() + 1)?);
+        log.note_leaving(self.read_frozen(span, gate.epoch() + 1)?);
         Ok(())
     }
 

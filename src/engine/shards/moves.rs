@@ -172,6 +172,15 @@ impl<L: Layout> NodeHandler<'_, L> {
     }
 
     pub(crate) fn export(self, span: &Span, epoch: u64) -> Result<Exported, ShardError> {
+        let mut export = self.read_frozen(span, epoch)?;
+        for saved in &mut export.holders.transactions {
+            saved.settle_upgrades();
+        }
+        Ok(export)
+    }
+
+    /// Marks a frozen shard as exported for that epoch, and reads it.
+    pub(super) fn read_frozen(self, span: &Span, epoch: u64) -> Result<Exported, ShardError> {
         self.routes.routing.check(span)?;
         self.change(|all| {
             let source = self

@@ -50,8 +50,14 @@ impl Published {
         if let (None, Some(part)) = (old, &mut self.part) {
             part.keys_by_position.insert(positions, key);
         }
-        if let Some(old) = old.filter(|&old| old != token) {
-            self.note_released((key, old), positions, vec![]);
+        if let (Some(old), Some(part)) = (old.filter(|&old| old != token), &mut self.part) {
+            let known = part.earlier.remove(&(key, old));
+            // A cut or an export may have listed this upgrade before its task does.
+            part.earlier.entry((key, token)).or_insert_with(|| {
+                let mut earlier = known.unwrap_or_default();
+                earlier.push(old);
+                earlier
+            });
         }
     }
 
@@ -60,6 +66,7 @@ impl Published {
             self.locks.remove(&lock.0);
             if let Some(part) = &mut self.part {
                 part.steps.remove(&lock.0);
+                part.earlier.remove(&lock);
             }
         }
     }
@@ -68,12 +75,23 @@ impl Published {
     fn note_released(&mut self, lock: LockName, positions: Option<&Interval>, rest: Vec<Interval>) {
         if let Some(part) = &mut self.part {
             part.add_released(fingerprint(lock), positions, rest);
+            for token in part.earlier.remove(&lock).unwrap_or_default() {
+                part.add_released(fingerprint((lock.0, token)), positions, vec![]);
+            }
             self.unlist(lock);
         }
     }
 
-    pub(super) fn has_released(&self, lock: LockName) -> bool {
-        self.part.as_ref().is_some_and(|it| it.has_released(lock))
+    /// Whether it has released that lock, or lists an upgrade of it.
+    pub(super) fn has_released(&self, lock @ (key, token): LockName) -> bool {
+        self.part.as_ref().is_some_and(|part| {
+            let is_upgrade = |&own: &u64| {
+                part.earlier_tokens((key, own))
+                    .binary_search(&token)
+                    .is_ok()
+            };
+            part.has_released(lock) || self.locks.get(&key).is_some_and(is_upgrade)
+        })
     }
 
     /// Whether it counts on that lock, under that token or the one of an upgrade.
@@ -402,6 +420,15 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let mut state = core.state.lock();
         let is_rolled_back = state.part.as_ref().is_some_and(|it| it.is_rolled_back(key));
         let is_checked = matches!(op, Op::Release { .. } | Op::Commit) && !is_rolled_back;
+        let is_wounded = matches!(
+            check_not_aborted(&state),
+            Err(TransactionError::Aborted { by: Some(_) })
+        );
+        // A takeover may undo the wound. The lock is then live or lost, but was never given up (I1).
+        if is_wounded && !is_checked && !is_rolled_back && self.engine.table.has_journals() {
+            state.unlist(lock);
+            return Ok(ENDLESS);
+        }
         if !(is_lost && is_checked) {
             state.note_released(lock, positions.as_ref(), rest.unwrap_or_default());
             return Ok(ENDLESS);

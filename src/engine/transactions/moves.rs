@@ -9,7 +9,7 @@ use super::{Publishers, TransactionHandler};
 use crate::checkpoint::{Bounds, Content};
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
-use crate::queue::{LockName, Part, Phase, Steps, TransactionCore};
+use crate::queue::{LockName, Part, Phase, Steps, TransactionCore, fingerprint};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Layout;
@@ -31,9 +31,21 @@ pub(crate) struct SavedTransaction {
     pub(crate) undone: Vec<Range<u64>>,
     /// Sorted; see [`Part::released`](crate::queue::Part). Each with its pieces that may be left.
     pub(crate) released: Vec<(u64, Vec<Bounds>)>,
+    /// Sorted; see [`Part::earlier`](crate::queue::Part). The bytes of an export have them among the released ones.
+    pub(crate) earlier: Vec<(LockName, Vec<u64>)>,
 }
 
 impl SavedTransaction {
+    /// Counts the earlier tokens as released. Without a journal, no upgrade is undone.
+    pub(in crate::engine) fn settle_upgrades(&mut self) {
+        for ((key, _), tokens) in std::mem::take(&mut self.earlier) {
+            let released = |token| (fingerprint((key, token)), vec![]);
+            self.released.extend(tokens.into_iter().map(released));
+        }
+        self.released.sort_by_key(|(lock, _)| *lock);
+        self.released.dedup_by_key(|(lock, _)| *lock);
+    }
+
     /// Its id, and its locks that a guard has taken.
     pub(in crate::engine) fn guarded(&self) -> (HolderId, Vec<LockName>) {
         let guarded = self.locks.iter().filter(|(_, steps)| steps.is_empty());
@@ -176,11 +188,12 @@ impl<L: Layout> TransactionHandler<'_, L> {
         };
         let released = part
             .iter()
-            .flat_map(|part| part.released_by_position.overlapping(span))
-            .filter(|lock| part.is_some_and(|part| part.released.contains(lock)));
+            .flat_map(|part| part.released_by_position.overlapping(span));
         let released = released.map(with_rest).collect();
         let with_steps = |lock: LockName| (lock, steps(lock.0).unwrap_or_default());
+        let with_earlier = |lock: &LockName| Some((*lock, part?.earlier.get(lock)?.clone()));
         Some(SavedTransaction {
+            earlier: locks.iter().filter_map(with_earlier).collect(),
             id: HolderId::new(core.owner, state.number),
             ttl: core.ttl,
             age: state.age,
@@ -267,6 +280,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
                     rest.iter().map(Bounds::interval).collect(),
                 );
             }
+            part.earlier.extend(saved.earlier.iter().cloned());
             joined.undone.clone_from(&saved.undone);
             joined.undone.retain(|steps| part.undo(steps.clone()));
         }

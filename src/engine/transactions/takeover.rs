@@ -8,16 +8,18 @@
 //! | a wound | a prepared transaction | it is prepared. The locks that the wound has released are listed again, live or lost |
 //! | a further lock | a prepared transaction | the lock is forgotten: the `prepare` has not named it |
 //! | an upgrade | the earlier lock | that one is listed |
+//! | a loss that a commit has found | that lock | the commit can be repeated |
 //! | an abort, a commit or a rollback | the locks | it stands, since the coordinator has asked for it |
 //!
 //! A wound also reaches other nodes, as a forwarded call or in the record of another shard. There it spares a prepared transaction. If
 //! the wound has taken a lock for good, the `prepare` that names this lock fails, and the coordinator aborts all parts.
 
+use super::parts::check_not_aborted;
 use super::{SavedTransaction, TransactionHandler};
 use crate::checkpoint::{Saved, SavedRange};
 use crate::engine::Exported;
 use crate::engine::forward::Op;
-use crate::queue::{LockName, Phase, TransactionCore, fingerprint};
+use crate::queue::{LockName, Phase, TransactionCore};
 use crate::table::Layout;
 use crate::types::OwnerId;
 
@@ -32,14 +34,16 @@ impl Exported {
 impl<L: Layout> TransactionHandler<'_, L> {
     /// Whether an abort from another node is a wound that a transaction in that phase ignores.
     pub(super) fn spares(self, by: Option<OwnerId>, phase: Phase) -> bool {
-        by.is_some() && phase == Phase::Prepared && self.engine.table.has_journals()
+        by.is_some()
+            && matches!(phase, Phase::Prepared | Phase::Ended)
+            && self.engine.table.has_journals()
     }
 
     /// The same for a forwarded call. Such a wound aborts an active transaction here, so that no `prepare` gets in between.
     pub(super) fn ignores(self, core: &TransactionCore, op: Op) -> bool {
         matches!(op, Op::Abort(by) if self.spares(by, Phase::Prepared)
             && !self.abort(core, by)
-            && core.state.lock().phase == Phase::Prepared)
+            && check_not_aborted(&core.state.lock()).is_ok())
     }
 
     /// Corrects the part of a record, before a takeover imports that.
@@ -52,18 +56,17 @@ impl<L: Layout> TransactionHandler<'_, L> {
             core.take_wound_back();
             self.forget_unprepared(&core, saved, export);
         }
-        for &(lock @ (key, token), _) in saved.locks.iter().filter(|(lock, _)| export.has(*lock)) {
+        for &((key, token), _) in saved.locks.iter().filter(|(lock, _)| export.has(*lock)) {
             let is_lost = |own| !export.has((key, own)) && self.deadline(key, own).is_none();
             if let Some(upgrade) = core
                 .token_of(key)
                 .filter(|&own| own > token && is_lost(own))
             {
-                let mut state = core.state.lock();
-                state.unlist((key, upgrade));
-                if let Some(part) = &mut state.part {
-                    part.forget_release(fingerprint(lock));
-                }
+                core.state.lock().unlist((key, upgrade));
             }
+        }
+        if let Some(part) = &mut core.state.lock().part {
+            part.lost.take_if(|lock| export.has(*lock));
         }
     }
 

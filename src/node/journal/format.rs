@@ -14,11 +14,11 @@
 //! | (a base) | span, version, what is added to its times `i128` |
 //! | (a row) | 0 and a key that is free; 1, an entry and an option of its key's name; or 2, key, list of entries, option of the time until which it is kept free, option of its name, list of token `u64` and numbers of entries |
 //! | (a lock in a space) | 0 and a lock that is over; or 1 and the lock |
-//! | (a holder) | id, TTL, time until which it is remembered, header, list of locks that it has no more, list of its new locks with their steps, list of released locks as in an export, option of the time of a heartbeat |
+//! | (a holder) | id, TTL, time until which it is remembered, header, list of locks that it has no more, list of its new locks with their steps and a list of their earlier tokens `u64`, list of released locks as in an export, option of the time of a heartbeat |
 //! | (header) | 0 for a transaction, option of age `u64`, phase, end of automatic renewal, list of steps that were rolled back (two `u64` each); or 1 for a session (2 if it has an id), and then 0 if it has expired, 1 and its deadline, or 2 if it was closed |
 
 use crate::engine::journal::{
-    Base, Delta, Header, Holder, HolderChange, Row, Section, SessionState, Start, Version,
+    Base, Delta, Header, Holder, HolderChange, Listing, Row, Section, SessionState, Start, Version,
 };
 use crate::node::ShardError;
 use crate::node::bytes::{Reader, Writer};
@@ -120,9 +120,10 @@ impl Writer {
         self.number(change.kept_until);
         self.header(&change.header);
         self.list(&change.unlisted, |out, lock| out.lock(*lock));
-        self.list(&change.listed, |out, (lock, steps)| {
+        self.list(&change.listed, |out, (lock, listing)| {
             out.lock(*lock);
-            out.steps(steps);
+            out.steps(&listing.steps);
+            out.list(&listing.earlier, |out, token| out.number(*token));
         });
         self.list(&change.released, |out, (lock, rest)| {
             out.number(*lock);
@@ -250,9 +251,16 @@ impl Reader<'_> {
             kept_until,
             header,
             unlisted: self.list(Self::lock)?,
-            listed: self.list(|reader| Some((reader.lock()?, reader.steps()?)))?,
+            listed: self.list(|reader| Some((reader.lock()?, reader.listing()?)))?,
             released: self.list(|reader| Some((reader.number()?, reader.list(Self::bounds)?)))?,
             prolonged: self.option(Self::number)?,
+        })
+    }
+
+    fn listing(&mut self) -> Option<Listing> {
+        Some(Listing {
+            steps: self.steps()?,
+            earlier: self.list(Self::number)?,
         })
     }
 

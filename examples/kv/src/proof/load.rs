@@ -149,7 +149,7 @@ impl Round {
 
     /// Returns the number of locks.
     async fn repeat(self, mut caller: Caller, id: u64, until: Instant) -> Result<u32> {
-        let ((Load::Together(batch) | Load::InTurn(batch)), mut count) = (self.load, 0);
+        let (Load::Together(batch) | Load::InTurn(batch), mut count) = (self.load, 0);
         while Instant::now() < until {
             let (numbers, mut releases) = (count..count + batch, Vec::new());
             match self.load {
