@@ -54,6 +54,9 @@ pub(super) struct Streams {
     writers: Mutex<HashMap<SessionId, Arc<Mutex<Option<Writer>>>>>,
 }
 
+// An append takes its writer out, and puts it back only if it succeeds.
+impl std::panic::UnwindSafe for Streams {}
+
 /// What a writer remembers, so that an append reads nothing.
 #[derive(Debug)]
 struct Writer {
