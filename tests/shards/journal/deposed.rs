@@ -32,6 +32,11 @@ fn wound(node: &Node, slot: u32) {
     older.lock(LONG_NAME, Mode::Exclusive).wait().unwrap();
 }
 
+fn is_held(node: &Node, slot: u32) -> bool {
+    let other = node.shard(slot).try_acquire(LONG_NAME, 3, TTL);
+    matches!(other, Err(AcquireError::Held { .. }))
+}
+
 /// The second node prepares its part.
 fn prepare(group: &Group, slot: u32, locks: [(&str, FencingToken); 1]) {
     let prepared = part(&group[1], slot).prepare(locks);
@@ -125,4 +130,211 @@ fn an_abort_frees_the_lock_whose_upgrade_has_not_survived() {
     assert!(matches!(prepared, Some(Err(TransactionError::Lost { .. }))));
     part(&group[0], 0).abort().wait().unwrap();
     assert_eq!(group.net.lens(), [0; 3]);
+}
+
+#[test]
+fn an_uncommitted_upgrade_does_not_hide_the_loss_of_the_earlier_lock() {
+    let group = group();
+    let [lost] = lock(&group[0], 0, Mode::Shared);
+    lock(&group[0], 0, Mode::Exclusive);
+    group.take_over(1, 2);
+    let other = group[1].shard(0).try_acquire(LONG_NAME, 3, TTL).unwrap();
+    group.commit(1);
+    drop(other);
+    let [anew] = lock(&group[1], 0, Mode::Exclusive);
+    group.commit(1);
+    group.take_over(0, 3);
+    let prepared = part(&group[0], 0).prepare([lost, anew]);
+    group.commit(0);
+    assert!(
+        matches!(prepared.now(), Some(Err(TransactionError::Lost { .. }))),
+        "I1"
+    );
+}
+
+#[test]
+fn the_next_leader_accepts_both_tokens_of_an_upgrade_between_two_cuts() {
+    for is_range in [false, true] {
+        for group in Group::of_each_routing() {
+            let part = |at: usize| group[at].transaction_by_id(HolderId::new(1, 1), TTL);
+            let tokens = [Mode::Shared, Mode::Exclusive].map(|mode| {
+                if is_range {
+                    part(0).try_lock_byte_range(&group[0].space("index"), "p".."q", mode)
+                } else {
+                    part(0).try_lock(LONG_NAME, mode)
+                }
+            });
+            let tokens = tokens.map(Result::unwrap);
+            assert!(tokens[0] < tokens[1], "I2");
+            let locks = |at: usize| {
+                let key = if is_range {
+                    group[at].space("index").byte_key("p".."q")
+                } else {
+                    group[at].key(LONG_NAME)
+                };
+                tokens.map(|token| (key, token))
+            };
+            for (leader, epoch) in [(0, 2), (1, 3)] {
+                let prepared = part(leader).prepare(locks(leader));
+                group.commit(leader);
+                assert_eq!(prepared.now(), Some(Ok(())));
+                group.take_over(leader + 1, epoch);
+            }
+            assert_eq!(part(2).commit(locks(2)).now(), Some(Ok(())));
+            assert_eq!(group.net.lens(), [0; 3]);
+        }
+    }
+}
+
+#[test]
+fn a_commit_that_a_deposed_leader_has_called_lost_can_be_repeated() {
+    let group = group();
+    group.net.cut(true);
+    let locks = lock(&group[0], 0, Mode::Exclusive);
+    let prepared = part(&group[0], 0).prepare(locks);
+    group.commit(0);
+    assert_eq!(prepared.now(), Some(Ok(())));
+    group.journals[1].lead(0, 2).unwrap();
+    group.net.pass(20, || ());
+    assert_eq!(part(&group[1], 0).keep_alive().now(), Some(Ok(())));
+    let heartbeat = group.journals[1].cut().unwrap();
+    group.net.pass(12, || ());
+    let stale = part(&group[0], 0).commit(locks).now();
+    assert!(matches!(stale, Some(Err(TransactionError::Lost { .. }))));
+    group.apply(&heartbeat);
+    group.take_over(0, 3);
+    assert!(is_held(&group[0], 0), "I5");
+    assert_eq!(part(&group[0], 0).commit(locks).now(), Some(Ok(())));
+}
+
+#[test]
+fn a_wound_is_taken_back_although_the_guard_was_detached_after_it() {
+    let group = group();
+    let mut guard = group[0].shard(0).transaction(1, TTL).with_age(9);
+    let token = guard.try_lock(LONG_NAME, Mode::Exclusive).unwrap();
+    let durable = group[0].shard(0).durable(LONG_NAME, token);
+    group.commit(0);
+    durable.now().unwrap().unwrap();
+    wound(&group[0], 0);
+    let id = guard.detach();
+    let part = |at: usize| group[at].shard(0).transaction_by_id(id, TTL);
+    group.take_over(1, 2);
+    let prepared = part(1).prepare([(LONG_NAME, token)]);
+    group.commit(1);
+    assert_eq!(prepared.now(), Some(Ok(())));
+    group.take_over(0, 3);
+    assert!(is_held(&group[0], 0), "I1");
+    assert_eq!(part(0).commit([(LONG_NAME, token)]).now(), Some(Ok(())));
+}
+
+#[test]
+fn a_forwarded_wound_spares_a_transaction_whose_commit_has_begun() {
+    let group = group();
+    let locks = [0, 1].map(|slot| lock(&group[0], slot, Mode::Exclusive));
+    group.commit(0);
+    group.take_over(1, 2);
+    group.net.cut(true);
+    wound(&group[0], 1);
+    group.journals[2].lead(1, 2).unwrap();
+    prepare(&group, 0, locks[0]);
+    let prepared = part(&group[2], 1).prepare(locks[1]);
+    group.commit(2);
+    assert_eq!(prepared.now(), Some(Ok(())));
+    assert_eq!(part(&group[2], 1).commit(locks[1]).now(), Some(Ok(())));
+    group.take_over(2, 3);
+    group.net.replay();
+    assert!(is_held(&group[2], 0), "I1");
+    assert_eq!(part(&group[2], 0).commit(locks[0]).now(), Some(Ok(())));
+}
+
+#[test]
+fn a_heartbeat_renews_a_lock_that_an_uncommitted_wound_has_released_in_two_epochs() {
+    let group = group();
+    let locks = lock(&group[0], 0, Mode::Exclusive);
+    group.commit(0);
+    wound(&group[0], 0);
+    group.journals[0].resign();
+    group.journals[0].lead(0, 2).unwrap();
+    group.take_over(1, 3);
+    prepare(&group, 0, locks);
+    group.take_over(0, 4);
+    group.net.pass(20, || ());
+    assert_eq!(part(&group[0], 0).keep_alive().now(), Some(Ok(())));
+    group.net.pass(12, || ());
+    assert!(is_held(&group[0], 0), "I5");
+}
+
+#[test]
+fn a_forwarded_prepare_fails_for_a_lock_that_a_wound_has_taken_for_good() {
+    let group = group();
+    group.net.cut(true);
+    group.take_over(1, 2);
+    let kept = lock(&group[1], 0, Mode::Exclusive);
+    let taken = lock(&group[0], 1, Mode::Exclusive);
+    group.commit(0);
+    group.journals[2].lead(1, 2).unwrap();
+    group.commit(2);
+    wound(&group[2], 1);
+    group.journals[2].resign();
+    group.journals[2].lead(1, 3).unwrap();
+    let other = group[2].shard(1).try_acquire(LONG_NAME, 3, TTL);
+    let other = other.unwrap().detach();
+    group.commit(2);
+    prepare(&group, 0, kept);
+    group.journals[1].lead(1, 4).unwrap();
+    group.commit(1);
+    group.net.cut(false);
+    let prepared = part(&group[0], 1).prepare(taken);
+    group.net.pass(5, || _ = group.commit(1));
+    group[1].shard(1).validate(LONG_NAME, other).unwrap();
+    assert_eq!(
+        prepared.now().unwrap().unwrap_err().remedy(),
+        Remedy::Over,
+        "I1"
+    );
+}
+
+#[test]
+fn a_hand_over_in_one_log_does_not_carry_an_uncommitted_upgrade_of_another() {
+    let group = group();
+    let other_log = [0, 1].map(|at| Journal::new(&group[at]));
+    let commit_both = |leader: usize| {
+        group.commit(leader);
+        while let Some(delta) = other_log[leader].cut() {
+            for journal in &other_log {
+                journal.apply(&delta).unwrap();
+            }
+        }
+    };
+    other_log[0].lead(2, 1).unwrap();
+    let locks = [0, 2].map(|slot| (slot, lock(&group[0], slot, Mode::Shared)));
+    commit_both(0);
+    lock(&group[0], 2, Mode::Exclusive);
+    drop(group.journals[0].hand_over(0).unwrap());
+    group.commit(0);
+    group.take_over(1, 2);
+    other_log[1].lead(2, 2).unwrap();
+    for (slot, locks) in locks {
+        let prepared = part(&group[1], slot).prepare(locks);
+        commit_both(1);
+        assert_eq!(prepared.now(), Some(Ok(())));
+    }
+    group.net.pass(20, || ());
+    assert_eq!(part(&group[1], 2).keep_alive().now(), Some(Ok(())));
+    group.net.pass(12, || ());
+    assert!(is_held(&group[1], 2), "I5");
+}
+
+#[test]
+fn a_commit_that_a_deposed_leader_has_refused_for_its_wound_can_be_repeated() {
+    let group = group();
+    let locks = lock(&group[0], 0, Mode::Exclusive);
+    group.commit(0);
+    wound(&group[0], 0);
+    group.take_over(1, 2);
+    prepare(&group, 0, locks);
+    group.net.cut(true);
+    assert_ne!(part(&group[0], 0).commit(locks).now(), Some(Ok(())));
+    group.take_over(0, 3);
+    assert_eq!(part(&group[0], 0).commit(locks).now(), Some(Ok(())));
 }

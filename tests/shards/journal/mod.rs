@@ -2,6 +2,7 @@
 
 mod deltas;
 mod deposed;
+mod elections;
 mod holders;
 mod lapses;
 mod reshaping;

@@ -1,0 +1,531 @@
+//! One transaction by id under random elections: three nodes, two logs, and deposed leaders that go on working and lead again.
+//!
+//! A node applies a log only when the script says so. Until then a deposed leader grants, wounds and revokes, and commits none of it.
+//! The transaction is *fully prepared* once the true leaders have confirmed a `prepare` of each lock. From then on, each step checks I1:
+//!
+//! 1. Its locks are held until the deadline that its heartbeats were promised.
+//! 2. No rival has durably had one of its locks since that was granted.
+//!
+//! `TENURE_TEST_SEEDS=10000` sets the number of seeds. A failure prints its seed and its script.
+
+use std::ops::Range;
+use std::sync::mpsc;
+
+use fastrand::Rng;
+use tenure::node::Forwarded;
+use tenure::{Key, Prevention, TransactionPart};
+
+use super::*;
+
+const SEEDS: u64 = 300;
+/// A place is an index of a key. Each key lies between two bounds, at which shards may split.
+const KEYS: [&str; 4] = ["b", "d", "f", "h"];
+const BOUNDS: [&str; 5] = ["", "c", "e", "g", ""];
+const SPACE: &str = "index";
+/// The owner of the transaction. Its rivals have lower numbers and are older, so they wound it.
+const OWNER: u64 = 1000;
+
+fn span(places: &Range<usize>) -> Span {
+    Span::keys(BOUNDS[places.start], BOUNDS[places.end])
+}
+
+/// A lock on one key, or on a range of a space.
+#[derive(Clone, Debug)]
+struct Request {
+    places: Range<usize>,
+    is_range: bool,
+    mode: Mode,
+}
+
+#[derive(Debug)]
+enum Step {
+    Lock(Request),
+    /// The coordinator asks any node, and never gets the answer.
+    LockUnanswered {
+        node: usize,
+        request: Request,
+    },
+    /// A rival asks any node, and aborts before the next cut.
+    Wound {
+        node: usize,
+        request: Request,
+    },
+    /// A rival asks the leader, and aborts after its lock is durable.
+    Steal(Request),
+    RevokeIfDeposed {
+        node: usize,
+        place: usize,
+    },
+    Prepare(Range<usize>),
+    PrepareUnanswered {
+        node: usize,
+        place: usize,
+    },
+    Heartbeat,
+    Flush {
+        log: usize,
+    },
+    /// The old leader is not told.
+    Elect {
+        node: usize,
+        log: usize,
+    },
+    HandOver {
+        node: usize,
+        log: usize,
+    },
+    /// A follower catches up, and resigns if it was deposed.
+    Follow {
+        node: usize,
+        log: usize,
+    },
+    SplitBefore(usize),
+    MergeBefore(usize),
+    MoveToOtherLog(usize),
+    Pass(Duration),
+    Deliver,
+}
+
+/// Each seed leaves out some nodes, places and kinds of steps, so that the others meet more often.
+fn script(rng: &mut Rng) -> Vec<Step> {
+    let (nodes, ranges) = (rng.usize(2..=3), rng.u8(..3));
+    let places = rng.choice([&[0, 1, 2, 3][..], &[0, 1], &[0, 2]]).unwrap();
+    let kinds: Vec<_> = (0..34).filter(|_| rng.u8(..4) > 0).collect();
+    let step = |rng: &mut Rng, kind, is_preparing: bool| {
+        let (node, log, place) = (
+            rng.usize(..nodes),
+            rng.usize(..2),
+            *rng.choice(places).unwrap(),
+        );
+        let is_range = rng.u8(..2) < ranges;
+        let (single, pair) = (place..place + 1, place / 2 * 2..place / 2 * 2 + 2);
+        let request = |places, mode| Request {
+            places,
+            is_range,
+            mode,
+        };
+        let rival = request(single.clone(), Mode::Exclusive);
+        let own = |mode| request(if is_range { pair } else { single.clone() }, mode);
+        match kind {
+            0..=3 if is_preparing => Step::Prepare(single),
+            0..=3 => Step::Lock(own(rng.choice([Mode::Shared, Mode::Exclusive]).unwrap())),
+            4 | 5 => Step::LockUnanswered {
+                node,
+                request: own(Mode::Exclusive),
+            },
+            6..=8 => Step::Wound {
+                node,
+                request: rival,
+            },
+            9 | 10 => Step::Steal(rival),
+            11 => Step::RevokeIfDeposed { node, place },
+            12 if is_preparing => Step::PrepareUnanswered { node, place },
+            12 | 13 => Step::Heartbeat,
+            14..=16 => Step::Flush { log },
+            17..=24 => Step::Elect { node, log },
+            25 => Step::HandOver { node, log },
+            26 | 27 => Step::Follow { node, log },
+            28 => Step::SplitBefore(rng.usize(1..4)),
+            29 => Step::MergeBefore(rng.usize(1..4)),
+            30 => Step::MoveToOtherLog(place),
+            31 => Step::Pass(rng.u32(1..=25) * SECOND),
+            _ => Step::Deliver,
+        }
+    };
+    let mut steps: Vec<_> = (0..rng.u8(1..=3)).map(|_| step(rng, 0, false)).collect();
+    if rng.u8(..4) > 0 {
+        steps.extend([0, 1].map(|log| Step::Flush { log }));
+    }
+    if places == [0, 1] && rng.bool() {
+        steps.extend([Step::SplitBefore(1), Step::MoveToOtherLog(rng.usize(..2))]);
+    }
+    for is_preparing in [false, true, true] {
+        for _ in 0..rng.u8(..=10) {
+            let kind = *rng.choice(&kinds).unwrap();
+            steps.push(step(rng, kind, is_preparing));
+        }
+        steps.extend(is_preparing.then_some(Step::Prepare(0..4)));
+    }
+    steps.push(Step::Deliver);
+    steps.extend([0, 1].map(|log| Step::Elect {
+        node: rng.usize(..nodes),
+        log,
+    }));
+    // A lock that the heartbeat skips expires in the last step.
+    steps.extend([
+        Step::Pass(TTL / 2),
+        Step::Heartbeat,
+        Step::Pass(TTL * 2 / 3),
+    ]);
+    steps
+}
+
+enum Entry {
+    Delta(Vec<u8>),
+    Forget(Span),
+}
+
+struct Log {
+    entries: Vec<Entry>,
+    leader: usize,
+    journals: [Journal; 3],
+    applied: [usize; 3],
+}
+
+impl Log {
+    fn leading(&self) -> &Journal {
+        &self.journals[self.leader]
+    }
+
+    fn catch_up(&mut self, node: usize) {
+        for entry in &self.entries[self.applied[node]..] {
+            match entry {
+                Entry::Delta(delta) => self.journals[node].apply(delta).unwrap(),
+                Entry::Forget(span) => self.journals[node].forget(span).unwrap(),
+            }
+        }
+        self.applied[node] = self.entries.len();
+    }
+
+    fn append(&mut self, entry: Entry) {
+        self.entries.push(entry);
+        self.catch_up(self.leader);
+    }
+
+    fn flush(&mut self) {
+        while let Some(delta) = self.leading().cut() {
+            self.append(Entry::Delta(delta));
+        }
+    }
+}
+
+/// The nodes, their consensus, and what the coordinator knows.
+struct World {
+    clock: ManualClock,
+    now: Duration,
+    nodes: [Node; 3],
+    calls: mpsc::Receiver<(usize, Forwarded)>,
+    logs: [Log; 2],
+    /// The places and the log of each shard, in their order.
+    shards: Vec<(Range<usize>, usize)>,
+    epoch: u64,
+    locks: Vec<(Request, FencingToken)>,
+    /// The durable locks of rivals, except those that came after both the first `prepare` and the deadline.
+    stolen: Vec<(Request, FencingToken)>,
+    deadline: Duration,
+    is_preparing: bool,
+    prepared: [bool; 4],
+}
+
+impl World {
+    fn new(forwards: bool) -> Self {
+        let (clock, (sender, calls)) = (ManualClock::new(), mpsc::channel());
+        let nodes = [0, 1, 2].map(|from| {
+            let locks = LockManager::builder().clock(clock.clone()).driver(false);
+            let locks = locks.deadlock_prevention(Prevention::WoundWait);
+            let builder = Node::builder("test", Routing::Ranges).locks(locks);
+            let (node, sender) = (builder.build().unwrap(), sender.clone());
+            if forwards {
+                node.forward_with(5 * SECOND, move |call| _ = sender.send((from, call)));
+            }
+            node
+        });
+        let logs = [(); 2].map(|()| Log {
+            entries: vec![],
+            leader: 0,
+            journals: nodes.each_ref().map(Journal::new),
+            applied: [0; 3],
+        });
+        let mut world = Self {
+            clock,
+            now: Duration::ZERO,
+            nodes,
+            calls,
+            logs,
+            shards: vec![(0..2, 0), (2..4, 1)],
+            epoch: 0,
+            locks: vec![],
+            stolen: vec![],
+            deadline: Duration::MAX,
+            is_preparing: false,
+            prepared: [false; 4],
+        };
+        for log in 0..2 {
+            world.elect(0, log);
+            world.logs[log].flush();
+        }
+        world
+    }
+
+    fn shard(&self, place: usize) -> usize {
+        self.shards.partition_point(|shard| shard.0.end <= place)
+    }
+
+    fn leader(&self, place: usize) -> usize {
+        self.logs[self.shards[self.shard(place)].1].leader
+    }
+
+    fn lead(&mut self, places: &Range<usize>, log: usize) {
+        let (node, span) = (self.logs[log].leader, span(places));
+        // The node first has to learn that the shard has left the other log.
+        let other = &mut self.logs[1 - log];
+        let (known, mut served) = (other.journals[node].shards(), self.nodes[node].shards());
+        served.retain(|shard| shard.state != ShardState::Closed && shard.span.overlaps(&span));
+        if !served.is_empty() || known.iter().any(|shard| shard.span.overlaps(&span)) {
+            other.catch_up(node);
+        }
+        self.epoch += 1;
+        self.logs[log].leading().lead(span, self.epoch).unwrap();
+    }
+
+    fn elect(&mut self, node: usize, log: usize) {
+        self.logs[log].journals[node].resign();
+        self.logs[log].catch_up(node);
+        self.logs[log].leader = node;
+        for (places, _) in self.shards.clone().iter().filter(|shard| shard.1 == log) {
+            self.lead(places, log);
+        }
+    }
+
+    /// Splits, merges or moves the shard of that place, if it can.
+    fn reshape(&mut self, step: &Step, place: usize) {
+        let (index, node) = (self.shard(place), &self.nodes[self.leader(place)]);
+        let (places, log) = self.shards[index].clone();
+        self.epoch += 1;
+        match step {
+            Step::SplitBefore(_) if places.start < place => {
+                let (left, right) = (places.start..place, place..places.end);
+                node.split(span(&left), span(&right), self.epoch).unwrap();
+                self.shards[index].0 = right;
+                self.shards.insert(index, (left, log));
+            }
+            Step::MergeBefore(_) if places.start == place && self.shards[index - 1].1 == log => {
+                let (left, _) = self.shards.remove(index - 1);
+                node.merge(span(&left), span(&places), self.epoch).unwrap();
+                self.shards[index - 1].0.start = left.start;
+            }
+            Step::MoveToOtherLog(_) => {
+                self.logs[log].flush();
+                let snapshot = self.logs[log].leading().snapshot_of(span(&places));
+                self.logs[log].append(Entry::Forget(span(&places)));
+                self.logs[1 - log].append(Entry::Delta(snapshot.unwrap()));
+                self.shards[index].1 = 1 - log;
+                self.lead(&places, 1 - log);
+            }
+            _ => {}
+        }
+    }
+
+    /// Takes forwarded calls to the true leaders. Their number is bounded, since each may cause another.
+    fn deliver(&self) {
+        for (from, call) in self.calls.try_iter().take(60) {
+            let place = (0..4).find(|&place| span(&(place..place + 1)).overlaps(call.span()));
+            let leader = &self.nodes[self.leader(place.unwrap())];
+            if let Some(answer) = leader.receive(call.bytes()).unwrap() {
+                self.nodes[from].receive(&answer).unwrap();
+            }
+        }
+    }
+
+    fn part(&self, node: usize, owner: u64) -> TransactionPart<'_> {
+        let id = HolderId::new(owner, 1);
+        self.nodes[node].transaction_by_id(id, TTL).with_age(owner)
+    }
+
+    /// Gives up if the request has to wait for more than a wound.
+    fn lock(&mut self, node: usize, owner: u64, request: &Request) -> Option<FencingToken> {
+        let token = {
+            let (part, space) = (self.part(node, owner), self.nodes[node].space(SPACE));
+            let (first, last) = (KEYS[request.places.start], KEYS[request.places.end - 1]);
+            let call = if request.is_range {
+                part.lock_byte_range(&space, first..=last, request.mode)
+            } else {
+                part.lock(first, request.mode)
+            };
+            let mut call = Box::pin(call.into_future());
+            let mut context = Context::from_waker(Waker::noop());
+            let mut polls = (0..2).map(|_| call.as_mut().poll(&mut context));
+            let Some(Poll::Ready(Ok(token))) = polls.find(Poll::is_ready) else {
+                return None;
+            };
+            token
+        };
+        if owner == OWNER {
+            self.deadline = self.deadline.min(self.now + TTL);
+        }
+        Some(token)
+    }
+
+    /// The transaction's locks at the chosen places, as a call to that node names them.
+    fn named(&self, node: usize, is_chosen: impl Fn(usize) -> bool) -> Vec<(Key, FencingToken)> {
+        let node = &self.nodes[node];
+        let name = |(lock, token): &(Request, FencingToken)| {
+            let (first, last) = (KEYS[lock.places.start], KEYS[lock.places.end - 1]);
+            let key = if lock.is_range {
+                node.space(SPACE).byte_key(first..=last)
+            } else {
+                node.key(first)
+            };
+            lock.places.clone().any(&is_chosen).then_some((key, *token))
+        };
+        self.locks.iter().filter_map(name).collect()
+    }
+
+    /// Prepares all locks of the node that leads that place.
+    fn prepare(&mut self, place: usize) {
+        let node = self.leader(place);
+        if self.prepared[place] || self.named(node, |other| other == place).is_empty() {
+            return;
+        }
+        self.is_preparing = true;
+        let locks = self.named(node, |place| self.leader(place) == node);
+        let answer = self.part(node, OWNER).prepare(locks);
+        let own = self.logs.iter_mut().filter(|log| log.leader == node);
+        own.for_each(Log::flush);
+        for _ in (0..3).take_while(|_| answer.now().is_none()) {
+            self.deliver();
+            self.logs.iter_mut().for_each(Log::flush);
+        }
+        for place in 0..4 {
+            self.prepared[place] |= self.leader(place) == node && answer.now() == Some(Ok(()));
+        }
+    }
+
+    fn heartbeat(&mut self) {
+        let confirmed = self.logs.each_ref().map(|&Log { leader, .. }| {
+            let locks = self.named(leader, |place| self.leader(place) == leader);
+            self.part(leader, OWNER).keep_alive().now() == Some(Ok(())) || locks.is_empty()
+        });
+        if confirmed == [true; 2] && self.is_fully_prepared() && self.now < self.deadline {
+            self.logs.iter_mut().for_each(Log::flush);
+            self.deadline = self.now + TTL;
+        }
+    }
+
+    /// `rival` is an owner that no other step has.
+    fn take(&mut self, step: &Step, rival: u64) {
+        match *step {
+            Step::LockUnanswered { .. } if self.is_preparing => {}
+            Step::LockUnanswered { node, ref request } => _ = self.lock(node, OWNER, request),
+            Step::Lock(ref request) => {
+                if let Some(token) = self.lock(self.leader(request.places.start), OWNER, request) {
+                    self.locks.push((request.clone(), token));
+                }
+            }
+            Step::Wound { node, ref request } => {
+                self.lock(node, rival, request);
+                drop(self.part(node, rival).abort());
+            }
+            Step::Steal(ref request) => {
+                let log = self.shards[self.shard(request.places.start)].1;
+                let token = self.lock(self.logs[log].leader, rival, request);
+                self.logs[log].flush();
+                if let Some(token) =
+                    token.filter(|_| !self.is_preparing || self.now < self.deadline)
+                {
+                    self.stolen.push((request.clone(), token));
+                }
+                drop(self.part(self.logs[log].leader, rival).abort());
+                self.logs[log].flush();
+            }
+            Step::RevokeIfDeposed { node, place } if node == self.leader(place) => {}
+            Step::RevokeIfDeposed { node, place } => _ = self.nodes[node].revoke(KEYS[place]),
+            Step::Prepare(ref places) => places.clone().for_each(|place| self.prepare(place)),
+            Step::PrepareUnanswered { node, place } => {
+                self.is_preparing = true;
+                let locks = self.named(node, |other| other == place);
+                drop(self.part(node, OWNER).prepare(locks));
+            }
+            Step::Heartbeat => self.heartbeat(),
+            Step::Flush { log } => self.logs[log].flush(),
+            Step::Elect { node, log } => self.elect(node, log),
+            Step::HandOver { node, log } => {
+                for (places, _) in self.shards.iter().filter(|shard| shard.1 == log) {
+                    drop(self.logs[log].leading().hand_over(span(places)).unwrap());
+                }
+                self.logs[log].flush();
+                self.logs[log].leading().resign();
+                self.elect(node, log);
+            }
+            Step::Follow { node, log } if node == self.logs[log].leader => {}
+            Step::Follow { node, log } => {
+                self.logs[log].catch_up(node);
+                self.logs[log].journals[node].resign();
+            }
+            Step::SplitBefore(place) | Step::MergeBefore(place) | Step::MoveToOtherLog(place) => {
+                self.reshape(step, place);
+            }
+            Step::Pass(time) => {
+                self.now += time;
+                self.clock.advance(time);
+                self.nodes.iter().for_each(|node| _ = node.advance());
+            }
+            Step::Deliver => self.deliver(),
+        }
+    }
+
+    fn is_fully_prepared(&self) -> bool {
+        let mut places = self.locks.iter().flat_map(|(lock, _)| lock.places.clone());
+        !self.locks.is_empty() && places.all(|place| self.prepared[place])
+    }
+
+    fn is_held(&self, lock: &Request, token: FencingToken, place: usize) -> bool {
+        let (node, is_shared) = (&self.nodes[self.leader(place)], lock.mode == Mode::Shared);
+        if lock.is_range {
+            let mode = if is_shared {
+                Mode::Exclusive
+            } else {
+                Mode::Shared
+            };
+            let (mut probe, space) = (node.transaction(OWNER + 1, SECOND), node.space(SPACE));
+            return probe.try_lock_bytes(&space, KEYS[place], mode).is_err();
+        }
+        node.holders(KEYS[place]).unwrap().iter().any(|held| {
+            held.owner.0 == OWNER && held.token >= token && (is_shared || held.mode == lock.mode)
+        })
+    }
+
+    fn check(&self) {
+        for (lock, token) in &self.locks {
+            if self.now < self.deadline {
+                let is_held = |place| self.is_held(lock, *token, place);
+                assert!(lock.places.clone().all(is_held), "I1: {lock:?} is free");
+            }
+            for (rival, _) in self.stolen.iter().filter(|(_, other)| other > token) {
+                let conflicts =
+                    rival.is_range == lock.is_range && lock.places.contains(&rival.places.start);
+                assert!(!conflicts, "I1: a rival has had {lock:?}");
+            }
+        }
+    }
+}
+
+/// Returns whether the transaction was fully prepared.
+fn run(seed: u64) -> bool {
+    let mut rng = Rng::with_seed(seed);
+    let (forwards, steps) = (rng.bool(), script(&mut rng));
+    let mut world = World::new(forwards);
+    for (index, step) in steps.iter().enumerate() {
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            world.take(step, index as u64 + 1);
+            if world.is_fully_prepared() {
+                world.check();
+            }
+        }));
+        if outcome.is_err() {
+            for step in &steps[..=index] {
+                eprintln!("{step:?}");
+            }
+            panic!("seed {seed} fails at the last of these steps (forwarding: {forwards})");
+        }
+    }
+    world.is_fully_prepared()
+}
+
+#[test]
+fn a_fully_prepared_transaction_has_its_locks_through_random_elections() {
+    let seeds = std::env::var("TENURE_TEST_SEEDS").map_or(SEEDS, |count| count.parse().unwrap());
+    let prepared: u64 = (0..seeds).map(run).map(u64::from).sum();
+    println!("{prepared} of {seeds} seeds were fully prepared");
+    assert!(seeds < 50 || prepared >= seeds / 4, "too few were checked");
+}
