@@ -21,6 +21,7 @@ impl Node {
     /// Dropping the result leaves the session open. It moves with its leases: send its heartbeats, and its
     /// [`close`](Session::close), to each node that has one of their keys, or that had it and [forwards](Self::forward_with).
     /// A node remembers the end of a session for its TTL, so a late call does not open it again.
+    /// Never use that id again, not even later: another node may still know of the close, and would end the new leases.
     ///
     /// # Errors
     ///

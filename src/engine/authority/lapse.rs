@@ -3,7 +3,7 @@
 //! | the term of the key | grants and renewals | the lease | its waiters |
 //! |---|---|---|---|
 //! | stands | served | live; its holder is told the earlier of its deadline and the end of the term | served |
-//! | has lapsed | `AuthorityLost` | not live; `lost` resolves; it still expires, unless its guard or automatic renewal prolongs it | wait |
+//! | has lapsed | `AuthorityLost` | not live; `lost` resolves; it still expires, unless a renewal on a node or an automatic one prolongs it | wait |
 //! | is renewed late | served | live again, unless it has expired | served in their order |
 //! | is lost for good | `AuthorityLost` | has expired at the end of the term | wait for the next term |
 //!

@@ -154,10 +154,10 @@ impl Round {
             let (numbers, mut releases) = (count..count + batch, Vec::new());
             match self.load {
                 Load::Together(_) => {
-                    releases = caller.acquire(self.has_journal, id, numbers).await?
+                    releases = caller.acquire(self.has_journal, id, numbers).await?;
                 }
                 Load::InTurn(_) if self.has_journal => {
-                    releases.push(caller.transact(id, numbers).await?)
+                    releases.push(caller.transact(id, numbers).await?);
                 }
                 Load::InTurn(_) => {
                     for number in numbers {
