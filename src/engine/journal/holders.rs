@@ -214,7 +214,7 @@ impl<L: Layout> JournalHandler<'_, L> {
     ) -> Present {
         let mut book = core.book.lock();
         // Before the deadline is read: see `notes.rs`.
-        if !touched.leases.is_empty() {
+        if !touched.leases.is_empty() || touched.released.is_some() {
             book.journaled.insert(span.clone());
         }
         let imported = touched

@@ -169,6 +169,12 @@ impl Inbox {
             is_new: matches!(change, RangeChange::Begun),
             cores: vec![],
         });
+        // A takeover notes an expired piece with the span of its own shard only.
+        if span.as_keys().is_some() && !note.span.contains(span) {
+            let end =
+                std::cmp::max_by_key(note.span.end(), span.end(), |end| (end.is_empty(), *end));
+            note.span = Span::keys(note.span.start().min(span.start()), end);
+        }
         match change {
             RangeChange::Listed(core) => core.add_to(&mut note.cores, lock.0),
             RangeChange::Ended if note.is_new => _ = notes.remove(&lock),
@@ -273,6 +279,19 @@ impl<L: Layout> JournalHandler<'_, L> {
             let mut inbox = log.inbox.lock();
             inbox.add_range(space.name, lock, span, change.clone());
             thread.wakes.extend(inbox.take_cutters());
+        }
+    }
+
+    /// Notes a range in all its shards. The caller has postponed wakers.
+    pub(super) fn note_joined(self, space: Key, lock: LockName) {
+        let Some(span) = self.engine.forward().span_of(lock) else {
+            return;
+        };
+        for log in self.logs_in([&span]) {
+            log.inbox
+                .lock()
+                .add_range(space, lock, &span, RangeChange::Changed);
+            log.wake_cutters();
         }
     }
 

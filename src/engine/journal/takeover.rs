@@ -140,6 +140,15 @@ impl<L: Layout> JournalHandler<'_, L> {
             state.stop_leading(span);
         }
         drop(state);
+        // A piece of a range has joined those of other shards here, and all have the latest deadline now.
+        for range in export
+            .content
+            .ranges
+            .iter()
+            .filter(|range| !range.parts.is_empty())
+        {
+            self.note_joined(range.space, range.name());
+        }
         log.wake_cutters();
         opened
     }

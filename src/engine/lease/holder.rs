@@ -39,7 +39,13 @@ impl<L: Layout> LeaseHandler<'_, L> {
     /// Whether another node may have the key's leases from a journal by now. Then a drop has to be forwarded too.
     #[inline(always)]
     pub(super) fn may_be_taken_over(self, key: Key) -> bool {
-        self.engine.table.has_journals() && self.engine.authority().has_lapsed(key)
+        self.engine.table.has_journals() && self.has_lapsed(key)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn has_lapsed(self, key: Key) -> bool {
+        self.engine.authority().has_lapsed(key)
     }
 
     /// Called after a holder has ended a lease in the table. An export may have read it just before. False if no courier

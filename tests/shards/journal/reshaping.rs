@@ -146,3 +146,17 @@ fn an_epoch_that_skips_one_during_a_lapse_ends_no_durable_lock() {
         .unwrap();
     assert!(lease.is_live());
 }
+
+#[test]
+fn a_range_that_has_expired_without_a_leader_leaves_both_halves() {
+    let (group, [left, right]) = (Group::new(Routing::Ranges, Span::keys("", "")), halves());
+    let part = group[0].transaction_by_id(HolderId::new(1, 1), TTL);
+    part.try_lock_byte_range(&group[0].space("index"), "a".."z", Mode::Shared)
+        .unwrap();
+    group.commit(0);
+    group.net.pass(40, || ());
+    group.journals[1].lead(left, 2).unwrap();
+    group.journals[1].lead(right, 2).unwrap();
+    group.commit(1);
+    assert_eq!(group.counts(), [0; 3]);
+}

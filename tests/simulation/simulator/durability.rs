@@ -12,7 +12,7 @@ use tenure::node::Journal;
 use tenure::{Durable, DurableError, FencingToken, Flush, HolderSnapshot, Node};
 
 use super::Subject;
-use super::cluster::{Shard, start_standby};
+use super::cluster::{Shard, Stage, start_standby};
 use super::groups::Handle;
 use super::layout::{KEYS, POSITIONS, Target, ticks, ttl};
 use super::logs::{Committed, Logs, Moment, TIMEOUT, WITNESS};
@@ -37,6 +37,8 @@ pub(crate) struct Wait {
     highest: [u64; KEYS + POSITIONS],
     /// Its holder was in force then, on the node that served all its locks.
     is_sound: bool,
+    /// A shard of its locks was handed over then, so a guard has asked the next leader.
+    is_forwarded: bool,
 }
 
 /// A new node that has taken over one shard.
@@ -105,6 +107,8 @@ impl World {
                 self.logs().skip(log, node)?;
             }
             LogStep::Restart(log, node, replays) if follows(self, (log, node)) => {
+                // An older snapshot would prolong the locks.
+                (is_faulty || self.logs().has_fresh_snapshot(log)).then_some(())?;
                 self.restart_replica((log, node), if is_faulty { replays } else { 0 });
             }
             LogStep::Skip(..) | LogStep::Restart(..) => return None,
@@ -205,6 +209,10 @@ impl World {
             future,
             node,
             since: (self.spec.now, self.spec.next_id()),
+            is_forwarded: self.spec.setting.forwards
+                && locks.iter().any(|lock| {
+                    self.cluster.shards[self.cluster.shard_of(lock.unit)].stage == Stage::HandedOver
+                }),
             is_sound: is_live
                 && locks
                     .iter()
@@ -319,7 +327,9 @@ impl World {
             DurableError::Lost { .. } | DurableError::SessionOver => {
                 (wait.locks.iter().any(is_lost), "wait for a lost lock")
             }
-            DurableError::NotServed { .. } => (has_moved, "wait on a deposed leader"),
+            DurableError::NotServed { .. } => {
+                (has_moved || wait.is_forwarded, "wait on a deposed leader")
+            }
             // Further waits fail at once.
             DurableError::Stalled => {
                 self.has_stalled |= self.spec.now > wait.since.0 + TIMEOUT;

@@ -46,6 +46,11 @@ impl World {
         self.restore_terms(at, to);
         self.note_if(to == node, "leader succeeds itself");
         let span = self.cluster.span(at);
+        if self.logs().is_beginning(self.leader(at)) {
+            // It may be from before a split. If it came late, the other half would close too.
+            self.logs().propose_lost();
+            self.logs().drain();
+        }
         if flushes || !is_faulty || self.is_at_rest(at) {
             self.rest(at);
             self.succeed(at, to, handing);
@@ -126,6 +131,15 @@ impl World {
         );
         self.strand(&units);
         self.place(at, to, Stage::Open);
+        // Unlike an export, a hand-over has not stopped the time. A lock may have expired before any cut has read it.
+        for lock in self
+            .spec
+            .locks
+            .iter_mut()
+            .filter(|lock| units.contains(&lock.unit))
+        {
+            lock.doubt.may_end |= lag[lock.unit] > 0 && lock.deadline() <= now;
+        }
         let is_unknown = |late: &LateLock| {
             self.is_in(late.request.target, &units)
                 && !self.logs().shipped.contains(&late.request.id)

@@ -155,6 +155,17 @@ impl Logs {
         self.versions(log, WITNESS)[unit].is_some_and(|version| version.0 == epoch)
     }
 
+    pub(crate) fn has_fresh_snapshot(&self, log: usize) -> bool {
+        let last = self.entries[log].last();
+        last.is_none_or(|entry| entry.as_of == [self.now; UNITS])
+    }
+
+    /// Whether the delta that a leader has in flight begins epochs.
+    pub(crate) fn is_beginning(&self, (log, node): (usize, usize)) -> bool {
+        let in_flight = self.replicas[log][node].in_flight.as_ref();
+        in_flight.is_some_and(|proposal| proposal.is_first)
+    }
+
     /// Cuts and proposes a delta, or proposes a lost one again. Returns whether the replica is at rest.
     pub(crate) fn cut(
         &mut self,

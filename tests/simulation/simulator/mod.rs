@@ -48,6 +48,7 @@
 //!   transaction, or a rollback, should have stopped.
 //! - After a timeout, any later wait may fail at once. A `prepare` without an answer is repeated when the logs are at rest.
 //! - A wait for a journal may fail in any way if its holder was not in force, or was asked on a node that did not have its locks.
+//! - A guard's wait is `NotServed` while its shard is handed over.
 //! - A trial takeover need not have a lock that its node renews, or that may have been released. It compares the mode only of a
 //!   lock with one entry. A lock that had expired at the last cut may last for the lag.
 //! - A failover without a flush ends in an empty shard, as a crash does. A transaction that has asked for a lock there may be over.

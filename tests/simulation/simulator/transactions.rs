@@ -437,8 +437,7 @@ impl World {
                 .collect();
             let ask = || {
                 let confirmation = call(part.on(self.cluster.node(node)), locks.clone());
-                self.drive(|| confirmation.now())
-                    .map_or(Answer::Unconfirmed, Answer::of)
+                confirmation.now().map_or(Answer::Unconfirmed, Answer::of)
             };
             let answer = ask();
             if client.group % 3 == 0 && answer == Answer::Done {
@@ -486,7 +485,11 @@ impl World {
                             .map_or(Answer::Unconfirmed, Answer::of)
                     }
                     Some(guard) => Answer::of(guard.borrow_mut().prepare()),
-                    None => self.call_parts(at, false, |part, locks| part.prepare(locks)),
+                    None => self.call_parts(at, false, |part, locks| {
+                        let prepared = part.prepare(locks);
+                        self.drive(|| prepared.now());
+                        prepared
+                    }),
                 });
                 drop(guard);
                 self.judge(answer, is_live, reach);
