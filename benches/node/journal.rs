@@ -105,8 +105,8 @@ fn pairs(plan: &Plan) {
             |name: &str, build: fn(u32) -> Node, operation: &(dyn Operation + Sync), target| {
                 let name = format!("{name}, {threads} thread(s)");
                 if table.wants(&name) {
-                    let plain = build(SHARDS);
-                    let figures = operation.compare(plan, threads, &Replica::like(&plain), &plain);
+                    let bare = build(SHARDS);
+                    let figures = operation.compare(plan, threads, &Replica::like(&bare), &bare);
                     table.print(&name, &figures, target);
                 }
             };
@@ -128,11 +128,11 @@ fn pairs(plan: &Plan) {
     }
     let name = "pair in a shard without one, beside one with it";
     if table.wants(name) {
-        let (mixed, plain) = (Replica::new(BY_CALLER), nodes::by_caller(SHARDS));
+        let (mixed, bare) = (Replica::new(BY_CALLER), nodes::by_caller(SHARDS));
         mixed.journal.lead(0, 1).expect("closed");
         mixed.node.open(1..SHARDS, 1).expect("closed");
         let others = |node: &Node, key| nodes::pair_in(node, shard_of(key, SHARDS).max(1), key);
-        table.print(name, &others.compare(plan, 1, &mixed, &plain), Target::None);
+        table.print(name, &others.compare(plan, 1, &mixed, &bare), Target::None);
     }
 }
 
@@ -146,11 +146,11 @@ fn ten(node: &Node, number: u64) -> bool {
 /// A call for a random number. Each gets a loop of its own, in which it is inlined.
 trait Operation {
     /// The nanoseconds with a journal and without one, and the speed of the first as a part of that of the second.
-    fn compare(&self, plan: &Plan, threads: u64, leader: &Replica, plain: &Node) -> [f64; 3];
+    fn compare(&self, plan: &Plan, threads: u64, leader: &Replica, bare: &Node) -> [f64; 3];
 }
 
 impl<F: Fn(&Node, u64) -> bool + Sync> Operation for F {
-    fn compare(&self, plan: &Plan, threads: u64, leader: &Replica, plain: &Node) -> [f64; 3] {
+    fn compare(&self, plan: &Plan, threads: u64, leader: &Replica, bare: &Node) -> [f64; 3] {
         let (rounds, budget) = if plan.test {
             (1, Budget::Operations(100))
         } else {
@@ -170,7 +170,7 @@ impl<F: Fn(&Node, u64) -> bool + Sync> Operation for F {
                 }
             });
             let (running, cutter) = (&running, cutter.thread());
-            let lanes = [(&leader.node, 1), (plain, 0)].map(|(node, cutters)| Lane {
+            let lanes = [(&leader.node, 1), (bare, 0)].map(|(node, cutters)| Lane {
                 name: "tenure",
                 kind: Kind::Tenure,
                 run: Box::new(move |seat| {
@@ -192,9 +192,10 @@ impl<F: Fn(&Node, u64) -> bool + Sync> Operation for F {
 
 /// From the call of `lead` until its first delta is applied, on a follower that has never led.
 fn takeovers(plan: &Plan) {
+    type Acquire = fn(&Node, u64);
     let mut table = Table::new(plan, "journal, takeover", ["", "longest, ms", "median, ms"]);
     let (all, target) = (Span::keys("", ""), Target::AtMost(50.0));
-    let rows: [(&str, u64, fn(&Node, u64), Target); 3] = [
+    let rows: [(&str, u64, Acquire, Target); 3] = [
         ("10,000 leases, 40-byte keys", 10_000, lease, target),
         ("10,000 locks of 1,000 transactions", 10_000, lock, target),
         ("100,000 leases, 40-byte keys", 100_000, lease, Target::None),
