@@ -6,14 +6,17 @@
 //! Each key is read under the lock of its queue. Each space is read under its lock, and only then are its notes taken. So a delta
 //! never has a lock without the end of one that was in its way, or the end of a lock without the upgrade that has replaced it.
 
+use std::borrow::Cow;
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::JournalHandler;
-use super::delta::{Delta, Holder, Row, Section, Start, Version};
-use super::image::{Image, range_within};
+use super::delta::{Delta, Holder, Section, Start, Version};
+use super::image::{Image, of_key, range_within};
 use super::log::{InFlight, Led, Log, State};
 use super::notes::{Core, Leaving};
+use super::row::{FullRow, Row};
 use super::spans::SpanMap;
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::checkpoint::Saver;
@@ -41,7 +44,7 @@ fn size_of_head(span: &Span) -> usize {
 #[derive(Debug)]
 pub(super) struct Round {
     number: u64,
-    /// Sorted, and taken from the end.
+    /// The lowest last. They are taken from the end.
     keys: Vec<(Key, Vec<Core>)>,
     spaces: Vec<Key>,
     sessions: Vec<Arc<SessionCore>>,
@@ -51,7 +54,8 @@ pub(super) struct Round {
 /// What a cut has read of one shard.
 #[derive(Debug, Default)]
 pub(super) struct Reading {
-    rows: BTreeMap<Key, Row>,
+    /// Sorted, since a round reads its keys in order.
+    rows: Vec<(Key, Row)>,
     ranges: BTreeMap<LockName, Option<SavedRange>>,
     /// The holders that have or had one of these locks.
     pub(super) holders: BTreeMap<Holder, Touched>,
@@ -61,7 +65,8 @@ pub(super) struct Reading {
 pub(super) struct Touched {
     /// There if a note or a lease has named it.
     pub(super) core: Option<Core>,
-    pub(super) keys: BTreeSet<Key>,
+    /// In any order, and with repeats.
+    pub(super) keys: Vec<Key>,
     /// The leases that a queue holds for a session.
     pub(super) leases: BTreeSet<LockName>,
     /// There if it is [leaving](Leaving).
@@ -107,11 +112,11 @@ impl Reading {
     /// The deadline that the cut has read for a lock. The inner `None` says that it is over.
     #[expect(clippy::option_option, reason = "three outcomes")]
     pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<Option<u64>> {
-        match (self.ranges.get(&lock), self.rows.get(&key)) {
-            (Some(range), _) => Some(range.as_ref().map(|range| range.remaining)),
-            (None, Some(row)) => Some(row.deadline(token)),
-            (None, None) => None,
+        if let Some(range) = self.ranges.get(&lock) {
+            return Some(range.as_ref().map(|range| range.remaining));
         }
+        let at = self.rows.binary_search_by_key(&key, |(own, _)| *own).ok()?;
+        Some(self.rows[at].1.deadline(token))
     }
 
     /// Whether the image has the lock once this reading is in it.
@@ -132,7 +137,10 @@ impl Reading {
         for (holder, core) in known.chain(named) {
             let touched = self.holders.entry(holder).or_default();
             touched.core = core.or(touched.core.take());
-            count += usize::from(touched.keys.insert(key));
+            if touched.keys.last() != Some(&key) {
+                touched.keys.push(key);
+                count += 1;
+            }
         }
         count
     }
@@ -210,7 +218,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             sessions: std::mem::take(&mut inbox.sessions).into_values().collect(),
         };
         drop(inbox);
-        round.keys.sort_unstable_by_key(|(key, _)| *key);
+        round.keys.sort_unstable_by_key(|(key, _)| Reverse(*key));
         round
     }
 
@@ -264,14 +272,19 @@ impl<L: Layout> JournalHandler<'_, L> {
     fn read_key(self, state: &mut State, readings: &mut Readings, key: Key, mut cores: Vec<Core>) {
         // Before the leases: a name is dropped only after them.
         let pin = self.engine.shards().pin(key, &key);
-        let find = |position: &[u8]| Some(state.led.find(position)?.0.clone());
-        let Some(span) = self.node.routes.at(key, None, find).flatten() else {
+        // A key without a name is in no image. A grant that brings the name back leaves a note of its own.
+        if pin.is_none() && self.node.routes.needs_name(key) {
+            return;
+        }
+        let name = self.node.routes.name_of(key);
+        let found = (self.node.routes).at(key, name.as_deref(), |at| state.led.find_mut(at));
+        let Some((span, led)) = found.flatten() else {
             return;
         };
-        let Some((led, image)) = state.led.get_mut(&span).zip(state.images.get(&span)) else {
+        let Some(image) = state.images.get(span) else {
             return;
         };
-        let (row, sessions) = self.read_row(key);
+        let (row, sessions) = self.read_row(key, name);
         if row.is_free() && !image.has_row(key) && image.holders_of(key).next().is_none() {
             return;
         }
@@ -280,7 +293,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         } else if led.pins.remove(&key).is_some() {
             shrink(&mut led.pins);
         }
-        let (reading, size) = readings.of(span);
+        let (reading, size) = readings.of(span.clone());
         for (token, session) in sessions {
             let (holder, core) = self.identify(Core::Session(session));
             reading
@@ -293,11 +306,11 @@ impl<L: Layout> JournalHandler<'_, L> {
         }
         let cores = cores.into_iter().map(|core| self.identify(core)).collect();
         *size += row.size() + HOLDER_SIZE * reading.touch(key, image, cores);
-        reading.rows.insert(key, row);
+        reading.rows.push((key, row));
     }
 
     /// All that a key has at one moment, and the sessions of its leases by token.
-    fn read_row(self, key: Key) -> (Row, Vec<(u64, Arc<SessionCore>)>) {
+    fn read_row(self, key: Key, name: Option<Arc<[u8]>>) -> (Row, Vec<(u64, Arc<SessionCore>)>) {
         let engine = self.engine;
         let (mut saver, mut sessions) = (Saver::new(engine, true), vec![]);
         engine.queues().read_for_journal(key, &mut |part, seen| {
@@ -309,13 +322,16 @@ impl<L: Layout> JournalHandler<'_, L> {
             }
             saver.add(&part, seen);
         });
+        if saver.len() == 0 {
+            return (Row::Free, sessions);
+        }
         let (now, transferred) = (saver.now, std::mem::take(&mut saver.transferred));
         let numberings = std::mem::take(&mut saver.numberings).into_iter();
         let content = saver.finish();
-        let mut row = Row {
+        let mut row = FullRow {
             leases: content.leases,
             kept: content.kept.first().map(|kept| kept.remaining),
-            name: None,
+            name: name.or_else(|| Some(engine.observers.name_of(key)?.as_bytes().into())),
             transferred: transferred.into_iter().map(|(_, token)| token).collect(),
             numberings: numberings
                 .map(|((_, token), entries)| (token, entries))
@@ -323,11 +339,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         };
         row.transferred.sort_unstable();
         row.numberings.sort_unstable_by_key(|(token, _)| *token);
+        let mut row = Row::from(row);
         row.convert_times(|left| now.saturating_add(left));
-        if !row.is_free() {
-            let label = || Some(engine.observers.name_of(key)?.as_bytes().into());
-            row.name = self.node.routes.name_of(key).or_else(label);
-        }
         (row, sessions)
     }
 
@@ -379,16 +392,15 @@ impl<L: Layout> JournalHandler<'_, L> {
                 section.holders.push(change);
             }
         }
-        for (key, mut row) in reading.rows {
-            let mut old = image.row(key).unwrap_or_default();
-            for (&(_, token), &until) in prolonged.range((key, 0)..=(key, u64::MAX)) {
-                old.prolong(token, until);
+        reading.rows.retain_mut(|(key, row)| {
+            let mut old = Cow::Borrowed(image.row(*key));
+            for (&(_, token), &until) in of_key(&prolonged, *key) {
+                old.to_mut().prolong(token, until);
                 row.prolong(token, until);
             }
-            if row != old {
-                section.rows.push((key, row));
-            }
-        }
+            *row != *old
+        });
+        section.rows = reading.rows;
         for (lock, range) in reading.ranges {
             let mut old = image.ranges.get(&lock).cloned();
             if let Some((old, &until)) = old.as_mut().zip(prolonged.get(&lock)) {

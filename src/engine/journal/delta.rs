@@ -4,11 +4,11 @@
 //! count from the moment of saving elsewhere.
 
 use std::ops::Range;
-use std::sync::Arc;
 use std::time::Duration;
 
+use super::row::Row;
 use crate::checkpoint::{Bounds, Renewal, Saved, SavedRange};
-use crate::queue::{LockName, Numbering, Phase, Steps};
+use crate::queue::{LockName, Phase, Steps};
 use crate::routing::Span;
 use crate::types::{HolderId, Key};
 
@@ -71,20 +71,6 @@ pub(crate) struct Base {
     pub(crate) version: Version,
     /// What turns its times into those of the new leader.
     pub(crate) shift: i128,
-}
-
-/// All that a key has. The default is a free key.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Row {
-    /// The entries of its leases, sorted by token.
-    pub(crate) leases: Vec<Saved>,
-    /// Until when it is kept free.
-    pub(crate) kept: Option<u64>,
-    /// Its bytes, if routing or introspection needs them.
-    pub(crate) name: Option<Arc<[u8]>>,
-    /// The tokens of the leases that were transferred.
-    pub(crate) transferred: Vec<u64>,
-    pub(crate) numberings: Vec<(u64, Numbering)>,
 }
 
 /// A transaction or a session.
@@ -184,43 +170,6 @@ pub(super) fn convert_times(entry: &mut Saved, convert: impl Fn(u64) -> u64) {
         {
             renewal.due = convert(renewal.due);
         }
-    }
-}
-
-impl Row {
-    pub(crate) fn is_free(&self) -> bool {
-        self.leases.is_empty() && self.kept.is_none()
-    }
-
-    /// The deadline of the lease with that token.
-    pub(super) fn deadline(&self, token: u64) -> Option<u64> {
-        let first = self.leases.partition_point(|entry| entry.token < token);
-        let entries = self.leases[first..].iter();
-        let own = entries.take_while(|entry| entry.token == token);
-        own.map(|entry| entry.remaining).max()
-    }
-
-    /// Makes the lease with that token last until then, as far as its maximum hold allows.
-    pub(super) fn prolong(&mut self, token: u64, until: u64) {
-        let first = self.leases.partition_point(|entry| entry.token < token);
-        let entries = self.leases[first..].iter_mut();
-        for entry in entries.take_while(|entry| entry.token == token) {
-            let most = entry.terms.and_then(|terms| terms.max_hold);
-            entry.remaining = entry.remaining.max(until.min(most.unwrap_or(u64::MAX)));
-        }
-    }
-
-    pub(super) fn convert_times(&mut self, convert: impl Fn(u64) -> u64) {
-        for entry in &mut self.leases {
-            convert_times(entry, &convert);
-        }
-        self.kept = self.kept.map(convert);
-    }
-
-    /// About the number of its bytes in a delta.
-    pub(super) fn size(&self) -> usize {
-        let name = self.name.as_ref().map_or(0, |name| name.len());
-        40 + name + 100 * self.leases.len()
     }
 }
 

@@ -14,14 +14,14 @@ use std::sync::Arc;
 use super::JournalHandler;
 use super::cut::{Reading, Touched};
 use super::delta::{Header, Holder, HolderChange, Listing, SessionState};
-use super::image::{Image, Record};
+use super::image::{Image, Record, of_key};
 use super::notes::Core;
 use crate::checkpoint::Bounds;
 use crate::engine::ticks::nanos;
 use crate::queue::{LockName, Part, Phase, SessionCore, TransactionCore, fingerprint};
 use crate::routing::Span;
 use crate::table::Layout;
-use crate::types::{HolderId, Key};
+use crate::types::HolderId;
 
 /// A holder as it is now, as far as the cut has read its keys.
 struct Present {
@@ -51,10 +51,6 @@ impl Present {
     }
 }
 
-fn of_key<T>(locks: &BTreeMap<LockName, T>, key: Key) -> impl Iterator<Item = (&LockName, &T)> {
-    locks.range((key, 0)..=(key, u64::MAX))
-}
-
 impl<L: Layout> JournalHandler<'_, L> {
     /// The name of a holder in images. A session without an id has the one that it would get.
     pub(super) fn identify(self, core: Core) -> (Holder, Core) {
@@ -80,10 +76,12 @@ impl<L: Layout> JournalHandler<'_, L> {
     pub(super) fn compare_holder(
         self,
         span: &Span,
-        (holder, touched): (Holder, Touched),
+        (holder, mut touched): (Holder, Touched),
         image: &Image,
         reading: &Reading,
     ) -> Option<(HolderChange, Vec<LockName>)> {
+        touched.keys.sort_unstable();
+        touched.keys.dedup();
         let old = image.records.get(&holder);
         let present = match touched.core.clone().or_else(|| self.find(holder)) {
             Some(Core::Transaction(core)) => self.read_transaction(holder, &core, &touched, old),

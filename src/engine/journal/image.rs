@@ -1,16 +1,20 @@
 //! The image of a shard: its locks and their holders, as far as deltas have committed. Plain maps, without a clock.
 
 use std::collections::btree_map::Entry;
-use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::time::Duration;
 
-use super::delta::{Header, Holder, HolderChange, Listing, Row, Section, Start, Version, shifted};
-use crate::checkpoint::{Bounds, Saved, SavedRange};
+use foldhash::fast::RandomState;
+
+use super::delta::{Header, Holder, HolderChange, Listing, Section, Start, Version, shifted};
+use super::listed::Listed;
+use super::row::Row;
+use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::ticks::nanos;
 use crate::queue::LockName;
 use crate::routing::{Routes, Span};
-use crate::types::{HolderId, Key, Mode};
+use crate::sync::shrink::shrink;
+use crate::types::Key;
 
 /// See the head of this file.
 #[derive(Clone, Debug, Default)]
@@ -20,26 +24,14 @@ pub(super) struct Image {
     pub(super) offset: i128,
     /// Its time stands still at this one until the next epoch: the shard is on its way, and no heartbeat reaches it.
     pub(super) paused_at: Option<u64>,
-    rows: BTreeMap<Key, Packed>,
+    /// None of them is free.
+    rows: HashMap<Key, Row, RandomState>,
     pub(super) ranges: BTreeMap<LockName, SavedRange>,
     pub(super) records: BTreeMap<Holder, Record>,
     /// The locks that the records list.
-    listed: BTreeSet<(Key, Holder)>,
+    listed: Listed,
     /// The records by their `kept_until`.
     by_time: BTreeSet<(u64, Holder)>,
-}
-
-/// A row in 56 bytes, if it is one plain lease.
-#[derive(Clone, Debug)]
-enum Packed {
-    Plain {
-        owner: u64,
-        token: u64,
-        deadline: u64,
-        mode: Mode,
-        name: Option<Arc<[u8]>>,
-    },
-    Other(Box<Row>),
 }
 
 /// A holder; see [`HolderChange`].
@@ -52,63 +44,13 @@ pub(super) struct Record {
     pub(super) released: BTreeMap<u64, Vec<Bounds>>,
 }
 
-impl Row {
-    /// Its entry, if the row has nothing else but a name.
-    pub(crate) fn only_lease(&self) -> Option<&Saved> {
-        let is_simple =
-            self.kept.is_none() && self.transferred.is_empty() && self.numberings.is_empty();
-        match &self.leases[..] {
-            [only] if is_simple && only.entries == 1 && only.terms.is_none() => Some(only),
-            _ => None,
-        }
-    }
-}
-
-impl Packed {
-    fn new(row: Row) -> Self {
-        match row.only_lease().copied() {
-            Some(only) => Self::Plain {
-                owner: only.owner,
-                token: only.token,
-                deadline: only.remaining,
-                mode: only.mode,
-                name: row.name,
-            },
-            None => Self::Other(Box::new(row)),
-        }
-    }
-
-    fn unpack(&self, key: Key) -> Row {
-        match *self {
-            Self::Plain {
-                owner,
-                token,
-                deadline,
-                mode,
-                ref name,
-            } => Row {
-                leases: vec![Saved {
-                    key,
-                    owner,
-                    token,
-                    mode,
-                    entries: 1,
-                    remaining: deadline,
-                    terms: None,
-                }],
-                name: name.clone(),
-                ..Row::default()
-            },
-            Self::Other(ref row) => Row::clone(row),
-        }
-    }
-
-    fn name(&self) -> Option<&[u8]> {
-        match self {
-            Self::Plain { name, .. } => name.as_deref(),
-            Self::Other(row) => row.name.as_deref(),
-        }
-    }
+/// The entries of one key.
+pub(super) fn of_key<T>(
+    locks: &BTreeMap<LockName, T>,
+    key: Key,
+) -> impl Iterator<Item = (&LockName, &T)> {
+    let later = locks.range((key, 0)..);
+    later.take_while(move |((own, _), _)| *own == key)
 }
 
 /// The part of a lock that is in the span, if there is one.
@@ -152,8 +94,8 @@ impl Image {
         self.paused_at.unwrap_or(shifted(now.max(1), -self.offset))
     }
 
-    pub(super) fn row(&self, key: Key) -> Option<Row> {
-        Some(self.rows.get(&key)?.unpack(key))
+    pub(super) fn row(&self, key: Key) -> &Row {
+        self.rows.get(&key).unwrap_or(&Row::Free)
     }
 
     pub(super) fn has_row(&self, key: Key) -> bool {
@@ -161,40 +103,26 @@ impl Image {
     }
 
     /// In the order of their keys.
-    pub(super) fn rows(&self) -> impl Iterator<Item = (Key, Row)> {
-        self.rows.iter().map(|(&key, row)| (key, row.unpack(key)))
+    pub(super) fn rows(&self) -> impl Iterator<Item = (Key, &Row)> {
+        let mut rows: Vec<_> = self.rows.iter().map(|(&key, row)| (key, row)).collect();
+        rows.sort_unstable_by_key(|(key, _)| *key);
+        rows.into_iter()
     }
 
     /// The number of its leases and of its locks in spaces.
     pub(super) fn count(&self) -> usize {
-        let leases = |row: &Packed| match row {
-            Packed::Plain { .. } => 1,
-            Packed::Other(row) => row.leases.chunk_by(Saved::is_of).count(),
-        };
-        self.rows.values().map(leases).sum::<usize>() + self.ranges.len()
+        self.rows.values().map(Row::count).sum::<usize>() + self.ranges.len()
     }
 
     /// The deadline of a lease, or of a lock in a space.
-    pub(super) fn deadline(&self, lock @ (key, own): LockName) -> Option<u64> {
-        let of_lease = self.rows.get(&key).and_then(|row| match row {
-            &Packed::Plain {
-                token, deadline, ..
-            } => (token == own).then_some(deadline),
-            Packed::Other(row) => row.deadline(own),
-        });
+    pub(super) fn deadline(&self, lock @ (key, token): LockName) -> Option<u64> {
+        let of_lease = self.row(key).deadline(token);
         of_lease.or_else(|| Some(self.ranges.get(&lock)?.remaining))
     }
 
     /// The holders that list a lock of that key.
     pub(super) fn holders_of(&self, key: Key) -> impl Iterator<Item = Holder> {
-        let first = Holder {
-            id: HolderId::new(0, 0),
-            is_session: false,
-        };
-        let later = self.listed.range((key, first)..);
-        later
-            .take_while(move |(other, _)| *other == key)
-            .map(|&(_, holder)| holder)
+        self.listed.holders_of(key)
     }
 
     /// Applies the content of a section, which may have keys of other shards.
@@ -203,7 +131,7 @@ impl Image {
             if row.is_free() {
                 self.rows.remove(&key);
             } else {
-                self.rows.insert(key, Packed::new(row));
+                self.rows.insert(key, row);
             }
         }
         for (lock, range) in section.ranges {
@@ -230,12 +158,12 @@ impl Image {
         };
         for lock @ (key, _) in change.unlisted {
             locks.remove(&lock);
-            if locks.range((key, 0)..=(key, u64::MAX)).next().is_none() {
-                self.listed.remove(&(key, holder));
+            if of_key(&locks, key).next().is_none() {
+                self.listed.remove(key, holder);
             }
         }
         for (lock, listing) in change.listed {
-            self.listed.insert((lock.0, holder));
+            self.listed.insert(lock.0, holder);
             locks.insert(lock, listing);
         }
         released.extend(change.released);
@@ -255,13 +183,9 @@ impl Image {
         self.records.insert(holder, record);
     }
 
-    fn prolong(&mut self, lock @ (key, own): LockName, until: u64) {
-        match self.rows.get_mut(&key) {
-            Some(Packed::Plain {
-                token, deadline, ..
-            }) if *token == own => *deadline = until.max(*deadline),
-            Some(Packed::Other(row)) => row.prolong(own, until),
-            _ => {}
+    fn prolong(&mut self, lock @ (key, token): LockName, until: u64) {
+        if let Some(row) = self.rows.get_mut(&key) {
+            row.prolong(token, until);
         }
         if let Some(range) = self.ranges.get_mut(&lock) {
             range.remaining = range.remaining.max(until);
@@ -292,13 +216,14 @@ impl Image {
                 self.records.insert(holder, record);
             } else {
                 for (key, _) in record.locks.into_keys() {
-                    self.listed.remove(&(key, holder));
+                    self.listed.remove(key, holder);
                 }
             }
         }
-        // A tree that has become empty keeps its root.
+        shrink(&mut self.rows);
+        // A collection that has become empty keeps some memory.
         if self.rows.is_empty() {
-            self.rows = BTreeMap::new();
+            self.rows = HashMap::default();
         }
         if self.ranges.is_empty() {
             self.ranges = BTreeMap::new();
@@ -332,8 +257,9 @@ impl Image {
                 .locks
                 .retain(|&lock, _| part.deadline(lock).is_some() || self.deadline(lock).is_none());
             if !(had_locks && record.locks.is_empty() && record.released.is_empty()) {
-                part.listed
-                    .extend(record.locks.keys().map(|&(key, _)| (key, holder)));
+                for &(key, _) in record.locks.keys() {
+                    part.listed.insert(key, holder);
+                }
                 part.add_record(holder, record);
             }
         }
@@ -370,19 +296,13 @@ impl Image {
     pub(super) fn absorb(&mut self, mut other: Self, shift: i128) {
         let convert = |time| shifted(time, shift);
         for row in other.rows.values_mut().filter(|_| shift != 0) {
-            match row {
-                Packed::Plain { deadline, .. } => *deadline = convert(*deadline),
-                Packed::Other(row) => row.convert_times(convert),
-            }
+            row.convert_times(convert);
         }
         if self.rows.len() < other.rows.len() {
             std::mem::swap(&mut self.rows, &mut other.rows);
         }
         self.rows.extend(other.rows);
-        if self.listed.len() < other.listed.len() {
-            std::mem::swap(&mut self.listed, &mut other.listed);
-        }
-        self.listed.extend(other.listed);
+        self.listed.absorb(other.listed);
         for (lock, mut range) in other.ranges {
             range.remaining = convert(range.remaining);
             match self.ranges.entry(lock) {
@@ -412,7 +332,7 @@ impl Image {
         };
         let ranges = self.ranges.iter();
         Section {
-            rows: self.rows().collect(),
+            rows: self.rows().map(|(key, row)| (key, row.clone())).collect(),
             ranges: ranges
                 .map(|(lock, range)| (*lock, Some(range.clone())))
                 .collect(),

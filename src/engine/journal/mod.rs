@@ -43,18 +43,21 @@ mod cut;
 mod delta;
 mod holders;
 mod image;
+mod listed;
 mod log;
 mod notes;
+mod row;
 mod sequence;
 mod spans;
 mod takeover;
 mod waits;
 
 pub(crate) use self::delta::{
-    Base, Delta, Header, Holder, HolderChange, Listing, Row, Section, SessionState, Start, Version,
+    Base, Delta, Header, Holder, HolderChange, Listing, Section, SessionState, Start, Version,
 };
 pub(crate) use self::log::Log;
 pub(crate) use self::notes::{Core, RangeChange};
+pub(crate) use self::row::{FullRow, Row};
 pub(crate) use self::waits::{Commit, Undurable};
 use super::{Engine, NodeHandler};
 use crate::table::Layout;

@@ -14,7 +14,6 @@
 //! The first note of a thread sets an alarm, unless one is set. That alarm is followed by a second one, for a thread that has
 //! just missed its end. No wait depends on either.
 
-use std::collections::hash_map::Entry;
 use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
@@ -329,21 +328,13 @@ impl<L: Layout> JournalHandler<'_, L> {
             engine.table.follow_resize(thread);
             let logs = engine.table.take_changes(thread, |keys| {
                 let mut by_log = HashMap::<_, (Arc<Log>, Vec<Key>), RandomState>::default();
-                let map = routes.map();
                 for key in keys {
                     // A key without a name is in no image: the journal keeps those.
-                    routes.at(key, None, |position| {
-                        let record = map.find(position)?;
-                        let address = Arc::as_ptr(record.journal.as_ref()?).cast::<()>();
-                        let (_, keys) = match by_log.entry(address) {
-                            Entry::Occupied(known) => known.into_mut(),
-                            Entry::Vacant(vacant) => vacant.insert((Log::of(record)?, vec![])),
-                        };
-                        keys.push(key);
-                        Some(())
-                    });
+                    if let Some(log) = routes.record_of(key, Log::of).flatten() {
+                        let (_, own) = by_log.entry(Arc::as_ptr(&log)).or_insert((log, vec![]));
+                        own.push(key);
+                    }
                 }
-                drop(map);
                 let deliver = |(log, keys): (Arc<Log>, Vec<Key>)| {
                     log.inbox.lock().add_keys(keys);
                     log

@@ -31,6 +31,12 @@ impl<T> SpanMap<T> {
         entry.0.has(position).then_some(entry)
     }
 
+    pub(super) fn find_mut(&mut self, position: &[u8]) -> Option<(&Span, &mut T)> {
+        let before = (Bound::Unbounded, Bound::Included(position));
+        let (_, (span, value)) = self.0.range_mut::<[u8], _>(before).next_back()?;
+        span.has(position).then_some((span, value))
+    }
+
     /// The value of exactly that span.
     pub(super) fn get(&self, span: &Span) -> Option<&T> {
         let (own, value) = self.0.get(span.start())?;

@@ -7,10 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::JournalHandler;
-use super::delta::{Header, Row, SessionState, convert_times};
+use super::delta::{Header, SessionState, convert_times};
 use super::image::{Image, Record};
 use super::log::{Led, Log, Pins};
 use super::notes::RangeChange;
+use super::row::FullRow;
 use crate::checkpoint::{Content, Kept, Saved, SavedRange, Terms};
 use crate::clock::limits::LONGEST_TTL;
 use crate::engine::session::EXPIRED;
@@ -104,9 +105,9 @@ impl<L: Layout> JournalHandler<'_, L> {
         };
         for (key, row) in image.rows() {
             let needs_name = routes.needs_name(key);
-            let pin = needs_name.then(|| engine.shards().pin_slow(key, row.name.as_deref()));
+            let pin = needs_name.then(|| engine.shards().pin_slow(key, row.name()));
             pins.extend(pin.flatten().map(|pin| (key, pin)));
-            parts.add_row(key, row, needs_name);
+            parts.add_row(key, row.to_full(key), needs_name);
         }
         parts.add_ranges_and_holders(image);
         let (over, over_ranges) = (
@@ -165,7 +166,7 @@ impl Parts {
         Duration::from_nanos(self.left(time).unwrap_or(0))
     }
 
-    fn add_row(&mut self, key: Key, row: Row, needs_name: bool) {
+    fn add_row(&mut self, key: Key, row: FullRow, needs_name: bool) {
         let (mut kept, before) = (row.kept.unwrap_or(0), self.leases.len());
         let mut has_changed = row.kept.is_some();
         for entries in row.leases.chunk_by(Saved::is_of) {

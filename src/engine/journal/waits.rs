@@ -21,8 +21,9 @@ use super::JournalHandler;
 use super::delta::{Header, Holder, shifted};
 use super::image::Image;
 use super::log::{Log, State};
+use crate::engine::Op;
 use crate::queue::{LockName, Phase};
-use crate::routing::{NotServed, ShardState, Span};
+use crate::routing::{NotServed, Record, ShardMap, ShardState, Span};
 use crate::sync::Mutex;
 use crate::sync::wake::{discard, postpone, wake_all};
 use crate::table::Layout;
@@ -50,8 +51,14 @@ struct Answer {
     waker: Option<Waker>,
 }
 
-/// A lock with its positions in one shard, or else all changes in a span.
-type Wanted = (Span, Option<LockName>);
+/// What a caller waits for. In a [`Wait`], it lies in one shard.
+#[derive(Debug)]
+enum Wanted {
+    /// A lock with one position. Most are, and a span would take three times as long to look up.
+    At(Vec<u8>, LockName),
+    /// A lock with these positions, or else all changes there.
+    In(Span, Option<LockName>),
+}
 
 /// The part of a wait that one journal answers.
 #[derive(Debug)]
@@ -62,6 +69,22 @@ pub(super) struct Wait {
     wanted: Vec<Wanted>,
     /// Its caller may have dropped it.
     commit: Weak<Commit>,
+}
+
+impl Wanted {
+    fn lock(&self) -> Option<LockName> {
+        match *self {
+            Self::At(_, lock) => Some(lock),
+            Self::In(_, lock) => lock,
+        }
+    }
+
+    fn overlaps(&self, span: &Span) -> bool {
+        match self {
+            Self::At(position, _) => span.has(position),
+            Self::In(own, _) => own.overlaps(span),
+        }
+    }
 }
 
 impl Wait {
@@ -130,8 +153,8 @@ impl Log {
         let mut inbox = self.inbox.lock();
         inbox.is_stalled = false;
         inbox.waits.retain(|wait| {
-            let closed = wait.wanted.iter().find(|(own, _)| own.overlaps(span));
-            let failure = closed.map(|&(_, lock)| Undurable::NotServed(refusal, lock));
+            let closed = wait.wanted.iter().find(|wanted| wanted.overlaps(span));
+            let failure = closed.map(|wanted| Undurable::NotServed(refusal, wanted.lock()));
             wakers.extend(failure.and_then(|why| wait.answer(Err(why))));
             failure.is_none()
         });
@@ -143,21 +166,25 @@ impl Log {
 impl<L: Layout> JournalHandler<'_, L> {
     /// Waits for locks, each of which needs a shard here with a journal. The answer is no later than the reading `until`.
     pub(crate) fn wait_for_all(self, locks: &[LockName], until: u64) -> Arc<Commit> {
-        let mut wanted = vec![];
-        for &lock in locks {
-            match self.engine.forward().span_of(lock) {
-                Some(span) => wanted.push((span, Some(lock))),
-                None => return Commit::failed(Undurable::Lost(lock)),
-            }
+        let locate = |&lock: &LockName| self.locate(lock).ok_or(Undurable::Lost(lock));
+        match locks.iter().map(locate).collect() {
+            Ok(wanted) => self.wait(wanted, until, true),
+            Err(why) => Commit::failed(why),
         }
-        self.wait(&wanted, until, true)
     }
 
     /// Waits for those of the locks that are in shards with a journal.
     pub(crate) fn wait_for_journaled(self, locks: &[LockName]) -> Arc<Commit> {
-        let locate = |&lock: &LockName| Some((self.engine.forward().span_of(lock)?, Some(lock)));
-        let wanted: Vec<_> = locks.iter().filter_map(locate).collect();
-        self.wait(&wanted, u64::MAX, false)
+        let wanted = locks.iter().filter_map(|&lock| self.locate(lock));
+        self.wait(wanted.collect(), u64::MAX, false)
+    }
+
+    /// `None` if the lock's position is forgotten.
+    fn locate(self, lock: LockName) -> Option<Wanted> {
+        Some(match self.engine.forward().route_of(lock, Op::Check)? {
+            (position, None) => Wanted::At(position, lock),
+            (_, Some(span)) => Wanted::In(span, Some(lock)),
+        })
     }
 
     /// Whether the image at that position has the transaction's lock on the key as it is now, and knows it as prepared. If not, the
@@ -219,38 +246,62 @@ impl<L: Layout> JournalHandler<'_, L> {
 
     /// Waits for all changes in a span.
     pub(crate) fn flush(self, span: Span) -> Arc<Commit> {
-        self.wait(&[(span, None)], u64::MAX, true)
+        self.wait(vec![Wanted::In(span, None)], u64::MAX, true)
     }
 
-    fn wait(self, wanted: &[Wanted], until: u64, is_strict: bool) -> Arc<Commit> {
+    /// Passes each part of what is wanted to `add`, with its journal. If it `is_strict`, all parts need one.
+    fn divide(
+        self,
+        map: &ShardMap,
+        wanted: Wanted,
+        is_strict: bool,
+        mut add: impl FnMut(Arc<Log>, Wanted),
+    ) -> Result<(), Undurable> {
+        let (routes, lock) = (self.node.routes, wanted.lock());
+        let is_served = |record: &&Record| record.gate.state() != ShardState::Closed;
+        // With a token of a later epoch, this node has been deposed, and does not know it yet.
+        let is_current = |record: &&Record| {
+            lock.is_none_or(|(_, token)| token <= routes.last_token(record.gate.epoch()))
+        };
+        let span = match wanted {
+            Wanted::At(ref position, _) => {
+                let record = map.find(position).filter(is_served).filter(is_current);
+                if let Some(log) = record.and_then(Log::of) {
+                    add(log, wanted);
+                    return Ok(());
+                }
+                routes.routing.span_at(position)
+            }
+            // An empty range excludes nothing, and is in no image.
+            Wanted::In(span, _) if span.is_empty() => return Ok(()),
+            Wanted::In(span, _) => span,
+        };
+        let records = || map.overlapping(&span).filter(is_served);
+        for record in records() {
+            match Log::of(record).zip(span.within(&record.span)) {
+                Some((log, part)) => add(log, Wanted::In(part, lock)),
+                None if is_strict => return Err(Undurable::NoJournal),
+                None => {}
+            }
+        }
+        let here = records().filter(is_current).map(|record| &record.span);
+        match is_strict.then(|| span.without_all(here).pop()).flatten() {
+            Some(rest) => Err(closed(map.epoch_of(&rest), lock)),
+            None => Ok(()),
+        }
+    }
+
+    fn wait(self, wanted: Vec<Wanted>, until: u64, is_strict: bool) -> Arc<Commit> {
         let _postponed = postpone();
         let (map, time) = (self.node.routes.map(), &self.engine.time);
         let mut by_log = BTreeMap::<_, (Arc<Log>, Vec<Wanted>)>::new();
-        // An empty range excludes nothing, and is in no image.
-        for (span, lock) in wanted.iter().filter(|(span, _)| !span.is_empty()) {
-            let mut here = vec![];
-            for record in map
-                .overlapping(span)
-                .filter(|record| record.gate.state() != ShardState::Closed)
-            {
-                // This node has been deposed, and does not know it yet.
-                let last = self.node.routes.last_token(record.gate.epoch());
-                if lock.is_none_or(|(_, token)| token <= last) {
-                    here.push(&record.span);
-                }
-                match Log::of(record).zip(span.within(&record.span)) {
-                    Some((log, part)) => {
-                        let (_, own) = by_log.entry(Arc::as_ptr(&log)).or_insert((log, vec![]));
-                        own.push((part, *lock));
-                    }
-                    None if is_strict => return Commit::failed(Undurable::NoJournal),
-                    None => {}
-                }
-            }
-            if let Some(rest) = is_strict.then(|| span.without_all(here).pop()).flatten() {
-                let epoch = map.epoch_of(&rest);
-                let state = ShardState::Closed;
-                return Commit::failed(Undurable::NotServed(NotServed { state, epoch }, *lock));
+        for wanted in wanted {
+            let add = |log: Arc<Log>, part| {
+                let (_, own) = by_log.entry(Arc::as_ptr(&log)).or_insert((log, vec![]));
+                own.push(part);
+            };
+            if let Err(why) = self.divide(&map, wanted, is_strict, add) {
+                return Commit::failed(why);
             }
         }
         let (commit, since) = (
@@ -260,7 +311,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         let mut logs = vec![];
         for (log, wanted) in by_log.into_values() {
             let mut inbox = log.inbox.lock();
-            inbox.add_keys(wanted.iter().filter_map(|(_, lock)| Some(lock.as_ref()?.0)));
+            inbox.add_keys(wanted.iter().filter_map(|wanted| Some(wanted.lock()?.0)));
             if inbox.is_stalled {
                 commit.answer(Err(Undurable::Stalled));
             } else {
@@ -345,22 +396,40 @@ fn lasts(image: &Image, lock: LockName, until: u64) -> bool {
     deadline.is_some_and(|deadline| shifted(deadline, image.offset) >= until)
 }
 
+fn closed(epoch: u64, lock: Option<LockName>) -> Undurable {
+    let state = ShardState::Closed;
+    Undurable::NotServed(NotServed { state, epoch }, lock)
+}
+
 /// Until when the images have a lock.
-fn judge(state: &State, (span, lock): &Wanted, now: u64) -> Result<u64, Undurable> {
-    let led = state.led.overlapping(span).map(|(own, _)| own);
-    if !span.without_all(led).is_empty() {
-        let images = state.images.overlapping(span);
-        let epoch = images
-            .map(|(_, image)| image.version.epoch)
-            .max()
-            .unwrap_or(0);
-        let state = ShardState::Closed;
-        return Err(Undurable::NotServed(NotServed { state, epoch }, *lock));
+fn judge(state: &State, wanted: &Wanted, now: u64) -> Result<u64, Undurable> {
+    let lock = wanted.lock();
+    match wanted {
+        Wanted::At(position, _) => {
+            let is_led = state.led.find(position).is_some();
+            judge_by(state.images.find(position).into_iter(), is_led, lock, now)
+        }
+        Wanted::In(span, _) => {
+            let led = state.led.overlapping(span).map(|(own, _)| own);
+            let is_led = span.without_all(led).is_empty();
+            judge_by(state.images.overlapping(span), is_led, lock, now)
+        }
     }
-    let Some(lock) = *lock else {
+}
+
+fn judge_by<'s>(
+    images: impl Iterator<Item = &'s (Span, Image)>,
+    is_led: bool,
+    lock: Option<LockName>,
+    now: u64,
+) -> Result<u64, Undurable> {
+    if !is_led {
+        let epoch = images.map(|(_, image)| image.version.epoch).max();
+        return Err(closed(epoch.unwrap_or(0), lock));
+    }
+    let Some(lock) = lock else {
         return Ok(u64::MAX);
     };
-    let images = state.images.overlapping(span);
     let deadlines = images.map(|(_, image)| Some(shifted(image.deadline(lock)?, image.offset)));
     // `None` is the least.
     let first = deadlines.min().flatten().filter(|&deadline| deadline > now);

@@ -1,7 +1,7 @@
 //! Notes against cuts (`engine/journal`): once all is cut and applied, the image has what the node has.
 
 use super::*;
-use crate::engine::journal::{Delta, Log, Row};
+use crate::engine::journal::{Delta, Log};
 use crate::routing::{Routes, Routing, Span};
 use crate::types::HolderId;
 use crate::{Mode, TransactionPart};
@@ -32,7 +32,7 @@ impl World {
     fn shipped(&self, log: &Log) -> Vec<(u64, u64)> {
         let rows = self.image(log).sections.remove(0).rows.into_iter();
         let own = rows.filter(|(key, _)| *key == Key::from_raw(KEY.into()));
-        let leases = own.flat_map(|(_, row): (Key, Row)| row.leases);
+        let leases = own.flat_map(|(key, row)| row.to_full(key).leases);
         leases.map(|lease| (lease.token, lease.remaining)).collect()
     }
 

@@ -18,7 +18,8 @@
 //! | (header) | 0 for a transaction, option of age `u64`, phase, end of automatic renewal, list of steps that were rolled back (two `u64` each); or 1 for a session (2 if it has an id), and then 0 if it has expired, 1 and its deadline, or 2 if it was closed |
 
 use crate::engine::journal::{
-    Base, Delta, Header, Holder, HolderChange, Listing, Row, Section, SessionState, Start, Version,
+    Base, Delta, FullRow, Header, Holder, HolderChange, Listing, Row, Section, SessionState, Start,
+    Version,
 };
 use crate::node::ShardError;
 use crate::node::bytes::{Reader, Writer};
@@ -92,15 +93,18 @@ impl Writer {
     }
 
     fn row(&mut self, (key, row): &(Key, Row)) {
-        if row.is_free() {
-            self.put([0]);
-            return self.key(*key);
-        }
-        if let Some(only) = row.only_lease() {
-            self.put([1]);
-            self.entry(only, false);
-            return self.option(row.name.as_deref(), Self::string);
-        }
+        let row = match row {
+            Row::Free => {
+                self.put([0]);
+                return self.key(*key);
+            }
+            Row::Plain(only) => {
+                self.put([1]);
+                self.entry(&only.entry(*key), false);
+                return self.option(row.name(), Self::string);
+            }
+            Row::Full(row) => row,
+        };
         self.put([2]);
         self.key(*key);
         self.list(&row.leases, |out, entry| {
@@ -210,35 +214,35 @@ impl Reader<'_> {
     }
 
     fn row(&mut self) -> Option<(Key, Row)> {
-        let [kind] = self.take()?;
-        let (key, entries) = match kind {
-            0 => return Some((self.key()?, Row::default())),
-            1 => self.entry().map(|only| (only.0.key, vec![only]))?,
-            2 => (self.key()?, self.list(Self::entry)?),
-            _ => return None,
-        };
+        match self.take()? {
+            [0] => Some((self.key()?, Row::Free)),
+            [1] => {
+                let (only, was_transferred) = self.entry()?;
+                let name = self.option(Self::string)?.map(Into::into);
+                (!was_transferred).then(|| (only.key, Row::of_entry(&only, name)))
+            }
+            [2] => self.full_row(),
+            _ => None,
+        }
+    }
+
+    fn full_row(&mut self) -> Option<(Key, Row)> {
+        let (key, entries) = (self.key()?, self.list(Self::entry)?);
         let transferred = entries
             .iter()
             .filter(|(_, was_transferred)| *was_transferred);
-        let mut row = Row {
+        let mut row = FullRow {
             transferred: transferred.map(|(entry, _)| entry.token).collect(),
             leases: entries.iter().map(|(entry, _)| *entry).collect(),
-            kept: if kind == 2 {
-                self.option(Self::number)?
-            } else {
-                None
-            },
+            kept: self.option(Self::number)?,
             name: self.option(Self::string)?.map(Into::into),
-            numberings: vec![],
+            numberings: self.list(|reader| Some((reader.number()?, reader.numbering()?)))?,
         };
         row.transferred.dedup();
-        if kind == 2 {
-            row.numberings = self.list(|reader| Some((reader.number()?, reader.numbering()?)))?;
-        }
         let is_valid = row.leases.is_sorted_by_key(|entry| entry.token)
             && row.leases.iter().all(|entry| entry.key == key)
             && row.numberings.is_sorted_by(|one, next| one.0 < next.0);
-        is_valid.then_some((key, row))
+        is_valid.then(|| (key, row.into()))
     }
 
     fn holder(&mut self) -> Option<HolderChange> {

@@ -104,6 +104,8 @@ impl Group {
         loop {
             let delta = self.journal.next().await;
             raft.propose(term, Entry::Locks(delta.into())).await?;
+            // The callers that this delta has woken run first, so that their next locks share the next one.
+            tokio::task::yield_now().await;
         }
     }
 

@@ -1,0 +1,92 @@
+//! The holders that list a lock of each key, in one image.
+
+use std::collections::{BTreeSet, HashMap};
+
+use foldhash::fast::RandomState;
+
+use super::delta::Holder;
+use crate::sync::shrink::shrink;
+use crate::types::{HolderId, Key};
+
+/// A set of pairs. Each is in one of the two collections.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Listed {
+    /// Most keys have only this one.
+    first: HashMap<Key, Holder, RandomState>,
+    others: BTreeSet<(Key, Holder)>,
+}
+
+impl Listed {
+    pub(super) fn insert(&mut self, key: Key, holder: Holder) {
+        if !self.others.contains(&(key, holder))
+            && *self.first.entry(key).or_insert(holder) != holder
+        {
+            self.others.insert((key, holder));
+        }
+    }
+
+    pub(super) fn remove(&mut self, key: Key, holder: Holder) {
+        if !self.others.remove(&(key, holder)) && self.first.get(&key) == Some(&holder) {
+            self.first.remove(&key);
+            shrink(&mut self.first);
+        }
+    }
+
+    pub(super) fn holders_of(&self, key: Key) -> impl Iterator<Item = Holder> {
+        let lowest = Holder {
+            id: HolderId::new(0, 0),
+            is_session: false,
+        };
+        let later = self.others.range((key, lowest)..);
+        let others = later.map_while(move |&(own, holder)| (own == key).then_some(holder));
+        self.first.get(&key).copied().into_iter().chain(others)
+    }
+
+    /// Takes time in the size of the smaller one.
+    pub(super) fn absorb(&mut self, mut other: Self) {
+        if self.first.len() + self.others.len() < other.first.len() + other.others.len() {
+            std::mem::swap(self, &mut other);
+        }
+        for (key, holder) in other.first.into_iter().chain(other.others) {
+            self.insert(key, holder);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn it_behaves_as_a_set_of_pairs() {
+        let mut random = fastrand::Rng::with_seed(1);
+        let (mut listed, mut model) = (Listed::default(), BTreeSet::new());
+        for _ in 0..5000 {
+            let key = Key::from_raw(random.u128(..3));
+            let holder = Holder {
+                id: HolderId::new(random.u64(..3), 0),
+                is_session: random.bool(),
+            };
+            match random.u8(..4) {
+                0 => {
+                    listed.insert(key, holder);
+                    model.insert((key, holder));
+                }
+                1 => {
+                    let mut other = Listed::default();
+                    other.insert(key, holder);
+                    other.absorb(listed);
+                    listed = other;
+                    model.insert((key, holder));
+                }
+                _ => {
+                    listed.remove(key, holder);
+                    model.remove(&(key, holder));
+                }
+            }
+            let mut found: Vec<_> = listed.holders_of(key).map(|own| (key, own)).collect();
+            found.sort_unstable();
+            assert!(found.iter().eq(model.iter().filter(|(own, _)| *own == key)));
+        }
+    }
+}

@@ -1,0 +1,176 @@
+//! All that one key has, in a delta or an image. Times are as in `delta.rs`.
+
+use std::sync::Arc;
+
+use super::delta::convert_times;
+use crate::checkpoint::Saved;
+use crate::queue::Numbering;
+use crate::types::{Key, Mode};
+
+/// A key's leases in their shortest form. So equal rows compare equal, and most need no memory but for their names.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Row {
+    #[default]
+    Free,
+    Plain(PlainRow),
+    Full(Box<FullRow>),
+}
+
+/// One lease without options.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct PlainRow {
+    owner: u64,
+    token: u64,
+    deadline: u64,
+    mode: Mode,
+    name: Option<Arc<[u8]>>,
+}
+
+/// The form that fits any row.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub(crate) struct FullRow {
+    /// The entries of its leases, sorted by token.
+    pub(crate) leases: Vec<Saved>,
+    /// Until when it is kept free.
+    pub(crate) kept: Option<u64>,
+    /// Its bytes, if routing or introspection needs them.
+    pub(crate) name: Option<Arc<[u8]>>,
+    /// The tokens of the leases that were transferred.
+    pub(crate) transferred: Vec<u64>,
+    pub(crate) numberings: Vec<(u64, Numbering)>,
+}
+
+impl PlainRow {
+    pub(crate) fn entry(&self, key: Key) -> Saved {
+        Saved {
+            key,
+            owner: self.owner,
+            token: self.token,
+            mode: self.mode,
+            entries: 1,
+            remaining: self.deadline,
+            terms: None,
+        }
+    }
+}
+
+impl From<FullRow> for Row {
+    fn from(row: FullRow) -> Self {
+        let is_simple = row.transferred.is_empty() && row.numberings.is_empty();
+        match (&row.leases[..], row.kept) {
+            ([], None) => Self::Free,
+            ([only], None) if is_simple => Self::of_entry(only, row.name),
+            _ => Self::Full(Box::new(row)),
+        }
+    }
+}
+
+impl Row {
+    /// The row of a key that has nothing but this entry.
+    pub(crate) fn of_entry(entry: &Saved, name: Option<Arc<[u8]>>) -> Self {
+        if entry.entries != 1 || entry.terms.is_some() {
+            return Self::Full(Box::new(FullRow {
+                leases: vec![*entry],
+                name,
+                ..FullRow::default()
+            }));
+        }
+        Self::Plain(PlainRow {
+            owner: entry.owner,
+            token: entry.token,
+            deadline: entry.remaining,
+            mode: entry.mode,
+            name,
+        })
+    }
+
+    pub(crate) fn to_full(&self, key: Key) -> FullRow {
+        match self {
+            Self::Free => FullRow::default(),
+            Self::Plain(row) => FullRow {
+                leases: vec![row.entry(key)],
+                name: row.name.clone(),
+                ..FullRow::default()
+            },
+            Self::Full(row) => FullRow::clone(row),
+        }
+    }
+
+    pub(super) fn is_free(&self) -> bool {
+        matches!(self, Self::Free)
+    }
+
+    pub(crate) fn name(&self) -> Option<&[u8]> {
+        match self {
+            Self::Free => None,
+            Self::Plain(row) => row.name.as_deref(),
+            Self::Full(row) => row.name.as_deref(),
+        }
+    }
+
+    /// The number of its leases.
+    pub(super) fn count(&self) -> usize {
+        match self {
+            Self::Free => 0,
+            Self::Plain(_) => 1,
+            Self::Full(row) => row.leases.chunk_by(Saved::is_of).count(),
+        }
+    }
+
+    /// The deadline of the lease with that token.
+    pub(super) fn deadline(&self, token: u64) -> Option<u64> {
+        match self {
+            Self::Free => None,
+            Self::Plain(row) => (row.token == token).then_some(row.deadline),
+            Self::Full(row) => {
+                let entries = &row.leases[row.entries_of(token)];
+                entries.iter().map(|entry| entry.remaining).max()
+            }
+        }
+    }
+
+    /// Makes the lease with that token last until then, as far as its maximum hold allows.
+    pub(super) fn prolong(&mut self, token: u64, until: u64) {
+        match self {
+            Self::Plain(row) if row.token == token => row.deadline = row.deadline.max(until),
+            Self::Free | Self::Plain(_) => {}
+            Self::Full(row) => {
+                let own = row.entries_of(token);
+                for entry in &mut row.leases[own] {
+                    let most = entry.terms.and_then(|terms| terms.max_hold);
+                    entry.remaining = entry.remaining.max(until.min(most.unwrap_or(u64::MAX)));
+                }
+            }
+        }
+    }
+
+    pub(super) fn convert_times(&mut self, convert: impl Fn(u64) -> u64) {
+        match self {
+            Self::Free => {}
+            Self::Plain(row) => row.deadline = convert(row.deadline),
+            Self::Full(row) => {
+                for entry in &mut row.leases {
+                    convert_times(entry, &convert);
+                }
+                row.kept = row.kept.map(convert);
+            }
+        }
+    }
+
+    /// About the number of its bytes in a delta.
+    pub(super) fn size(&self) -> usize {
+        let entries = match self {
+            Self::Full(row) => row.leases.len(),
+            _ => self.count(),
+        };
+        40 + self.name().map_or(0, <[u8]>::len) + 100 * entries
+    }
+}
+
+impl FullRow {
+    /// The indices of the entries with that token.
+    fn entries_of(&self, token: u64) -> std::ops::Range<usize> {
+        let first = self.leases.partition_point(|entry| entry.token < token);
+        first..self.leases.partition_point(|entry| entry.token <= token)
+    }
+}
