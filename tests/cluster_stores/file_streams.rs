@@ -1,5 +1,7 @@
 //! The streams of the store in a directory: torn writes, damage, and a writer in another process. In real time.
 
+#[cfg(unix)]
+use std::collections::BTreeSet;
 use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -143,6 +145,40 @@ fn old_records_free_their_space_and_a_removed_stream_leaves_no_file() {
             .count(),
         0
     );
+}
+
+/// A limit on the size of files stands in for a full disk.
+#[cfg(unix)]
+#[test]
+fn an_append_without_space_leaves_nothing_behind() {
+    const DIRECTORY: &str = "TENURE_TEST_FULL_STREAM";
+    let files = |directory: &Path| {
+        let files = fs::read_dir(stream(&directory)).unwrap();
+        let size = |file: fs::DirEntry| (file.file_name(), file.metadata().unwrap().len());
+        files.flatten().map(size).collect::<BTreeSet<_>>()
+    };
+    if let Some(directory) = env::var_os(DIRECTORY) {
+        let store = File::new(&directory);
+        append(&store, 1);
+        let before = files(directory.as_ref());
+        for _ in 0..5 {
+            let long = store.append_record(SESSION, 2, &vec![1; 100_000], 0);
+            assert!(long.is_err());
+            assert_eq!(files(directory.as_ref()), before);
+        }
+        return append(&store, 2);
+    }
+    let (directory, store) = with_records(0);
+    let child = Command::new("sh")
+        .args(["-c", r#"trap '' XFSZ; ulimit -f 64; exec "$@""#, "sh"])
+        .arg(env::current_exe().unwrap())
+        .arg("an_append_without_space")
+        .env(DIRECTORY, directory.path())
+        .output()
+        .unwrap();
+    let output = String::from_utf8_lossy(&child.stdout);
+    assert!(child.status.success(), "{output}");
+    assert_eq!(numbers(&store, SESSION, 0), [1, 2]);
 }
 
 /// I1.

@@ -254,7 +254,14 @@ impl Stream {
         // Opened each time: an open file would go on taking frames after its removal.
         let mut options = fs::File::options();
         let file = options.append(true).create_new(size.is_none()).open(&path);
-        file.and_then(|mut file| file.write_all(&bytes).and_then(|()| file.sync_data()))
+        let append = |mut file: fs::File| {
+            // No reader counts a torn frame. Were it left, each retry on a full disk would take the space that was freed.
+            file.write_all(&bytes).inspect_err(|_| {
+                _ = size.map_or_else(|| fs::remove_file(&path), |size| file.set_len(size));
+            })?;
+            file.sync_data()
+        };
+        file.and_then(append)
             .map_err(|error| failed("write", &path, &error))?;
         if size.is_none() {
             sync_directory(&self.path)?;
@@ -351,7 +358,7 @@ impl Stream {
 
     fn damaged(&self) -> StoreError {
         StoreError::refused(format!(
-            "{} is damaged, or is no stream of format 1: wait until its locks have expired, and then remove it",
+            "{} is damaged, or is no stream of format 1: restore it from a copy that has all its records, or start a new cluster with a higher `first_epoch`",
             self.path.display()
         ))
     }
