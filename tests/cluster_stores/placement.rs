@@ -155,3 +155,32 @@ fn a_restarted_member_does_not_name_itself_for_the_shards_of_its_predecessor() {
     done(join().served());
     assert_eq!(owner(&join(), 0), None);
 }
+
+/// The term is long, so the store still lists each session of `b`.
+#[test]
+fn a_member_that_crashes_again_and_again_gets_no_further_shard() {
+    let store = Memory::new();
+    let join = |address| done(member(store.connect(), address).shards(8).join());
+    let (a, b) = (join("a"), join("b"));
+    assert_eq!(loads(&a), [4, 4]);
+    drop(b);
+    for _ in 0..3 {
+        let b = join("b");
+        let moving = b.rebalance().wait_timeout(Memory::SHORT_TERM / 2);
+        assert!(matches!(moving, Err(ClusterError::TimedOut)));
+        assert!(b.node().shards().is_empty());
+    }
+    assert_eq!(a.node().shards().len(), 4);
+}
+
+#[test]
+fn living_members_with_one_address_share_the_shards_after_a_term() {
+    let store = Memory::new();
+    let join = || {
+        let member = member(store.connect(), "a").term(3 * Memory::SHORT_TERM);
+        done(member.shards(8).join())
+    };
+    let members = [join(), join()];
+    done(members[1].served());
+    assert_eq!(members.map(|member| member.node().shards().len()), [4, 4]);
+}

@@ -69,6 +69,7 @@ mod records;
 #[cfg(any(feature = "etcd", feature = "postgres"))]
 mod registry;
 mod request;
+mod restarts;
 mod routes;
 mod session;
 mod shared;

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use super::SessionId;
 use super::map::Map;
 use super::record::{Phase, Record};
+use super::restarts::Doubts;
 
 /// The number of shards that each active member has once all moves have ended.
 fn loads(map: &Map) -> BTreeMap<SessionId, usize> {
@@ -27,12 +28,23 @@ fn loads(map: &Map) -> BTreeMap<SessionId, usize> {
 }
 
 /// Gives away each shard whose owner is gone, unless `must_wait` holds it back. It goes to the member to which it is
-/// pinned, or else to the one with the fewest shards.
-pub(super) fn take_over(map: &mut Map, max_epoch: u64, must_wait: impl Fn(&Record) -> bool) {
+/// pinned, or else to the one with the fewest shards. Members in doubt come last.
+///
+/// A member that is listed may be dead. So if a shard's last owner never served it, it goes to `writer`, which is alive.
+pub(super) fn take_over(
+    map: &mut Map,
+    (writer, doubts): (SessionId, &Doubts),
+    max_epoch: u64,
+    must_wait: impl Fn(&Record) -> bool,
+) {
     let mut loads = loads(map);
     let give = |record: &Record| {
         let home = map.home(record);
-        let rank = |member: SessionId, load: usize| (Some(member) != home, load);
+        let was_unserved = matches!(record.phase, Phase::Opening | Phase::Recovering(_));
+        let rank = |member: SessionId, load: usize| {
+            let is_unproven = was_unserved && member != writer;
+            (doubts.get(&member), is_unproven, Some(member) != home, load)
+        };
         let (member, load) = loads
             .iter_mut()
             .min_by_key(|(member, load)| rank(**member, **load))?;
@@ -83,11 +95,11 @@ fn is_movable(map: &Map, record: &Record, max_epoch: u64) -> bool {
     map.is_served(record) && record.can_move(max_epoch)
 }
 
-/// Offers each pinned shard to its member. Returns how many are pinned to each.
-fn send_home(map: &mut Map, max_epoch: u64) -> BTreeMap<SessionId, usize> {
+/// Offers each pinned shard to its member, unless that is in doubt. Returns how many are pinned to each.
+fn send_home(map: &mut Map, doubts: &Doubts, max_epoch: u64) -> BTreeMap<SessionId, usize> {
     let (mut counts, mut offers) = (BTreeMap::new(), Vec::new());
     for record in map.shards.pinned() {
-        if let Some(home) = map.home(record) {
+        if let Some(home) = map.home(record).filter(|home| !doubts.contains_key(home)) {
             *counts.entry(home).or_default() += 1;
             if home != record.owner && is_movable(map, record, max_epoch) {
                 offers.push(record.in_phase(Phase::Offered(home)));
@@ -101,18 +113,22 @@ fn send_home(map: &mut Map, max_epoch: u64) -> BTreeMap<SessionId, usize> {
 /// Asks for the fewest moves after which leaving members have no shard, and the others differ by one at most. A member
 /// has more only if they are all pinned to it.
 ///
-/// Only a served shard can move, so it may take several calls. The last one clears `is_uneven`.
-pub(super) fn rebalance(map: &mut Map, max_epoch: u64) {
-    if !map.has_active_member() {
+/// Members in doubt keep what they have, and get nothing. Only a served shard can move. So it may take several calls, and the
+/// last one clears `is_uneven`.
+pub(super) fn rebalance(map: &mut Map, doubts: &Doubts, max_epoch: u64) {
+    let pinned = send_home(map, doubts, max_epoch);
+    let pins_of = |member: &SessionId| pinned.get(member).copied().unwrap_or(0);
+    let (in_doubt, mut loads): (Vec<_>, Vec<_>) = loads(map)
+        .into_iter()
+        .partition(|(member, _)| doubts.contains_key(member));
+    if loads.is_empty() {
         return;
     }
-    let pinned = send_home(map, max_epoch);
-    let pins_of = |member: &SessionId| pinned.get(member).copied().unwrap_or(0);
-    let mut loads: Vec<_> = loads(map).into_iter().collect();
     let spent = map
         .orphans()
         .filter(|record| map.is_spent(record, max_epoch));
-    let mut total = map.shards.len() - spent.count();
+    let kept: usize = in_doubt.iter().map(|(_, load)| load).sum();
+    let mut total = map.shards.len() - spent.count() - kept;
     // A member with more pinned shards than its share gets no quota, and the others divide the rest.
     loads.sort_by_key(|(member, _)| pins_of(member));
     while let [_, .., (last, _)] = &loads[..]
@@ -124,7 +140,7 @@ pub(super) fn rebalance(map: &mut Map, max_epoch: u64) {
     // The members with the most shards keep the remainder of the division.
     loads.sort_by_key(|(_, load)| Reverse(*load));
     let (share, remainder) = (total / loads.len(), total % loads.len());
-    let mut surplus = BTreeMap::new();
+    let mut surplus: BTreeMap<_, _> = doubts.keys().map(|member| (*member, 0)).collect();
     let mut vacancies = Vec::new();
     for (rank, (member, load)) in loads.into_iter().enumerate() {
         let quota = share + usize::from(rank < remainder);
@@ -136,7 +152,8 @@ pub(super) fn rebalance(map: &mut Map, max_epoch: u64) {
         let Some(&target) = vacancies.last() else {
             break;
         };
-        let is_free = is_movable(map, record, max_epoch) && map.home(record).is_none();
+        let home = map.home(record).filter(|home| !doubts.contains_key(home));
+        let is_free = is_movable(map, record, max_epoch) && home.is_none();
         // A member without a quota gives up all that it can.
         let surplus = surplus.get_mut(&record.owner);
         if !is_free || surplus.as_deref() == Some(&0) {
@@ -149,7 +166,7 @@ pub(super) fn rebalance(map: &mut Map, max_epoch: u64) {
         }
     }
     map.shards.extend(offers);
-    map.is_uneven = !map.is_quiet(max_epoch);
+    map.is_uneven = !doubts.is_empty() || !map.is_quiet(max_epoch);
 }
 
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]

@@ -41,6 +41,7 @@ use super::map::{Map, Membership, Settings};
 use super::pending::Reply;
 use super::record::{Parcel, Phase, Record};
 use super::request::{self, Request};
+use super::restarts::{Doubts, Restarts};
 use super::session::Session;
 use super::shared::Shared;
 use super::sweeper::Sweeper;
@@ -82,6 +83,7 @@ pub(super) struct Worker {
     former: Vec<Term>,
     /// When each owner that has gone may be taken over.
     graces: BTreeMap<SessionId, Timestamp>,
+    restarts: Restarts,
     requests: Vec<Request>,
     lookups: Vec<Lookup>,
     leavers: Vec<Reply<()>>,
@@ -128,6 +130,7 @@ impl Worker {
             retained: None,
             former: Vec::new(),
             graces: BTreeMap::new(),
+            restarts: Restarts::default(),
             requests: Vec::new(),
             lookups: Vec::new(),
             leavers: Vec::new(),
@@ -458,9 +461,11 @@ impl Worker {
         if session.holdings.is_reclaiming() {
             return draft;
         }
-        self.take_over(&mut draft, session.id);
+        let now = self.shared.node.precise_now();
+        let doubts = self.restarts.doubts(&draft, now, self.shared.term);
+        self.take_over(&mut draft, session.id, &doubts);
         if draft.is_uneven {
-            spread::rebalance(&mut draft, max_epoch);
+            spread::rebalance(&mut draft, &doubts, max_epoch);
         }
         request::draft(&mut self.requests, &mut draft, max_epoch);
         // Without a term the session may be about to end, and the leases would end with it.
@@ -470,7 +475,7 @@ impl Worker {
         draft
     }
 
-    fn take_over(&mut self, draft: &mut Map, session: SessionId) {
+    fn take_over(&mut self, draft: &mut Map, session: SessionId, doubts: &Doubts) {
         let (shared, now) = (&self.shared, self.shared.node.precise_now());
         let outage_ended = shared.state.lock().outage_ended;
         let grace = outage_ended.map_or(Timestamp::ZERO, |end| end.saturating_add(shared.term));
@@ -485,11 +490,16 @@ impl Worker {
         let is_in_transit = |parcel| !shared.has_journal && !self.is_over(parcel);
         // A vacant shard names its owner's stream at once. The sweeper counts on a member being listed before that.
         let is_listed = self.log.map.members.contains_key(&session);
-        spread::take_over(draft, shared.node.max_epoch(), |record| {
-            has_grace(record.owner)
-                || record.phase == Phase::Vacant && !is_listed
-                || record.parcel().is_some_and(is_in_transit)
-        });
+        spread::take_over(
+            draft,
+            (session, doubts),
+            shared.node.max_epoch(),
+            |record| {
+                has_grace(record.owner)
+                    || record.phase == Phase::Vacant && !is_listed
+                    || record.parcel().is_some_and(is_in_transit)
+            },
+        );
     }
 
     fn propose(&mut self, session: &mut Session, draft: &Map) -> Result<Next, ClusterError> {

@@ -1,4 +1,45 @@
+use super::super::map::Membership;
+use super::super::restarts::Doubt;
 use super::*;
+
+/// The owners after member 1 has written a take-over of three shards in that phase. The members 2 and 3 may be dead.
+fn heirs(phase: Phase, doubts: &[(u64, Doubt)]) -> Vec<u64> {
+    let session = |number| SessionId::new(number).unwrap();
+    let member = |number: u64| Membership {
+        address: number.to_string(),
+        joined: number,
+        is_leaving: false,
+        only_routes: false,
+    };
+    let orphan = |slot: u32| Record {
+        span: slot.into(),
+        owner: session(9),
+        epoch: 1,
+        phase,
+        pin: None,
+    };
+    let mut map = Map {
+        members: (1..=3).map(|at| (session(at), member(at))).collect(),
+        shards: (0..3).map(orphan).collect(),
+        ..Map::default()
+    };
+    let doubts = doubts.iter().map(|&(at, doubt)| (session(at), doubt));
+    take_over(&mut map, (session(1), &doubts.collect()), 100, |_| false);
+    map.shards.iter().map(|record| record.owner.get()).collect()
+}
+
+#[test]
+fn orphans_go_to_the_members_that_are_most_likely_alive() {
+    let (restarted, replaced) = (Doubt::Restarted, Doubt::Replaced);
+    assert_eq!(heirs(Phase::Served, &[]), [1, 2, 3]);
+    assert_eq!(heirs(Phase::Opening, &[]), [1; 3]);
+    assert_eq!(
+        heirs(Phase::Served, &[(2, replaced), (3, restarted)]),
+        [1; 3]
+    );
+    let all = [(1, replaced), (2, replaced), (3, restarted)];
+    assert_eq!(heirs(Phase::Served, &all), [3; 3]);
+}
 
 #[test]
 fn any_number_of_offers_is_accepted_in_16_batches() {
