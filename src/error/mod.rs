@@ -392,6 +392,7 @@ pub enum ReleaseError {
         epoch: u64,
     },
     /// The lease is released, but the term of the manager had lapsed. Another manager may have granted the key meanwhile.
+    /// One that has taken the shard over from a [journal](crate::node::Journal) still has the lease: release it there too.
     AuthorityLost,
 }
 

@@ -41,6 +41,8 @@ pub(crate) struct Holder {
     pub(crate) session: Option<Arc<SessionCore>>,
     entries: Entries,
     next_number: u64,
+    /// See [`skip_numbers`](Self::skip_numbers).
+    has_skipped: bool,
     /// The tokens of the entries that were there when another one upgraded the lease, by their numbers.
     former: BTreeMap<u64, u64>,
     /// The tick until which the key is kept free after this lease, because of entries that were left or have
@@ -80,6 +82,7 @@ impl Holder {
             session: None,
             entries: Entries::One(FIRST_ENTRY, entry),
             next_number: FIRST_ENTRY + 1,
+            has_skipped: false,
             former: BTreeMap::new(),
             kept_until: 0,
             watches: vec![],
@@ -236,7 +239,7 @@ impl Holder {
     /// another.
     pub(crate) fn enter(
         &mut self,
-        entry: Entry,
+        (entry, is_in_session): (Entry, bool),
         now: u64,
         after: impl Fn(u64, Duration) -> u64,
     ) -> u64 {
@@ -251,9 +254,10 @@ impl Holder {
             }
         }
         // See `session_entries`.
-        let number = match self.session {
-            Some(_) => self.next_number.next_multiple_of(2),
-            None => self.next_number | 1,
+        let number = if is_in_session {
+            self.next_number.next_multiple_of(2)
+        } else {
+            self.next_number | 1
         };
         self.next_number = number + 1;
         self.entries.insert(number, entry);
@@ -278,8 +282,8 @@ impl Holder {
         self.take_out(number, now)
     }
 
-    /// The entries that end with the session of a lease that has moved. Its next node does not know that session, and lets its
-    /// owner enter the lease without one. So the numbers tell them apart: those of a session's entries are even.
+    /// The entries that end with the session of a lease that has moved. There the lease does not know its session, and its
+    /// owner may also enter it without one. So the numbers tell them apart: those of a session's entries are even.
     pub(crate) fn session_entries(&self) -> Vec<u64> {
         let numbers = self.entries.iter().map(|(number, _)| number);
         numbers.filter(|number| number.is_multiple_of(2)).collect()
@@ -503,7 +507,12 @@ impl Holder {
         let session = match (&self.session, &request.session) {
             (None, None) => true,
             (Some(mine), Some(other)) => Arc::ptr_eq(mine, other),
-            _ => false,
+            // After a move or a takeover, only the session knows its lease.
+            (None, Some(other)) => {
+                let lease = (request.plain.key, self.token);
+                other.book.lock().moved.contains(&lease)
+            }
+            (Some(_), None) => false,
         };
         session
             && self.owner == request.plain.owner

@@ -208,8 +208,8 @@ impl<L: Layout> Table<L> {
 
     /// The lease that `name` names, even if its deadline has passed.
     pub(crate) fn find_named(&self, local: &mut Local, name: &Name) -> Result<Found<L>, NotFound> {
-        let token = name.token;
-        self.find_where(local, (name.key, name.hash), |it| it.token == token)
+        let is_named = |lease: &Contents| lease.token == name.token && name.fits_plain();
+        self.find_where(local, (name.key, name.hash), is_named)
     }
 
     /// The newest lease of the key that is `meant`, even if its deadline has passed.

@@ -272,6 +272,15 @@ pub(crate) struct Name {
     pub(crate) entry: u64,
 }
 
+impl Name {
+    /// Whether it may name a lease that has only its first entry. The guard of a later one can meet such a lease after a
+    /// takeover that has lost its entry. It must not release or change the first one.
+    #[inline]
+    pub(crate) fn fits_plain(&self) -> bool {
+        matches!(self.entry, FIRST_ENTRY | BY_TOKEN)
+    }
+}
+
 /// The table; see the head of this file.
 #[derive(Debug)]
 pub(crate) struct Table<L: Layout> {

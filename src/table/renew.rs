@@ -275,8 +275,8 @@ impl<L: Layout> Table<L> {
 
     /// The lease that `name` names, if it is live at `local.now`.
     pub(crate) fn validate(&self, local: &mut Local, name: &Name) -> Result<Found<L>, Ended> {
-        let token = name.token;
-        self.live_of(local, (name.key, name.hash), |it| it.token == token)
-            .map_err(|gone| gone.ended(token))
+        let is_named = |lease: &super::Contents| lease.token == name.token && name.fits_plain();
+        self.live_of(local, (name.key, name.hash), is_named)
+            .map_err(|gone| gone.ended(name.token))
     }
 }

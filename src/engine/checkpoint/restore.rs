@@ -169,7 +169,7 @@ impl<L: Layout> Restorer<'_, L> {
         let (first, others) = (&entries[0], &entries[1..]);
         let mut holder = Holder::new(first.token, first.owner, None, self.entry(first)?);
         for other in others {
-            holder.enter(self.entry(other)?, tick, |tick, length| {
+            holder.enter((self.entry(other)?, false), tick, |tick, length| {
                 time.after(tick, length)
             });
         }

@@ -21,7 +21,7 @@ use super::cut::Round;
 use super::delta::{Base, Delta, Section, Start, Version};
 use super::image::Image;
 use super::notes::Inbox;
-use super::sequence::Sequence;
+use super::sequence::{Edges, Sequence};
 use super::spans::SpanMap;
 use crate::routing::{NotServed, Record, Routes, ShardError, Span};
 use crate::sync::Mutex;
@@ -130,9 +130,13 @@ impl Log {
         self.wake_cutters();
     }
 
-    /// Keeps the journal from leading until it has applied another entry.
-    pub(crate) fn fail_to_read(&self, error: ShardError) {
-        self.state.lock().sequence.fail_to_read(error);
+    /// Keeps the journal from leading until it has applied that entry, or a new one.
+    pub(crate) fn fail_to_read(&self, edges: Edges, error: ShardError) {
+        self.state.lock().sequence.fail_to_read(edges, error);
+    }
+
+    pub(crate) fn has_read(&self, bytes: &[u8]) {
+        self.state.lock().sequence.has_read(bytes);
     }
 
     /// Whether it leads a part of the span.
@@ -444,6 +448,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             .collect();
         if is_awaited {
             state.in_flight = None;
+            self.note_commit(log);
             self.end_round_if_done(log, &mut state);
         }
         drop(state);
@@ -505,10 +510,11 @@ impl<L: Layout> JournalHandler<'_, L> {
         });
     }
 
-    /// All images. Fails after a gap, which a replica that installs them would not know of.
+    /// All images. Fails after a gap or a damaged entry, which a replica that installs them would not know of.
     pub(crate) fn snapshot(self, log: &Log) -> Result<Delta, ShardError> {
         let (state, now) = (log.state.lock(), self.engine.time.now());
         state.sequence.check_gap()?;
+        state.sequence.check_last_entry()?;
         for (span, _) in state.gaps.iter() {
             state.check_gaps(span)?;
         }

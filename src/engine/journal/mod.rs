@@ -58,8 +58,10 @@ pub(crate) use self::delta::{
 pub(crate) use self::log::Log;
 pub(crate) use self::notes::{Core, RangeChange};
 pub(crate) use self::row::{FullRow, Row};
+pub(crate) use self::sequence::Edges;
 pub(crate) use self::waits::{Commit, Undurable};
 use super::{Engine, NodeHandler};
+use crate::routing::Record;
 use crate::table::Layout;
 use crate::types::Key;
 
@@ -100,5 +102,11 @@ impl<L: Layout> Engine<L> {
 impl<'e, L: Layout> JournalHandler<'e, L> {
     pub(super) fn new(engine: &'e Engine<L>, node: NodeHandler<'e, L>) -> Self {
         Self { engine, node }
+    }
+
+    /// The epoch of the key's shard, if that has a journal.
+    pub(in crate::engine) fn epoch_of(self, key: Key) -> Option<u64> {
+        let epoch = |record: &Record| record.journal.as_ref().map(|_| record.gate.epoch());
+        self.node.routes.record_of(key, epoch)?
     }
 }

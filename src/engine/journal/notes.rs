@@ -14,7 +14,7 @@
 //! The first note of a thread sets an alarm, unless one is set. That alarm is followed by a second one, for a thread that has
 //! just missed its end. No wait depends on either.
 
-use std::collections::{BTreeMap, HashMap, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::Arc;
 use std::task::Waker;
 use std::time::Duration;
@@ -72,7 +72,9 @@ pub(super) struct Inbox {
     /// The oldest first.
     pub(super) waits: VecDeque<Wait>,
     pub(super) timeout: Duration,
-    /// A wait has timed out, and no round has ended since.
+    /// The tick at which its last delta was applied.
+    pub(super) committed_at: u64,
+    /// A wait has timed out, and nothing has committed since.
     pub(super) is_stalled: bool,
     /// The tick of the alarm for the oldest wait.
     pub(super) alarm: Option<u64>,
@@ -99,11 +101,10 @@ pub(super) struct RangeNote {
 }
 
 impl Core {
-    fn is(&self, other: &Self) -> bool {
-        match (self, other) {
-            (Self::Transaction(one), Self::Transaction(other)) => Arc::ptr_eq(one, other),
-            (Self::Session(one), Self::Session(other)) => Arc::ptr_eq(one, other),
-            _ => false,
+    fn address(&self) -> *const () {
+        match self {
+            Self::Transaction(core) => Arc::as_ptr(core).cast(),
+            Self::Session(core) => Arc::as_ptr(core).cast(),
         }
     }
 
@@ -117,13 +118,14 @@ impl Core {
         }
     }
 
-    /// A hot key has many holders in turn, and keeps only the present ones.
+    /// A hot key has many holders in turn, and keeps only the present ones, each once.
     fn add_to(self, cores: &mut Vec<Self>, key: Key) {
-        if cores.last().is_some_and(|last| last.is(&self)) {
+        if cores.last().map(Self::address) == Some(self.address()) {
             return;
         }
-        if cores.len() == cores.capacity() {
-            cores.retain(|core| core.may_hold(key));
+        if !cores.is_empty() && cores.len() == cores.capacity() {
+            let mut seen = HashSet::<_, RandomState>::default();
+            cores.retain(|core| seen.insert(core.address()) && core.may_hold(key));
             cores.reserve(cores.len());
         }
         cores.push(self);
@@ -141,6 +143,10 @@ impl Inbox {
     /// The caller wakes them.
     pub(super) fn take_cutters(&mut self) -> Vec<Waker> {
         std::mem::take(&mut self.cutters).into_values().collect()
+    }
+
+    pub(super) fn needs_pruning(&self) -> bool {
+        self.keys.len() > 2 * self.pruned + FEW_KEYS
     }
 
     /// Takes the keys for a round.
@@ -205,6 +211,15 @@ impl Log {
                 released,
             });
         self.inbox.lock().leaving.extend(leaving);
+    }
+
+    /// The number of all that its inbox has.
+    #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+    pub(crate) fn notes(&self) -> usize {
+        let inbox = self.inbox.lock();
+        let ranges = inbox.spaces.values().flat_map(BTreeMap::values);
+        let cores = inbox.keys.values().chain(ranges.map(|note| &note.cores));
+        cores.map(|cores| 1 + cores.len()).sum::<usize>() + inbox.waits.len()
     }
 
     pub(super) fn wake_cutters(&self) {
@@ -349,9 +364,8 @@ impl<L: Layout> JournalHandler<'_, L> {
     }
 
     /// Drops the notes of keys that are free, and that no delta has had. So a stalled log does not fill the inbox.
-    fn prune(self, log: &Log, thread: &ThreadState) {
-        let is_due = |inbox: &Inbox| inbox.keys.len() > 2 * inbox.pruned + FEW_KEYS;
-        let is_due = is_due(&log.inbox.lock());
+    pub(super) fn prune(self, log: &Log, thread: &ThreadState) {
+        let is_due = log.inbox.lock().needs_pruning();
         // A cut that is under way empties the inbox anyway.
         let Some(state) = is_due.then(|| log.state.try_lock()).flatten() else {
             return;

@@ -15,8 +15,29 @@ pub(super) struct Sequence {
     applied: u64,
     /// The highest index that came too early, with its error. The missing entry may be of any shard.
     refused: Option<(u64, ShardError)>,
-    /// Why the last entry could not be read. The index of the next one shows whether it is missing.
-    unread: Option<ShardError>,
+    /// The entry that could not be read. It counts as missing until it comes again, or a new index shows that none is.
+    unread: Option<(Edges, ShardError)>,
+}
+
+/// The first and the last bytes of an entry: they have its source and its checksum. Damage in one place leaves one of them.
+#[derive(Debug)]
+pub(crate) struct Edges {
+    head: Vec<u8>,
+    tail: Option<[u8; 8]>,
+}
+
+impl Edges {
+    /// `head` is the number of bytes that tell one entry from another.
+    pub(crate) fn new(bytes: &[u8], head: usize) -> Self {
+        Self {
+            head: bytes.get(..head).unwrap_or(bytes).to_vec(),
+            tail: bytes.last_chunk().copied(),
+        }
+    }
+
+    fn fit(&self, bytes: &[u8]) -> bool {
+        bytes.starts_with(&self.head) || self.tail.as_ref() == bytes.last_chunk()
+    }
 }
 
 impl Sequence {
@@ -30,9 +51,9 @@ impl Sequence {
 
     /// Counts a delta or a snapshot that is applied.
     pub(super) fn advance(&mut self, index: u64) {
+        self.unread.take_if(|_| index > self.applied);
         self.applied = self.applied.max(index);
         self.refused.take_if(|(last, _)| *last <= self.applied);
-        self.unread = None;
     }
 
     pub(super) fn refuse(&mut self, index: u64, gap: ShardError) {
@@ -41,8 +62,13 @@ impl Sequence {
         }
     }
 
-    pub(super) fn fail_to_read(&mut self, error: ShardError) {
-        self.unread = Some(error);
+    pub(super) fn fail_to_read(&mut self, edges: Edges, error: ShardError) {
+        self.unread = Some((edges, error));
+    }
+
+    /// Takes note that these bytes were applied.
+    pub(super) fn has_read(&mut self, bytes: &[u8]) {
+        self.unread.take_if(|(edges, _)| edges.fit(bytes));
     }
 
     /// Fails until each delta that was refused has been applied.
@@ -51,6 +77,7 @@ impl Sequence {
     }
 
     pub(super) fn check_last_entry(&self) -> Result<(), ShardError> {
-        self.unread.clone().map_or(Ok(()), Err)
+        let unread = self.unread.as_ref();
+        unread.map_or(Ok(()), |(_, error)| Err(error.clone()))
     }
 }

@@ -8,7 +8,7 @@
 //! | its round ends, and the images have its locks | ends well, with their first deadline there |
 //! | its round ends, and they lack one | fails: the lock is lost |
 //! | one of its shards closes | fails: only the next leader knows |
-//! | the timeout | fails. Until a round ends, further waits fail at once |
+//! | no delta commits for as long as the timeout | fails. Until one does, further waits fail at once |
 //!
 //! A wait enters the inbox under the read lock of the map. A shard closes under its write lock, and *then* fails its waits.
 
@@ -328,11 +328,15 @@ impl<L: Layout> JournalHandler<'_, L> {
                     commit,
                 });
             }
+            let needs_pruning = inbox.needs_pruning();
             drop(inbox);
-            logs.push(log);
+            logs.push((log, needs_pruning));
         }
         drop(map);
-        for log in logs {
+        for (log, needs_pruning) in logs {
+            if needs_pruning {
+                (self.engine).with(time.now(), |thread| self.prune(&log, thread));
+            }
             log.wake_cutters();
             self.watch_waits(&log);
         }
@@ -344,8 +348,8 @@ impl<L: Layout> JournalHandler<'_, L> {
         let _postponed = postpone();
         let (time, mut wakers) = (&self.engine.time, vec![]);
         let (tick, mut inbox) = (time.tick_of(time.now()), log.inbox.lock());
-        let timeout = inbox.timeout;
-        let due = |wait: &Wait| time.after(wait.since + 1, timeout);
+        let (timeout, committed_at) = (inbox.timeout, inbox.committed_at);
+        let due = |wait: &Wait| time.after(wait.since.max(committed_at) + 1, timeout);
         while inbox.waits.front().is_some_and(|wait| due(wait) <= tick) {
             let wait = inbox.waits.pop_front();
             wakers.extend(wait.and_then(|wait| wait.answer(Err(Undurable::Stalled))));
@@ -367,6 +371,12 @@ impl<L: Layout> JournalHandler<'_, L> {
                 }
             });
         }
+    }
+
+    /// Starts the timeout anew. A round may have many deltas, and a log that commits them has not stalled.
+    pub(super) fn note_commit(self, log: &Log) {
+        let (time, mut inbox) = (&self.engine.time, log.inbox.lock());
+        (inbox.committed_at, inbox.is_stalled) = (time.tick_of(time.now()), false);
     }
 
     /// Answers the waits that have counted on that round.

@@ -17,7 +17,7 @@ pub(super) use self::seen::all_in_table;
 use super::thread_state::{self, ThreadState};
 use super::{Engine, after_op};
 use crate::queue::Request;
-use crate::table::{BY_TOKEN, Contents, Ended, Handle, Layout, Name, Unrenewed};
+use crate::table::{BY_TOKEN, Contents, Ended, FIRST_ENTRY, Handle, Layout, Name, Unrenewed};
 use crate::types::Key;
 
 /// The operations on leases that exist, without the fast paths.
@@ -68,7 +68,8 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         now: u64,
         dropped: bool,
     ) -> Result<(), Ended> {
-        if handle.queued_code().is_some() && self.engine.queues().release_light(key, token) {
+        let may_be_light = handle.queued_code().is_some() && handle.entry() == FIRST_ENTRY;
+        if may_be_light && self.engine.queues().release_light(key, token) {
             return Ok(());
         }
         // Of a coarse clock, the caller may have a bound only: see `Timeline::now_for`.
@@ -163,10 +164,8 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             return Some((self.engine.sessions().deadline_of(handle, name)?, handle));
         }
         if handle.queued_code().is_some() {
-            return Some((
-                self.engine.queues().light_deadline(name.key, name.token)?,
-                handle,
-            ));
+            let deadline = self.engine.queues().light_deadline(name.key, name.token)?;
+            return name.fits_plain().then_some((deadline, handle));
         }
         self.engine.table.deadline_by_handle(handle, name)
     }

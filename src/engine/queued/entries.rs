@@ -113,17 +113,22 @@ impl<L: Layout> LockedQueue<'_, L> {
         let (time, tick, plain) = (&self.engine.time, self.thread.now, &request.plain);
         let deadline = self.engine.authority().deadline(self.key, now, plain.ttl);
         let deadline = deadline.map_err(|bad| Denied::Other(plain.refused(Some(bad))))?;
-        if self
-            .queue
-            .holders
-            .get(token)
-            .is_some_and(|it| !it.has_room())
-        {
+        let (journals, key) = (self.engine.journals(), self.key);
+        let prepare = |holder: &mut Holder| {
+            holder.skip_numbers(|| journals?.epoch_of(key));
+            holder.has_room()
+        };
+        if self.queue.holders.change(token, prepare) == Some(false) {
             let capacity = u32::MAX as usize;
             return Err(Denied::Other(AcquireError::CapacityExceeded { capacity }));
         }
-        let entry = terms::entry(time, tick, request, deadline);
+        let mut entry = terms::entry(time, tick, request, deadline);
         let entered = self.change_holder(token, true, |holder| {
+            if let (None, Some(session)) = (&holder.session, &request.session) {
+                // The lease has moved, and has a deadline of its own. The session's heartbeats renew it.
+                entry.deadline = entry.cap.min(session.deadline());
+            }
+            let entry = (entry, request.session.is_some());
             let number = holder.enter(entry, tick, |tick, length| time.after(tick, length));
             Acquired::queued(holder, number)
         });

@@ -55,10 +55,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         name: &Name,
         dropped: bool,
     ) -> Result<(), Ended> {
-        if self
-            .lock(thread, name.key, name.hash)
-            .release_light(name.token)
-        {
+        if name.fits_plain() && (self.lock(thread, name.key, name.hash)).release_light(name.token) {
             return Ok(());
         }
         let leave = |queued: &mut LockedQueue<'_, L>| {
@@ -85,10 +82,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         name: &Name,
         dropped: bool,
     ) -> bool {
-        if self
-            .lock(thread, name.key, name.hash)
-            .release_light(name.token)
-        {
+        if name.fits_plain() && (self.lock(thread, name.key, name.hash)).release_light(name.token) {
             return true;
         }
         let left = self.with_holder(thread, name, |queued| {

@@ -6,11 +6,11 @@ use std::time::Duration;
 use super::{Lease, bad_ttl, release_error, renew_error};
 use crate::engine::ticks::BadTtl;
 use crate::engine::{Engine, Failure, Member, Op, Unreleased};
-use crate::error::{ReleaseError, RenewError};
+use crate::error::{DurableError, ReleaseError, RenewError};
 use crate::manager::away::{self, Sent, Wait, blocking};
 use crate::manager::durable::{Durable, Losses};
 use crate::queue::LockName;
-use crate::table::{Handle, Wide};
+use crate::table::{FIRST_ENTRY, Handle, Wide};
 use crate::types::{FencingToken, Key, Mode, Timestamp};
 
 impl Lease<'_> {
@@ -231,6 +231,11 @@ impl Lease<'_> {
         let deadline = engine
             .shards()
             .for_holder(self.key, || self.current_deadline());
+        // The journal would answer for the other entries of the lease.
+        if deadline == Some(None) && self.entry() != FIRST_ENTRY {
+            let token = self.token();
+            return Durable::of(engine, Err(DurableError::Lost { token }));
+        }
         let deadline = deadline.flatten().unwrap_or(u64::MAX);
         Durable::of_guard(
             engine,

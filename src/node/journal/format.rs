@@ -27,6 +27,8 @@ use crate::types::Key;
 
 const MAGIC: [u8; 8] = *b"tenureJD";
 const FORMAT: u32 = 1;
+/// The bytes before the sections. No two deltas have the same.
+pub(super) const HEAD: usize = 52;
 
 pub(super) fn write(fingerprint: u128, delta: &Delta) -> Vec<u8> {
     let rows: usize = delta
@@ -46,6 +48,7 @@ pub(super) fn write(fingerprint: u128, delta: &Delta) -> Vec<u8> {
 /// Time and memory are linear in the number of bytes.
 pub(super) fn read(fingerprint: u128, bytes: &[u8]) -> Result<Delta, ShardError> {
     let (_, mut reader) = Reader::new(bytes, MAGIC, FORMAT).map_err(|error| match error {
+        ShardError::NotAnExport if has_damaged_magic(fingerprint, bytes) => ShardError::Damaged,
         ShardError::NotAnExport => ShardError::NotADelta,
         other => other,
     })?;
@@ -57,6 +60,14 @@ pub(super) fn read(fingerprint: u128, bytes: &[u8]) -> Result<Delta, ShardError>
     }
     let delta = reader.delta().filter(|_| reader.len() == 0);
     delta.ok_or_else(|| ShardError::malformed("its fields do not fill its bytes"))
+}
+
+/// Whether these bytes are a delta but for their magic. Unlike an entry of another kind, the journal must not go on without it.
+fn has_damaged_magic(fingerprint: u128, bytes: &[u8]) -> bool {
+    let rest = bytes.get(MAGIC.len()..).unwrap_or_default();
+    let content = rest.get(size_of_val(&FORMAT)..).unwrap_or_default();
+    content.starts_with(&fingerprint.to_le_bytes())
+        && Reader::new(&[&MAGIC, rest].concat(), MAGIC, FORMAT).is_ok()
 }
 
 impl Writer {

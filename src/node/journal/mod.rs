@@ -3,6 +3,8 @@
 mod format;
 mod next;
 mod raft;
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests;
 
 use std::fmt;
 use std::sync::Arc;
@@ -11,7 +13,7 @@ use std::time::Duration;
 pub use self::next::NextDelta;
 pub use self::raft::RaftEpochs;
 use super::{Node, NotServed, ShardError, ShardState, Span};
-use crate::engine::journal::{Delta, JournalHandler, Log};
+use crate::engine::journal::{Delta, Edges, JournalHandler, Log};
 use crate::error::DurableError;
 use crate::manager::{Durable, Flush};
 use crate::table::Wide;
@@ -125,7 +127,7 @@ impl Journal {
     /// - [`NotADelta`](ShardError::NotADelta) for an entry of another kind. Nothing has changed.
     /// - [`Format`](ShardError::Format), [`Damaged`](ShardError::Damaged),
     ///   [`Malformed`](ShardError::Malformed) or [`ForeignExport`](ShardError::ForeignExport). No lock has changed. Apply the right
-    ///   bytes next: until then, [`lead`](Self::lead) fails in the same way.
+    ///   bytes next: until then, [`lead`](Self::lead) and the snapshots fail in the same way.
     /// - [`Gap`](ShardError::Gap) if an earlier delta is missing. Apply the log again from there, or [install](Self::install) a
     ///   snapshot. Until then, the journal leads no shard that the delta may have changed.
     pub fn apply(&self, bytes: &[u8]) -> Result<(), ShardError> {
@@ -136,10 +138,13 @@ impl Journal {
     pub(super) fn apply_aged(&self, bytes: &[u8], age: u64) -> Result<(), ShardError> {
         let delta = self.read(bytes).inspect_err(|error| {
             if *error != ShardError::NotADelta {
-                self.0.log.fail_to_read(error.clone());
+                let edges = Edges::new(bytes, format::HEAD);
+                self.0.log.fail_to_read(edges, error.clone());
             }
         })?;
-        self.handler().apply(&self.0.log, delta, age)
+        self.handler().apply(&self.0.log, delta, age)?;
+        self.0.log.has_read(bytes);
+        Ok(())
     }
 
     /// Stops the time of the locks in a span until it is led again, as of `age` nanoseconds ago.
@@ -212,7 +217,7 @@ impl Journal {
     ///
     /// # Errors
     ///
-    /// [`Gap`](ShardError::Gap) if the journal has missed a delta. Install the snapshot of another replica.
+    /// The error of [`apply`](Self::apply) if the journal lacks an entry. Apply that, or install the snapshot of another replica.
     pub fn snapshot(&self) -> Result<Vec<u8>, ShardError> {
         let snapshot = self.handler().snapshot(&self.0.log)?;
         Ok(format::write(self.0.node.fingerprint, &snapshot))
@@ -270,7 +275,7 @@ impl Journal {
     ///
     /// It freezes the shard, and its guards forward their calls from now on. The result resolves when the last delta is applied.
     /// Then [close](Node::close) the shard, and let the next node [lead](Self::lead) it. To call the move off,
-    /// [thaw](Node::thaw) it two epochs higher.
+    /// [thaw](Node::thaw) it two epochs higher. With [`RaftEpochs`], first commit an entry that counts two [reshapes](RaftEpochs::reshaped).
     ///
     /// # Errors
     ///
@@ -282,7 +287,7 @@ impl Journal {
         Ok(self.0.node.flush(span))
     }
 
-    /// Sets after how long a wait fails with [`Stalled`](DurableError::Stalled), on the node's clock. Default: 10 s.
+    /// Sets after how long without a commit a wait fails with [`Stalled`](DurableError::Stalled), on the node's clock. Default: 10 s.
     ///
     /// After that, further waits fail at once until a delta has committed. Grants go on.
     pub fn set_timeout(&self, timeout: Duration) {

@@ -5,6 +5,11 @@ use crate::queue::entries::{Entries, Entry};
 use crate::table::{FIRST_ENTRY, MAX_ENTRIES};
 use crate::types::Mode;
 
+/// Each epoch begins its numbers in a window of this size.
+const WINDOW: u64 = 1 << 16;
+/// After so many epochs, the same window serves again. A prime, so that no usual step between epochs is a multiple of it.
+const WINDOWS: u64 = 4093;
+
 /// What an export has of a lease's entries, beside those that last.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Numbering {
@@ -55,6 +60,20 @@ impl Holder {
             next: self.next_number,
             entries: self.entries.iter().filter_map(describe).collect(),
         })
+    }
+
+    /// Moves on to the numbers of this node's `epoch`, before the first entry that the node adds in a shard with a journal.
+    ///
+    /// A takeover loses the entries that had not committed, but their guards live on. Their numbers follow `next_number`, or lie
+    /// in the window of an earlier epoch. If a new entry had one of them, the drop of such a guard would end it.
+    pub(crate) fn skip_numbers(&mut self, epoch: impl FnOnce() -> Option<u64>) {
+        if !std::mem::replace(&mut self.has_skipped, true)
+            && let Some(epoch) = epoch()
+        {
+            let first = self.next_number / WINDOW + 2;
+            let window = first + (epoch % WINDOWS + WINDOWS - first % WINDOWS) % WINDOWS;
+            self.next_number = (window * WINDOW).min(MAX_ENTRIES - 1);
+        }
     }
 
     /// The lease has just been imported, with the entries that last.

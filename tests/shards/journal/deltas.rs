@@ -246,6 +246,33 @@ fn a_replica_that_could_not_read_its_last_entry_does_not_lead() {
     assert_eq!(group[1].len(), 1);
 }
 
+/// I1.
+#[test]
+fn no_damage_and_no_repeat_hides_an_entry_that_was_not_read() {
+    let group = Group::new(HASHED, ALL);
+    hold(&group[0], "a");
+    let earlier = group.commit(0).remove(0);
+    hold(&group[0], "b");
+    let delta = group.journals[0].cut().unwrap();
+    let (lagging, current) = (&group.journals[1], &group.journals[2]);
+    current.apply(&delta).unwrap();
+    let before = lagging.snapshot().unwrap();
+    for at in 0..delta.len() {
+        let mut damaged = delta.clone();
+        damaged[at] ^= 1;
+        lagging.install(&before).unwrap();
+        let error = lagging.apply(&damaged).unwrap_err();
+        lagging.apply(&earlier).unwrap();
+        assert_eq!(lagging.snapshot(), Err(error.clone()), "{at}");
+        assert_eq!(lagging.lead(ALL, 2), Err(error), "{at}");
+
+        // The right bytes are enough, also if they are a repeat.
+        current.apply(&damaged).unwrap_err();
+        current.apply(&delta).unwrap();
+        current.snapshot().unwrap();
+    }
+}
+
 #[test]
 fn thousands_of_shards_are_taken_over_in_short_deltas() {
     let name = |number: u32| format!("{number:0100}");

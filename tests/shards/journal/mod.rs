@@ -3,6 +3,7 @@
 mod deltas;
 mod deposed;
 mod elections;
+mod entries;
 mod holders;
 mod lapses;
 mod reshaping;

@@ -49,6 +49,21 @@ fn a_stalled_log_fails_waits_until_it_commits_again() {
 }
 
 #[test]
+fn a_slow_log_that_commits_has_not_stalled() {
+    let group = Group::new(HASHED, ALL);
+    let take = |key: u64| group[0].try_acquire(key, 1, 100 * TTL).unwrap().detach();
+    let tokens: Vec<_> = (0..10_000).map(take).collect();
+    let (wait, mut deltas) = (group[0].durable(0_u64, tokens[0]), 0);
+    while let Some(delta) = group.journals[0].cut() {
+        group.net.pass(6, || ());
+        group.apply(&delta);
+        deltas += 1;
+    }
+    assert!(deltas > 2, "they take longer than the timeout");
+    assert!(wait.now().unwrap().is_ok());
+}
+
+#[test]
 fn a_leader_that_is_behind_does_not_take_the_lock_of_its_successor_for_lost() {
     let group = Group::new(HASHED, ALL);
     group.journals[1].lead(ALL, 2).unwrap();

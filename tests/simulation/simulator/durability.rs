@@ -14,7 +14,7 @@ use tenure::{Durable, DurableError, FencingToken, Flush, HolderSnapshot, Node};
 use super::Subject;
 use super::cluster::{Shard, Stage, start_standby};
 use super::groups::Handle;
-use super::layout::{KEYS, POSITIONS, Target, ticks, ttl};
+use super::layout::{KEYS, LOGS, POSITIONS, Target, ticks, ttl};
 use super::logs::{Committed, Logs, Moment, TIMEOUT, WITNESS};
 use super::script::{Caller, LONG, LogStep};
 use super::spec::{Kind, Lock};
@@ -237,7 +237,10 @@ impl World {
                 }
                 Some(Err(error)) => self.check_refusal(&wait, error),
                 None => {
-                    let is_due = self.spec.now > wait.since.0 + TIMEOUT + 1 && !self.is_behind;
+                    let commits =
+                        (0..LOGS).map(|log| self.logs().replicas[log][wait.node].committed_at);
+                    let since = commits.fold(wait.since.0, u64::max);
+                    let is_due = self.spec.now > since + TIMEOUT + 1 && !self.is_behind;
                     assert!(!is_due, "a wait for a journal outlasts its timeout");
                     self.durables.push(wait);
                 }

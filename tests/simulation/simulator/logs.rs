@@ -19,7 +19,7 @@ use super::script::Setting;
 use super::spec::{Delay, Lock};
 
 pub(crate) const WITNESS: usize = NODES;
-/// A wait for a journal fails after so many ticks.
+/// A wait for a journal fails after so many ticks without a commit.
 pub(crate) const TIMEOUT: u64 = 14;
 
 /// The epoch and the number of each unit's last delta.
@@ -77,6 +77,8 @@ pub(crate) struct Replica {
     /// The number of entries that it has passed.
     applied: usize,
     in_flight: Option<Rc<Proposal>>,
+    /// The tick at which it has last applied its delta in flight.
+    pub(crate) committed_at: u64,
     has_skipped: bool,
     pub(crate) lag: [u64; UNITS],
 }
@@ -132,6 +134,7 @@ impl Logs {
             id: self.serial,
             applied: 0,
             in_flight: None,
+            committed_at: 0,
             has_skipped: false,
             lag: [0; UNITS],
         }
@@ -358,7 +361,8 @@ impl Logs {
         let mut is_own = false;
         if let Content::Delta(proposal) = &entry.content {
             is_own = proposal.origin == replica.id;
-            replica.in_flight.take_if(|own| Rc::ptr_eq(own, proposal));
+            let awaited = replica.in_flight.take_if(|own| Rc::ptr_eq(own, proposal));
+            replica.committed_at = awaited.map_or(replica.committed_at, |_| self.now);
         }
         let as_of = if is_own {
             [self.now; UNITS]

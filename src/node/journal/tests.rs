@@ -1,0 +1,39 @@
+use super::*;
+use crate::node::Routing;
+use crate::{HolderId, LockManager, ManualClock, Mode};
+
+const TTL: Duration = Duration::from_secs(30);
+
+/// I9. Each caller gives up its wait, and no time passes.
+#[test]
+fn a_log_that_commits_nothing_gathers_notes_only_for_live_locks() {
+    type Work = fn(&Node, u64);
+    let works: [Work; 3] = [
+        |node, round| drop(node.try_acquire(round, 1, TTL).unwrap().durable()),
+        |node, round| {
+            let part = || node.transaction_by_id(HolderId::new(1, round), TTL);
+            let range = part().try_lock_range(&node.space("index"), round..round + 1, Mode::Shared);
+            range.unwrap();
+            drop(part().prepare::<u64>([]));
+            drop(part().abort());
+        },
+        |node, round| {
+            let part = || node.transaction_by_id(HolderId::new(round % 2, 0), TTL);
+            if round < 2 {
+                part().try_lock("shared", Mode::Shared).unwrap();
+            }
+            drop(part().prepare::<u64>([]));
+        },
+    ];
+    for (index, work) in works.into_iter().enumerate() {
+        let locks = LockManager::builder().clock(ManualClock::new());
+        let node = Node::builder("test", Routing::Hashed { slots: 1 }).locks(locks);
+        let node = node.build().unwrap();
+        let journal = Journal::new(&node);
+        journal.lead(0, 1).unwrap();
+        let _in_flight = journal.cut().unwrap();
+        (0..20_000).for_each(|round| work(&node, round));
+        let notes = journal.0.log.notes();
+        assert!(notes < 5_000, "{index}: {notes}");
+    }
+}

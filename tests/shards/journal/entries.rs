@@ -1,0 +1,110 @@
+//! Leases that are entered again, around a takeover.
+
+use tenure::Lease;
+
+use super::*;
+
+fn enter(node: &Node, ttl: Duration) -> Lease<'_> {
+    let request = node.acquire(LONG_NAME, 1, ttl).reentrant();
+    request.try_now().unwrap()
+}
+
+/// I1. The next leader is another node, or the same one.
+#[test]
+fn the_guard_of_an_entry_that_has_not_committed_changes_no_other() {
+    type Call = fn(Lease<'_>);
+    let calls: [Call; 5] = [
+        |inner| drop(inner),
+        |inner| assert!(inner.release().is_err()),
+        |inner| assert!(!inner.is_live()),
+        |inner| assert!(inner.renew(2 * TTL).is_err()),
+        |mut inner| assert!(inner.downgrade().is_err()),
+    ];
+    for (call, next, has_waiter) in calls
+        .into_iter()
+        .flat_map(|call| [0, 1].map(|next| (call, next)))
+        .flat_map(|(call, next)| [false, true].map(|has_waiter| (call, next, has_waiter)))
+    {
+        for group in Group::of_each_routing() {
+            let outer = enter(&group[0], TTL);
+            group.commit(0);
+            let inner = enter(&group[0], TTL);
+            group.journals[0].resign();
+            group.take_over(next, 2);
+            let _waiter = has_waiter
+                .then(|| Task::pending(group[next].acquire(LONG_NAME, 2, TTL).into_future()));
+            let before = group[next].holder(LONG_NAME).unwrap();
+            call(inner);
+            assert_eq!(group[next].holder(LONG_NAME).unwrap(), before);
+            outer.release().unwrap();
+        }
+    }
+}
+
+/// I1.
+#[test]
+fn a_wait_for_an_entry_that_has_not_survived_fails() {
+    for next in [0, 1] {
+        let group = Group::new(HASHED, ALL);
+        let _outer = enter(&group[0], TTL);
+        group.commit(0);
+        let inner = enter(&group[0], TTL);
+        group.journals[0].resign();
+        group.take_over(next, 2);
+        let wait = inner.durable();
+        group.commit(next);
+        assert!(matches!(wait.now(), Some(Err(DurableError::Lost { .. }))));
+    }
+}
+
+/// I1. Neither of the deposed leaders has committed its entry.
+#[test]
+fn no_leader_gives_an_entry_the_number_of_one_that_was_lost() {
+    for was_entered_before in [false, true] {
+        let group = Group::new(HASHED, ALL);
+        let _outer = enter(&group[0], TTL);
+        drop(was_entered_before.then(|| enter(&group[0], TTL)));
+        group.commit(0);
+        let lost = [0, 1].map(|leader| {
+            let entry = enter(&group[leader], TTL);
+            group.journals[leader].resign();
+            group.take_over(leader + 1, leader as u64 + 2);
+            entry
+        });
+        let long = enter(&group[2], 100 * TTL);
+        drop(lost);
+        assert!(long.remaining() > 99 * TTL);
+        long.release().unwrap();
+    }
+}
+
+#[test]
+fn a_session_enters_its_lease_again_on_the_next_leader() {
+    for (group, is_closed) in Group::of_each_routing().into_iter().zip([false, true]) {
+        let session = |at: usize| group[at].session_by_id(HolderId::new(1, 1), TTL).unwrap();
+        let enter = |at| {
+            let session = session(at);
+            let lease = session.acquire(LONG_NAME).reentrant().try_now();
+            lease.unwrap().detach()
+        };
+        let token = enter(0);
+        group.commit(0);
+        group.take_over(1, 2);
+        assert_eq!([enter(1), enter(1)], [token; 2]);
+        group.commit(1);
+        group.take_over(2, 3);
+        assert_eq!(enter(2), token);
+        for _ in 0..3 {
+            group.net.pass(20, || ());
+            session(2).keep_alive().unwrap();
+        }
+        group[2].release(LONG_NAME, token).unwrap();
+        assert!(group[2].validate(LONG_NAME, token).is_ok());
+        if is_closed {
+            session(2).close().unwrap();
+        } else {
+            group.net.pass(31, || ());
+        }
+        assert_eq!(group[2].holder(LONG_NAME), Ok(None));
+    }
+}
