@@ -55,8 +55,11 @@ impl<L: Layout> LeaseHandler<'_, L> {
             .authority()
             .deadline(plain.key, now, plain.ttl)
             .ok()?;
-        let name = self.engine.name(plain.key, token);
-        if self.engine.observers.is_on() {
+        let name = Name {
+            entry: request.entry,
+            ..self.engine.name(plain.key, token)
+        };
+        if self.engine.observers.is_on() || !name.fits_plain() {
             return None;
         }
         let tick = || self.engine.time.tick_of(self.engine.time.now());

@@ -12,7 +12,7 @@ fn a_log_that_commits_nothing_gathers_notes_only_for_live_locks() {
         |node, round| drop(node.try_acquire(round, 1, TTL).unwrap().durable()),
         |node, round| {
             let part = || node.transaction_by_id(HolderId::new(1, round), TTL);
-            let range = part().try_lock_range(&node.space("index"), round..round + 1, Mode::Shared);
+            let range = part().try_lock_range(&node.space("index"), round..=round, Mode::Shared);
             range.unwrap();
             drop(part().prepare::<u64>([]));
             drop(part().abort());

@@ -43,6 +43,27 @@ fn the_guard_of_an_entry_that_has_not_committed_changes_no_other() {
 
 /// I1.
 #[test]
+fn the_guard_of_an_entry_that_has_not_committed_upgrades_nothing() {
+    for next in [0, 1] {
+        let group = Group::new(HASHED, ALL);
+        let share = || {
+            let request = group[0].acquire("a", 1, TTL).shared().reentrant();
+            request.try_now().unwrap()
+        };
+        let outer = share();
+        group.commit(0);
+        let mut inner = share();
+        group.journals[0].resign();
+        group.take_over(next, 2);
+        assert!(inner.upgrade(TTL).wait().is_err());
+        drop(inner);
+        let holder = group[next].validate("a", outer.token()).unwrap();
+        assert_eq!(holder.mode, Mode::Shared);
+    }
+}
+
+/// I1.
+#[test]
 fn a_wait_for_an_entry_that_has_not_survived_fails() {
     for next in [0, 1] {
         let group = Group::new(HASHED, ALL);
