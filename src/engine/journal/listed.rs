@@ -53,7 +53,7 @@ impl Listed {
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
 mod tests {
     use super::*;
 
