@@ -325,14 +325,18 @@ fn check_modes(leases: &[Saved]) -> Result<(), RestoreError> {
     let modes: Vec<Mode> = leases.chunk_by(Saved::is_of).map(mode_of).collect();
     let mut kinds = [0_usize; KINDS];
     // The limit that counts is that of the last request. It is not known, so the highest one is used.
-    let (mut out, mut permits, mut in_range) = (0, 0, true);
+    let (mut out, mut permits) = (0, 0);
     for mode in &modes {
         kinds[mode.kind() as usize] += 1;
         if let Mode::Permit { of } = *mode {
             (out, permits) = (out + 1, permits.max(of));
-            in_range &= (1..=MAX_PERMITS).contains(&of);
         }
     }
+    // Also of an entry that a stronger one hides.
+    let in_range = leases.iter().all(|entry| match entry.mode {
+        Mode::Permit { of } => (1..=MAX_PERMITS).contains(&of),
+        _ => true,
+    });
     let fits = |mode: &Mode| {
         let kind = mode.kind();
         (0..).zip(kinds).all(|(other, count)| {
@@ -344,5 +348,25 @@ fn check_modes(leases: &[Saved]) -> Result<(), RestoreError> {
             Err(RestoreError::Modes { key: first.key })
         }
         _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn each_entry_of_a_lease_needs_a_possible_number_of_permits() {
+        let entry = |mode| Saved {
+            key: Key::from_raw(1),
+            owner: 1,
+            token: 1,
+            mode,
+            entries: 1,
+            remaining: 1,
+            terms: None,
+        };
+        let is_valid = |of| check_modes(&[Mode::Exclusive, Mode::Permit { of }].map(entry)).is_ok();
+        assert_eq!([0, 1, MAX_PERMITS + 1].map(is_valid), [false, true, false]);
     }
 }
