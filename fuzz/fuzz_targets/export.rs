@@ -95,6 +95,10 @@ fn import(node: &Node, clock: &ManualClock, export: &Export, options: u8) {
     }
     let again = node.import(export, export.epoch());
     assert_eq!(again, Err(ShardError::RepeatedExport));
+    // The first call for a lease carries out an automatic renewal that is due.
+    for lease in node.iter().collect::<Vec<_>>() {
+        node.validate(lease.key, lease.token).expect("it is live");
+    }
     let leases: Vec<_> = node.iter().filter(|it| *it != other).collect();
     assert_eq!(leases.len(), export.len());
     let highest = leases.iter().map(|it| it.token).max();
