@@ -352,21 +352,4 @@ fn check_modes(leases: &[Saved]) -> Result<(), RestoreError> {
 }
 
 #[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn each_entry_of_a_lease_needs_a_possible_number_of_permits() {
-        let entry = |mode| Saved {
-            key: Key::from_raw(1),
-            owner: 1,
-            token: 1,
-            mode,
-            entries: 1,
-            remaining: 1,
-            terms: None,
-        };
-        let is_valid = |of| check_modes(&[Mode::Exclusive, Mode::Permit { of }].map(entry)).is_ok();
-        assert_eq!([0, 1, MAX_PERMITS + 1].map(is_valid), [false, true, false]);
-    }
-}
+mod tests;

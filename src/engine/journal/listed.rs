@@ -54,39 +54,4 @@ impl Listed {
 }
 
 #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn it_behaves_as_a_set_of_pairs() {
-        let mut random = fastrand::Rng::with_seed(1);
-        let (mut listed, mut model) = (Listed::default(), BTreeSet::new());
-        for _ in 0..5000 {
-            let key = Key::from_raw(random.u128(..3));
-            let holder = Holder {
-                id: HolderId::new(random.u64(..3), 0),
-                is_session: random.bool(),
-            };
-            match random.u8(..4) {
-                0 => {
-                    listed.insert(key, holder);
-                    model.insert((key, holder));
-                }
-                1 => {
-                    let mut other = Listed::default();
-                    other.insert(key, holder);
-                    other.absorb(listed);
-                    listed = other;
-                    model.insert((key, holder));
-                }
-                _ => {
-                    listed.remove(key, holder);
-                    model.remove(&(key, holder));
-                }
-            }
-            let mut found: Vec<_> = listed.holders_of(key).map(|own| (key, own)).collect();
-            found.sort_unstable();
-            assert!(found.iter().eq(model.iter().filter(|(own, _)| *own == key)));
-        }
-    }
-}
+mod tests;

@@ -1,0 +1,48 @@
+use std::time::Duration;
+
+use super::*;
+use crate::queue::{PlainRequest, Request};
+use crate::types::Key;
+
+fn waiter(owner: u64) -> Arc<Waiter> {
+    let plain = PlainRequest {
+        key: Key::from_raw(1),
+        owner,
+        ttl: Duration::from_secs(1),
+        at_least: 0,
+    };
+    Waiter::new(Request::plain(plain), 1, 0)
+}
+
+/// I9: waiters that have ended are dropped now and then, and only those.
+#[test]
+fn waits_that_have_ended_take_no_room_for_long() {
+    const MANY: u64 = 10_000;
+    let stay: Vec<_> = (0..20).map(waiter).collect();
+    let mut owners = Owners::default();
+    for it in &stay {
+        owners.add(it);
+    }
+    for owner in 0..MANY {
+        owners.add(&waiter(owner));
+        assert!(owners.waiters.len() <= 2 * stay.len() + FEW);
+        // The same for waiters of one owner.
+        owners.add(&waiter(0));
+        assert!(owners.waiters[&0].len() <= 2);
+    }
+    for it in &stay {
+        let of_owner = owners.of(it.request.plain.owner);
+        assert!(of_owner.len() == 1 && Arc::ptr_eq(&of_owner[0], it));
+    }
+    let many: Vec<_> = (0..MANY).map(waiter).collect();
+    for it in &many {
+        owners.add(it);
+    }
+    drop(many);
+    owners.trim();
+    assert_eq!(
+        (owners.waiters.len(), owners.several.len()),
+        (stay.len(), 0)
+    );
+    assert!(owners.waiters.capacity() < MANY as usize / 2);
+}

@@ -1,0 +1,40 @@
+use proptest::prelude::*;
+
+use super::*;
+use crate::routing::{Record, Span};
+
+/// Few different bytes, so that words are often equal, or differ only by the zeros that fill them up.
+fn position() -> impl Strategy<Value = (bool, Vec<u8>)> {
+    let byte = prop_oneof![8 => Just(0_u8), 1 => Just(1), 1 => Just(255)];
+    (
+        prop::bool::weighted(0.9),
+        prop::collection::vec(byte, 0..20),
+    )
+}
+
+proptest! {
+    #[test]
+    fn an_index_has_the_gates_of_its_map(
+        prefix in prop::collection::vec(0..3_u8, 0..20),
+        bounds in prop::collection::vec(position(), 0..10),
+        positions in prop::collection::vec(position(), 30),
+        gaps in any::<u16>(),
+    ) {
+        let whole = |(has_prefix, rest): &(bool, Vec<u8>)| {
+            [if *has_prefix { &prefix[..] } else { &[] }, rest].concat()
+        };
+        let mut bounds: Vec<_> = bounds.iter().map(whole).chain([vec![]]).collect();
+        bounds.sort();
+        bounds.dedup();
+        let mut map = ShardMap::default();
+        for (at, start) in bounds.iter().enumerate().filter(|(at, _)| gaps >> at & 1 == 0) {
+            let span = Span::keys(start, bounds.get(at + 1).map_or(&[][..], |end| end));
+            map.insert(Record::new(span, Gate::open(at as u64 + 1, 0, 43)));
+        }
+        let index = Index::new(&map, 0, false);
+        for position in positions.iter().map(whole).chain(bounds) {
+            let gate = map.find(&position).map_or(Gate::UNKNOWN, |it| it.gate);
+            prop_assert_eq!(index.gate(&position), gate);
+        }
+    }
+}
