@@ -23,6 +23,8 @@ mod crowd;
 #[path = "node/nodes.rs"]
 #[allow(dead_code)]
 mod nodes;
+#[path = "node/real/rows.rs"]
+mod rows;
 
 use std::env;
 use std::error::Error;
@@ -35,10 +37,13 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::node::{Node, Routing};
-use tenure::{Acquire, FencingToken, HashSeed, Lease, LockManager, ManualClock, Mode, OwnerId};
+use tenure::{
+    Acquire, FencingToken, HashSeed, KeyHash, Lease, LockManager, ManualClock, Mode, OwnerId,
+};
 
-use calls::{Call, Locks, Meter};
-use nodes::Numbers;
+use calls::{Call, Locks};
+use nodes::{Meter, Numbers};
+use rows::{RealNode, Row};
 
 const TTL: Duration = Duration::from_secs(60);
 const ME: OwnerId = OwnerId(1);
@@ -100,6 +105,15 @@ const OPERATIONS: [(&str, Operation, u64); 29] = [
     ("large_refused", large_refused, OFTEN),
     ("large_renew_by_token", large_renew_by_token, OFTEN),
     ("growth", growth, OFTEN),
+];
+
+/// The headline of the benchmark `node`, with the leases that are out. Each is an operation `ROUTING_NAME`.
+const ROWS: [(&str, Row, u64, u64); 5] = [
+    ("pair", Row::Pair, 10_000, SOMETIMES),
+    ("transaction", Row::Transaction, 10_000, RARELY),
+    ("refusal", Row::Refusal, 10_000, SOMETIMES),
+    ("renewal", Row::Renewal, 10_000, SOMETIMES),
+    ("large_pair", Row::Pair, LARGE, SOMETIMES),
 ];
 
 /// The everyday calls of the benchmark `node`. Each is two operations: `call_NAME` on a manager, `shard_NAME` on a node.
@@ -180,8 +194,19 @@ fn entries() -> impl Iterator<Item = Entry> {
             baseline: 0,
             run: Box::new(move |times| in_crowd(case, times)),
         });
-    operations
-        .into_iter()
+    let headline = rows::ROUTINGS.into_iter().flat_map(|(prefix, routing)| {
+        ROWS.map(|(name, row, out, repetitions)| Entry {
+            name: format!("{}_{name}", prefix.to_lowercase()),
+            repetitions,
+            baseline: 0,
+            run: Box::new(move |times| match routing {
+                Routing::Caller { .. } => on_real_node::<true>(routing, (row, out), times),
+                _ => on_real_node::<false>(routing, (row, out), times),
+            }),
+        })
+    });
+    headline
+        .chain(operations)
         .chain(calls("call", everyday::<LockManager>))
         .chain(calls("shard", everyday::<Node>))
         .chain(crowds)
@@ -283,6 +308,18 @@ impl Meter for Times {
         let warm = run(self.0 / 5, operation);
         measured(move || run(self.0, warm?)).is_some()
     }
+}
+
+fn on_real_node<const BY_CALLER: bool>(
+    routing: Routing,
+    (row, out): (Row, u64),
+    times: u64,
+) -> Done {
+    let locks = LockManager::builder().hash_seed(SEED).driver(false);
+    let real = RealNode::<BY_CALLER>::new(routing, locks.key_hash(KeyHash::Xxh3), out as usize);
+    wake_clock(&real.node);
+    let all_succeeded = real.repeat(row, Times(times));
+    Ok(all_succeeded.then_some(()).ok_or("a call has failed")?)
 }
 
 fn everyday<L: Locks>(call: Call, times: u64) -> Done {

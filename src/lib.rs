@@ -49,8 +49,8 @@ pub use self::snapshot::{
     Holder, HolderSnapshot, KeySnapshot, SpaceRange, WaitEdge, WaiterSnapshot,
 };
 pub use self::types::{
-    FencingToken, HashSeed, HolderId, Key, Loss, Mode, OwnerId, Prevention, RowKey, Timestamp,
-    ToKey, TokenError, Victim,
+    FencingToken, HashSeed, HolderId, Key, KeyHash, Loss, Mode, OwnerId, Prevention, RowKey,
+    Timestamp, ToKey, TokenError, Victim,
 };
 
 /// Private parts for the fuzz targets.

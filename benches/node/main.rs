@@ -1,5 +1,5 @@
-//! The headline figures: everyday calls, hand-overs, cost by size and a whole workload. Then a node with many shards:
-//! the time of a pair, the move of a shard, locks that last through terms and moves, and a cluster on etcd.
+//! The headline figures: calls on a node as a database has it. Then everyday calls, hand-overs, cost by size and TPC-C; the
+//! time of a pair by the number of shards, the move of a shard, locks that last through terms and moves, and a cluster on etcd.
 //!
 //! ```text
 //! cargo bench -p tenure-benches --bench node                        everything
@@ -24,6 +24,7 @@ mod nodes;
 mod pairs;
 mod peer;
 mod plan;
+mod real;
 mod rounds;
 mod store;
 mod tpcc;
@@ -37,6 +38,7 @@ fn main() {
     let weighed = journal::weigh(&plan);
     footprint::run(&plan);
     drop(weighed);
+    real::run(&plan);
     everyday::run(&plan);
     hand_over::run(&plan);
     crowds::run(&plan);

@@ -4,11 +4,25 @@ use std::hash::Hash;
 use std::time::Duration;
 
 use tenure::node::{NodeBuilder, Routing, Span};
-use tenure::{AcquireError, Lease, Node, OwnerId};
+use tenure::{AcquireError, Builder, Lease, Node, OwnerId};
 
 /// Longer than any run.
 pub(crate) const TTL: Duration = Duration::from_secs(3_600);
 pub(crate) const OWNER: OwnerId = OwnerId(1);
+
+/// The shards of a node, unless a table varies their number.
+pub(crate) const SHARDS: u32 = 256;
+
+/// Repeats an operation, and measures it.
+pub(crate) trait Meter {
+    type Reading;
+
+    /// Random numbers for the keys.
+    fn numbers(&self) -> Numbers;
+
+    /// The operation says whether it succeeded.
+    fn repeat(self, operation: impl FnMut() -> bool) -> Self::Reading;
+}
 
 pub(crate) fn builder(routing: Routing) -> NodeBuilder {
     Node::builder("bench", routing)
@@ -44,6 +58,17 @@ pub(crate) fn in_ranges<K: Name>(builder: NodeBuilder, shards: u32) -> Node {
         node.open(Span::keys(&start, &end), 1).expect("a new shard");
         start = end;
     }
+    node
+}
+
+/// A node with [`SHARDS`] shards, whose term lasts for the run. Its ranges are those of [`Long`] keys.
+pub(crate) fn with_term(routing: Routing, locks: Builder) -> Node {
+    let builder = builder(routing).locks(locks).with_term();
+    let node = match routing {
+        Routing::Ranges => in_ranges::<Long>(builder, SHARDS),
+        _ => of_slots(builder, SHARDS),
+    };
+    node.extend_term(node.now().saturating_add(TTL));
     node
 }
 

@@ -43,7 +43,7 @@ pub(crate) fn run(plan: &Plan) {
         [
             lane(shards, Kind::Tenure, move |key| key.pair(&node)),
             lane(shards, Kind::Coarse, move |key| {
-                peer::released(peer.acquire_by_hash(&key))
+                peer::released(peer.acquire(peer.by_hash(&key), &key))
             }),
         ]
     });
@@ -90,16 +90,20 @@ pub(crate) fn run(plan: &Plan) {
 fn peer_by_caller(shards: u32, limit: usize) -> Lane<'static> {
     let peer = Peer::new(shards, limit);
     lane(shards, Kind::Coarse, move |key| {
-        peer::released(peer.acquire_in(shard_of(key, shards), &key))
+        peer::released(peer.acquire(peer.in_shard(shard_of(key, shards), &key), &key))
     })
 }
 
 fn ranges<K: Name + 'static>(shards: u32) -> [Lane<'static>; 2] {
-    let (node, peer) = (nodes::of_ranges::<K>(shards), Peer::of_ranges(shards));
+    let (node, peer) = (
+        nodes::of_ranges::<K>(shards),
+        Peer::<K>::of_ranges::<K>(shards),
+    );
     [
         lane(shards, Kind::Tenure, move |key| K::of(key).pair(&node)),
         lane(shards, Kind::Coarse, move |key| {
-            peer::released(peer.acquire_by_range(&K::of(key)))
+            let key = K::of(key);
+            peer::released(peer.acquire(peer.by_range(&key), &key))
         }),
     ]
 }

@@ -1,6 +1,7 @@
 //! What to measure, and how a figure is printed beside its target.
 
 use std::env;
+use std::path::PathBuf;
 
 /// The command line.
 pub(crate) struct Plan {
@@ -8,6 +9,8 @@ pub(crate) struct Plan {
     pub(crate) test: bool,
     /// `--runs=N`: how often a member joins, and a node hands over many shards.
     pub(crate) runs: Option<u32>,
+    /// `--plot=FILE`: where to draw the headline.
+    pub(crate) plot: Option<PathBuf>,
     words: Vec<String>,
 }
 
@@ -17,7 +20,9 @@ impl Plan {
         let flag = |name: &str| args.iter().any(|arg| arg == name);
         let words = args.iter().filter(|arg| !arg.starts_with('-'));
         let runs = args.iter().find_map(|arg| arg.strip_prefix("--runs="));
+        let plot = args.iter().find_map(|arg| arg.strip_prefix("--plot="));
         Self {
+            plot: plot.map(PathBuf::from),
             test: flag("--test") || !flag("--bench"),
             runs: runs.map(|runs| runs.parse().expect("`--runs=` takes a number")),
             words: words.cloned().collect(),

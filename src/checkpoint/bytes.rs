@@ -15,12 +15,12 @@ use std::hash::Hasher;
 
 use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserialize, Deserializer, Error, MapAccess, SeqAccess, Visitor};
-use serde::ser::{Serialize, Serializer};
+use serde::ser::{Serialize, SerializeStruct, Serializer};
 use siphasher::sip::SipHasher24;
 
-use super::content::{FIRST_FORMAT, FORMAT};
+use super::content::{FIRST_FORMAT, FORMAT, WITH_RANGES};
 use super::{Checkpoint, Content, RestoreError};
-use crate::types::Key;
+use crate::types::{Key, KeyHash};
 
 const MAGIC: &[u8; 8] = b"tenureCP";
 const FORMAT_BYTES: usize = 4;
@@ -135,14 +135,38 @@ impl<'de> Deserialize<'de> for Checkpoint {
     }
 }
 
-/// Content that is not checked yet. A format without field names can't say that the last field is absent, so the number
+/// With the fields of its format.
+impl Serialize for Content {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let (has_ranges, has_hash) = (self.format >= WITH_RANGES, self.format == FORMAT);
+        let count = 8 + usize::from(has_ranges) + usize::from(has_hash);
+        let mut fields = serializer.serialize_struct("Content", count)?;
+        fields.serialize_field("format", &self.format)?;
+        fields.serialize_field("seed", &self.seed)?;
+        fields.serialize_field("tick", &self.tick)?;
+        fields.serialize_field("now", &self.now)?;
+        fields.serialize_field("floor", &self.floor)?;
+        fields.serialize_field("log", &self.log)?;
+        fields.serialize_field("leases", &self.leases)?;
+        fields.serialize_field("kept", &self.kept)?;
+        if has_ranges {
+            fields.serialize_field("ranges", &self.ranges)?;
+        }
+        if has_hash {
+            fields.serialize_field("hash", &self.hash)?;
+        }
+        fields.end()
+    }
+}
+
+/// Content that is not checked yet. A format without field names can't say that its last fields are absent, so the number
 /// of the checkpoint's format decides that.
 struct Stored(Content);
 
 impl<'de> Deserialize<'de> for Stored {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         const FIELDS: &[&str] = &[
-            "format", "seed", "tick", "now", "floor", "log", "leases", "kept", "ranges",
+            "format", "seed", "tick", "now", "floor", "log", "leases", "kept", "ranges", "hash",
         ];
         deserializer
             .deserialize_struct("Content", FIELDS, Fields)
@@ -180,10 +204,15 @@ impl<'de> Visitor<'de> for Fields {
             log: next(&mut fields)?,
             leases: next(&mut fields)?,
             kept: next(&mut fields)?,
-            ranges: if format == FORMAT {
+            ranges: if format >= WITH_RANGES {
                 next(&mut fields)?
             } else {
                 vec![]
+            },
+            hash: if format == FORMAT {
+                next(&mut fields)?
+            } else {
+                KeyHash::SipHash
             },
         })
     }

@@ -9,6 +9,7 @@
 //! | 2 | a lease with several entries has a row for each entry, in their order; all else is as before |
 //! | 3 | leases in the intention modes |
 //! | 4 | a list of the locks of spaces, with their bounds (`ranges.rs`); earlier formats have no such field |
+//! | 5 | the hash of names, if it is not `SipHash`, after a list of ranges that may be empty |
 //!
 //! A checkpoint is written in the oldest format that can represent it. So one without such leases has
 //! format 1, which every version reads.
@@ -18,13 +19,18 @@ use std::time::Duration;
 use super::{RestoreError, SavedRange};
 use crate::clock::limits::{LONGEST_TTL, MAX_TICK, MIN_TICK};
 use crate::table::{MOST_SHARERS, has_room_for};
-use crate::types::{FencingToken, HashSeed, KINDS, Key, MAX_PERMITS, Mode, are_compatible};
+use crate::types::{
+    FencingToken, HashSeed, KINDS, Key, KeyHash, MAX_PERMITS, Mode, are_compatible,
+};
 
 /// The first format, used by all checkpoints that do not need a later one.
 pub(crate) const FIRST_FORMAT: u32 = 1;
 
 /// The latest format.
-pub(crate) const FORMAT: u32 = 4;
+pub(crate) const FORMAT: u32 = 5;
+
+/// The first format with the locks of spaces.
+pub(crate) const WITH_RANGES: u32 = 4;
 
 /// The highest floor that can be restored. It leaves 2^55 tokens above it.
 pub(crate) const MAX_FLOOR: u64 = FencingToken::MAX.get() - (1 << 55);
@@ -34,9 +40,10 @@ pub(crate) const MAX_FLOOR: u64 = FencingToken::MAX.get() - (1 << 55);
 pub(crate) const MAX_RAISED: u64 = MAX_FLOOR - (1 << 55);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[cfg_attr(feature = "serde", derive(serde::Deserialize))]
 pub(crate) struct Content {
     pub(crate) format: u32,
+    /// Only its secret: see `hash`.
     pub(crate) seed: HashSeed,
     pub(crate) tick: u64,
     /// The reading of the manager's clock.
@@ -49,11 +56,10 @@ pub(crate) struct Content {
     /// Keys that are kept free for a while; sorted.
     pub(crate) kept: Vec<Kept>,
     /// Sorted by key and token.
-    #[cfg_attr(
-        feature = "serde",
-        serde(default, skip_serializing_if = "Vec::is_empty")
-    )]
+    #[cfg_attr(feature = "serde", serde(default))]
     pub(crate) ranges: Vec<SavedRange>,
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub(crate) hash: KeyHash,
 }
 
 /// The part that only replicas have.
@@ -139,7 +145,7 @@ impl Content {
     /// Sorted leases, kept keys and ranges alone, as the export of a shard has them.
     pub(crate) fn of_leases(leases: Vec<Saved>, kept: Vec<Kept>, ranges: Vec<SavedRange>) -> Self {
         Self {
-            format: Self::format_of(&leases, &ranges),
+            format: Self::format_of(&leases, &ranges, KeyHash::SipHash),
             seed: HashSeed::new(0),
             tick: MIN_TICK.as_nanos() as u64,
             now: 0,
@@ -148,14 +154,32 @@ impl Content {
             leases,
             kept,
             ranges,
+            hash: KeyHash::SipHash,
         }
     }
 
+    /// The same content, whose keys were made with that seed.
+    pub(crate) fn with_seed(self, seed: HashSeed) -> Self {
+        Self {
+            format: Self::format_of(&self.leases, &self.ranges, seed.key_hash()),
+            seed: HashSeed::new(seed.get()),
+            hash: seed.key_hash(),
+            ..self
+        }
+    }
+
+    /// The seed with its hash.
+    pub(crate) fn key_seed(&self) -> HashSeed {
+        self.seed.with_key_hash(self.hash)
+    }
+
     /// Returns the first format that can represent these leases.
-    pub(crate) fn format_of(leases: &[Saved], ranges: &[SavedRange]) -> u32 {
+    pub(crate) fn format_of(leases: &[Saved], ranges: &[SavedRange], hash: KeyHash) -> u32 {
         let first = |mode| matches!(mode, Mode::Exclusive | Mode::Shared | Mode::Permit { .. });
-        if !ranges.is_empty() {
+        if hash != KeyHash::SipHash {
             FORMAT
+        } else if !ranges.is_empty() {
+            WITH_RANGES
         } else if !leases.iter().all(|lease| first(lease.mode)) {
             3
         } else if leases.is_sorted_by(|one, next| one.place() < next.place()) {
@@ -208,7 +232,7 @@ impl Content {
                 return Err(RestoreError::Lease { key, reason });
             }
         }
-        if self.format != Self::format_of(&self.leases, &self.ranges) {
+        if self.format != Self::format_of(&self.leases, &self.ranges, self.hash) {
             let reason = "an earlier format would do".into();
             return Err(RestoreError::Malformed { reason });
         }

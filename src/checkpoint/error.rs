@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::error::BuildError;
-use crate::types::{FencingToken, Key};
+use crate::types::{FencingToken, Key, KeyHash};
 
 /// The reason why a checkpoint could not be read or restored. Nothing was built.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -93,6 +93,11 @@ pub enum RestoreError {
     },
     /// The manager could not be built.
     Build(BuildError),
+    /// The builder has another [hash of names](crate::Builder::key_hash) than the checkpoint.
+    KeyHash {
+        /// The hash that has made the keys of the checkpoint.
+        found: KeyHash,
+    },
 }
 
 impl From<BuildError> for RestoreError {
@@ -153,6 +158,11 @@ impl fmt::Display for RestoreError {
             Self::HashSeed => f.write_str(
                 "the checkpoint has another hash seed: leave `hash_seed` out, and the manager uses \
                  the seed of the checkpoint",
+            ),
+            Self::KeyHash { found } => write!(
+                f,
+                "the keys of the checkpoint were made with {found:?}: leave `key_hash` out, and the \
+                 manager uses that hash"
             ),
             Self::MaxKeys { leases, limit } => write!(
                 f,

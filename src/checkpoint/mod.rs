@@ -263,7 +263,7 @@ impl Checkpoint {
     /// ```
     #[must_use]
     pub fn hash_seed(&self) -> HashSeed {
-        self.content.seed
+        self.content.key_seed()
     }
 
     /// Returns the index of the last command that a replica had applied, or `None` for a manager.

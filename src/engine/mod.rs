@@ -180,8 +180,9 @@ impl<L: Layout> Engine<L> {
     pub(crate) fn new(options: Options) -> Option<Arc<Self>> {
         let hasher = crate::types::BucketHasher::new(&options.table_seed);
         let table = Table::new(options.buckets, hasher)?.with_origin(options.origin)?;
-        let shards = Shards::new(options.routes.as_ref(), options.introspection);
-        let table = table.with_routes(options.routes);
+        let table = table
+            .with_routes(options.routes)
+            .with_names(options.introspection);
         let table = table.with_places(options.max_leases.is_some());
         let is_node = table.routes.is_some();
         let identity = identity::Identity::new()?;
@@ -203,7 +204,7 @@ impl<L: Layout> Engine<L> {
             sessions: Sessions::new(),
             transactions: Transactions::new(),
             spaces: Spaces::new(),
-            shards,
+            shards: Shards::new(),
             outbox: Outbox::new(),
             detector: Detector::new(options.deadlocks),
             interventions: Interventions::default(),
@@ -332,7 +333,7 @@ impl<L: Layout> Engine<L> {
         f: impl FnOnce(&mut ThreadState) -> R,
     ) -> R {
         let thread = &mut *state;
-        thread.now = self.time.tick_of(now);
+        (thread.now, thread.reading) = (self.time.tick_of(now), now);
         thread.observed = self.observers.is_on();
         thread.last_end = None;
         thread.vacated = 0;
@@ -394,6 +395,11 @@ impl<L: Layout> Engine<L> {
         self.table.size()
     }
 
+    /// The number of names that are stored, if there are so many `leases`.
+    pub(crate) fn names(&self, leases: usize) -> usize {
+        self.table.pinned_names() + if self.table.labels_all() { leases } else { 0 }
+    }
+
     pub(crate) fn memory(&self) -> usize {
         self.table.memory() + size_of::<Self>()
     }
@@ -405,10 +411,8 @@ impl<L: Layout> Engine<L> {
 
     /// Gives back what the calling thread keeps, and then trims all maps.
     pub(crate) fn trim_thread(&self) {
-        if let Some(node) = self.shards().node() {
-            node.trim();
-        }
         thread_state::forget(self);
+        self.expiry().trim_keys();
         self.trim();
     }
 
@@ -419,9 +423,7 @@ impl<L: Layout> Engine<L> {
     fn trim_if_smaller(&self, buckets: usize) {
         if self.trimmed.swap(buckets, Ordering::Relaxed) > buckets {
             self.trim();
-            if let Some(node) = self.shards().node() {
-                node.begin_trim();
-            }
+            self.expiry().begin_trim();
         }
     }
 
@@ -432,7 +434,6 @@ impl<L: Layout> Engine<L> {
         self.sessions.trim();
         self.spaces.trim();
         self.detector.trim();
-        self.observers.trim();
     }
 
     /// Refuses all waiters and all later acquisitions, and ends the threads of the engine.
@@ -463,6 +464,10 @@ impl<L: Layout> StateOwner for Engine<L> {
 
     fn open(&self) -> Local {
         self.table.local(self.threads.add())
+    }
+
+    fn lane(&self) -> u32 {
+        self.queues.new_lane()
     }
 
     fn wind_up(&self, thread: &mut ThreadState) {

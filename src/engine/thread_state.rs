@@ -29,11 +29,11 @@ use std::thread;
 use super::identity::{self, NO_ENGINE, number};
 use super::metrics::Report;
 use super::ticks::Timeline;
-use crate::queue::{SessionCore, Signal, Waiter};
+use crate::queue::{Meetings, SessionCore, Signal, Waiter};
 use crate::sync::hint::unlikely;
 use crate::sync::{Arc, MODELLED, facade};
 use crate::table::Local;
-use crate::types::Loss;
+use crate::types::{Key, Loss};
 
 /// What this file needs of an engine: it opens a thread's state, and takes it back.
 pub(crate) trait StateOwner: Debug + Send + Sync {
@@ -41,6 +41,8 @@ pub(crate) trait StateOwner: Debug + Send + Sync {
     fn id(&self) -> u64;
     /// The table's part of a new thread state.
     fn open(&self) -> Local;
+    /// Its lane.
+    fn lane(&self) -> u32;
     /// Does what an operation that was interrupted has left to do, as far as possible.
     fn wind_up(&self, state: &mut ThreadState);
     /// Takes back the cells and the counters of a state that is dropped.
@@ -63,6 +65,11 @@ pub(crate) struct ThreadState {
     pub(crate) waiters: Vec<Arc<Waiter>>,
     /// The session that this thread has used last.
     pub(crate) session: Option<Arc<SessionCore>>,
+    /// The lane in which it grants the leases of busy keys (`queue/lanes.rs`).
+    pub(crate) lane: u32,
+    pub(crate) meetings: Meetings,
+    /// The name of the key that it has locked last while the engine was observed. The event of an end comes after the label.
+    pub(crate) named: Option<(Key, Arc<str>)>,
     id: u64,
     /// Made while the thread is ending: dropped after one operation.
     transient: bool,
@@ -80,7 +87,7 @@ impl ThreadState {
     pub(super) fn refresh_now(&mut self, time: &Timeline) -> u64 {
         let now = time.now();
         // The thread may have turned the wheel to a later tick than this reading.
-        self.now = self.now.max(time.tick_of(now));
+        (self.now, self.reading) = (self.now.max(time.tick_of(now)), now);
         now
     }
 
@@ -410,6 +417,9 @@ fn find<E: StateOwner>(engine: &E, last: Option<Box<ThreadState>>) -> Box<Thread
             reports: Vec::new(),
             waiters: Vec::new(),
             session: None,
+            lane: engine.lane(),
+            meetings: Meetings::default(),
+            named: None,
             id: engine.id(),
             transient,
             engine: engine.weak(),

@@ -35,7 +35,7 @@ use crate::manager::{Lease, LockManager};
 use crate::queue::{Acquired, PlainRequest, Request, SessionCore, Terms, WaitPolicy, Waiter};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
-use crate::table::has_room_for;
+use crate::table::{self, Given, has_room_for};
 use crate::types::{FencingToken, Key, Mode, OwnerId, ToKey};
 
 impl LockManager {
@@ -132,11 +132,54 @@ impl LockManager {
 /// Returns the options of a request whose key has a name.
 #[cold]
 #[inline(never)]
-fn named(engine: &Engine, plain: PlainRequest, key: &impl ToKey) -> Option<Box<Request>> {
-    let name = engine.shards().name_of(plain.key, key)?;
-    let mut request = Box::new(Request::plain(plain));
-    request.name = Some(name);
-    Some(request)
+fn named(engine: &Engine, plain: PlainRequest, key: &impl ToKey) -> Option<Box<Options>> {
+    let shards = engine.shards();
+    shards.with_name(plain.key, key, |given| {
+        let options = match given {
+            Given::Bytes(name) => match Short::new(name) {
+                Some(short) => Options::Name(short),
+                None => Options::pinned(plain, shards.pin_given(plain.key, given)),
+            },
+            _ => Options::pinned(plain, Some(shards.pin_given(plain.key, given)?)),
+        };
+        Some(Box::new(options))
+    })
+}
+
+/// What few acquisitions need.
+enum Options {
+    /// The name of the key, until a short grant has failed.
+    Name(Short),
+    Request(Request),
+}
+
+impl Options {
+    fn pinned(plain: PlainRequest, name: Option<table::Pin>) -> Self {
+        Self::Request(Request {
+            name,
+            ..Request::plain(plain)
+        })
+    }
+}
+
+/// A name that takes no more room than a [`Request`].
+struct Short {
+    length: u8,
+    bytes: [u8; Self::LONGEST],
+}
+
+impl Short {
+    const LONGEST: usize = 160;
+
+    fn new(name: &[u8]) -> Option<Self> {
+        let (length, mut bytes) = (name.len() as u8, [0; Self::LONGEST]);
+        bytes.get_mut(..name.len())?.copy_from_slice(name);
+        Some(Self { length, bytes })
+    }
+
+    fn given(&self) -> Given<'_> {
+        Given::Bytes(&self.bytes[..self.length.into()])
+    }
 }
 
 /// A pending acquisition, made by [`LockManager::acquire`](crate::LockManager::acquire): a future
@@ -190,7 +233,7 @@ pub struct Acquire<'m> {
     session: ManuallyDrop<Option<Arc<SessionCore>>>,
     /// All other options, if there are any. Its copies of the fields above are out of date until
     /// [`enter`](Self::enter) is called.
-    options: ManuallyDrop<Option<Box<Request>>>,
+    options: ManuallyDrop<Option<Box<Options>>>,
     state: ManuallyDrop<State>,
 }
 
@@ -205,7 +248,7 @@ pub(super) enum State {
 
 impl<'m> Acquire<'m> {
     #[inline(always)]
-    fn new(engine: EngineRef<'m>, plain: PlainRequest, options: Option<Box<Request>>) -> Self {
+    fn new(engine: EngineRef<'m>, plain: PlainRequest, options: Option<Box<Options>>) -> Self {
         Self {
             engine,
             plain,
@@ -239,7 +282,7 @@ impl<'m> Acquire<'m> {
             reentrant: request.reentrant,
             terms: Some(request.terms).filter(|terms| *terms != Terms::default()),
             session: ManuallyDrop::new(request.session.take()),
-            options: ManuallyDrop::new(Some(Box::new(request))),
+            options: ManuallyDrop::new(Some(Box::new(Options::Request(request)))),
             state: ManuallyDrop::new(State::New),
         }
     }
@@ -324,6 +367,24 @@ impl<'m> Acquire<'m> {
     #[inline(always)]
     fn enter(&mut self, may_wait: bool) -> Result<Entered, Denied> {
         let (engine, mode) = (self.engine.get(), self.mode);
+        if let Some(options) = self.options.as_deref_mut()
+            && let Options::Name(name) = options
+        {
+            // A reentrant sharer may have to enter a lease that it would stand beside.
+            let is_plain = self.session.is_none()
+                && self.terms.is_none()
+                && has_room_for(mode)
+                && (!self.reentrant || mode == Mode::Exclusive);
+            if is_plain
+                && let Ok(acquired) = engine.queues().grant_plain(&self.plain, mode, name.given())
+            {
+                return Ok(Entered::Granted(acquired));
+            }
+            *options = Options::pinned(
+                self.plain,
+                engine.shards().pin_given(self.plain.key, name.given()),
+            );
+        }
         let is_plain = !self.reentrant && self.options.is_none() && has_room_for(mode);
         match (&*self.session, &self.terms) {
             (Some(session), None) => {
@@ -341,9 +402,9 @@ impl<'m> Acquire<'m> {
             _ => {}
         }
         let mut plain;
-        let request = if let Some(options) = &mut *self.options {
-            options.plain = self.plain;
-            &mut **options
+        let request = if let Some(Options::Request(request)) = self.options.as_deref_mut() {
+            request.plain = self.plain;
+            request
         } else {
             plain = Request::plain(self.plain);
             &mut plain

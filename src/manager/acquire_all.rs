@@ -55,8 +55,7 @@ use crate::manager::{Acquire, LockManager};
 use crate::queue::{PlainRequest, Request, WaitPolicy};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
-use crate::table::BY_TOKEN;
-use crate::table::InSession;
+use crate::table::{self, BY_TOKEN, InSession};
 use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
 
 impl LockManager {
@@ -143,7 +142,7 @@ pub struct AcquireAll<'m> {
     /// Sorted, without duplicates, and with room for their tokens.
     keys: Vec<(Key, FencingToken)>,
     /// Sorted. Empty unless the manager keeps names.
-    names: Vec<(Key, Arc<str>)>,
+    names: Vec<(Key, table::Pin)>,
     owner: OwnerId,
     ttl: Duration,
     state: State<'m>,
@@ -315,7 +314,7 @@ impl<'m> AcquireAll<'m> {
         let key = self.keys.get(at).map_or(Key::from_raw(0), |key| key.0);
         let name = self.names.binary_search_by_key(&key, |name| name.0).ok();
         let mut request = Request::plain(self.plain(key));
-        request.name = name.map(|at| Arc::clone(&self.names[at].1));
+        request.name = name.map(|at| self.names[at].1.clone());
         request.session = Some(Arc::clone(session.core()));
         request.waits = WaitPolicy::ForNoPlace;
         Acquire::of_request(self.engine.clone(), request)

@@ -18,7 +18,7 @@ use crate::reservation::Reservation;
 use crate::routing::Routes;
 use crate::sync::Arc;
 use crate::table::{Layout, Origin, Wide};
-use crate::types::{HashSeed, Prevention, Victim};
+use crate::types::{HashSeed, KeyHash, Prevention, Victim};
 
 pub(crate) const DEFAULT_TICK: Duration = Duration::from_millis(1);
 const DEFAULT_MAX_TTL: Duration = Duration::from_secs(366 * 24 * 3600);
@@ -62,6 +62,7 @@ pub struct Builder {
     driver: Option<bool>,
     thread_name: String,
     hash_seed: Option<HashSeed>,
+    key_hash: Option<KeyHash>,
     max_waiters_per_key: usize,
     max_waiters: usize,
     deadlocks: Policy,
@@ -94,6 +95,7 @@ impl Default for Builder {
             driver: None,
             thread_name: "tenure-driver".to_owned(),
             hash_seed: None,
+            key_hash: None,
             max_waiters_per_key: usize::MAX,
             max_waiters: usize::MAX,
             deadlocks: Policy::default(),
@@ -202,8 +204,8 @@ impl Builder {
     /// [Snapshots](LockManager::snapshot), [events](LockManager::events) and histograms show them.
     /// The names are those of [`ToKey::name`](crate::ToKey).
     ///
-    /// With this option set, no operation takes the fast path: a grant and its release take locks,
-    /// and several times as long. Each lease takes some 120 more bytes, with a name of 29 bytes.
+    /// Each lease takes 64 more bytes, with a name of up to 48. With the feature `histograms`, `metrics` or `tracing`, each
+    /// change is also reported: a grant and its release then take a lock, and several times as long.
     pub fn introspection(mut self, introspection: bool) -> Self {
         self.introspection = introspection;
         self
@@ -345,6 +347,17 @@ impl Builder {
         self
     }
 
+    /// Sets the hash that makes the keys of long names and of tuples. Default: that of the
+    /// [`hash_seed`](Self::hash_seed), which is [`KeyHash::SipHash`].
+    ///
+    /// [`KeyHash::Xxh3`] is the faster one, and the choice for a database. The two make different keys, so stored data keeps
+    /// its hash. A [restored](Self::restore) manager takes that of its checkpoint. All nodes of a cluster need the same:
+    /// they refuse the exports, journals and stores of a node with another.
+    pub fn key_hash(mut self, hash: KeyHash) -> Self {
+        self.key_hash = Some(hash);
+        self
+    }
+
     /// Builds the manager, and starts its threads.
     ///
     /// # Errors
@@ -431,6 +444,13 @@ impl Builder {
         self.hash_seed
     }
 
+    /// The hash of names, if one was chosen.
+    pub(crate) fn given_hash(&self) -> Option<KeyHash> {
+        let of_seed = self.hash_seed.map(HashSeed::key_hash);
+        self.key_hash
+            .or(of_seed.filter(|&hash| hash != KeyHash::default()))
+    }
+
     /// Sets the seed with which names become keys, as a node, a replica or a checkpoint needs it. Unlike
     /// [`hash_seed`](Self::hash_seed), it does not choose their buckets.
     pub(crate) fn key_seed(mut self, seed: HashSeed) -> Self {
@@ -492,8 +512,9 @@ impl Builder {
         }
         // A shared seed of keys may be known to all. That of the table is still a secret.
         let table_seed = self.hash_seed.unwrap_or_else(HashSeed::random);
+        let own_seed = table_seed.with_key_hash(self.given_hash().unwrap_or_default());
         let engine = Engine::new(Options {
-            seed: self.key_seed.unwrap_or(table_seed),
+            seed: self.key_seed.unwrap_or(own_seed),
             table_seed,
             routes: self.routes,
             time,
@@ -535,6 +556,7 @@ impl fmt::Debug for Builder {
             .field("clock", &self.clock)
             .field("driver", &self.driver)
             .field("thread_name", &self.thread_name)
+            .field("key_hash", &self.given_hash().unwrap_or_default())
             .field("max_waiters_per_key", &self.max_waiters_per_key)
             .field("max_waiters", &self.max_waiters)
             .field("deadlock_depth", &self.deadlocks.max_depth)

@@ -8,6 +8,7 @@ use crate::checkpoint::content::MAX_FLOOR;
 use crate::checkpoint::{Checkpoint, RestoreError};
 use crate::engine::checkpoint::{restore, save};
 use crate::table::Origin;
+use crate::types::HashSeed;
 
 impl LockManager {
     /// Returns a checkpoint: all live leases, the keys that are kept free, and a floor for future
@@ -137,10 +138,15 @@ impl Builder {
         if floor > MAX_FLOOR {
             return Err(RestoreError::Floor { floor });
         }
-        if self.given_seed().is_some_and(|given| given != content.seed) {
+        let is_other_seed = |given: HashSeed| given.get() != content.seed.get();
+        if self.given_seed().is_some_and(is_other_seed) {
             return Err(RestoreError::HashSeed);
         }
-        let builder = self.key_seed(content.seed).origin(origin);
+        if self.given_hash().is_some_and(|given| given != content.hash) {
+            let found = content.hash;
+            return Err(RestoreError::KeyHash { found });
+        }
+        let builder = self.key_seed(content.key_seed()).origin(origin);
         builder.build_with(|engine| restore(engine, content, grace))
     }
 }

@@ -40,7 +40,9 @@ impl EngineRef<'_> {
     pub(crate) fn still_grants(&self, key: Key, acquired: &Acquired) -> bool {
         let engine = self.get();
         if acquired.handle.queued_code().is_some()
-            && let Some(deadline) = engine.queues().light_deadline(key, acquired.token)
+            && let Some(deadline) = engine
+                .queues()
+                .light_deadline(acquired.handle, (key, acquired.token))
             && let now = engine.time.now()
             && engine.time.is_before(now, deadline)
             && engine.time.vouches_for_all(now)

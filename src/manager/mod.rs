@@ -72,15 +72,15 @@ pub use self::upgrade::Upgrade;
 use crate::engine::authority::{self, KeeperThread};
 use crate::engine::driver::Driver;
 use crate::engine::ticks::BadTtl;
-use crate::engine::{Engine, Seen};
+use crate::engine::{Engine, Located, Seen};
 use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
 use crate::manager::lease::{bad_ttl, release_error, renew_error};
-use crate::queue::{Acquired, PlainRequest, Request};
+use crate::queue::PlainRequest;
 use crate::routing::{NotServed, SlotGate};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::sync::process::Process;
-use crate::table::{Ended, Name, Wanted};
+use crate::table::{Ended, Given, Name, Wanted};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey};
 
 /// An embedded lock manager: grants leases on keys, each with a fencing token that only rises.
@@ -341,33 +341,38 @@ impl LockManager {
             None if !self.engine.shards().wants_names() => self
                 .engine
                 .locate(self.engine.grants().grant(&{ plain }, Mode::Exclusive)?),
-            None => self
-                .engine
-                .locate(self.acquire_named(&{ plain }, &{ named })?),
+            None => self.acquire_named(&{ plain }, &{ named })?,
         };
         Ok(Lease::new(&self.engine, key, owner, &acquired))
     }
 
     /// Acquires a lease by way of its queue, for a manager that keeps the names of keys.
-    #[cold]
     #[inline(never)]
-    fn acquire_named(
+    pub(crate) fn acquire_named(
         &self,
         plain: &PlainRequest,
         named: &impl ToKey,
-    ) -> Result<Acquired, AcquireError> {
-        let name = self.engine.shards().name_of(plain.key, named);
-        if self.engine.observers.is_on()
-            && let Some(acquired) =
-                self.engine
-                    .queues()
-                    .grant_named(plain, Mode::Exclusive, name.as_ref())
-        {
-            return Ok(acquired);
+    ) -> Result<Located<'_>, AcquireError> {
+        self.engine.shards().with_name(plain.key, named, |given| {
+            let answer = self.engine.grant_named(plain, given);
+            answer.unwrap_or_else(|| self.acquire_pinned(plain, given))
+        })
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn acquire_pinned(
+        &self,
+        plain: &PlainRequest,
+        given: Given<'_>,
+    ) -> Result<Located<'_>, AcquireError> {
+        let engine = &*self.engine;
+        let observed = || engine.queues().grant_named(plain, Mode::Exclusive, given);
+        if let Some(acquired) = engine.observers.is_on().then(observed).flatten() {
+            return Ok(engine.locate(acquired));
         }
-        let mut request = Request::plain(*plain);
-        request.name = name;
-        Ok(self.engine.queues().enter_now(&request)?)
+        let _pin = engine.shards().pin_given(plain.key, given);
+        Ok(engine.locate(engine.grants().grant(plain, Mode::Exclusive)?))
     }
 
     /// Renews a lease by its token, and returns its deadline.
@@ -440,8 +445,24 @@ impl LockManager {
         token: FencingToken,
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {
+        let engine = &*self.engine;
+        let name = engine.name(self.key(named), token.get());
+        match engine.renew_on_node_fast(&name, named.key_bytes(), ttl) {
+            Some(until) => Ok(engine.time.start_of(until)),
+            None => self.renew_confined_slow(named, name, ttl),
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn renew_confined_slow(
+        &self,
+        named: &impl ToKey,
+        name: Name,
+        ttl: Duration,
+    ) -> Result<Timestamp, RenewError> {
         let (engine, shards) = (&*self.engine, self.engine.shards());
-        let (name, now) = (engine.name(self.key(named), token.get()), engine.time.now());
+        let (token, now) = (FencingToken::granted(name.token), engine.time.now());
         let wanted = engine
             .time
             .renewal(now, ttl)

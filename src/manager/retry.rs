@@ -68,7 +68,7 @@ pub struct Retry {
 
 impl LockManager {
     /// The key, and what lets a node route it meanwhile.
-    fn pinned(&self, named: impl ToKey) -> (crate::Key, Option<std::sync::Arc<str>>) {
+    fn pinned(&self, named: impl ToKey) -> (crate::Key, Option<crate::table::Pin>) {
         let key = self.key(&named);
         (key, self.engine.shards().pin(key, &named))
     }

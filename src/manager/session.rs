@@ -387,10 +387,7 @@ impl<'m> Session<'m> {
     pub fn try_acquire(&self, key: impl ToKey) -> Result<Lease<'m>, AcquireError> {
         let plain = self.plain(&key);
         let engine = self.engine.get();
-        let _pin;
-        if engine.shards().may_pin(&key) {
-            _pin = engine.shards().pin(plain.key, &key);
-        }
+        let _pin = engine.shards().name_of(plain.key, &key);
         if self.lock_delay.is_zero()
             && let Some(acquired) = engine.sessions().grant(&self.core, &plain, Mode::Exclusive)
         {

@@ -57,14 +57,15 @@ pub struct Stats {
     pub buckets: usize,
     /// Whether leases are being moved to a table of another size.
     pub resizing: bool,
-    /// Bytes of all buckets, and of all cells that were ever used. On a node with an
+    /// Bytes of all buckets, and of all cells that were ever used, with their names. On a node with an
     /// [index](crate::node::NodeBuilder::index_shards), also of its entries.
     pub memory_bytes: usize,
     /// Cells that were ever used, of 64 bytes each.
     pub cells: usize,
     /// Bytes of the timer wheel, which has one shard for each processor of the machine, up to 16.
     pub wheel_bytes: usize,
-    /// Keys with a stored name, or with the stored age of an exclusive lease, with [`introspection`](crate::Builder::introspection).
+    /// With [`introspection`](crate::Builder::introspection), the leases: each has a name or an age. Also the names that are kept
+    /// apart from leases: for waiters, for leases that have moved or are in a journal, and those of over 240 bytes.
     pub names: usize,
 }
 
@@ -76,8 +77,9 @@ impl LockManager {
         let (buckets, resizing) = self.engine.table_size();
         let (waited, gave_up, deadlocks) = self.engine.metrics.totals();
         let lag = u32::try_from(totals.lag).unwrap_or(u32::MAX);
+        let leases = usize::try_from(totals.leases).unwrap_or(0);
         Stats {
-            leases: usize::try_from(totals.leases).unwrap_or(0),
+            leases,
             granted: totals.granted,
             expired: totals.expired,
             revoked: totals.revoked,
@@ -90,12 +92,7 @@ impl LockManager {
             memory_bytes: self.engine.memory(),
             cells: self.engine.cells(),
             wheel_bytes: self.engine.timers.wheel().memory(),
-            names: self.engine.observers.names()
-                + self
-                    .engine
-                    .shards()
-                    .node()
-                    .map_or(0, |it| it.routes.names.len()),
+            names: self.engine.names(leases),
         }
     }
 

@@ -4,7 +4,7 @@ use super::{Node, Routing};
 use crate::error::BuildError;
 use crate::manager::Builder;
 use crate::routing::{EPOCH_BITS, Routes};
-use crate::types::HashSeed;
+use crate::types::{HashSeed, KeyHash};
 
 /// The options of a [`Node`], made by [`Node::builder`].
 ///
@@ -49,7 +49,8 @@ impl NodeBuilder {
     /// Sets the options of the node's manager: its clock, its limits, deadlock detection and so on. It can't have a
     /// [`reservation`](Builder::reservation), since tokens come from epochs.
     ///
-    /// All nodes need one [`hash_seed`](Builder::hash_seed). By default it follows from the cluster's name. Set a
+    /// All nodes need one [`key_hash`](Builder::key_hash) and one [`hash_seed`](Builder::hash_seed). By default that
+    /// follows from the cluster's name. Set a
     /// secret one if clients must not be able to search for two names that share a lock or a space: see
     /// [security](crate::manual::security).
     pub fn locks(mut self, locks: Builder) -> Self {
@@ -139,18 +140,23 @@ impl NodeBuilder {
         }
         // Exports store the fingerprint, and keys that were made under the seed. Neither may change between versions.
         let of_name = HashSeed::new(0).derive(self.cluster.as_bytes());
-        let seed = self.locks.given_seed().unwrap_or(of_name);
+        let hash = self.locks.given_hash().unwrap_or_default();
+        let seed = self
+            .locks
+            .given_seed()
+            .unwrap_or(of_name)
+            .with_key_hash(hash);
         let kind: u32 = match self.routing {
             Routing::Hashed { .. } => 1,
             Routing::Caller { .. } => 2,
             Routing::Ranges => 3,
         };
         let settings = [kind, self.routing.slots(), self.epoch_bits].map(u32::to_le_bytes);
-        let identity = [
-            b"tenure: node",
-            settings.as_flattened(),
-            self.cluster.as_bytes(),
-        ];
+        let label: &[u8] = match hash {
+            KeyHash::SipHash => b"tenure: node",
+            KeyHash::Xxh3 => b"tenure: XXH3 node",
+        };
+        let identity = [label, settings.as_flattened(), self.cluster.as_bytes()];
         let mut routes = Routes::new(self.routing, self.epoch_bits, self.limit);
         if self.indexes_shards {
             routes = routes.and_then(Routes::indexing_shards);

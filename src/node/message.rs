@@ -79,7 +79,7 @@ pub(super) fn read(fingerprint: u128, bytes: &[u8]) -> Result<Message, ShardErro
     })?;
     if reader.take().map(u128::from_le_bytes) != Some(fingerprint) {
         return Err(bad(
-            "it is of a cluster with another name, routing, hash seed or number of epoch bits",
+            "it is of a cluster with another name, routing, key hash, hash seed or number of epoch bits",
         ));
     }
     let message = reader.message().filter(|_| reader.len() == 0);

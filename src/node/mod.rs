@@ -30,6 +30,7 @@ use crate::engine::{NodeHandler, ShardCounts};
 use crate::error::{AcquireError, BuildError};
 pub use crate::manager::{Durable, Flush};
 use crate::manager::{Lease, LockManager};
+use crate::queue::PlainRequest;
 pub use crate::routing::{NotServed, Routing, ShardError, ShardState, Span};
 use crate::routing::{Record, SlotGate};
 use crate::snapshot::Holder;
@@ -243,7 +244,7 @@ impl Node {
         ttl: Duration,
     ) -> Result<Lease<'_>, AcquireError> {
         let raw = self.key(&key);
-        let gate = self.handler().routes.fast_gate(raw);
+        let gate = self.handler().routes.routes.fast_gate(raw);
         self.acquire_through(gate, (raw, key), owner.into(), ttl)
     }
 
@@ -255,10 +256,15 @@ impl Node {
         owner: OwnerId,
         ttl: Duration,
     ) -> Result<Lease<'_>, AcquireError> {
-        // Not an `Option` that is dropped at the end: the compiler would test it even for an integer.
-        let _pin;
         if self.locks.engine().shards().may_pin(&named) {
-            _pin = self.locks.engine().shards().pin(key, &named);
+            let plain = PlainRequest {
+                key,
+                owner: owner.0,
+                ttl,
+                at_least: 0,
+            };
+            let located = self.locks.acquire_named(&plain, &{ named })?;
+            return Ok(Lease::new(self.locks.engine(), key, owner, &located));
         }
         self.locks
             .acquire_now((key, named), owner, ttl, 0, Some(gate))

@@ -76,6 +76,11 @@ impl<K: ToKey> ToKey for InShard<'_, K> {
     }
 
     #[inline(always)]
+    fn is_own_name(&self) -> bool {
+        self.named.is_own_name()
+    }
+
+    #[inline(always)]
     fn is_key_identity(&self) -> bool {
         self.named.is_key_identity()
     }
@@ -246,7 +251,7 @@ impl<'n> Shard<'n> {
     #[inline(always)]
     fn route(&self, key: &impl ToKey) -> (Key, SlotGate<'n>) {
         let (node, slots) = (self.node, self.span.as_slots());
-        let routes = node.handler().routes;
+        let routes = node.handler().routes.routes;
         if let Some(Range { start, end }) = slots
             && let Some(gate) = routes.caller_gate(start)
             && end == start.wrapping_add(1)

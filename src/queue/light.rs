@@ -1,6 +1,6 @@
 //! Light leases: plain leases that a queue holds in a few words each.
 //!
-//! A queue grants one to a waiter for an exclusive lease, and to each further sharer of a crowded key. Most are only released.
+//! A queue grants one to each waiter, and to each further sharer of a crowded key; its lanes hold them too (`lanes.rs`). Most are only released.
 //! Any other operation on the key first *inflates* all of them: it makes a [`Holder`] of each. That happens to a lease once
 //! at most. So only the grant, the release, `serve` and the search for deadlocks know of light leases, all under the lock of
 //! the queue.
@@ -8,7 +8,7 @@
 use std::collections::VecDeque;
 
 use super::{Entry, Holder};
-use crate::table::Contents;
+use crate::table::{Contents, UNKNOWN_TIME};
 use crate::types::{Key, Mode, ModeBits};
 
 /// A queue has so many light leases at most, since a release moves up to half of them.
@@ -22,11 +22,15 @@ pub(crate) struct Light {
     /// In ticks.
     pub(crate) deadline: u64,
     pub(crate) mode: ModeBits,
+    /// When it was granted, or [`UNKNOWN_TIME`].
+    granted: u64,
 }
 
 impl Light {
-    pub(crate) fn of(lease: &Contents) -> Self {
+    #[inline(always)]
+    pub(crate) fn of(lease: &Contents, granted: u64) -> Self {
         Self {
+            granted,
             token: lease.token,
             owner: lease.owner,
             deadline: lease.deadline,
@@ -49,7 +53,8 @@ impl Light {
             mode: self.mode.get(),
             ..Entry::plain(self.deadline)
         };
-        Holder::new(self.token, self.owner, None, entry)
+        let granted = Some(self.granted).filter(|&time| time != UNKNOWN_TIME);
+        Holder::new(self.token, self.owner, granted, entry)
     }
 }
 

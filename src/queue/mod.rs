@@ -5,7 +5,7 @@
 //! - the acquisitions that wait for the key ([`Waiter`]);
 //! - the leases that the table can't hold: those in a session, with other terms, or with several entries, and
 //!   those beyond the number of leases of one key that the table holds ([`Holder`]);
-//! - plain leases that were handed to a waiter, or are among many sharers ([`Light`]);
+//! - plain leases that were handed to a waiter, or are among many sharers ([`Light`]), some of them in [`Lanes`];
 //! - the signals of guards that watch for the end of a lease ([`Signal`]);
 //! - the tick until which the key is kept free after a lease.
 //!
@@ -32,7 +32,8 @@
 //!    - a session's [`Book`](session_state::Book), and then the answer of a waiter or a signal;
 //!    - the list of event streams, and then a stream;
 //!    - the line of waiters for a place (`engine/capacity.rs`);
-//!    - a shard of the map of sessions.
+//!    - a shard of the map of sessions;
+//!    - a lane.
 //!
 //! A thread holds at most one lock of each kind. On a node, the lock of a call by id comes before all of these
 //! ([`TransactionCore::calls`]).
@@ -40,6 +41,7 @@
 mod by_position;
 mod entries;
 mod holders;
+mod lanes;
 mod light;
 mod line;
 mod part;
@@ -62,6 +64,7 @@ use foldhash::fast::RandomState;
 pub(crate) use self::by_position::ByPosition;
 pub(crate) use self::entries::{AutoRenewal, Entry};
 pub(crate) use self::holders::{Holder, Holders, LeaveOutcome, Numbered, Numbering, delayed};
+pub(crate) use self::lanes::{Lanes, Meetings, OpenLanes, Seat, Sharing};
 pub(crate) use self::light::Light;
 use self::line::{Class, Line};
 pub(crate) use self::part::{Part, Steps, fingerprint};
@@ -131,6 +134,8 @@ impl Shortage {
 #[derive(Debug, Default)]
 pub(crate) struct KeyQueue {
     pub(crate) holders: Holders,
+    /// While it has these, it has no waiter, and `holders` lacks their leases.
+    pub(crate) lanes: Option<OpenLanes>,
     waiters: Line,
     /// The holders that wait for a stronger mode, in order. They come before all other waiters.
     upgraders: Line,
@@ -163,6 +168,23 @@ impl KeyQueue {
             && self.upgraders.is_empty()
             && self.quarantine.is_none()
             && self.watches.is_empty()
+            && self.lanes.is_none()
+    }
+
+    /// Closes its lanes, if it has any, and holds their leases itself.
+    #[inline(always)]
+    pub(crate) fn close_lanes(&mut self, key: Key) {
+        if self.lanes.is_some() {
+            self.close_lanes_slow(key);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn close_lanes_slow(&mut self, key: Key) {
+        for lease in self.lanes.take().into_iter().flat_map(|it| it.close(key)) {
+            self.holders.insert_light(lease);
+        }
     }
 
     pub(crate) fn head(&self) -> Option<&Arc<Waiter>> {
@@ -264,16 +286,14 @@ impl KeyQueue {
         self.holders.len() >= CROWD
     }
 
-    /// Whether a new request in that mode may join the crowd of holders at that tick, even if the queue is not served.
+    /// Whether only its leases could keep out a new request at that tick, even if the queue is not served.
     #[inline]
-    pub(crate) fn is_open_to(&self, mode: Mode, now: u64) -> bool {
-        self.is_crowded()
-            && !self.has_waiters()
-            && self.timer.is_some_and(|timer| timer.set_to > now)
+    pub(crate) fn is_calm(&self, now: u64) -> bool {
+        !self.has_waiters()
+            && self.timer.is_none_or(|timer| timer.set_to > now)
             && !self.holders.has_sessions()
-            && !matches!(mode, Mode::Permit { .. })
             && self.quarantine.is_none()
-            && self.holders.admit(mode)
+            && self.watches.is_empty()
     }
 
     /// The first waiter, if it wants a plain exclusive lease, its caller is still there, and the queue has nothing else to
@@ -309,7 +329,12 @@ impl KeyQueue {
     #[inline]
     pub(crate) fn next_due(&self) -> Option<u64> {
         let holders = self.holders.next_due().into_iter();
-        holders.chain(self.quarantine).chain(self.retry).min()
+        let lanes = self.lanes.as_ref().map(|lanes| lanes.terms.until);
+        holders
+            .chain(self.quarantine)
+            .chain(self.retry)
+            .chain(lanes)
+            .min()
     }
 
     /// The waiters that would enter a lease of that owner.
@@ -452,14 +477,24 @@ impl Stripe {
     /// The key's queue, for a caller that knows of light leases.
     #[inline]
     pub(crate) fn get_light(&mut self, key: Key) -> Option<&mut KeyQueue> {
+        let queue = self.get_open(key)?;
+        queue.close_lanes(key);
+        Some(queue)
+    }
+
+    /// The key's queue, for a caller that knows of lanes too.
+    #[inline]
+    pub(crate) fn get_open(&mut self, key: Key) -> Option<&mut KeyQueue> {
         self.queues.get_mut(&key).map(|queue| &mut **queue)
     }
 
-    /// The same, or a new one.
+    /// The key's queue with its light leases, or a new one.
     pub(crate) fn get_or_insert(&mut self, key: Key) -> &mut KeyQueue {
         let spare = &mut self.spare;
         let queue = self.queues.entry(key);
-        queue.or_insert_with(|| spare.take().unwrap_or_default())
+        let queue = queue.or_insert_with(|| spare.take().unwrap_or_default());
+        queue.close_lanes(key);
+        queue
     }
 
     /// Drops the queue of a key, which is empty.
@@ -478,6 +513,7 @@ impl Stripe {
 #[derive(Debug)]
 pub(crate) struct Queues {
     stripes: Box<[CachePadded<Mutex<Stripe>>]>,
+    pub(crate) lanes: Arc<Lanes>,
     /// The number of the next waiter. One count for all keys, so numbers give the order of arrival across
     /// keys.
     next_number: AtomicU64,
@@ -492,6 +528,7 @@ impl Queues {
             stripes: (0..STRIPES)
                 .map(|_| CachePadded::new(Mutex::new(Stripe::default())))
                 .collect(),
+            lanes: Lanes::new(),
             next_number: AtomicU64::new(0),
             waiting: AtomicUsize::new(0),
             max_per_key,
@@ -612,7 +649,8 @@ impl Queues {
         for stripe in &self.stripes {
             let mut stripe = stripe.lock();
             stripe.closed = true;
-            for (_, queue) in stripe.queues.drain() {
+            for (key, mut queue) in stripe.queues.drain() {
+                queue.close_lanes(key);
                 for waiter in queue.waiters() {
                     self.waiting.fetch_sub(1, Ordering::Relaxed);
                     wakers.extend(waiter.answer(Err(AcquireError::Closed)));

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use crate::queue::{Rank, SessionCore, TransactionCore, Work};
 use crate::sync::Arc;
-use crate::table::{BY_TOKEN, Handle, has_room_for};
+use crate::table::{BY_TOKEN, Handle, Pin, has_room_for};
 use crate::types::{Key, Mode};
 
 /// The part of a request that a plain lease needs.
@@ -70,8 +70,8 @@ pub(crate) struct Request {
     pub(crate) unguarded: bool,
     /// The thread was panicking already when it asked.
     pub(crate) unwinding: bool,
-    /// The key's name, if the manager keeps names.
-    pub(crate) name: Option<Arc<str>>,
+    /// Keeps the key's name, if the manager wants it.
+    pub(crate) name: Option<Pin>,
     /// What the acquisition waits for, besides the end of a lease.
     pub(crate) waits: WaitPolicy,
     /// The transaction that asks, if it is one.

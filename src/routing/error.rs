@@ -227,7 +227,7 @@ impl fmt::Display for ShardError {
             ),
             Self::RepeatedExport => f.write_str("the export has been imported here already: drop it"),
             Self::ForeignExport => f.write_str(
-                "the export or delta is from another cluster: give all nodes the same name, routing, `hash_seed` and \
+                "the export or delta is from another cluster: give all nodes the same name, routing, `key_hash`, `hash_seed` and \
                  `epoch_bits`",
             ),
             Self::WrongEpoch {

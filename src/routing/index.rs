@@ -15,7 +15,7 @@
 use std::cell::RefCell;
 use std::sync::Arc;
 
-use super::{Gate, Routes, Routing, ShardMap};
+use super::{Gate, Routes, ShardMap};
 use crate::sync::{AtomicUsize, Mutex, Ordering};
 use crate::types::Key;
 
@@ -102,7 +102,7 @@ impl Index {
         }
     }
 
-    #[inline]
+    #[inline(always)]
     fn gate(&self, position: &[u8]) -> Gate {
         let (words, _) = position.as_chunks();
         let mut pairs = self.common.iter().zip(words);
@@ -162,25 +162,16 @@ impl Routes {
         index.gate_fast(number)
     }
 
-    /// Like [`grant_gate`](Self::grant_gate) on a node without fast gates, but by the thread's index if it routes by ranges.
-    #[inline]
-    pub(crate) fn thread_gate(&self, last: &LastIndex, key: Key) -> Gate {
-        if self.routing == Routing::Ranges {
-            return self.indexed_gate(last, key);
-        }
-        self.gate_slow(key)
-    }
-
-    #[inline(never)]
-    fn indexed_gate(&self, last: &LastIndex, key: Key) -> Gate {
+    /// The gate for a grant at that position among ranges, by the thread's index if that is the present one.
+    #[inline(always)]
+    pub(crate) fn gate_at(&self, last: &LastIndex, position: &[u8]) -> Gate {
         if let Some(index) = &*last.0.borrow()
             && index.openings == self.openings()
         {
-            let gate = self.with_bytes(key, |bytes| index.gate(bytes));
-            return gate.unwrap_or_else(|| Gate::without_name(key));
+            return index.gate(position);
         }
         self.renew_index(last);
-        self.grant_gate(key)
+        self.gate_in_map(position)
     }
 
     /// Gives the thread the present index, if there is one or it is time to make one.

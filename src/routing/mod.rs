@@ -9,7 +9,7 @@
 //! | `gate.rs` | the word that says whether a shard is open, and turns the table's counters into its tokens |
 //! | `map.rs` | the shards that a node knows, by span, and the rules for their epochs |
 //! | `index.rs` | a copy of the map for grants, under [`Routing::Ranges`] |
-//! | `names.rs` | the bytes of long keys, under [`Routing::Ranges`] |
+//! | `router.rs` | the shard of a key whose name only the table has |
 //! | `quota.rs` | the number of leases of a shard, if that is limited |
 //!
 //! # Locks
@@ -22,11 +22,11 @@ mod error;
 mod gate;
 mod index;
 mod map;
-mod names;
 mod quota;
+mod router;
 mod span;
 
-use std::sync::{Arc, PoisonError};
+use std::sync::PoisonError;
 
 #[cfg(not(tenure_shuttle))]
 use crossbeam_utils::sync::{ShardedLock, ShardedLockReadGuard};
@@ -39,11 +39,11 @@ pub(crate) use self::gate::{EPOCH_BITS, Gate, NoToken, SlotGate};
 pub(crate) use self::index::LastIndex;
 use self::index::SharedIndex;
 pub(crate) use self::map::{Record, ShardMap};
-pub(crate) use self::names::Names;
+pub(crate) use self::router::{KeyNames, Router};
 pub use self::span::Span;
 use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU64, Ordering, zeroed_words};
-use crate::types::{Key, MAX_SLOTS, Point};
+use crate::types::{Key, MAX_SLOTS};
 
 /// How a [`Node`](crate::Node) finds the shard of a key. All nodes of a cluster need the same.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -143,7 +143,6 @@ pub(crate) struct Routes {
     /// Comes before the locks of queues.
     calls: ShardedLock<()>,
     index: SharedIndex,
-    pub(crate) names: Names,
     /// The number of leases that a shard may have.
     pub(crate) limit: Option<usize>,
     /// Rises before any gate changes.
@@ -171,7 +170,6 @@ impl Routes {
             map: ShardedLock::default(),
             calls: ShardedLock::default(),
             index: SharedIndex::default(),
-            names: Names::new(routing == Routing::Ranges),
             limit,
             openings: AtomicU64::new(0),
         })
@@ -206,46 +204,21 @@ impl Routes {
         }
     }
 
-    /// The gate of the key's shard.
-    #[inline]
-    pub(crate) fn gate(&self, key: Key) -> Gate {
-        self.grant_gate(key).unstopped()
+    /// The gate of the key's slot on a node with an index by shard.
+    pub(crate) fn slow_gate(&self, key: Key) -> Gate {
+        let gate = self.slow_gates.get(self.routing.slot(key) as usize);
+        SlotGate(gate.unwrap_or(&self.no_gate)).load()
     }
 
-    /// The same for a grant: it is stopped while the shard's own term has lapsed.
-    #[inline]
-    pub(crate) fn grant_gate(&self, key: Key) -> Gate {
-        if !self.has_fast_gates {
-            return self.gate_slow(key);
-        }
-        self.fast_gate(key).load()
-    }
-
-    #[inline(never)]
-    fn gate_slow(&self, key: Key) -> Gate {
-        if self.routing != Routing::Ranges {
-            let gate = self.slow_gates.get(self.routing.slot(key) as usize);
-            return SlotGate(gate.unwrap_or(&self.no_gate)).load();
-        }
+    /// The gate for a grant at that position among ranges, by a search under the lock of the map.
+    fn gate_in_map(&self, position: &[u8]) -> Gate {
         let map = self.map();
-        let gate = |position: &[u8]| map.find(position).map_or(Gate::UNKNOWN, Record::grant_gate);
-        self.with_bytes(key, gate)
-            .unwrap_or_else(|| Gate::without_name(key))
+        map.find(position).map_or(Gate::UNKNOWN, Record::grant_gate)
     }
 
-    /// Like [`at`](Self::at) on a node that routes by ranges, but `f` must take no lock.
     #[inline(always)]
-    fn with_bytes<R>(&self, key: Key, f: impl Fn(&[u8]) -> R) -> Option<R> {
-        match key.exact_bytes(&mut [0; 16]) {
-            Some(bytes) => Some(f(bytes)),
-            None => self.names.with_bytes(key, f),
-        }
-    }
-
-    /// Whether the key's shard was exported, and has not opened since.
-    #[inline(never)]
-    pub(crate) fn is_exported(&self, key: Key) -> bool {
-        !self.gate(key).is_open() && self.record_of(key, |it| it.exported_for > 0) == Some(true)
+    pub(crate) fn has_ranges(&self) -> bool {
+        matches!(self.routing, Routing::Ranges)
     }
 
     /// Whether every key is in an open shard of this node. Takes time in the number of shards.
@@ -259,61 +232,10 @@ impl Routes {
         next.is_some_and(<[u8]>::is_empty) && map.iter().any(|it| it.gate.is_open())
     }
 
-    /// The end of the own term of the key's shard, if that is open or frozen.
-    pub(crate) fn term_of(&self, key: Key) -> Option<u64> {
-        let is_here = |record: &Record| record.gate.state() != ShardState::Closed;
-        self.record_of(key, |record| is_here(record).then(|| record.term()))?
-    }
-
-    /// Reads the record of the key's shard. `read` must take no lock.
-    pub(crate) fn record_of<R>(&self, key: Key, read: impl Fn(&Record) -> R) -> Option<R> {
-        let map = self.map();
-        let read = |position: &[u8]| map.find(position).map(&read);
-        match self.routing {
-            Routing::Ranges => self.with_bytes(key, read)?,
-            _ => self.at(key, None, read)?,
-        }
-    }
-
-    /// Runs `f` on the key's position among the spans, if it has one. `bytes` are those of its name, if known.
-    pub(crate) fn at<R>(
-        &self,
-        key: Key,
-        bytes: Option<&[u8]>,
-        f: impl FnOnce(&[u8]) -> R,
-    ) -> Option<R> {
-        if self.routing != Routing::Ranges {
-            let slot = self.routing.slot(key);
-            return (slot < self.routing.slots()).then(|| f(&slot.to_be_bytes()));
-        }
-        match (key.exact_bytes(&mut [0; 16]), bytes) {
-            _ if key == Key::UNROUTED => None,
-            (Some(bytes), _) | (None, Some(bytes)) => Some(f(bytes)),
-            (None, None) => Some(f(&self.name_of(key)?)),
-        }
-    }
-
-    /// The key's position among the spans, if it has one.
-    pub(crate) fn point_of(&self, key: Key) -> Option<Point> {
-        if self.needs_name(key) {
-            return self.names.with_bytes(key, Point::new);
-        }
-        self.at(key, None, Point::new)
-    }
-
     /// Whether the key can be routed only by its name.
-    #[inline]
+    #[inline(always)]
     pub(crate) fn needs_name(&self, key: Key) -> bool {
-        self.routing == Routing::Ranges
-            && key != Key::UNROUTED
-            && key.exact_bytes(&mut [0; 16]).is_none()
-    }
-
-    /// The bytes of a key that [needs its name](Self::needs_name).
-    pub(crate) fn name_of(&self, key: Key) -> Option<Arc<[u8]>> {
-        let copy = |bytes: &[u8]| bytes.into();
-        self.needs_name(key)
-            .then(|| self.names.with_bytes(key, copy))?
+        self.has_ranges() && key != Key::UNROUTED && key.exact_bytes(&mut [0; 16]).is_none()
     }
 
     /// A number that is the same only as long as no gate has changed.

@@ -20,13 +20,14 @@
 //! A quota is locked under the read lock of the map. A split holds the write lock, recalls the allowances, and adds up the
 //! slots of each new shard. So no count goes to a record that is being replaced.
 
+use std::any::Any;
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::sync::Arc;
 
 use foldhash::fast::RandomState;
 
-use super::{Record, Routes, Routing, ShardMap, Span};
+use super::{Record, Router, Routes, Routing, ShardMap, Span};
 use crate::sync::shrink::shrink;
 use crate::sync::{AtomicU64, Mutex, Ordering};
 use crate::types::Key;
@@ -43,7 +44,7 @@ struct Counts {
     /// The slots that have an allowance.
     lent: Vec<u32>,
     /// With the pin of the key's name, by which its shard is found again.
-    by_key: Tally<Key, Option<Arc<str>>>,
+    by_key: Tally<Key, Option<Arc<dyn Any + Send + Sync>>>,
     by_bytes: Tally<Box<[u8]>, ()>,
 }
 
@@ -119,42 +120,11 @@ impl Routes {
         slot.is_some_and(Slot::count_fast)
     }
 
-    /// Counts one more lease of the key. False if its shard is full, or it has none. The node has a limit.
-    #[inline(never)]
-    pub(crate) fn count(&self, key: Key) -> bool {
-        self.count_fast(key) || self.count_over(key, 0)
-    }
-
-    /// The same, if the shard may go above its limit by so many leases.
-    #[inline(never)]
-    pub(crate) fn count_over(&self, key: Key, over: usize) -> bool {
-        let pin = || self.names.pin(key, None, (0, false), |_| true);
-        let pin = self.needs_name(key).then(pin).flatten();
-        let note = |counts: &mut Counts| counts.by_key.entry(key).or_insert((0, pin)).0 += 1;
-        self.at(key, None, |position| self.add(position, over, note)) == Some(true)
-    }
-
     /// Takes a lease of the key off the count, if its slot has an allowance.
     #[inline(always)]
     pub(crate) fn uncount_fast(&self, key: Key) -> bool {
         let slot = self.slot_count(self.routing.slot(key));
         slot.is_some_and(Slot::uncount_fast)
-    }
-
-    /// Takes a lease of the key off the count.
-    #[inline]
-    pub(crate) fn uncount(&self, key: Key) {
-        if !self.uncount_fast(key) {
-            self.uncount_slow(key);
-        }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn uncount_slow(&self, key: Key) {
-        self.at(key, None, |position| {
-            self.remove(position, |counts| take_off(&mut counts.by_key, &key));
-        });
     }
 
     /// Counts a lock that has no key, at a position as [`ShardMap::find`] takes it. A split leaves it with the shard of
@@ -234,9 +204,60 @@ impl Routes {
         counts.taken -= usize::from(is_freed);
     }
 
+    /// Recalls the allowances of the record's slots, and counts their leases anew.
+    fn add_up(&self, record: &Record) {
+        let slots = record.span.as_slots().into_iter().flatten();
+        let slots = slots.filter_map(|slot| self.slot_count(slot));
+        *record.quota.0.lock() = Counts {
+            taken: slots.map(|slot| slot.recall().1).sum(),
+            ..Counts::default()
+        };
+    }
+
+    /// Forgets what was counted in a shard that has no leases. The caller holds the write lock of the map.
+    pub(crate) fn clear_count(&self, record: &Record) {
+        let slots = record.span.as_slots().into_iter().flatten();
+        for slot in slots.filter_map(|slot| self.slot_count(slot)) {
+            slot.0.store(0, Ordering::Release);
+        }
+        *record.quota.0.lock() = Counts::default();
+    }
+}
+
+impl Router<'_> {
+    /// Counts one more lease of the key. False if its shard is full, or it has none. The node has a limit.
+    #[inline(never)]
+    pub(crate) fn count(self, key: Key) -> bool {
+        self.count_fast(key) || self.count_over(key, 0)
+    }
+
+    /// The same, if the shard may go above its limit by so many leases.
+    #[inline(never)]
+    pub(crate) fn count_over(self, key: Key, over: usize) -> bool {
+        let pin = self.needs_name(key).then(|| self.names.hold(key)).flatten();
+        let note = |counts: &mut Counts| counts.by_key.entry(key).or_insert((0, pin)).0 += 1;
+        self.at(key, None, |position| self.add(position, over, note)) == Some(true)
+    }
+
+    /// Takes a lease of the key off the count.
+    #[inline]
+    pub(crate) fn uncount(self, key: Key) {
+        if !self.uncount_fast(key) {
+            self.uncount_slow(key);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn uncount_slow(self, key: Key) {
+        self.at(key, None, |position| {
+            self.remove(position, |counts| take_off(&mut counts.by_key, &key));
+        });
+    }
+
     /// Moves the counts of the `old` records, which were within `whole` or reached into it, to those that have their
     /// keys now.
-    pub(crate) fn recount(&self, map: &ShardMap, whole: &Span, old: &[Record]) {
+    pub(crate) fn recount(self, map: &ShardMap, whole: &Span, old: &[Record]) {
         if self.limit.is_none() {
             return;
         }
@@ -261,25 +282,6 @@ impl Routes {
                 });
             }
         }
-    }
-
-    /// Recalls the allowances of the record's slots, and counts their leases anew.
-    fn add_up(&self, record: &Record) {
-        let slots = record.span.as_slots().into_iter().flatten();
-        let slots = slots.filter_map(|slot| self.slot_count(slot));
-        *record.quota.0.lock() = Counts {
-            taken: slots.map(|slot| slot.recall().1).sum(),
-            ..Counts::default()
-        };
-    }
-
-    /// Forgets what was counted in a shard that has no leases. The caller holds the write lock of the map.
-    pub(crate) fn clear_count(&self, record: &Record) {
-        let slots = record.span.as_slots().into_iter().flatten();
-        for slot in slots.filter_map(|slot| self.slot_count(slot)) {
-            slot.0.store(0, Ordering::Release);
-        }
-        *record.quota.0.lock() = Counts::default();
     }
 }
 

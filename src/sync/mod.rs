@@ -41,6 +41,11 @@ mod backend {
             self.0.load_full()
         }
 
+        /// The same for a moment, which leaves the shared count of references alone.
+        pub(crate) fn with<R>(&self, f: impl FnOnce(Option<&T>) -> R) -> R {
+            f(self.0.load().as_deref())
+        }
+
         pub(crate) fn is_some(&self) -> bool {
             self.0.load().is_some()
         }
@@ -126,6 +131,10 @@ mod modelled_backend {
 
         pub(crate) fn load(&self) -> Option<Arc<T>> {
             self.0.lock().clone()
+        }
+
+        pub(crate) fn with<R>(&self, f: impl FnOnce(Option<&T>) -> R) -> R {
+            f(self.load().as_deref())
         }
 
         pub(crate) fn is_some(&self) -> bool {

@@ -10,8 +10,8 @@
 use super::grant::Ask;
 use super::layout::Layout;
 use super::local::Local;
-use super::{Cell, Table};
-use crate::routing::{Gate, Routes, SlotGate};
+use super::{Cell, Given, Table};
+use crate::routing::{Gate, Router, Routes, SlotGate};
 use crate::sync::hint::unlikely;
 use crate::types::Key;
 
@@ -29,8 +29,8 @@ pub(crate) enum Checks<'r> {
     Inlined,
     /// The same, but the gate of a journal refuses it: for a lease whose end might not be noted (`changes.rs`).
     Unnoted,
-    /// Like `Inlined`, with a call or a lock if it takes one.
-    All,
+    /// Like `Inlined`, with a call or a lock if it takes one. Only such a grant labels its cell (rule P).
+    All(Given<'r>),
 }
 
 impl<L: Layout> Table<L> {
@@ -55,9 +55,8 @@ impl<L: Layout> Table<L> {
                 let notes = matches!(checks, Checks::Inlined);
                 self.pass(local, (ask, routes.fast_gate(ask.key)), counter, notes)?
             }
-            (Checks::All, Some(routes)) => {
-                unlikely();
-                let gate = self.gate_for(routes, local, ask.key, counter);
+            (Checks::All(given), Some(routes)) => {
+                let gate = self.gate_for(routes, local, (ask.key, given), counter);
                 gate.token(counter)
                     .or_else(|| self.pass_journal(local, (ask, gate), counter))?
             }
@@ -126,7 +125,12 @@ impl<L: Layout> Table<L> {
         match (checks, &self.routes) {
             (Checks::Ungated, _) | (_, None) => true,
             _ if !self.counts_leases => true,
-            (Checks::All, Some(routes)) => routes.count(key),
+            // Without a pin, the end of the lease would not find its shard.
+            (Checks::All(given), Some(routes))
+                if given == Given::Pinned || !routes.needs_name(key) =>
+            {
+                Router::new(routes, self).count(key)
+            }
             (_, Some(routes)) => routes.count_fast(key),
         }
     }
@@ -138,25 +142,55 @@ impl<L: Layout> Table<L> {
             None => Some(counter),
             Some(routes) => {
                 unlikely();
-                self.gate_for(routes, local, key, counter).token(counter)
+                self.gate_for(routes, local, (key, Given::Pinned), counter)
+                    .token(counter)
             }
         }
     }
 
     /// The gate for a grant of `key` with that counter.
-    #[inline(never)]
-    pub(super) fn gate_for(&self, routes: &Routes, local: &Local, key: Key, counter: u64) -> Gate {
+    #[inline(always)]
+    pub(crate) fn gate_for(
+        &self,
+        routes: &Routes,
+        local: &Local,
+        (key, given): (Key, Given<'_>),
+        counter: u64,
+    ) -> Gate {
         if routes.has_fast_gates {
             return routes.fast_gate(key).load();
         }
-        self.gate_for_slow(routes, local, key, counter)
+        // Before the gate is read: see `shard_index.rs`.
+        self.note_key(local, key, counter);
+        self.gate_by_name(routes, local, key, given)
+    }
+
+    /// The gate for a grant on a node without fast gates.
+    #[inline(always)]
+    pub(crate) fn gate_by_name(
+        &self,
+        routes: &Routes,
+        local: &Local,
+        key: Key,
+        given: Given<'_>,
+    ) -> Gate {
+        match given {
+            Given::Bytes(name) if routes.needs_name(key) => routes.gate_at(&local.ranges, name),
+            _ => self.gate_slow(routes, local, key, given == Given::Pinned),
+        }
     }
 
     #[inline(never)]
-    fn gate_for_slow(&self, routes: &Routes, local: &Local, key: Key, counter: u64) -> Gate {
-        // Before the gate is read: see `shard_index.rs`.
-        self.note_key(local, key, counter);
-        routes.thread_gate(&local.ranges, key)
+    fn gate_slow(&self, routes: &Routes, local: &Local, key: Key, is_pinned: bool) -> Gate {
+        if !routes.has_ranges() {
+            return routes.slow_gate(key);
+        }
+        let gate = |position: &[u8]| routes.gate_at(&local.ranges, position);
+        let found = match key.exact_bytes(&mut [0; 16]) {
+            Some(position) => Some(gate(position)),
+            None => is_pinned.then(|| self.with_only_name(key, gate)).flatten(),
+        };
+        found.unwrap_or_else(|| Gate::without_name(key))
     }
 
     /// Undoes a short grant whose CAS has failed. The thread keeps its place until it settles.
@@ -178,7 +212,7 @@ impl<L: Layout> Table<L> {
 
     #[inline(never)]
     fn uncount_key(&self, key: Key) {
-        if let Some(routes) = &self.routes {
+        if let Some(routes) = self.router() {
             routes.uncount(key);
         }
     }

@@ -71,7 +71,7 @@ impl Head {
     #[inline(always)]
     pub(crate) fn over(behind: Self, cell: u32, hash: u64) -> Self {
         debug_assert!(cell != 0 && cell <= CELL);
-        let hint = if behind == Self::EMPTY { ALONE } else { CLEAR };
+        let hint = std::hint::select_unpredictable(behind == Self::EMPTY, ALONE, CLEAR);
         Self((hash as u32 & FINGERPRINT) + hint + cell)
     }
 
@@ -111,7 +111,18 @@ impl Head {
     /// Whether the chain is one cell, and certainly not of the key with that hash.
     #[inline(always)]
     pub(crate) fn rules_out(self, hash: u64) -> bool {
-        self.is_alone() && !self.suggests(hash)
+        // With the flag on top, and the fingerprint at the bottom: the one is equal, and the other is not.
+        let differences = (self.0 ^ (hash as u32 & FINGERPRINT | ALONE)) & (FINGERPRINT | FLAG);
+        let bits = FINGERPRINT.count_ones();
+        differences.rotate_left(bits).wrapping_sub(1) < (1 << bits) - 1
+    }
+
+    /// The same, or the chain is empty. It takes no branch to tell.
+    #[inline(always)]
+    pub(crate) fn lacks(self, hash: u64) -> bool {
+        // An empty chain counts as one cell with the opposite fingerprint.
+        let opposite = Self(!(hash as u32) & FINGERPRINT | ALONE);
+        std::hint::select_unpredictable(self == Self::EMPTY, opposite, self).rules_out(hash)
     }
 }
 

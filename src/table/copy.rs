@@ -93,6 +93,10 @@ impl<L: Layout> Table<L> {
                 let (cell, key) = (self.cell(copy), source.key());
                 // Rule N.
                 self.notes.add(key);
+                // Rule P.
+                if !self.copy_label(key, at, copy) {
+                    out_of_memory();
+                }
                 let hash = self.hash(key);
                 let chain = &mut copies.chains[usize::from(hash & split != 0)];
                 if state.is_frozen() {
@@ -174,9 +178,7 @@ impl<L: Layout> Table<L> {
             .free
             .pop()
             .or_else(|| self.refill(local))
-            .unwrap_or_else(|| {
-                std::alloc::handle_alloc_error(std::alloc::Layout::new::<[u64; cell::CELL_WORDS]>())
-            })
+            .unwrap_or_else(|| out_of_memory())
     }
 
     /// Frees a chain that this thread alone may free, since its CAS has taken the chain out of use.
@@ -244,6 +246,11 @@ impl<L: Layout> Table<L> {
             drop(old);
         }
     }
+}
+
+#[cold]
+fn out_of_memory() -> ! {
+    std::alloc::handle_alloc_error(std::alloc::Layout::new::<[u64; cell::CELL_WORDS]>())
 }
 
 /// What a thread has in hand while it makes copies.

@@ -2,7 +2,7 @@
 //!
 //! There are three ways, tried in this order:
 //!
-//! 1. [`grant_fast`](Table::grant_fast): the bucket is empty: one CAS. Or its first cell is the key's: the
+//! 1. [`grant_fast`](Table::grant_fast): the bucket is empty, or has one lease of another key: one CAS. Or its first cell is the key's: the
 //!    refusal. No walk.
 //! 2. [`grant_chain`](Table::grant_chain): the bucket holds a few leases and no mark of the key. A short
 //!    walk, one CAS; or the refusal, if one of them is the key's. For leases that are not exclusive, this is
@@ -24,7 +24,7 @@ use super::array::Bucket;
 use super::cell::{Cell, Contents, DEAD, EXCLUSIVE, KILLED_EXPIRED, Stamp, State, has_room_for};
 use super::layout::Layout;
 use super::local::{Local, Moved};
-use super::{BucketWord, Checks, Handle, Head, MAX_TOKEN, Table, WALK_CHECK};
+use super::{BucketWord, Checks, Given, Handle, Head, MAX_TOKEN, Table, WALK_CHECK};
 use crate::routing::NoToken;
 use crate::sync::Ordering;
 use crate::sync::failpoint::failpoint;
@@ -172,7 +172,7 @@ pub(super) enum Walk<L: Layout> {
 }
 
 impl<L: Layout> Table<L> {
-    /// Grants a lease in an empty bucket, if the thread has a free cell and no other thread interferes. Refuses an
+    /// Grants a lease in a bucket whose word rules out the key, if the thread has a free cell and no other thread interferes. Refuses an
     /// exclusive one, if the first cell is the only lease of the key and its deadline `is_live`.
     ///
     /// Both functions get the `Local`, so that what they read there takes no register before it is needed.
@@ -192,8 +192,13 @@ impl<L: Layout> Table<L> {
             checks,
             #[inline(always)]
             |local, bucket, word| {
-                if word.is_empty() {
-                    return Ok(Head::EMPTY);
+                // Beside many leases the second case is frequent, and a branch between the two often mispredicted.
+                if matches!(checks, Checks::Ungated) {
+                    if word.is_empty() {
+                        return Ok(Head::EMPTY);
+                    }
+                } else if word.head().lacks(ask.hash) {
+                    return Ok(word.head());
                 }
                 // The fingerprint is known a cache miss earlier than the key, and so is a wrong guess of the processor.
                 if ask.mode == Mode::Exclusive
@@ -209,19 +214,19 @@ impl<L: Layout> Table<L> {
         )
     }
 
-    /// The same without the refusal. `None` if the case is not that simple; then nothing has happened.
+    /// The same in an empty bucket, and without the refusal. `None` if the case is not that simple; then nothing has happened.
     #[inline(always)]
     pub(crate) fn grant_if_empty(
         &self,
         local: &mut Local,
-        ask: &Ask,
+        (ask, checks): (&Ask, Checks<'_>),
         stamp: &Stamp,
     ) -> Option<Granted> {
         self.grant_with(
             local,
             ask,
             |_| *stamp,
-            Checks::Unnoted,
+            checks,
             |_, _, word| word.is_empty().then_some(Head::EMPTY).ok_or(None),
         )
         .granted()
@@ -247,6 +252,13 @@ impl<L: Layout> Table<L> {
             Err(Some(held)) => return ChainGrant::Held(held),
             Err(None) => return ChainGrant::Neither,
         };
+        if let Checks::All(given) = checks
+            && self.has_names()
+            && !(local.free.peek()).is_some_and(|new| self.label(local, new, ask.key, given))
+        {
+            return ChainGrant::Neither;
+        }
+        debug_assert!(matches!(checks, Checks::All(_)) || !self.labels_all());
         let version = word.version() + 1;
         // Rule N: after the load of the bucket.
         let Some(token) = self.admit(local, (ask, checks), (version, array.base + version)) else {
@@ -283,7 +295,7 @@ impl<L: Layout> Table<L> {
     pub(crate) fn grant_chain(
         &self,
         local: &mut Local,
-        ask: &Ask,
+        (ask, given): (&Ask, Given<'_>),
         stamp: impl Fn(&Local) -> Stamp,
         is_live: impl Fn(u64) -> bool,
     ) -> ChainGrant<'_> {
@@ -291,7 +303,7 @@ impl<L: Layout> Table<L> {
             local,
             ask,
             stamp,
-            Checks::All,
+            Checks::All(given),
             #[inline(always)]
             |_, bucket, word| {
                 self.walk_short::<false>(word, ask, |at, cell, state| {
@@ -324,7 +336,7 @@ impl<L: Layout> Table<L> {
         }
         let (mut keep, mut at, mut dead) = (word.head(), word.head(), 0);
         // Rule M: the last cell is not read if it is of another key. Behind sharers it seldom is.
-        if at.rules_out(ask.hash) {
+        if at.lacks(ask.hash) {
             return Ok(keep);
         }
         for _ in 0..if BESIDE { MOST_CELLS } else { FEW } {
@@ -383,6 +395,9 @@ impl<L: Layout> Table<L> {
                 continue;
             };
             let token = self.token(local, version, ask)?;
+            if !self.label(local, new, ask.key, Given::Pinned) {
+                return Err(self.unlabelled(ask.key));
+            }
             let cell = self.cell(new);
             debug_assert!(has_room_for(ask.mode));
             let state = cell.prepare::<L>(&ask.contents(token), room.keep);
@@ -516,10 +531,21 @@ impl<L: Layout> Table<L> {
             return Ok(if self.exact { ask.at_least } else { counter });
         };
         // Rule N: after the load of the bucket.
-        let gate = self.gate_for(routes, local, ask.key, counter).noting();
+        let gate = self
+            .gate_for(routes, local, (ask.key, Given::Pinned), counter)
+            .noting();
         let token = gate.token(counter);
         let token = token.filter(|&token| token >= ask.at_least);
         token.ok_or_else(|| Refused::Gate(gate.no_token()))
+    }
+
+    /// Why a cell of the key has got no label.
+    #[cold]
+    pub(super) fn unlabelled(&self, key: Key) -> Refused {
+        if self.needs_name(key) && self.with_name(key, |_| ()).is_none() {
+            return Refused::Gate(NoToken::Nameless);
+        }
+        Refused::NoCell
     }
 
     #[cold]

@@ -104,7 +104,7 @@ impl<L: Layout> Table<L> {
         reason: u64,
     ) -> bool {
         debug_assert!(state.is_lease());
-        let killed = state.with_tag(reason);
+        let (killed, granted) = (state.with_tag(reason), self.granted_for_report(at));
         // Publishes: the lease is over, for this reason. If a renewal comes first, the deadline in the state differs
         // and this fails; if this does, the renewal fails. The same holds for a downgrade, for a freeze, which would
         // have the lease live on as a copy, and for another kill. The loser has changed nothing, and its caller looks
@@ -118,7 +118,7 @@ impl<L: Layout> Table<L> {
         if reason == KILLED_EXPIRED {
             self.keep_expired(contents);
         }
-        let note = || LeaseEnd::new(contents, hash, Self::loss(killed));
+        let note = || LeaseEnd::new(contents, hash, Self::loss(killed)).granted_at(granted);
         let unfinished = guard(&mut *local, |local| {
             self.finish_kill(local, hash, (at, cell), killed, contents);
             local.lease_ends.push(note());

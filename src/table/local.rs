@@ -4,13 +4,14 @@
 //! starts at a cache line of its own: with the free lists of two threads on one line, a grant and release
 //! took a third longer.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use super::array::Array;
 use super::cell::{Contents, Stamp};
 use super::changes::Notes;
 use super::loan::Loan;
+use super::names::{Pin, UNKNOWN_TIME};
 use super::timer::Due;
 use crate::routing::LastIndex;
 use crate::sync::{Arc, AtomicU64, Ordering};
@@ -244,6 +245,8 @@ pub(crate) struct LeaseEnd {
     pub(crate) deadline: u64,
     pub(crate) mode: ModeBits,
     pub(crate) loss: Loss,
+    /// When it was granted, if that is reported.
+    pub(crate) granted: u64,
     /// The observers of the manager have been told.
     pub(crate) told: bool,
 }
@@ -266,8 +269,15 @@ impl LeaseEnd {
             deadline,
             mode,
             loss,
+            granted: UNKNOWN_TIME,
             told: false,
         }
+    }
+
+    #[inline(always)]
+    pub(super) fn granted_at(self, granted: Option<u64>) -> Self {
+        let granted = granted.unwrap_or(UNKNOWN_TIME);
+        Self { granted, ..self }
     }
 }
 
@@ -295,6 +305,10 @@ pub(crate) struct Local {
     pub(crate) last: LastStamp,
     /// The clock's tick, as read at the start of the operation under way.
     pub(crate) now: u64,
+    /// That reading itself.
+    pub(crate) reading: u64,
+    /// Of the last name that was too long for the label that this thread wrote.
+    pub(super) last_pin: RefCell<Option<Pin>>,
     /// Cells that this operation has published, and that have to be registered in the wheel.
     pub(crate) moved: Vec<Moved>,
     /// Leases that this operation has ended: of keys that have a queue, or of all keys if it is `observed`.
@@ -329,6 +343,12 @@ impl Local {
         self.array = newest;
         self.bound.set(0);
         self.last = LastStamp::default();
+    }
+
+    /// The reading of the clock for the grant under way, on a short path or any other.
+    #[inline(always)]
+    pub(super) fn latest_reading(&self) -> u64 {
+        self.reading.max(self.last.now)
     }
 
     /// Whether the operation has left something to do after it.
@@ -369,6 +389,8 @@ impl Local {
 
             last: LastStamp::default(),
             now: 0,
+            reading: 0,
+            last_pin: RefCell::default(),
             moved: Vec::new(),
             lease_ends: Vec::new(),
             due: Vec::new(),

@@ -42,7 +42,7 @@ use super::cell::{DEAD, EXCLUSIVE, KILLED_EXPIRED, MARK, State};
 use super::grant::{Ask, DEAD_ALLOWED, Refused};
 use super::layout::Layout;
 use super::local::Local;
-use super::{BucketWord, Due, LeaseEnd, Table, WALK_CHECK};
+use super::{BucketWord, Checks, Due, Given, LeaseEnd, Table, WALK_CHECK};
 use crate::Key;
 
 /// The result of a request for a mark.
@@ -97,7 +97,11 @@ impl<L: Layout> Table<L> {
                     return Marked::Full;
                 }
             };
-            // The lease may be killed before the CAS, and its key leave the index.
+            // The lease may be killed before the CAS, and its key leave the index. Its label stays while it is linked.
+            if !self.copy_label(key, found.cell, new) {
+                self.return_unused(local, new);
+                return Marked::Full;
+            }
             self.note_key(local, key, local.array.base + version);
             self.cell(new).prepare_mark::<L>(key, version, word.head());
             let bucket = local.array.bucket(hash);
@@ -141,6 +145,10 @@ impl<L: Layout> Table<L> {
                     return Marked::Full;
                 }
             };
+            if !self.label(local, new, ask.key, Given::Pinned) {
+                self.return_unused(local, new);
+                return Marked::Full;
+            }
             self.note_key(local, ask.key, local.array.base + version);
             self.cell(new)
                 .prepare_mark::<L>(ask.key, version, room.keep);
@@ -267,6 +275,24 @@ impl<L: Layout> Table<L> {
         bucket.change(word, raised).then_some(token)
     }
 
+    /// A token for a lease in a lane of the key's queue, which knows that no lease is in its way. `None` if the case is not that
+    /// simple. The table has no limit on leases.
+    #[inline(always)]
+    pub(crate) fn issue_in_lane(&self, local: &Local, ask: &Ask, given: Given<'_>) -> Option<u64> {
+        let (array, checks) = (&*local.array, Checks::All(given));
+        let bucket = array.bucket(ask.hash);
+        loop {
+            let word = Some(bucket.load::<L>()).filter(|word| word.is_normal())?;
+            let version = word.version() + 1;
+            // Rule N: after the load of the bucket.
+            let token = self.admit(local, (ask, checks), (version, array.base + version))?;
+            // Publishes the token, as in `issue`. It races with the other lanes, and with a sweep that has closed the gate.
+            if bucket.change(word, BucketWord::<L>::new(version, word.head())) {
+                return Some(token);
+            }
+        }
+    }
+
     /// A token for a lease that the queue holds, greater than every one before. With `mark`, the same CAS
     /// puts the mark. The caller holds the queue's lock, and knows whether the mark stands.
     ///
@@ -294,6 +320,9 @@ impl<L: Layout> Table<L> {
                 Head::plain(new)
             };
             let token = self.token(local, version, ask)?;
+            if new != 0 && !self.label(local, new, ask.key, Given::Pinned) {
+                return Err(self.unlabelled(ask.key));
+            }
             let bucket = local.array.bucket(ask.hash);
             // Publishes the version, and so the token: no later grant of the key gets it or a lower one. If any other
             // change of the bucket comes first, this fails, and the chain is walked again: there may be a lease of the

@@ -64,6 +64,7 @@
 //! | M | Hints in the bucket's word spare a grant and an end the walk | `bucket.rs` |
 //! | N | On a node, a grant reads its key's gate between the load of the bucket and the CAS; a sweep stops those under way | `sweep.rs`, `shard_index.rs` |
 //! | O | In a shard with a journal, a thread notes the key of each change, but for a release by rule G | `changes.rs` |
+//! | P | The name of a key is in the label of each of its cells, which is written and read like the cell | `names/` |
 //!
 //! `docs/architecture.md` defines all of them in full. The protocol is model-checked: `tests/model`.
 //!
@@ -102,6 +103,7 @@ mod lookup;
 #[cfg(all(test, tenure_loom))]
 mod loom_models;
 mod mark;
+mod names;
 mod raise;
 mod release;
 mod renew;
@@ -133,6 +135,7 @@ pub(crate) use self::loan::LENT_AT_ONCE;
 pub(crate) use self::local::{Counters, LastStamp, LeaseEnd, Local, Moved};
 pub(crate) use self::lookup::{Collected, Found};
 pub(crate) use self::mark::Marked;
+pub(crate) use self::names::{Given, Pin, REPORTS_ENDS, UNKNOWN_TIME};
 pub(crate) use self::raise::Unraised;
 pub(crate) use self::release::Ended;
 pub(crate) use self::renew::{Unrenewed, Wanted};
@@ -160,7 +163,7 @@ const WALK_CHECK: usize = 32;
 /// | in the table | low bits of the key's hash, head | the state of the cell |
 /// | a permit in the table | the number of permits of the key, low bits of the hash, head | the same |
 /// | a session's lease in the table | the kind of its mode, low bits of the hash, head | the same, with a tag that no cell has |
-/// | held by the key's queue | a code of the guard's (its mode), 0 | `u64::MAX` less the number of the entry |
+/// | held by the key's queue | its seat if it has one, the code of its mode, 0 | `u64::MAX` less the number of the entry |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Handle {
     /// `[low bits of the key's hash, or code : 32 | head, or 0 : 32]`. The [`Head`] names the cell, and has the hint
@@ -208,6 +211,20 @@ impl Handle {
         }
     }
 
+    /// The same for a lease that is no permit, in that seat of a lane (`queue/lanes.rs`). No seat is 0.
+    #[inline(always)]
+    pub(crate) fn with_seat(mut self, seat: u32) -> Self {
+        self.place |= u64::from(seat) << SEAT_SHIFT;
+        self
+    }
+
+    /// That seat, if a queue holds the lease.
+    #[inline(always)]
+    pub(crate) fn seat(self) -> Option<u32> {
+        let is_permit = matches!(Mode::from_code(self.queued_code()?), Mode::Permit { .. });
+        Some((self.place >> SEAT_SHIFT) as u32).filter(|&seat| seat != 0 && !is_permit)
+    }
+
     /// The number of the entry that this handle's guard belongs to. A plain lease has only the first one.
     pub(crate) fn entry(self) -> u64 {
         match self.cell() {
@@ -252,6 +269,9 @@ impl Handle {
         State::from_raw(self.state)
     }
 }
+
+/// A seat is above the code of a mode in a handle.
+const SEAT_SHIFT: u32 = 32 + 5;
 
 /// The number of the first entry of a lease.
 pub(crate) const FIRST_ENTRY: u64 = 0;
@@ -309,6 +329,7 @@ pub(crate) struct Table<L: Layout> {
     pub(crate) counts_leases: bool,
     /// The engine has a limit on its leases (`loan.rs`).
     needs_places: bool,
+    names: Option<Box<names::Names<L>>>,
     notes: sweep::Notes,
     changes: changes::Changes,
     shard_index: Option<Box<shard_index::ShardIndex>>,
@@ -334,6 +355,7 @@ impl<L: Layout> Table<L> {
             routes: None,
             counts_leases: false,
             needs_places: false,
+            names: None,
             notes: sweep::Notes::new(),
             changes: changes::Changes::default(),
             shard_index: None,
@@ -372,11 +394,7 @@ impl<L: Layout> Table<L> {
     #[inline]
     pub(crate) fn keep_expired(&self, lease: &Contents) {
         // Of an exported lease, only the copy has expired.
-        let is_exported = || {
-            self.routes
-                .as_ref()
-                .is_some_and(|it| it.is_exported(lease.key))
-        };
+        let is_exported = || self.router().is_some_and(|it| it.is_exported(lease.key));
         if let Some(expired) = self.expired.as_ref().filter(|_| !is_exported()) {
             expired.lock().push(*lease);
         }
@@ -394,11 +412,13 @@ impl<L: Layout> Table<L> {
         self.slab.used() as usize - 1
     }
 
-    /// Bytes of the arrays, of all cells that were ever used, and of the index by shard.
+    /// Bytes of the arrays, of all cells that were ever used with their labels, and of the index by shard.
     pub(crate) fn memory(&self) -> usize {
         let newest = self.newest();
         let parent = newest.parent.load().map_or(0, |parent| parent.len());
         let words = newest.len() + parent + self.slab.used() as usize * cell::CELL_WORDS;
-        words * size_of::<u64>() + self.shard_index.as_ref().map_or(0, |it| it.memory())
+        words * size_of::<u64>()
+            + self.names_memory()
+            + self.shard_index.as_ref().map_or(0, |it| it.memory())
     }
 }

@@ -205,7 +205,8 @@ impl<L: Layout> Table<L> {
             return None;
         }
 
-        let note = || LeaseEnd::new(lease, hash, Loss::Released);
+        let granted = self.granted_for_report(at);
+        let note = || LeaseEnd::new(lease, hash, Loss::Released).granted_at(granted);
         let report = |local: &mut Local| {
             let taken = self.retire(local, (at, cell), state);
             if next != keep {

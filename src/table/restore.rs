@@ -15,7 +15,7 @@ use super::cell::{Cell, Contents};
 use super::grant::{Granted, Refused};
 use super::layout::Layout;
 use super::local::Local;
-use super::{BucketWord, Handle, MAX_TOKEN, Table};
+use super::{BucketWord, Handle, MAX_TOKEN, Table, UNKNOWN_TIME};
 use crate::Key;
 use crate::sync::{Arc, SharedArc};
 
@@ -80,6 +80,10 @@ impl<L: Layout> Table<L> {
     ) -> Result<(u32, R), Refused> {
         let free = local.free.pop().or_else(|| self.cell_for_grant(local));
         let new = free.ok_or(Refused::NoCell)?;
+        if !self.label_slow(local, new, key, UNKNOWN_TIME) {
+            self.return_unused(local, new);
+            return Err(self.unlabelled(key));
+        }
         loop {
             let word = local.array.bucket(hash).load::<L>();
             if !word.is_normal() {

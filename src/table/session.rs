@@ -22,7 +22,7 @@ use super::cell::{
 use super::grant::{Ask, Granted};
 use super::layout::Layout;
 use super::local::Local;
-use super::{BucketWord, Checks, Contents, Handle, Head, Table};
+use super::{BucketWord, Checks, Contents, Given, Handle, Head, Table};
 use crate::types::{Key, Mode, ModeBits};
 
 /// The widths of what the cell has in place of an owner: `[number of the session : 40 | place in its book : 21 | kind of the
@@ -113,7 +113,8 @@ impl<L: Layout> Table<L> {
             mode: Mode::Exclusive,
             ..*ask
         };
-        let granted = match self.grant_if_empty(local, &alone, &stamp) {
+        let unlabelled = || self.grant_if_empty(local, (&alone, Checks::Unnoted), &stamp);
+        let granted = match (!self.labels_all()).then(unlabelled).flatten() {
             Some(granted) => granted,
             None => self.grant_in_chain(local, alone, stamp)?,
         };
@@ -127,12 +128,12 @@ impl<L: Layout> Table<L> {
     #[inline(never)]
     fn grant_in_chain(&self, local: &mut Local, ask: Ask, stamp: Stamp) -> Option<Granted> {
         // A journal would not hear of its end. With fast gates, the others take the short way too.
-        let checks = if self.has_journals() {
-            Checks::Unnoted
-        } else {
-            Checks::All
+        let checks = match (self.has_journals(), self.labels_all()) {
+            (false, _) => Checks::All(Given::Pinned),
+            (true, false) => Checks::Unnoted,
+            (true, true) => return None,
         };
-        self.grant_beside_by(local, (&ask, checks), &stamp, |_| true)
+        self.grant_beside(local, (&ask, checks), &stamp, |_| true, || true)
     }
 
     /// Who has the lease that stands where the handle points. The answer counts only if the lease still stands

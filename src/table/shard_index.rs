@@ -40,7 +40,7 @@ use crossbeam_utils::CachePadded;
 use super::Table;
 use super::layout::Layout;
 use super::local::Local;
-use crate::routing::{Routes, Span};
+use crate::routing::{Router, Span};
 use crate::sync::shrink::{Round, shrinks};
 use crate::sync::{MODELLED, Mutex};
 use crate::types::{Interval, Key, Point};
@@ -104,8 +104,8 @@ fn bounds_of(span: &Span) -> (Sorted, Sorted) {
 
 impl<L: Layout> Table<L> {
     #[inline(always)]
-    fn indexed(&self) -> Option<(&ShardIndex, &Routes)> {
-        self.shard_index.as_deref().zip(self.routes.as_ref())
+    fn indexed(&self) -> Option<(&ShardIndex, Router<'_>)> {
+        self.shard_index.as_deref().zip(self.router())
     }
 
     /// Notes a key that is about to get a cell, by a CAS that gives its bucket that counter.
@@ -130,7 +130,7 @@ impl<L: Layout> Table<L> {
     }
 
     #[cold]
-    fn settle_notes(&self, local: &Local, routes: &Routes, stripe: &mut Stripe) {
+    fn settle_notes(&self, local: &Local, routes: Router<'_>, stripe: &mut Stripe) {
         let (sorted, mut added) = (&mut stripe.sorted, 0);
         stripe.noted.retain(|&note| {
             if !self.decide(local, note) {

@@ -21,26 +21,15 @@ use crate::types::{Key, Mode, are_compatible};
 impl<L: Layout> Table<L> {
     /// Grants a lease where the key has no mark, and those of its leases that there are
     /// are live and may stand beside the new one. `None` if the case is not that simple; then nothing
-    /// has happened.
+    /// has happened. The same holds if the key has leases, and `may_join` says no.
     #[inline(always)]
     pub(crate) fn grant_beside(
-        &self,
-        local: &mut Local,
-        ask: &Ask,
-        stamp: &Stamp,
-        is_live: impl Fn(u64) -> bool,
-    ) -> Option<Granted> {
-        self.grant_beside_by(local, (ask, Checks::All), stamp, is_live)
-    }
-
-    /// The same with those checks.
-    #[inline(always)]
-    pub(super) fn grant_beside_by(
         &self,
         local: &mut Local,
         (ask, checks): (&Ask, Checks<'_>),
         stamp: &Stamp,
         is_live: impl Fn(u64) -> bool,
+        may_join: impl FnOnce() -> bool,
     ) -> Option<Granted> {
         let (mut first, mut keep) = (0, 0);
         let granted = self
@@ -51,13 +40,17 @@ impl<L: Layout> Table<L> {
                 checks,
                 |_, _, word| {
                     let (kind, mut sharers) = (ask.mode.kind(), 0);
-                    let kept = self.walk_short::<true>(word, ask, |_, cell, state| {
+                    let kept = self.walk_short::<true>(word, ask, |at, cell, state| {
                         sharers += 1;
                         let fits = are_compatible(kind, state.kind())
-                            && is_live(state.deadline(cell.era()));
+                            && is_live(state.deadline(cell.era()))
+                            && (sharers > 1 || self.has_same_name(at, ask.key, checks));
                         fits.then_some(()).ok_or(None)
                     })?;
-                    if sharers >= MOST_SHARERS || ask.is_one_too_many(sharers) {
+                    if sharers >= MOST_SHARERS
+                        || ask.is_one_too_many(sharers)
+                        || sharers > 0 && !may_join()
+                    {
                         return Err(None);
                     }
                     (first, keep) = (word.cell(), kept.cell());

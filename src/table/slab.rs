@@ -162,7 +162,7 @@ impl<L: Layout> Slab<L> {
     }
 
     /// Makes sure of the chunks up to the one of `index` (a batch spans at most two).
-    fn ensure(&self, index: u32) -> bool {
+    pub(super) fn ensure(&self, index: u32) -> bool {
         let last = index.ilog2() as usize;
         (last.saturating_sub(1)..=last).all(|level| {
             let place = &self.chunks[chunk_of(1 << level)];
@@ -183,12 +183,12 @@ impl<L: Layout> Slab<L> {
         self.fresh.load(Ordering::Relaxed)
     }
 
-    /// Shows all cells that were ever used to `look`, in the order of their memory.
+    /// Shows all cells that were ever used to `look`, with their indices, in the order of their memory.
     #[inline(always)]
-    pub(super) fn for_each(&self, mut look: impl FnMut(Cell<'_>)) {
+    pub(super) fn for_each(&self, mut look: impl FnMut(u32, Cell<'_>)) {
         let used = self.used() as usize;
-        for line in self.first.iter().take(used).skip(1) {
-            look(Cell(&line.0));
+        for (at, line) in (0..).zip(&*self.first).take(used).skip(1) {
+            look(at, Cell(&line.0));
         }
         for first in (FIRST.ilog2()..L::CELL_BITS).map(|level| 1_u32 << level) {
             let Some(chunk) = self.chunks[chunk_of(first)].get() else {
@@ -201,7 +201,7 @@ impl<L: Layout> Slab<L> {
                 if let Some(ahead) = cells.get(at + AHEAD) {
                     Cell(ahead).prefetch();
                 }
-                look(Cell(cell));
+                look(first + at as u32, Cell(cell));
             }
         }
     }

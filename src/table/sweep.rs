@@ -165,7 +165,8 @@ impl<L: Layout> Table<L> {
         Ok(())
     }
 
-    /// Runs `sweep`, and then returns the keys with a lease or a mark that `is_meant` picks. Some may come several
+    /// Runs `sweep`, and then returns the keys with a lease or a mark that `is_meant` picks. It gets the name of a key that needs one, if that
+    /// is at hand. Some may come several
     /// times, or have none. One thread at a time scans.
     ///
     /// If `sweep` sweeps nothing, a lease is missed whose copy was under way at the start.
@@ -173,7 +174,7 @@ impl<L: Layout> Table<L> {
     pub(crate) fn scan_keys<E>(
         &self,
         sweep: impl FnOnce() -> Result<(), E>,
-        is_meant: impl Fn(Key) -> bool,
+        is_meant: impl Fn(Key, Option<&[u8]>) -> bool,
     ) -> Result<Vec<Key>, E> {
         self.notes.is_wanted.store(true, Ordering::SeqCst);
         let notes = guard(&self.notes, |it| {
@@ -185,15 +186,22 @@ impl<L: Layout> Table<L> {
         _ = keys.try_reserve_exact(self.cells());
         self.slab.for_each(
             #[inline(always)]
-            |cell| {
-                if is_meant(cell.key()) && cell.state::<L>().is_kept() {
-                    keys.push(cell.key());
+            |at, cell| {
+                let (key, is_kept) = (cell.key(), || cell.state::<L>().is_kept());
+                let is_found = if self.needs_name(key) {
+                    let by_name = |name: &[u8]| is_meant(key, Some(name));
+                    is_kept() && self.with_name_in(at, key, by_name) == Some(true)
+                } else {
+                    is_meant(key, None) && is_kept()
+                };
+                if is_found {
+                    keys.push(key);
                 }
             },
         );
         drop(notes);
         let copied = std::mem::take(&mut *self.notes.keys.lock());
-        keys.extend(copied.into_iter().filter(|&key| is_meant(key)));
+        keys.extend(copied.into_iter().filter(|&key| is_meant(key, None)));
         Ok(keys)
     }
 }

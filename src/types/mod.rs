@@ -13,7 +13,7 @@ mod victim;
 pub use self::holder_id::HolderId;
 pub(crate) use self::interval::{Interval, Point};
 pub(crate) use self::key::{BucketHasher, MAX_SLOTS};
-pub use self::key::{HashSeed, Key, RowKey, ToKey};
+pub use self::key::{HashSeed, Key, KeyHash, RowKey, ToKey};
 pub use self::loss::Loss;
 pub use self::mode::Mode;
 pub(crate) use self::mode::{KINDS, MAX_PERMITS, ModeBits, are_compatible};

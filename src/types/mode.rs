@@ -122,7 +122,13 @@ impl Mode {
         }
     }
 
-    /// In 32 bits, for a guard.
+    /// Whether it is one of the two modes that exclude no other intention.
+    #[inline(always)]
+    pub(crate) const fn is_intention(self) -> bool {
+        matches!(self, Self::IntentionShared | Self::IntentionExclusive)
+    }
+
+    /// In 32 bits, for a guard. All but those of permits fit into the lowest five.
     pub(crate) fn code(self) -> u64 {
         match self {
             Self::Permit { of } => PERMIT | u64::from(of) << 2,
@@ -134,7 +140,8 @@ impl Mode {
     pub(crate) fn from_code(code: u64) -> Self {
         let rest = code >> 2;
         match code & 3 {
-            3 => Self::of_kind(rest, 0),
+            // A handle may have more above it.
+            3 => Self::of_kind(rest & 7, 0),
             kind => Self::of_kind(kind, rest as u32),
         }
     }

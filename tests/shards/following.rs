@@ -536,3 +536,20 @@ fn a_range_that_has_lost_one_piece_frees_the_other() {
     assert_eq!(transaction.commit().unwrap_err().remedy(), Remedy::Over);
     assert_eq!(net.lens(), [0; 3]);
 }
+
+#[test]
+fn the_intention_locks_of_a_busy_table_move_and_are_released_on_the_next_node() {
+    for (net, shard) in nets() {
+        let lock = |owner: u64| {
+            let mut transaction = net[0].transaction(owner, TTL);
+            transaction.try_lock(LONG_NAME, Mode::IntentionExclusive)?;
+            Ok(transaction)
+        };
+        let crowd: Vec<_> = (0..30).map(lock).collect::<Result<_, _>>().unwrap();
+        net.hand_over(&shard, 0, 1);
+        assert!(matches!(lock(99), Err(AcquireError::NotServed { .. })));
+        assert_eq!(net.lens(), [0, 30, 0]);
+        assert!(crowd.into_iter().all(|it| it.commit().is_ok()));
+        assert_eq!(net.lens(), [0; 3]);
+    }
+}

@@ -9,7 +9,7 @@ mod following;
 mod frozen;
 mod index;
 mod journal;
-
+mod key_hash;
 mod limits;
 mod losses;
 mod names;

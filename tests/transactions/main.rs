@@ -1,6 +1,7 @@
 //! Transactions: their life, their locks on keys, positions and ranges, and their deadlocks.
 
 mod across;
+mod busy_tables;
 mod crowds;
 mod cycles;
 mod edges;

@@ -15,10 +15,7 @@ use tenure::{
     Transaction,
 };
 
-use crate::nodes::{self, Numbers, OWNER, TTL, released, shard_of};
-
-/// The slots of a node.
-pub(crate) const SHARDS: u32 = 256;
+use crate::nodes::{self, Meter, OWNER, SHARDS, TTL, released, shard_of};
 
 /// The limits of [`Call::Limited`]. No run comes near them.
 pub(crate) const MAX_KEYS: usize = 100_000;
@@ -69,17 +66,6 @@ pub(crate) enum Call {
     Introspection,
     /// A session is opened, takes leases in [`SESSION_MODES`], and is closed.
     Session,
-}
-
-/// Repeats an operation, and measures it.
-pub(crate) trait Meter {
-    type Reading;
-
-    /// Random numbers for the keys.
-    fn numbers(&self) -> Numbers;
-
-    /// The operation says whether it succeeded.
-    fn repeat(self, operation: impl FnMut() -> bool) -> Self::Reading;
 }
 
 /// A manager or a node. On a node, the random number `at` chooses the shard.

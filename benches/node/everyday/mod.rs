@@ -3,23 +3,20 @@
 mod calls;
 mod peers;
 
-use std::time::Duration;
-
 use tenure::{LockManager, Node};
-use tenure_benches::measure::{Budget, Kind, Lane, Sample, Seat, interleave};
+use tenure_benches::measure::{Kind, Lane};
 
-use crate::nodes::Numbers;
 use crate::plan::Target::{self, AtLeast};
 use crate::plan::{Plan, Table};
-use crate::rounds::Calm;
-use calls::{Call, Locks, Meter};
+use crate::rounds::{self, COLUMNS, geometric_mean};
+use calls::{Call, Locks};
 
 /// A name, a call, and the target for the peer's time over that of `tenure`.
 type Row = (&'static str, Call, Target);
 
 /// The rows of the geometric mean.
 const HEADLINE: [Row; 18] = [
-    ("try_acquire, integer key", Call::TryAcquire, AtLeast(1.3)),
+    ("try_acquire, integer key", Call::TryAcquire, AtLeast(1.8)),
     ("text key of 12 bytes", Call::Text(12), AtLeast(1.3)),
     ("text key of 40 bytes", Call::Text(40), AtLeast(1.3)),
     ("text key of 120 bytes", Call::Text(120), AtLeast(1.3)),
@@ -34,7 +31,7 @@ const HEADLINE: [Row; 18] = [
     (
         "IX beside 64 others, and 3 rows",
         Call::Intention,
-        AtLeast(0.7),
+        AtLeast(0.8),
     ),
     ("key (u32, u64), a tuple", Call::Tuple, AtLeast(1.2)),
     ("key of 16 bytes, a slice", Call::Bytes, AtLeast(1.2)),
@@ -47,7 +44,7 @@ const HEADLINE: [Row; 18] = [
     ),
     ("reentrant, first entry", Call::Reentrant, AtLeast(1.0)),
     ("auto_renew", Call::AutoRenew, AtLeast(0.5)),
-    ("introspection", Call::Introspection, AtLeast(0.5)),
+    ("introspection", Call::Introspection, AtLeast(0.6)),
     (
         "session of 7 S and 3 X; peer: lock-db",
         Call::Session,
@@ -69,10 +66,8 @@ const VARIANTS: [Row; 4] = [
 const SIZES: [Row; 3] = [
     ("2 locks", Call::Lock(2), Target::None),
     ("10 locks", Call::Lock(10), Target::None),
-    ("100 locks", Call::Lock(100), Target::None),
+    ("100 locks", Call::Lock(100), AtLeast(0.8)),
 ];
-
-const COLUMNS: [&str; 3] = ["tenure, ns", "peer, ns", "ratio"];
 
 pub(crate) fn run(plan: &Plan) {
     headline::<LockManager, false>(plan, "everyday, manager");
@@ -88,9 +83,8 @@ fn headline<L: Locks + 'static, const SHARDED: bool>(plan: &Plan, name: &str) {
     let mut table = Table::new(plan, name, COLUMNS);
     let ratios = compare::<L, SHARDED>(plan, &mut table, &HEADLINE, 1);
     if ratios.len() == HEADLINE.len() {
-        let logarithm = ratios.iter().copied().map(f64::ln).sum::<f64>() / ratios.len() as f64;
         let name = format!("geometric mean of these {}", ratios.len());
-        table.print(&name, &[logarithm.exp()], MEAN);
+        table.print(&name, &[geometric_mean(ratios.into_iter())], MEAN);
     }
     compare::<L, SHARDED>(plan, &mut table, &VARIANTS, 1);
 }
@@ -102,11 +96,6 @@ fn compare<L: Locks + 'static, const SHARDED: bool>(
     rows: &[Row],
     threads: u64,
 ) -> Vec<f64> {
-    let (rounds, budget) = if plan.test {
-        (1, Budget::Operations(100))
-    } else {
-        (41, Budget::Time(Duration::from_millis(2)))
-    };
     let mut ratios = vec![];
     for &(name, call, target) in rows {
         if !table.wants(name) {
@@ -119,23 +108,9 @@ fn compare<L: Locks + 'static, const SHARDED: bool>(
             run: Box::new(move |seat| call.repeat(&locks, seat)),
         };
         let lanes = [tenure, peers::lane::<SHARDED>(call)];
-        let tracks = interleave(&lanes, threads, rounds, budget);
-        let figures = Calm::new(name, &tracks).compare(&tracks[0], &tracks[1]);
+        let figures = rounds::compare(plan, name, &lanes, threads);
         table.print(name, &figures, target);
         ratios.push(figures[2]);
     }
     ratios
-}
-
-impl Meter for Seat<'_> {
-    type Reading = Sample;
-
-    fn numbers(&self) -> Numbers {
-        Numbers::new(self.thread, self.round)
-    }
-
-    #[inline(always)]
-    fn repeat(self, operation: impl FnMut() -> bool) -> Sample {
-        self.measure(operation)
-    }
 }

@@ -1,8 +1,7 @@
 //! What the peers do for each everyday call.
 //!
-//! The [`Peer`] has no modes, waiters or options. Where a call has one, the peer takes a plain lease: so the table of
-//! [`Call::Intention`] is a fourth exclusive lock, without the 64 others. Sessions are compared with a transaction of
-//! `lock-db`, which has no tokens, deadlines or shards that move.
+//! The [`Peer`] has no waiters or options. Where a call has one, the peer takes a plain lease. Sessions are compared with a
+//! transaction of `lock-db`, which has no tokens, deadlines or shards that move.
 
 use std::array;
 
@@ -11,11 +10,11 @@ use tenure::Mode;
 use tenure_benches::measure::{Kind, Lane, Sample, Seat};
 
 use super::calls::{
-    Call, MAX_KEYS, MAX_LEASES_PER_SHARD, Meter, SESSION_MODES, SHARDS, TABLE, Texts, bytes_of,
-    each_number, oldest_first, tuple_of,
+    Call, MAX_KEYS, MAX_LEASES_PER_SHARD, SESSION_MODES, TABLE, Texts, bytes_of, each_number,
+    oldest_first, tuple_of,
 };
-use crate::nodes::shard_of;
-use crate::peer::{Guard, Peer, PeerKey, UNLIMITED, released};
+use crate::nodes::{Meter, SHARDS, shard_of};
+use crate::peer::{Guard, Peer, PeerKey, Place, UNLIMITED, released};
 
 /// The mutexes of a peer that stands in for a manager.
 const STRIPES: u32 = 64;
@@ -34,10 +33,10 @@ pub(super) fn lane<const SHARDED: bool>(call: Call) -> Lane<'static> {
         Call::Limited => pairs::<SHARDED, _>(MAX_KEYS / STRIPES as usize, |number| number),
         Call::Tuple | Call::Row => pairs::<SHARDED, _>(UNLIMITED, tuple_of),
         Call::Bytes | Call::Array => pairs::<SHARDED, _>(UNLIMITED, bytes_of),
-        Call::Text(length) => with_peer::<SHARDED, str>(UNLIMITED, move |peer, seat| {
+        Call::Text(length) => with_peer::<SHARDED, [u8]>(UNLIMITED, move |peer, seat| {
             let texts = &Texts::new(length);
             each_number(seat, move |at| {
-                released(acquire::<SHARDED, _>(peer, at, texts.of(at)))
+                released(acquire::<SHARDED, _>(peer, at, texts.of(at).as_bytes()))
             })
         }),
         Call::Lock(count) | Call::TryLock(count) => with_peer::<SHARDED, _>(UNLIMITED, {
@@ -45,12 +44,27 @@ pub(super) fn lane<const SHARDED: bool>(call: Call) -> Lane<'static> {
                 let mut numbers = seat.numbers();
                 seat.repeat(move || {
                     let at = numbers.draw();
-                    transaction::<SHARDED>(peer, at, (0..count).map(|_| numbers.draw()))
+                    transaction::<SHARDED>(peer, at, None, (0..count).map(|_| numbers.draw()))
                 })
             }
         }),
-        Call::AcquireAll => four_keys::<SHARDED>(|keys| keys),
-        Call::Intention => four_keys::<SHARDED>(|[_, a, b, c]| [TABLE, a, b, c]),
+        Call::AcquireAll => with_peer::<SHARDED, _>(UNLIMITED, |peer, seat| {
+            let mut numbers = seat.numbers();
+            seat.repeat(move || {
+                let keys: [u64; 4] = array::from_fn(|_| numbers.draw());
+                transaction::<SHARDED>(peer, keys[0], None, keys.into_iter())
+            })
+        }),
+        Call::Intention => with_peer::<SHARDED, _>(UNLIMITED, |peer, seat| {
+            let intend = move || peer.intend(place::<SHARDED, _>(peer, TABLE, &TABLE), &TABLE);
+            let others: Vec<_> = (0..64).map(|_| intend()).collect();
+            let mut numbers = seat.numbers();
+            let sample = seat.repeat(move || {
+                transaction::<SHARDED>(peer, TABLE, intend(), (0..3).map(|_| numbers.draw()))
+            });
+            assert!(others.into_iter().all(released));
+            sample
+        }),
         Call::Outstanding(count) => with_peer::<SHARDED, _>(UNLIMITED, move |peer, seat| {
             let acquire = move |at| acquire::<SHARDED, _>(peer, at, &at).expect("a free key");
             oldest_first(seat, count, acquire, Guard::release)
@@ -77,10 +91,15 @@ fn acquire<'p, const SHARDED: bool, K: PeerKey + ?Sized>(
     at: u64,
     key: &K,
 ) -> Option<Guard<'p, K>> {
+    peer.acquire(place::<SHARDED, _>(peer, at, key), key)
+}
+
+#[inline(always)]
+fn place<const SHARDED: bool, K: PeerKey + ?Sized>(peer: &Peer<K>, at: u64, key: &K) -> Place {
     if SHARDED {
-        peer.acquire_in(shard_of(at, SHARDS), key)
+        peer.in_shard(shard_of(at, SHARDS), key)
     } else {
-        peer.acquire_by_hash(key)
+        peer.by_hash(key)
     }
 }
 
@@ -95,27 +114,16 @@ fn pairs<const SHARDED: bool, K: PeerKey + 'static>(
     })
 }
 
-/// Transactions on the keys that `keys_of` makes of four random numbers. The first key chooses the shard.
-fn four_keys<const SHARDED: bool>(
-    keys_of: impl Fn([u64; 4]) -> [u64; 4] + Copy + Sync + 'static,
-) -> Lane<'static> {
-    with_peer::<SHARDED, _>(UNLIMITED, move |peer, seat| {
-        let mut numbers = seat.numbers();
-        seat.repeat(move || {
-            let keys = keys_of(array::from_fn(|_| numbers.draw()));
-            transaction::<SHARDED>(peer, keys[0], keys.into_iter())
-        })
-    })
-}
-
 /// A transaction is a vector of guards. It doesn't check whether it has a key already.
 #[inline(always)]
 fn transaction<const SHARDED: bool>(
     peer: &Peer<u64>,
     at: u64,
+    table: Option<Guard<'_, u64>>,
     keys: impl Iterator<Item = u64>,
 ) -> bool {
     let mut guards = Vec::with_capacity(16);
+    guards.extend(table);
     for key in keys {
         match acquire::<SHARDED, _>(peer, at, &key) {
             Some(guard) => guards.push(guard),

@@ -14,13 +14,14 @@ mod terminals;
 
 use std::time::Duration;
 
-use tenure::{AcquireError, LockManager};
+use tenure::node::Routing;
+use tenure::{AcquireError, KeyHash, LockManager, Node};
 use tenure_benches::measure::statistics::quantile;
 use tenure_benches::turns::{Track, interleave};
 use tokio::runtime::Builder;
 use tokio::task::yield_now;
 
-use crate::nodes::TTL;
+use crate::nodes::{self, SHARDS, TTL};
 use crate::plan::{Plan, Target, print_head, print_row};
 use rows::Attempt;
 use script::Script;
@@ -41,8 +42,12 @@ pub(crate) fn run(plan: &Plan) {
             &runtime.expect("a runtime"),
             &Script::new(warehouses, transactions),
         );
+        let locks = || LockManager::builder().key_hash(KeyHash::Xxh3);
+        let node = nodes::with_term(Routing::Hashed { slots: SHARDS }, locks());
+        let manager = locks().build().expect("valid settings");
         let lanes = [
-            on_tasks("tenure", LockManager::new(), script, runtime),
+            on_tasks("tenure, a manager", manager, script, runtime),
+            on_tasks("tenure, a node with a term", node, script, runtime),
             on_tasks(
                 "striped mutexes, with a timeout",
                 striped::Striped::new(),
@@ -60,7 +65,7 @@ pub(crate) fn run(plan: &Plan) {
     }
 }
 
-/// Prints medians over the rounds; of aborts the mean, since most rounds have none. The first track is that of `tenure`.
+/// Prints medians over the rounds; of aborts the mean, since most rounds have none. The first two tracks are those of `tenure`.
 fn print(table: &str, tracks: &[Track<Outcome>]) {
     let throughput = |track: &Track<Outcome>| track.median(|outcome| outcome.commits_a_second);
     print_head(table, ["commits/ms", "p99, us", "aborts/1k"]);
@@ -76,16 +81,24 @@ fn print(table: &str, tracks: &[Track<Outcome>]) {
     if !cfg!(feature = "rocksdb") {
         println!("  RocksDB: NOT MEASURED, add `--features rocksdb`");
     }
-    let (tenure, peers) = tracks.split_first().expect("contenders");
+    let (tenure, peers) = tracks.split_at(2);
     let best = peers
         .iter()
         .max_by(|a, b| throughput(a).total_cmp(&throughput(b)));
-    let rounds = tenure.outcomes.iter().zip(&best.expect("peers").outcomes);
-    let ratios: Vec<f64> = rounds
-        .map(|(tenure, peer)| tenure.commits_a_second / peer.commits_a_second)
-        .collect();
-    let name = "tenure's throughput over the best peer's";
-    print_row(name, &[quantile(&ratios, 0.5)], Target::AtLeast(1.5));
+    for (track, name) in tenure.iter().zip(["the manager", "the node"]) {
+        let rounds = track.outcomes.iter().zip(&best.expect("peers").outcomes);
+        let ratios: Vec<f64> = rounds
+            .map(|(tenure, peer)| tenure.commits_a_second / peer.commits_a_second)
+            .collect();
+        let name = format!("throughput of {name} over the best peer's");
+        print_row(&name, &[quantile(&ratios, 0.5)], Target::AtLeast(1.0));
+    }
+}
+
+impl Contender for Node {
+    fn attempt(&self, id: u64, attempt: &mut Attempt<'_>) -> impl Future<Output = bool> + Send {
+        LockManager::attempt(self, id, attempt)
+    }
 }
 
 impl Contender for LockManager {

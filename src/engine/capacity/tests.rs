@@ -72,10 +72,10 @@ fn a_waiter_that_leaves_the_line_leaves_nothing_behind() {
         let mut waits = Box::pin(locks.acquire(&*key, 2, hour).shared());
         let mut context = std::task::Context::from_waker(std::task::Waker::noop());
         assert!(waits.as_mut().poll(&mut context).is_pending());
-        assert_eq!(locks.engine().observers.names(), 2);
+        assert_eq!(locks.stats().names, 2);
     }
-    assert_eq!((locks.engine().observers.names(), locks.waiting()), (1, 0));
+    assert_eq!((locks.stats().names, locks.waiting()), (1, 0));
     assert!(locks.engine().cells() < cells + 500, "marks are given back");
     drop(held);
-    assert_eq!(locks.engine().observers.names(), 0);
+    assert_eq!(locks.stats().names, 0);
 }

@@ -23,11 +23,10 @@ pub(crate) fn save<L: Layout>(engine: &Engine<L>) -> Content {
     saver.ranges = engine.spaces().save(saver.now);
     let newest = engine.shards().highest_token();
     Content {
-        seed: engine.seed,
         tick: nanos(engine.time.tick()),
         now: saver.now,
         floor: newest.unwrap_or_else(|| newest_token(engine)),
-        ..saver.finish()
+        ..saver.finish().with_seed(engine.seed)
     }
 }
 

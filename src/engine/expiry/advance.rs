@@ -12,7 +12,7 @@
 use scopeguard::guard;
 
 use crate::engine::thread_state::ThreadState;
-use crate::engine::{Engine, NodeHandler, after_op};
+use crate::engine::{Engine, after_op};
 use crate::sync::Ordering;
 use crate::table::{GROUPS_A_STEP, Layout, Look};
 
@@ -56,9 +56,7 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
             (ended, self.engine.table.catch_up(thread))
         });
         self.engine.trim_if_smaller(buckets);
-        if let Some(node) = self.engine.shards().node() {
-            node.trim_some(now);
-        }
+        self.trim_some(now);
         ended
     }
 
@@ -103,7 +101,7 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
         if self.engine.table.wants_resize() {
             return Some(0);
         }
-        let trim = self.engine.shards().node().and_then(NodeHandler::trim_due);
+        let trim = self.trim_due();
         let turn = self.engine.timers.wheel.next_due();
         turn.into_iter().chain(trim).min()
     }

@@ -7,6 +7,7 @@ mod advance;
 mod alarms;
 pub(crate) mod block_on;
 pub(crate) mod driver;
+mod trim;
 
 use std::sync::OnceLock;
 

@@ -6,7 +6,7 @@ use super::{CHUNK, Located};
 use crate::engine::{Engine, thread_state};
 use crate::error::AcquireError;
 use crate::queue::PlainRequest;
-use crate::table::Layout;
+use crate::table::{Given, Layout};
 use crate::types::{Key, Mode};
 
 impl<L: Layout> Engine<L> {
@@ -41,7 +41,7 @@ impl<L: Layout> Engine<L> {
             let plain = plain(*key);
             let simple = match self.take_stamped(now, plain.ttl) {
                 Some(mut state) => {
-                    let answer = self.ask_chain(&mut state, *hash, &plain);
+                    let answer = self.ask_chain(&mut state, *hash, (&plain, Given::Pinned));
                     self.conclude(state, answer, false)
                 }
                 None => Err(thread_state::take(self)),

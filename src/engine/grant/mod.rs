@@ -4,7 +4,7 @@
 //!
 //! 1. [`grant_fast`](Engine::grant_fast): the thread has a *stamp* for this TTL and this reading of the clock, which is
 //!    the deadline in all forms that a grant needs. If not, `restamp` reads the clock and makes one.
-//! 2. `grant_stamped`: the bucket of the key is empty, and one compare-and-swap grants the lease. Or the first lease in
+//! 2. `grant_stamped`: the word of the bucket rules out the key, and one compare-and-swap grants the lease. Or the first lease in
 //!    the bucket is the key's, and the caller is refused.
 //! 3. `grant_chain`, or `grant_beside` for a lease that is not exclusive: the bucket has a few leases and no mark.
 //! 4. `grant_slow` in `slow.rs`: everything else that the table can decide, such as expired leases, a resize, or a
@@ -14,6 +14,8 @@
 //! Steps 1 and 2 are inlined into the caller. A value that only a later step needs would take one of their registers.
 //! So those steps find the time and the TTL in the stamp. Gates and limits are checked within steps 2 and 3
 //! (`table/admission.rs`).
+//!
+//! A grant that has to store the name of its key begins at step 3, with [`grant_named`](Engine::grant_named).
 
 mod batches;
 mod denied;
@@ -29,7 +31,9 @@ use crate::error::AcquireError;
 use crate::queue::{Acquired, PlainRequest};
 use crate::routing::SlotGate;
 pub(crate) use crate::table::CHUNK;
-use crate::table::{Ask, Cell, ChainGrant, Checks, Granted, LastStamp, Layout, Local, Stamp};
+use crate::table::{
+    Ask, Cell, ChainGrant, Checks, Given, Granted, LastStamp, Layout, Local, Stamp,
+};
 use crate::types::{FencingToken, Key, Mode};
 use crate::wheel::Wheel;
 
@@ -64,8 +68,6 @@ impl Unstamped {
 impl<L: Layout> Engine<L> {
     /// Grants a lease in any mode that the table has room for, or says why not. Never waits. `None` if there is
     /// no fast path for it: then the caller goes on with [`GrantHandler::grant`].
-    ///
-    /// A caller that passes the `gate` of the key also holds the pin of its name, if it needs one (`routing/names.rs`).
     #[inline(always)]
     pub(crate) fn grant_fast(
         &self,
@@ -87,16 +89,11 @@ impl<L: Layout> Engine<L> {
         mode: Mode,
         checks: Checks<'_>,
     ) -> Option<Result<Located<'_>, AcquireError>> {
-        if plain.at_least > MAX_AT_LEAST {
-            return None;
-        }
-        let mut state = thread_state::take_or_switch(match checks {
+        let id = match checks {
             Checks::Ungated => self.observers.ungated_id(),
-            _ => self.observers.fast_id(),
-        })?;
-        if !state.last.is_of(self.time.now_at_most(), plain.ttl) {
-            state = self.restamp(state, plain.ttl)?;
-        }
+            _ => self.observers.unlabelled_id(),
+        };
+        let state = self.take_for(&plain, id)?;
         Some(self.grant_stamped(state, self.table.hash(plain.key), plain, mode, checks))
     }
 
@@ -229,13 +226,14 @@ impl<L: Layout> Engine<L> {
         &self,
         thread: &mut ThreadState,
         hash: u64,
-        plain: &PlainRequest,
+        (plain, given): (&PlainRequest, Given<'_>),
     ) -> ChainGrant<'_> {
         let LastStamp { now, stamp, .. } = thread.last;
         let ask = plain.ask(hash, stamp.deadline, Mode::Exclusive);
         let is_live = move |deadline| self.time.is_before(now, deadline);
         let stamp = |local: &Local| local.last.stamp;
-        self.table.grant_chain(thread, &ask, stamp, is_live)
+        self.table
+            .grant_chain(thread, (&ask, given), stamp, is_live)
     }
 
     /// Grants the lease or refuses it, in a bucket with a few leases. Falls back on `grant_slow`. (Called
@@ -249,7 +247,7 @@ impl<L: Layout> Engine<L> {
         rest: &Unstamped,
     ) -> Result<Acquired, AcquireError> {
         let plain = rest.with(&state.last);
-        let answer = self.ask_chain(&mut state, hash, &plain);
+        let answer = self.ask_chain(&mut state, hash, (&plain, Given::Pinned));
         match self.conclude(state, answer, true) {
             Ok(answer) => Ok(answer?.0),
             Err(state) => {
@@ -265,47 +263,79 @@ impl<L: Layout> Engine<L> {
     #[inline(never)]
     fn grant_beside(
         &self,
-        state: Box<ThreadState>,
+        mut state: Box<ThreadState>,
         hash: u64,
         rest: &Unstamped,
         mode: Mode,
     ) -> Result<Acquired, AcquireError> {
         let (now, plain) = (state.last.now, &rest.with(&state.last));
-        self.try_beside(state, hash, plain, mode)
-            .or_else(|state| Ok(self.grants().grant_slow(state, (now, hash), plain, mode)?))
+        match self.try_beside(&mut state, (plain, hash), (mode, Given::Pinned), || true) {
+            Some(acquired) => {
+                self.finish(state, now);
+                Ok(acquired)
+            }
+            None => Ok(self.grants().grant_slow(state, (now, hash), plain, mode)?),
+        }
     }
 
-    /// Grants such a lease with the thread's stamp, by a short walk. If that fails, the state comes back.
+    /// Grants such a lease with the thread's stamp, by a short walk. It stands beside others of its key only if it `may_join`.
     #[inline(always)]
     fn try_beside(
         &self,
-        mut state: Box<ThreadState>,
-        hash: u64,
-        plain: &PlainRequest,
-        mode: Mode,
-    ) -> Result<Acquired, Box<ThreadState>> {
-        let (now, stamp) = (state.last.now, state.last.stamp.of_mode(mode));
+        thread: &mut Local,
+        (plain, hash): (&PlainRequest, u64),
+        (mode, given): (Mode, Given<'_>),
+        may_join: impl FnOnce() -> bool,
+    ) -> Option<Acquired> {
+        let (now, stamp) = (thread.last.now, thread.last.stamp.of_mode(mode));
         let ask = plain.ask(hash, stamp.deadline, mode);
         let is_live = |deadline| self.time.is_before(now, deadline);
-        let Some(granted) = self.table.grant_beside(&mut state, &ask, &stamp, is_live) else {
-            return Err(state);
-        };
+        let asked = (&ask, Checks::All(given));
+        let granted = self
+            .table
+            .grant_beside(thread, asked, &stamp, is_live, may_join)?;
         self.schedule(granted.handle.cell(), granted.wheel, ask.deadline);
-        self.finish(state, now);
-        Ok(Acquired::new(&granted, ask.deadline))
+        Some(Acquired::new(&granted, ask.deadline))
     }
 
-    /// Grants the lease if the key's bucket is empty: the first attempt of an acquisition that would wait. The caller holds the
-    /// pin of the key's name, if it needs one.
+    /// Takes the thread's state with a stamp for a valid request. `None` if there is no short path for it.
     #[inline(always)]
-    pub(crate) fn grant_if_idle(&self, plain: PlainRequest, mode: Mode) -> Option<Located<'_>> {
+    fn take_for(&self, plain: &PlainRequest, id: u64) -> Option<Box<ThreadState>> {
         if plain.at_least > MAX_AT_LEAST {
             return None;
         }
-        let mut state = thread_state::take_or_switch(self.observers.fast_id())?;
-        if !state.last.is_of(self.time.now_at_most(), plain.ttl) {
-            state = self.restamp(state, plain.ttl)?;
+        let state = thread_state::take_or_switch(id)?;
+        if state.last.is_of(self.time.now_at_most(), plain.ttl) {
+            return Some(state);
         }
+        self.restamp(state, plain.ttl)
+    }
+
+    /// Grants an exclusive lease with that name by a short walk, or says why not. `None` if the case is not that simple: then the
+    /// caller pins the name, and goes on with [`GrantHandler::grant`].
+    #[inline(never)]
+    pub(crate) fn grant_named(
+        &self,
+        plain: &PlainRequest,
+        given: Given<'_>,
+    ) -> Option<Result<Located<'_>, AcquireError>> {
+        let mut state = self.take_for(plain, self.observers.fast_id())?;
+        let answer = self.ask_chain(&mut state, self.table.hash(plain.key), (plain, given));
+        let answer = self.conclude(state, answer, false);
+        answer.map_err(|state| self.give_up(state)).ok()
+    }
+
+    /// Puts back the state after a short grant has failed.
+    #[inline(always)]
+    fn give_up(&self, state: Box<ThreadState>) {
+        let now = state.last.now;
+        self.finish(state, now);
+    }
+
+    /// Grants the lease if the word of its bucket rules out the key: the first attempt of an acquisition that would wait.
+    #[inline(always)]
+    pub(crate) fn grant_if_idle(&self, plain: PlainRequest, mode: Mode) -> Option<Located<'_>> {
+        let mut state = self.take_for(&plain, self.observers.unlabelled_id())?;
         let ask = plain.ask(self.table.hash(plain.key), state.last.stamp.deadline, mode);
         let stamp = |local: &Local| local.last.stamp.of_mode(mode);
         // No refusal is wanted.
@@ -315,42 +345,107 @@ impl<L: Layout> Engine<L> {
         match self.conclude(state, answer, false) {
             Ok(answer) => answer.ok(),
             Err(state) => {
-                let now = state.last.now;
-                self.finish(state, now);
+                self.give_up(state);
                 None
             }
         }
     }
 
-    /// Grants the lease if the table can, for an acquisition that would wait.
-    #[inline]
-    pub(super) fn grant_or_wait(
+    /// Grants an exclusive lease if the table can, for an acquisition that would wait.
+    #[inline(never)]
+    pub(super) fn grant_exclusive_or_wait(
         &self,
-        plain: PlainRequest,
-        mode: Mode,
+        plain: &PlainRequest,
+        given: Given<'_>,
     ) -> Result<Acquired, Hindrance> {
-        let (now, hash) = (self.time.now(), self.table.hash(plain.key));
-        if plain.at_least <= MAX_AT_LEAST
-            && let Some(mut state) = self.take_stamped(now, plain.ttl)
-        {
-            let answer = if mode == Mode::Exclusive {
-                let answer = self.ask_chain(&mut state, hash, &plain);
-                self.conclude(state, answer, false)
-                    .map(|answer| Some(answer.ok()?.0))
-            } else {
-                self.try_beside(state, hash, &plain, mode).map(Some)
-            };
-            let mut state = match answer {
-                Ok(acquired) => return acquired.ok_or(Hindrance::Held),
-                Err(state) => state,
-            };
-            let is_queued = self.table.has_mark(&mut state, plain.key, hash);
-            self.finish(state, now);
-            if is_queued {
-                return Err(Hindrance::Queued);
-            }
+        let Some(mut state) = self.take_for(plain, self.observers.fast_id()) else {
+            return self.grant_general(plain, Mode::Exclusive, given);
+        };
+        let hash = self.table.hash(plain.key);
+        let answer = self.ask_chain(&mut state, hash, (plain, given));
+        match self.conclude(state, answer, false) {
+            Ok(answer) => answer
+                .map(|(acquired, _)| acquired)
+                .map_err(|_| Hindrance::Held),
+            Err(state) => self.explain(state, (plain, hash), Mode::Exclusive, given),
         }
-        let granted = self.grants().grant(&plain, mode);
+    }
+
+    /// The same for a lease that others may stand beside, which the thread's lane may grant too.
+    #[inline(never)]
+    pub(super) fn grant_shared_or_wait(
+        &self,
+        plain: &PlainRequest,
+        mode: Mode,
+        given: Given<'_>,
+    ) -> Result<Acquired, Hindrance> {
+        let Some(mut state) = self.take_for(plain, self.observers.fast_id()) else {
+            return self.grant_general(plain, mode, given);
+        };
+        let asked = (plain, self.table.hash(plain.key));
+        if let Some(acquired) = self.queues().grant_in_lane(&mut state, asked, mode, given) {
+            // A short grant leaves no chores, and an engine with lanes has no limit.
+            thread_state::put_back(state);
+            return Ok(acquired);
+        }
+        self.share_in_table(state, asked, mode, given)
+    }
+
+    #[inline(never)]
+    fn share_in_table(
+        &self,
+        mut state: Box<ThreadState>,
+        asked: (&PlainRequest, u64),
+        mode: Mode,
+        given: Given<'_>,
+    ) -> Result<Acquired, Hindrance> {
+        let (thread, mut wants_lanes) = (&mut *state, false);
+        let may_join = || {
+            wants_lanes = mode.is_intention() && !self.counts_leases() && thread.meetings.count();
+            !wants_lanes
+        };
+        let answer = match self.try_beside(&mut thread.local, asked, (mode, given), may_join) {
+            Some(acquired) => Ok(acquired),
+            None if wants_lanes => Err(Hindrance::Shared),
+            None => return self.explain(state, asked, mode, given),
+        };
+        self.give_up(state);
+        answer
+    }
+
+    /// The rest of those two, if the short walk has no answer.
+    #[cold]
+    #[inline(never)]
+    fn explain(
+        &self,
+        mut state: Box<ThreadState>,
+        (plain, hash): (&PlainRequest, u64),
+        mode: Mode,
+        given: Given<'_>,
+    ) -> Result<Acquired, Hindrance> {
+        let is_queued = self.table.has_mark(&mut state, plain.key, hash);
+        self.give_up(state);
+        match mode {
+            _ if !is_queued => self.grant_general(plain, mode, given),
+            Mode::Shared | Mode::IntentionShared | Mode::IntentionExclusive => {
+                Err(Hindrance::Shared)
+            }
+            _ => Err(Hindrance::Queued),
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn grant_general(
+        &self,
+        plain: &PlainRequest,
+        mode: Mode,
+        given: Given<'_>,
+    ) -> Result<Acquired, Hindrance> {
+        if let Given::Bytes(_) = given {
+            return Err(Hindrance::Other);
+        }
+        let granted = self.grants().grant(plain, mode);
         granted.map_err(|_| Hindrance::Other)
     }
 }
@@ -362,6 +457,8 @@ pub(crate) enum Hindrance {
     Held,
     /// The request is valid, and the key has a queue.
     Queued,
+    /// The request is valid, and lanes of the key may be able to grant it (`queue/lanes.rs`).
+    Shared,
     Other,
 }
 

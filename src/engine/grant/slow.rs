@@ -5,7 +5,7 @@ use crate::engine::thread_state::{self, ThreadState};
 use crate::engine::{Engine, after_op};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, PlainRequest, Request};
-use crate::table::{Ask, Checks, Granted, Layout, Refused};
+use crate::table::{Ask, Checks, Given, Granted, Layout, Refused};
 use crate::types::Mode;
 
 /// Grants without the fast paths.
@@ -60,9 +60,9 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
             let mut state = state;
             let granted = self.engine.queues().grant_observed(
                 &mut state,
-                (plain, mode, None),
+                (plain, mode, Given::Pinned),
                 hash,
-                deadline,
+                (now, deadline),
             );
             after_op::put(state);
             return match granted {

@@ -331,7 +331,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         let mut row = FullRow {
             leases: content.leases,
             kept: content.kept.first().map(|kept| kept.remaining),
-            name: name.or_else(|| Some(engine.observers.name_of(key)?.as_bytes().into())),
+            name: name.or_else(|| Some(engine.table.shown_name(key)?.as_bytes().into())),
             transferred: transferred.into_iter().map(|(_, token)| token).collect(),
             numberings: numberings
                 .map(|((_, token), entries)| (token, entries))

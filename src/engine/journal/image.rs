@@ -12,7 +12,7 @@ use super::row::Row;
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::ticks::nanos;
 use crate::queue::LockName;
-use crate::routing::{Routes, Span};
+use crate::routing::{Router, Span};
 use crate::sync::shrink::shrink;
 use crate::types::Key;
 
@@ -54,7 +54,11 @@ pub(super) fn of_key<T>(
 }
 
 /// The part of a lock that is in the span, if there is one.
-pub(super) fn range_within(range: &SavedRange, span: &Span, routes: &Routes) -> Option<SavedRange> {
+pub(super) fn range_within(
+    range: &SavedRange,
+    span: &Span,
+    routes: Router<'_>,
+) -> Option<SavedRange> {
     if let Some(slots) = span.as_slots() {
         let is_inside = slots.contains(&routes.routing.slot(range.space));
         return is_inside.then(|| range.clone());
@@ -234,7 +238,7 @@ impl Image {
     }
 
     /// A copy of what lies within the span.
-    pub(super) fn within(&self, span: &Span, routes: &Routes) -> Self {
+    pub(super) fn within(&self, span: &Span, routes: Router<'_>) -> Self {
         let is_inside = |key, name| routes.at(key, name, |position| span.has(position));
         let mut part = Self {
             version: self.version,

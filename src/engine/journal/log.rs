@@ -23,7 +23,7 @@ use super::image::Image;
 use super::notes::Inbox;
 use super::sequence::{Edges, Sequence};
 use super::spans::SpanMap;
-use crate::routing::{NotServed, Record, Routes, ShardError, Span};
+use crate::routing::{NotServed, Record, Router, ShardError, Span};
 use crate::sync::Mutex;
 use crate::sync::wake::postpone;
 use crate::table::Layout;
@@ -69,7 +69,7 @@ pub(super) struct Led {
 }
 
 /// Keep the names of the keys in an image, so that the note of a release finds the way (`routing/names.rs`).
-pub(super) type Pins = HashMap<Key, Arc<str>, foldhash::fast::RandomState>;
+pub(super) type Pins = HashMap<Key, crate::table::Pin, foldhash::fast::RandomState>;
 
 /// The delta of the last cut, until it is applied.
 #[derive(Debug)]
@@ -172,7 +172,7 @@ impl State {
         Ok(())
     }
 
-    fn take(&mut self, span: &Span, routes: &Routes) -> Vec<(Span, Image)> {
+    fn take(&mut self, span: &Span, routes: Router<'_>) -> Vec<(Span, Image)> {
         self.images
             .take(span, |image, part| image.within(part, routes))
     }
@@ -207,7 +207,7 @@ impl State {
     }
 
     /// See the table in the head of this file. `offset` turns the times of the section into those of this node.
-    fn apply(&mut self, mut section: Section, offset: i128, routes: &Routes) -> Outcome {
+    fn apply(&mut self, mut section: Section, offset: i128, routes: Router<'_>) -> Outcome {
         match std::mem::replace(&mut section.start, Start::Previous) {
             Start::Previous => self.apply_next(section, offset, routes),
             Start::Bases(bases) => self.apply_first(&section, &bases, offset, routes),
@@ -222,7 +222,7 @@ impl State {
         }
     }
 
-    fn apply_next(&mut self, section: Section, offset: i128, routes: &Routes) -> Outcome {
+    fn apply_next(&mut self, section: Section, offset: i128, routes: Router<'_>) -> Outcome {
         let (span, version) = (section.span.clone(), section.version);
         let previous = Version {
             number: version.number.saturating_sub(1),
@@ -259,7 +259,7 @@ impl State {
         section: &Section,
         bases: &[Base],
         offset: i128,
-        routes: &Routes,
+        routes: Router<'_>,
     ) -> Outcome {
         // A part may have left this log since the cut.
         let has_left = |(span, last): &&(Span, u64)| {
@@ -291,7 +291,7 @@ impl State {
         section: Section,
         bases: &[Base],
         offset: i128,
-        routes: &Routes,
+        routes: Router<'_>,
     ) -> Outcome {
         let parts = self.bases(&section.span);
         if parts
@@ -332,7 +332,7 @@ impl State {
         Outcome::Applied
     }
 
-    fn apply_snapshot(&mut self, section: Section, offset: i128, routes: &Routes) -> Outcome {
+    fn apply_snapshot(&mut self, section: Section, offset: i128, routes: Router<'_>) -> Outcome {
         let (span, version) = (section.span.clone(), section.version);
         let images = self.images.overlapping(&span);
         let current = images.filter(|(_, image)| image.version >= version);

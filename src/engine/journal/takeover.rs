@@ -105,7 +105,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         };
         for (key, row) in image.rows() {
             let needs_name = routes.needs_name(key);
-            let pin = needs_name.then(|| engine.shards().pin_slow(key, row.name()));
+            let pin = needs_name.then(|| engine.table.pin(key, row.name()));
             pins.extend(pin.flatten().map(|pin| (key, pin)));
             parts.add_row(key, row.to_full(key), needs_name);
         }

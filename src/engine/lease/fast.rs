@@ -1,10 +1,12 @@
 //! The fast paths of a lease that exists: the table answers at once, or nothing has happened.
 
+use std::time::Duration;
+
 use super::Unreleased;
 use crate::engine::Engine;
 use crate::engine::thread_state::{self, ThreadState};
 use crate::sync::hint::unlikely;
-use crate::table::{Cell, Contents, FEW, Handle, Layout, Name, Table, Wanted};
+use crate::table::{Cell, Contents, FEW, Given, Handle, Layout, Name, Table, Wanted};
 use crate::types::Key;
 
 impl<L: Layout> Engine<L> {
@@ -46,6 +48,38 @@ impl<L: Layout> Engine<L> {
             #[inline(always)]
             |thread| self.table.renew_by_key_fast(thread, name, wanted),
         )
+    }
+
+    /// The same on a node, if the key's shard is open throughout, and has neither a journal nor a term of its own. `bytes` are those
+    /// of the key's name. Returns the tick until which the lease is safe.
+    #[inline(always)]
+    pub(crate) fn renew_on_node_fast(
+        &self,
+        name: &Name,
+        bytes: Option<&[u8]>,
+        ttl: Duration,
+    ) -> Option<u64> {
+        let (routes, time) = (self.table.routes.as_ref()?, &self.time);
+        let (now, openings) = (time.now(), routes.openings());
+        if !time.grants_all(now) || time.has_shard_terms() {
+            return None;
+        }
+        let (wanted, safe) = (time.renewal(now, ttl).ok()?, time.safe_tick());
+        let deadline = self.with_fast(
+            #[inline(always)]
+            |thread| {
+                let gate = if routes.has_fast_gates {
+                    routes.fast_gate(name.key).load()
+                } else {
+                    let given = bytes.map_or(Given::Pinned, Given::Bytes);
+                    self.table.gate_by_name(routes, thread, name.key, given)
+                };
+                gate.is_open()
+                    .then(|| self.table.renew_by_key_fast(thread, name, &wanted))?
+            },
+        )?;
+        // An export raises this number, and then reads the leases. So it has the new deadline, or the caller renews again.
+        (routes.openings() == openings).then_some(deadline.min(safe))
     }
 
     /// Releases by token, if that is simple. If this returns false, `release_by_key`

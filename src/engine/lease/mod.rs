@@ -69,7 +69,12 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         dropped: bool,
     ) -> Result<(), Ended> {
         let may_be_light = handle.queued_code().is_some() && handle.entry() == FIRST_ENTRY;
-        if may_be_light && self.engine.queues().release_light(key, token) {
+        if may_be_light
+            && self
+                .engine
+                .queues()
+                .release_light(handle, (key, token), now)
+        {
             return Ok(());
         }
         // Of a coarse clock, the caller may have a bound only: see `Timeline::now_for`.
@@ -164,7 +169,10 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
             return Some((self.engine.sessions().deadline_of(handle, name)?, handle));
         }
         if handle.queued_code().is_some() {
-            let deadline = self.engine.queues().light_deadline(name.key, name.token)?;
+            let deadline = self
+                .engine
+                .queues()
+                .light_deadline(handle, (name.key, name.token))?;
             return name.fits_plain().then_some((deadline, handle));
         }
         self.engine.table.deadline_by_handle(handle, name)

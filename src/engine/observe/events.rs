@@ -1,11 +1,12 @@
 //! Turns changes of leases into events. The caller of each `emit` holds the lock of the key's queue.
 
+use super::metrics::HEARD;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::{Engine, Seen};
 use crate::events::{Event, EventKind, Stream};
 use crate::queue::Holder;
 use crate::sync::Arc;
-use crate::table::{Contents, Layout, LeaseEnd, Name};
+use crate::table::{Contents, Layout, LeaseEnd, Name, UNKNOWN_TIME};
 use crate::types::{FencingToken, Key, Loss, Mode, OwnerId, Timestamp};
 
 /// A change of a lease, as events tell it.
@@ -16,8 +17,6 @@ pub(in crate::engine) struct Change {
     mode: Mode,
     /// When the lease was granted, if that is known.
     granted: Option<u64>,
-    /// The lease stands in the table.
-    plain: bool,
 }
 
 impl Change {
@@ -28,7 +27,6 @@ impl Change {
             contents,
             mode,
             granted: holder.granted,
-            plain: false,
         }
     }
 
@@ -40,7 +38,6 @@ impl Change {
     ) -> Self {
         Self {
             granted,
-            plain: false,
             ..Self::of_plain(kind, contents)
         }
     }
@@ -51,7 +48,6 @@ impl Change {
             contents,
             mode: contents.mode.get(),
             granted: None,
-            plain: true,
         }
     }
 }
@@ -106,24 +102,17 @@ impl<'e, L: Layout> EventHandler<'e, L> {
             kind,
             EventKind::Released | EventKind::Expired | EventKind::Revoked | EventKind::Moved
         );
-        let mut name = None;
-        if let Some(tracked) = &self.engine.observers.tracked {
-            if kind == EventKind::Granted && change.plain {
-                tracked.granted(&contents, now);
-            } else if ends {
-                // Also for a lease that a queue has taken over: its record has to go.
-                let in_table = tracked.ended(contents.key, contents.token);
-                if let Some(granted) = change.granted.or(in_table) {
-                    self.engine
-                        .metrics
-                        .held(thread, now.saturating_sub(granted));
-                }
-            }
-            name = match kind {
-                EventKind::Reclaimed => tracked.forget(contents.key),
-                _ => tracked.name_of(contents.key),
-            };
+        if let Some(granted) = change
+            .granted
+            .filter(|_| ends && self.engine.table.labels_all())
+        {
+            let held = now.saturating_sub(granted);
+            self.engine.metrics.held(thread, held);
         }
+        let name = match &thread.named {
+            Some((key, name)) if *key == contents.key => Some(Arc::clone(name)),
+            _ => self.name_of(contents.key),
+        };
         if ends {
             thread.last_end = Some(contents);
         }
@@ -135,27 +124,31 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         self.write(thread, &std::iter::once(event));
     }
 
+    /// The key's name, if any event may show it.
+    #[inline]
+    pub(in crate::engine) fn name_of(self, key: Key) -> Option<Arc<str>> {
+        let is_shown =
+            self.engine.table.labels_all() && (HEARD || self.engine.observers.has_streams());
+        is_shown.then(|| self.engine.table.shown_name(key))?
+    }
+
     /// Emits the grant of a lease in the table, whose key was not in use.
     #[inline]
-    pub(in crate::engine) fn emit_first(
-        self,
-        thread: &mut ThreadState,
-        lease: &Contents,
-        name: Option<&Arc<str>>,
-    ) {
+    pub(in crate::engine) fn emit_first(self, thread: &mut ThreadState, lease: &Contents) {
         // Read under the lock, so that the times rise with the order of events.
-        let now = self.engine.time.now();
-        let tracked = self.engine.observers.tracked.as_ref();
-        let name = tracked.and_then(|tracked| tracked.begin(lease, name, now));
+        let (now, name) = (self.engine.time.now(), self.name_of(lease.key));
         self.emit_plain(thread, &[EventKind::Granted], (lease, name), now);
     }
 
-    /// Emits the release of a lease in the table, after which its key is not in use.
+    /// Emits the release of a lease in the table, after which its key is not in use. The caller has read its label.
     #[inline]
-    pub(in crate::engine) fn emit_last(self, thread: &mut ThreadState, lease: &Contents) {
+    pub(in crate::engine) fn emit_last(
+        self,
+        thread: &mut ThreadState,
+        lease: &Contents,
+        (name, granted): (Option<Arc<str>>, Option<u64>),
+    ) {
         let now = self.engine.time.now();
-        let tracked = self.engine.observers.tracked.as_ref();
-        let (name, granted) = tracked.map(|it| it.finish(lease)).unwrap_or_default();
         if let Some(granted) = granted {
             let held = now.saturating_sub(granted);
             self.engine.metrics.held(thread, held);
@@ -189,7 +182,11 @@ impl<'e, L: Layout> EventHandler<'e, L> {
                 deadline: end.deadline,
                 mode: end.mode,
             };
-            self.emit_slow(thread, &Change::of_plain(kind_of(end.loss), contents));
+            let change = Change {
+                granted: Some(end.granted).filter(|&time| time != UNKNOWN_TIME),
+                ..Change::of_plain(kind_of(end.loss), contents)
+            };
+            self.emit_slow(thread, &change);
         }
         end.told = true;
     }

@@ -33,7 +33,7 @@ pub(crate) enum Report {
 }
 
 /// Whether there can be a recorder or a subscriber.
-const HEARD: bool = cfg!(any(feature = "metrics", feature = "tracing"));
+pub(super) const HEARD: bool = cfg!(any(feature = "metrics", feature = "tracing"));
 
 /// The engine's own counts.
 #[derive(Debug, Default)]

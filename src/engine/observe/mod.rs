@@ -1,6 +1,6 @@
 //! Observers: each change of a lease is emitted as an event, in the order in which it happened to its key.
 //!
-//! An engine is *observed* while it has event streams, or if introspection is on. Then no operation takes a
+//! An engine is *observed* while it has event streams, or if introspection is on in a build that reports each change. Then no operation takes a
 //! fast path. Each operation that changes a lease holds the lock of the key's queue from before the change
 //! until its event is emitted (`queued/observed.rs`). The wheel does not end expired leases itself, but notes their
 //! keys for the thread that takes that lock.
@@ -14,22 +14,20 @@ mod events;
 pub(crate) mod metrics;
 mod snapshot;
 mod survey;
-mod tracked;
 
 use std::task::Waker;
 
 pub(super) use self::events::{Change, EventHandler, kind_of};
 pub(super) use self::survey::{Survey, Surveyed};
-use self::tracked::Tracked;
 use crate::events::{Event, Stream};
-use crate::queue::{Request, add_weak};
+use crate::queue::add_weak;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
-use crate::types::Key;
+use crate::table::REPORTS_ENDS;
 
 /// No engine has this id, so no thread's state matches it.
 const NO_FAST_PATHS: u64 = super::identity::NO_ENGINE;
 
-/// The event streams, what is kept of keys for introspection, and the switch of the fast paths.
+/// The event streams, and the switch of the fast paths.
 #[derive(Debug)]
 pub(crate) struct Observers {
     /// `on` and `fast_id` change under this lock.
@@ -41,31 +39,31 @@ pub(crate) struct Observers {
     fast_id: AtomicU64,
     /// `fast_id` while the engine is not observed.
     unobserved_id: u64,
-    /// The same as `fast_id` for the grant that passes no gate. A node never takes that path.
+    /// The same as `fast_id` for the grants that write no label. Under introspection, none takes these paths.
+    unlabelled_id: AtomicU64,
+    /// The same for those of them that pass no gate. A node never takes that path.
     ungated_id: AtomicU64,
     is_node: bool,
-    /// There if introspection is on.
-    tracked: Option<Tracked>,
+    introspection: bool,
 }
 
 impl Observers {
     /// `fast_id` is the engine's id, unless its settings rule out the fast paths for good.
     pub(super) fn new(introspection: bool, fast_id: Option<u64>, is_node: bool) -> Self {
-        let unobserved_id = fast_id.filter(|_| !introspection).unwrap_or(NO_FAST_PATHS);
-        Self {
+        let is_on = introspection && REPORTS_ENDS;
+        let observers = Self {
             streams: Mutex::new(vec![]),
-            on: AtomicBool::new(introspection),
+            on: AtomicBool::new(is_on),
             has_streams: AtomicBool::new(false),
-            fast_id: AtomicU64::new(unobserved_id),
-            unobserved_id,
-            ungated_id: AtomicU64::new(if is_node {
-                NO_FAST_PATHS
-            } else {
-                unobserved_id
-            }),
+            fast_id: AtomicU64::new(NO_FAST_PATHS),
+            unobserved_id: fast_id.filter(|_| !is_on).unwrap_or(NO_FAST_PATHS),
+            unlabelled_id: AtomicU64::new(NO_FAST_PATHS),
+            ungated_id: AtomicU64::new(NO_FAST_PATHS),
             is_node,
-            tracked: introspection.then(Tracked::default),
-        }
+            introspection,
+        };
+        observers.set_fast_id(observers.unobserved_id);
+        observers
     }
 
     /// Whether the engine is observed.
@@ -81,13 +79,21 @@ impl Observers {
     }
 
     #[inline(always)]
+    pub(super) fn unlabelled_id(&self) -> u64 {
+        self.unlabelled_id.load(Ordering::Relaxed)
+    }
+
+    #[inline(always)]
     pub(super) fn ungated_id(&self) -> u64 {
         self.ungated_id.load(Ordering::Relaxed)
     }
 
     fn set_fast_id(&self, id: u64) {
         self.fast_id.store(id, Ordering::SeqCst);
-        if !self.is_node {
+        if !self.introspection {
+            self.unlabelled_id.store(id, Ordering::SeqCst);
+        }
+        if !self.introspection && !self.is_node {
             self.ungated_id.store(id, Ordering::SeqCst);
         }
     }
@@ -129,59 +135,10 @@ impl Observers {
             streams.retain(|stream| !stream.is_left());
             self.has_streams
                 .store(!streams.is_empty(), Ordering::SeqCst);
-            if streams.is_empty() && self.tracked.is_none() {
+            if streams.is_empty() && !(self.introspection && REPORTS_ENDS) {
                 self.on.store(false, Ordering::SeqCst);
                 self.set_fast_id(self.unobserved_id);
             }
-        }
-    }
-
-    /// Whether introspection is on.
-    #[inline]
-    pub(crate) fn keeps_names(&self) -> bool {
-        self.tracked.is_some()
-    }
-
-    /// Keeps the name of a key that a request asks for.
-    #[inline]
-    pub(super) fn keep_name(&self, request: &Request) {
-        if let (Some(tracked), Some(name)) = (&self.tracked, &request.name) {
-            tracked.keep_name(request.plain.key, name);
-        }
-    }
-
-    /// Keeps the name of a key that is about to get leases by an import.
-    pub(super) fn set_name(&self, key: Key, name: &Arc<str>) {
-        if let Some(tracked) = &self.tracked {
-            tracked.keep_name(key, name);
-        }
-    }
-
-    /// The name for people of a key that is in use, if introspection has one.
-    pub(super) fn name_of(&self, key: Key) -> Option<Arc<str>> {
-        self.tracked.as_ref()?.name_of(key)
-    }
-
-    /// Forgets a key that is no longer in use.
-    pub(super) fn forget(&self, key: Key) {
-        if let Some(tracked) = &self.tracked {
-            tracked.forget(key);
-        }
-    }
-
-    /// The number of keys that introspection keeps a name of, or the time of an exclusive lease.
-    pub(crate) fn names(&self) -> usize {
-        self.tracked.as_ref().map_or(0, Tracked::len)
-    }
-
-    /// When the table's lease with that token was granted, if that is known.
-    pub(super) fn granted_at(&self, key: Key, token: u64) -> Option<u64> {
-        self.tracked.as_ref()?.granted_at(key, token)
-    }
-
-    pub(super) fn trim(&self) {
-        if let Some(tracked) = &self.tracked {
-            tracked.trim();
         }
     }
 
@@ -189,11 +146,6 @@ impl Observers {
     pub(super) fn close(&self) -> Vec<Waker> {
         let streams = std::mem::take(&mut *self.streams.lock());
         streams.iter().filter_map(|stream| stream.close()).collect()
-    }
-
-    #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
-    pub(super) fn room(&self) -> usize {
-        self.tracked.as_ref().map_or(0, Tracked::capacity)
     }
 
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]

@@ -62,7 +62,7 @@ impl<L: Layout> Survey<'_, L> {
         });
         KeySnapshot {
             key,
-            name: self.engine.observers.name_of(key),
+            name: self.engine.table.shown_name(key),
             range: None,
             holders: holders.collect(),
             waiters: waiters.collect(),
@@ -79,11 +79,11 @@ impl<L: Layout> Survey<'_, L> {
             deadline,
             mode,
         } = *lease;
-        let granted = self.engine.observers.granted_at(key, token);
+        let granted = self.engine.table.granted_at(key, token);
         let age = granted.map(|granted| Duration::from_nanos(now.saturating_sub(granted)));
         KeySnapshot {
             key,
-            name: self.engine.observers.name_of(key),
+            name: self.engine.table.shown_name(key),
             range: None,
             holders: vec![HolderSnapshot {
                 owner: OwnerId(owner),

@@ -1,7 +1,7 @@
 //! How a queue grants its key, to a new acquisition or to its first waiter, and which obstacle it names if it can't.
 //!
 //! A plain lease still stands in the table, with two exceptions that the queue holds as light leases (`queue/light.rs`). One is
-//! the exclusive lease of a waiter: more waiters often follow, and then the queue and its mark stay from one holder to the
+//! the lease of a waiter: more waiters often follow, and then the queue and its mark stay from one holder to the
 //! next. The other is a sharer of a crowded key. The queue holds any other lease too, with a token from the table.
 
 use super::{LockedQueue, terms};
@@ -91,10 +91,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         // Events tell the two kinds of leases apart, and a light lease does not know the number of permits.
         let is_light =
             is_plain && !self.thread.observed && !matches!(request.mode, Mode::Permit { .. });
-        let prefers_queue = match (arrival, request.mode) {
-            (Arrival::Next(_), Mode::Exclusive) => true,
-            _ => self.queue.is_crowded(),
-        };
+        let prefers_queue = matches!(arrival, Arrival::Next(_)) || self.queue.is_crowded();
         let in_table = is_plain && arrival != Arrival::Anew && !(is_light && prefers_queue);
         let mut is_one_too_many = arrival == Arrival::Anew;
         let ask = Ask {
@@ -213,9 +210,17 @@ impl<L: Layout> LockedQueue<'_, L> {
         // If the first waiter is tried again at a tick, this caller is not granted the key before that either.
         let kept = self.queue.quarantine.max(self.queue.retry);
         match (kept, self.queue.wants) {
-            (Some(until), _) => Obstacle::Denied(Denied::Delayed {
-                remaining: self.engine.time.nanos_until(until, now),
-            }),
+            (Some(until), _) => {
+                // Another thread may have ended a rival by a later reading of the clock. The answer is of that time.
+                let now = self.refresh_now();
+                let remaining = self.engine.time.nanos_until(until, now);
+                let is_over = self.queue.quarantine == kept && until <= self.thread.now;
+                Obstacle::Denied(if is_over {
+                    Denied::Again
+                } else {
+                    Denied::Delayed { remaining }
+                })
+            }
             (None, Some(want)) => Obstacle::Wants(want),
             // The key's lease has just ended, and the first waiter comes before this caller.
             (None, None) => Denied::Again.into(),

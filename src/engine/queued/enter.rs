@@ -18,7 +18,7 @@ use crate::error::AcquireError;
 use crate::queue::{Acquired, KeyQueue, Request, Shortage, WaitPolicy, Waiter};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
-use crate::table::{Contents, Layout, Marked};
+use crate::table::{Contents, Given, Layout, Marked};
 use crate::types::{MAX_PERMITS, Mode};
 
 /// What an acquisition is ready to wait for.
@@ -44,7 +44,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         let granted = if !request.fits_table() {
             engine.sessions().grant_request(request)
         } else if engine.observers.is_on() {
-            self.grant_named(plain, mode, request.name.as_ref())
+            self.grant_named(plain, mode, Given::Pinned)
         } else if may_wait && !request.reentrant {
             return self.enter_plain(plain, mode, || request.clone());
         } else {
@@ -121,12 +121,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
 impl<L: Layout> LockedKey<'_, L> {
     fn enter(&mut self, request: &Request, waits_for: WaitsFor) -> Result<Entered, Denied> {
-        self.engine.observers.keep_name(request);
-        let entered = self.changing(|locked| locked.grant_or_join(request, waits_for));
-        if entered.is_err() {
-            self.forget_name();
-        }
-        entered
+        self.changing(|locked| locked.grant_or_join(request, waits_for))
     }
 
     fn grant_or_join(&mut self, request: &Request, waits_for: WaitsFor) -> Result<Entered, Denied> {
@@ -290,8 +285,6 @@ impl<L: Layout> LockedKey<'_, L> {
             self.tidy();
             return Err(Denied::Other(full));
         }
-        // An empty queue of this key may have been dropped in between, and the key's name with it.
-        engine.observers.keep_name(request);
         failpoint!("wait/queued");
         if request.reentrant
             && let Some(mut queued) = self.queue()

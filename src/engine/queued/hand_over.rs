@@ -87,10 +87,6 @@ impl<L: Layout> LockedKey<'_, L> {
         // The queue goes after its mark: a mark without a queue would stand for ever.
         failpoint!("queue/emptied");
         self.stripe.remove(self.key);
-        if last.is_none() {
-            // A key that was only waited for has no event, so its name is forgotten here.
-            self.forget_name();
-        }
         self.emit_if_idle(last);
     }
 }
@@ -278,7 +274,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Sets the timer to the next tick at which the queue has to be served.
-    fn set_timer(&mut self) {
+    pub(super) fn set_timer(&mut self) {
         if let Some(due) = self.queue.next_due() {
             self.set_timer_by(due);
         }

@@ -18,6 +18,7 @@
 //! |---|---|
 //! | `enter.rs`, `leave.rs` | an acquisition is granted the key or joins the queue; a waiter leaves it |
 //! | `short_paths.rs` | the same for plain requests, and the release of a light lease |
+//! | `sharing.rs` | grants and releases in the lanes of a busy key, without the lock of its queue |
 //! | `admit.rs` | a queue grants its key, to a new acquisition or to its first waiter |
 //! | `hand_over.rs` | `serve` |
 //! | `holders.rs`, `entries.rs`, `terms.rs` | the leases that a queue holds, their entries, and their times |
@@ -37,6 +38,7 @@ mod leases;
 mod leave;
 mod observed;
 mod reassign;
+mod sharing;
 mod short_paths;
 mod shortages;
 mod take_over;
@@ -64,6 +66,11 @@ pub(super) struct QueuedKeys(Queues);
 impl QueuedKeys {
     pub(super) fn new(max_waiters_per_key: usize, max_waiters: usize) -> Self {
         Self(Queues::new(max_waiters_per_key, max_waiters))
+    }
+
+    /// The lane of a new thread.
+    pub(super) fn new_lane(&self) -> u32 {
+        self.0.lanes.assign()
     }
 
     /// Returns when every operation that holds the lock of a queue now has released it.
@@ -124,7 +131,16 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
         let locked = self.lock_unnoted(thread, key, hash);
         // Under the lock, so that a cut that takes the note waits for the change.
         self.engine.table.note_change(locked.thread, key);
+        if locked.thread.observed {
+            self.remember_name(locked.thread, key);
+        }
         locked
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn remember_name(self, thread: &mut ThreadState, key: Key) {
+        thread.named = self.engine.events().name_of(key).map(|name| (key, name));
     }
 
     /// The same without a note for the key's journal.

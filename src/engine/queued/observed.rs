@@ -12,8 +12,7 @@ use crate::engine::thread_state::{self, ThreadState};
 use crate::engine::{MAX_AT_LEAST, after_op};
 use crate::events::EventKind;
 use crate::queue::{Acquired, PlainRequest};
-use crate::sync::Arc;
-use crate::table::{Contents, Handle, Layout, Stamp};
+use crate::table::{Checks, Contents, Given, Handle, Layout, Stamp};
 use crate::types::{Key, Mode};
 
 impl<L: Layout> QueueHandler<'_, L> {
@@ -40,15 +39,16 @@ impl<L: Layout> QueueHandler<'_, L> {
         self,
         plain: &PlainRequest,
         mode: Mode,
-        name: Option<&Arc<str>>,
+        given: Given<'_>,
     ) -> Option<Acquired> {
         let (engine, hash) = (self.engine, self.engine.table.hash(plain.key));
-        let deadline = engine.time.deadline(engine.time.now(), plain.ttl).ok()?;
+        let now = engine.time.now();
+        let deadline = engine.time.deadline(now, plain.ttl).ok()?;
         if plain.at_least > MAX_AT_LEAST {
             return None;
         }
         let mut state = thread_state::take(engine);
-        let granted = self.grant_observed(&mut state, (plain, mode, name), hash, deadline);
+        let granted = self.grant_observed(&mut state, (plain, mode, given), hash, (now, deadline));
         after_op::put(state);
         granted
     }
@@ -58,25 +58,29 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(in crate::engine) fn grant_observed(
         self,
         thread: &mut ThreadState,
-        (plain, mode, name): (&PlainRequest, Mode, Option<&Arc<str>>),
+        (plain, mode, given): (&PlainRequest, Mode, Given<'_>),
         hash: u64,
-        deadline: u64,
+        (now, deadline): (u64, u64),
     ) -> Option<Acquired> {
         let engine = self.engine;
         if engine.counts_leases() || engine.table.exact {
             return None;
         }
-        // The gate of a journal refuses this grant.
+        // A short grant notes its key for a journal by itself.
         let locked = self.lock_unnoted(thread, plain.key, hash);
         if locked.stripe.is_closed() || locked.has_queue() {
             return None;
         }
         let stamp = Stamp::new::<L>(deadline).of_mode(mode);
         let ask = plain.ask(hash, deadline, mode);
-        let granted = engine.table.grant_if_empty(locked.thread, &ask, &stamp)?;
+        locked.thread.reading = now;
+        let granted =
+            engine
+                .table
+                .grant_if_empty(locked.thread, (&ask, Checks::All(given)), &stamp)?;
         engine.schedule(granted.handle.cell(), granted.wheel, deadline);
         let lease = ask.contents(granted.token);
-        engine.events().emit_first(locked.thread, &lease, name);
+        engine.events().emit_first(locked.thread, &lease);
         Some(Acquired::new(&granted, deadline))
     }
 
@@ -101,6 +105,10 @@ impl<L: Layout> QueueHandler<'_, L> {
             return false;
         };
         let live = engine.time.is_before(engine.time.now(), lease.deadline);
+        let label = (
+            engine.events().name_of(key),
+            engine.table.granted_in(handle.cell()),
+        );
         if !live
             || !handle.was_alone()
             || locked.has_queue()
@@ -109,7 +117,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             return false;
         }
         // The bucket is empty now, so the key is no longer in use.
-        engine.events().emit_last(locked.thread, &lease);
+        engine.events().emit_last(locked.thread, &lease, label);
         true
     }
 }
@@ -144,14 +152,6 @@ impl<L: Layout> LockedKey<'_, L> {
             self.engine
                 .events()
                 .emit(self.thread, &Change::of_plain(EventKind::Reclaimed, last));
-        }
-    }
-
-    /// Forgets the name that a request has brought, if the key is not in use.
-    pub(super) fn forget_name(&mut self) {
-        let observers = &self.engine.observers;
-        if observers.keeps_names() && !self.has_queue() && self.is_free_in_table() {
-            observers.forget(self.key);
         }
     }
 

@@ -120,7 +120,6 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedKey<'_, L> {
     fn replace(&mut self, request: &Request) -> Result<Acquired, AcquireError> {
         loop {
-            self.engine.observers.keep_name(request);
             if self.stripe.is_closed() {
                 return Err(AcquireError::Closed);
             }
@@ -142,9 +141,6 @@ impl<L: Layout> LockedKey<'_, L> {
                 }
             });
             self.serve();
-            if granted.is_err() {
-                self.forget_name();
-            }
             match granted {
                 Ok(acquired) => return Ok(acquired),
                 Err(Obstacle::Wants(want)) => return Err(want.error(&self.engine.capacity)),

@@ -1,12 +1,11 @@
-//! The short paths of a key that has a queue: a plain request joins its waiters or its crowd of sharers, and a light lease
+//! The short paths of a key that has a queue: a plain request joins its waiters, and a light lease
 //! (`queue/light.rs`) passes on to the next waiter.
 //!
 //! They hold the lock of the queue, like all others. They skip `serve` where that would change nothing that matters:
 //!
 //! | the operation | needs no `serve` if |
 //! |---|---|
-//! | a request waits | a live light lease keeps out the first waiter, or the request itself if there is none |
-//! | a request shares the key | there is no waiter, the queue's timer is not due, and no lease is in a session |
+//! | a request waits | a live lease keeps out the first waiter, or the request itself if there is none |
 //! | a sharer is released | there is no waiter, and other leases stay |
 //! | the last lease is released | the first waiter wants a plain exclusive lease, and the queue has nothing else to do |
 //!
@@ -14,19 +13,19 @@
 
 use super::{Entered, LockedKey, LockedQueue, QueueHandler};
 use crate::engine::after_op;
-use crate::engine::grant::{Denied, Hindrance, MAX_AT_LEAST};
+use crate::engine::grant::{Denied, Hindrance};
 use crate::engine::thread_state::ThreadState;
-use crate::queue::{Acquired, Light, PlainRequest, Request, Waiter};
+use crate::queue::{Acquired, Light, PlainRequest, Request, Seat, Waiter};
 use crate::routing::Routes;
 use crate::sync::failpoint::failpoint;
-use crate::table::{Ask, FIRST_ENTRY, Handle, Layout};
+use crate::table::{Ask, FIRST_ENTRY, Given, Handle, Layout};
 use crate::types::{Key, Mode};
 
 impl<L: Layout> QueueHandler<'_, L> {
     /// Like [`with_key`](Self::with_key), if the engine has fast paths. `f` also gets a reading of the clock, which was taken
     /// under the lock.
     #[inline(always)]
-    fn with_key_fast<R>(
+    pub(super) fn with_key_fast<R>(
         self,
         key: Key,
         f: impl FnOnce(&mut LockedKey<'_, L>, u64) -> Option<R>,
@@ -36,7 +35,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         let mut locked = self.lock_unnoted(&mut state, key, engine.table.hash(key));
         let now = engine.time.now();
         let thread = &mut *locked.thread;
-        (thread.now, thread.observed, thread.vacated) = (engine.time.tick_of(now), false, 0);
+        (thread.now, thread.reading) = (engine.time.tick_of(now), now);
+        (thread.observed, thread.vacated) = (false, 0);
         let result = if !engine.shards().is_node() || self.note_if_served(thread, key) {
             f(&mut locked, now)
         } else {
@@ -68,51 +68,47 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// Grants a plain lease in a mode that the table has room for, if that needs no wait. It does not find out which lease
-    /// is in the way. The caller holds the pin of the key's name, if it needs one.
-    #[inline(never)]
+    /// is in the way.
+    #[inline(always)]
     pub(crate) fn grant_plain(
         self,
         plain: &PlainRequest,
         mode: Mode,
+        given: Given<'_>,
     ) -> Result<Acquired, Hindrance> {
-        let answer = if self.is_for_queue(plain) {
-            Err(Hindrance::Queued)
-        } else {
-            self.ask_table(plain, mode)
-        };
-        match answer {
-            Err(Hindrance::Queued) if mode != Mode::Exclusive => {
-                self.share(plain, mode).ok_or(Hindrance::Queued)
-            }
+        match mode {
+            Mode::Exclusive => self.engine.grant_exclusive_or_wait(plain, given),
+            _ => self.share(plain, mode, given),
+        }
+    }
+
+    /// The same for a lease that others may stand beside.
+    #[inline(always)]
+    fn share(
+        self,
+        plain: &PlainRequest,
+        mode: Mode,
+        given: Given<'_>,
+    ) -> Result<Acquired, Hindrance> {
+        match self.engine.grant_shared_or_wait(plain, mode, given) {
+            Err(Hindrance::Shared) => self.share_slow(plain, mode, given),
             answer => answer,
         }
     }
 
-    /// Whether the request is valid, and its key's queue seems to hold all leases of the bucket.
-    #[inline(always)]
-    fn is_for_queue(self, plain: &PlainRequest) -> bool {
-        let (engine, key) = (self.engine, plain.key);
-        let hash = engine.table.hash(key);
-        engine
-            .with_fast(|thread| engine.table.only_mark(thread, key, hash))
-            .is_some()
-            && plain.at_least <= MAX_AT_LEAST
-            && engine.time.deadline(engine.time.now(), plain.ttl).is_ok()
-    }
-
+    #[cold]
     #[inline(never)]
-    fn ask_table(self, plain: &PlainRequest, mode: Mode) -> Result<Acquired, Hindrance> {
-        self.engine.grant_or_wait(*plain, mode)
-    }
-
-    /// Grants a valid request beside the crowd that its key's queue holds. `None` if the case is not that simple.
-    #[inline(never)]
-    fn share(self, plain: &PlainRequest, mode: Mode) -> Option<Acquired> {
-        self.with_key_fast(plain.key, |locked, now| {
-            let mut queued = locked.light_queue()?;
-            let is_open = queued.queue.is_open_to(mode, queued.thread.now);
-            is_open.then(|| queued.grant_light(plain, mode, now))?
-        })
+    fn share_slow(
+        self,
+        plain: &PlainRequest,
+        mode: Mode,
+        given: Given<'_>,
+    ) -> Result<Acquired, Hindrance> {
+        if !self.open_lane(plain, mode) {
+            return Err(Hindrance::Queued);
+        }
+        let answer = self.engine.grant_shared_or_wait(plain, mode, given);
+        answer.map_err(|_| Hindrance::Other)
     }
 
     /// [`enter`](Self::enter) for a plain lease and a caller that may wait. The whole `request` is made only if it has to.
@@ -123,16 +119,24 @@ impl<L: Layout> QueueHandler<'_, L> {
         mode: Mode,
         request: impl Fn() -> Request,
     ) -> Result<Entered, Denied> {
-        let hindrance = match self.grant_plain(plain, mode) {
+        let hindrance = match self.grant_plain(plain, mode, Given::Pinned) {
             Ok(acquired) => return Ok(Entered::Granted(acquired)),
             Err(Hindrance::Other) => return self.enter_slow(&request(), true),
             Err(hindrance) => hindrance,
         };
+        self.join_plain(plain, (mode, hindrance), request)
+    }
+
+    /// The rest of that, after [`grant_plain`](Self::grant_plain) has met that hindrance.
+    #[inline(always)]
+    pub(crate) fn join_plain(
+        self,
+        plain: &PlainRequest,
+        (mode, hindrance): (Mode, Hindrance),
+        request: impl Fn() -> Request,
+    ) -> Result<Entered, Denied> {
         let joined = self.with_key_fast(plain.key, |locked, now| {
-            let has_to_wait = match locked.stripe.get_light(plain.key) {
-                Some(queue) => queue.is_closed_to(mode, locked.thread.now),
-                None => hindrance == Hindrance::Held && !locked.stripe.is_closed(),
-            };
+            let has_to_wait = locked.keeps_out(plain, mode, hindrance);
             let waiter = has_to_wait.then(|| Waiter::new(request(), locked.hash, now))?;
             let joined = locked.join(&waiter, false);
             joined.map(|waits| waits.then_some(waiter)).transpose()
@@ -143,23 +147,53 @@ impl<L: Layout> QueueHandler<'_, L> {
         }
     }
 
-    /// Releases a live light lease. If this returns false, nothing has happened.
+    /// Releases a light lease that is live at that reading. If this returns false, nothing has happened.
     #[inline(never)]
-    pub(crate) fn release_light(self, key: Key, token: u64) -> bool {
+    pub(crate) fn release_light(self, handle: Handle, lease: (Key, u64), now: u64) -> bool {
+        self.release_in_lane(handle, lease, now).is_some() || self.release_in_queue(lease)
+    }
+
+    #[inline(never)]
+    fn release_in_queue(self, (key, token): (Key, u64)) -> bool {
         let release =
             |locked: &mut LockedKey<'_, L>, now| locked.end_light(token, now).then_some(());
         self.with_key_fast(key, release).is_some()
     }
 
-    /// The deadline of the lease, if it is light.
+    /// The deadline of the lease, if it is light. It closes no lane.
     #[inline]
-    pub(crate) fn light_deadline(self, key: Key, token: u64) -> Option<u64> {
-        let mut stripe = self.engine.queues.0.lock(self.engine.table.hash(key));
-        Some(stripe.get_light(key)?.holders.lights().get(token)?.deadline)
+    pub(crate) fn light_deadline(self, handle: Handle, (key, token): (Key, u64)) -> Option<u64> {
+        let queues = &self.engine.queues.0;
+        let in_lane = handle
+            .seat()
+            .and_then(|seat| queues.lanes.deadline((key, token), Seat(seat)));
+        in_lane.or_else(|| {
+            let mut stripe = queues.lock(self.engine.table.hash(key));
+            Some(stripe.get_open(key)?.holders.lights().get(token)?.deadline)
+        })
     }
 }
 
 impl<L: Layout> LockedKey<'_, L> {
+    /// Whether a new request has to wait, even if the queue is served.
+    #[inline(always)]
+    fn keeps_out(&mut self, plain: &PlainRequest, mode: Mode, hindrance: Hindrance) -> bool {
+        let first = match self.stripe.get_light(self.key) {
+            Some(queue) if queue.is_closed_to(mode, self.thread.now) => return true,
+            Some(queue) if queue.has_upgraders() || queue.has_reentrants() => return false,
+            Some(queue) => queue.head().map_or(mode, |head| head.request.mode),
+            None if hindrance == Hindrance::Held => return !self.stripe.is_closed(),
+            None => return false,
+        };
+        // The leases that came before the first waiter are still in the table.
+        let ask = Ask {
+            admitted: true,
+            ..plain.ask(self.hash, 0, first)
+        };
+        !matches!(first, Mode::Permit { .. })
+            && self.engine.table.in_the_way(self.thread, &ask).is_some()
+    }
+
     /// [`QueueHandler::release_light`] within another operation.
     pub(super) fn release_light(&mut self, token: u64) -> bool {
         let now = self.refresh_now();
@@ -169,8 +203,19 @@ impl<L: Layout> LockedKey<'_, L> {
     #[inline(always)]
     fn end_light(&mut self, token: u64, now: u64) -> bool {
         self.changing(|locked| {
-            let Some(mut queued) = locked.light_queue() else {
+            let Some(queue) = locked.stripe.get_open(locked.key) else {
                 return false;
+            };
+            // A lease that the queue has held since before its lanes opened leaves them open.
+            if queue.lanes.is_some() && queue.holders.lights().get(token).is_none() {
+                queue.close_lanes(locked.key);
+            }
+            let mut queued = LockedQueue {
+                engine: locked.engine,
+                thread: locked.thread,
+                queue,
+                key: locked.key,
+                hash: locked.hash,
             };
             let holders = &mut queued.queue.holders;
             if holders.lights().due() <= queued.thread.now || !holders.remove_light(token) {
@@ -178,7 +223,9 @@ impl<L: Layout> LockedKey<'_, L> {
             }
             queued.thread.counters.add_end();
             queued.engine.table.uncount(|| queued.key);
-            let is_settled = if queued.queue.holders.is_empty() {
+            let is_settled = if queued.queue.lanes.is_some() {
+                true
+            } else if queued.queue.holders.is_empty() {
                 queued.pass_on(now).is_some()
             } else {
                 !queued.queue.has_waiters()
@@ -218,7 +265,10 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Holds and counts the lease that the table has issued that token for.
     #[inline(always)]
     pub(super) fn hold_light(&mut self, ask: &Ask, token: u64) -> Acquired {
-        let light = Light::of(&ask.contents(token));
+        let light = Light::of(
+            &ask.contents(token),
+            self.engine.table.time_of_grant(self.thread),
+        );
         self.queue.holders.insert_light(light);
         self.thread.counters.add_grant();
         Acquired {

@@ -8,7 +8,7 @@ use crate::engine::session::Keeper;
 use crate::events::EventKind;
 use crate::queue::{Entry, Holder, KeyQueue, Light};
 use crate::sync::failpoint::failpoint;
-use crate::table::{Contents, FIRST_ENTRY, Layout, Marked, Refused};
+use crate::table::{Contents, FIRST_ENTRY, Layout, Marked, Refused, UNKNOWN_TIME};
 
 impl<L: Layout> LockedKey<'_, L> {
     /// Moves the key's live leases that are `meant` from the table into its queue. Token, owner, mode and
@@ -133,7 +133,10 @@ impl<L: Layout> LockedQueue<'_, L> {
         let (table, hash) = (&self.engine.table, self.hash);
         while let Ok(found) = table.live(self.thread, self.key, hash) {
             // As in `take_over`, the lease goes into the queue first.
-            self.queue.holders.insert_light(Light::of(&found.contents));
+            let granted = table.granted_in(found.cell).unwrap_or(UNKNOWN_TIME);
+            self.queue
+                .holders
+                .insert_light(Light::of(&found.contents, granted));
             if !table.take_out(self.thread, hash, &found) {
                 self.queue.holders.remove_light(found.contents.token);
             }
@@ -160,8 +163,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 ..Entry::plain(deadline)
             };
             let queue = &mut *self.queue;
-            let mut holder =
-                Holder::new(token, owner, engine.observers.granted_at(key, token), entry);
+            let mut holder = Holder::new(token, owner, engine.table.granted_in(found.cell), entry);
             holder.adopt(queue.take_watches(token));
             // The lease goes into the queue first, because it must never be in neither place. A thread that
             // looks for it in between finds the mark, and waits for the queue's lock.

@@ -57,10 +57,10 @@ impl<L: Layout> QueueHandler<'_, L> {
         })
     }
 
-    /// The same for a caller that needs nothing of the table.
+    /// The same for a caller that looks only at the waiters.
     fn read_queue<R>(self, key: Key, read: impl FnOnce(&KeyQueue) -> R) -> Option<R> {
         let mut stripe = self.engine.queues.0.lock(self.engine.table.hash(key));
-        stripe.get_light(key).map(|queue| read(queue))
+        stripe.get_open(key).map(|queue| read(queue))
     }
 
     /// What the waiter waits for, but not many more than `most`. `None` if it has left its queue.
@@ -110,6 +110,9 @@ impl<L: Layout> QueueHandler<'_, L> {
         rank: Rank,
     ) -> Vec<Arc<Waiter>> {
         let (ranks, most) = forbidden_behind(rule, rank);
+        if self.read_queue(key, KeyQueue::has_waiters) != Some(true) {
+            return vec![];
+        }
         let kept_out = self.with_queue(key, |queued| {
             queued.queue.ranked(ranks).next()?;
             let in_table = queued

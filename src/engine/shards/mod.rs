@@ -8,15 +8,14 @@
 //!
 //! | file | job |
 //! |---|---|
-//! | `mod.rs` | what operations on leases ask: the gate, the limit, the name of a key |
+//! | `mod.rs` | what operations on leases ask: the gate and the limit |
 //! | `epochs.rs` | changes that only rewrite gates: open, split, merge |
 //! | `moves.rs` | changes that touch leases: freeze, thaw, export, import, close |
 //! | `journals.rs` | the same for shards with a journal: take over, hand over, depose |
-//! | `names.rs` | the names of keys in a move |
+//! | `names.rs` | the name of a key, from its caller to the table |
 //! | `scan.rs` | finds the keys of some shards in the table |
 //! | `terms.rs`, `served.rs` | the term of each shard; tasks that wait for a shard |
 //! | `by_id.rs` | the transactions and sessions with an id |
-//! | `trim.rs` | drops the names and the entries in the index of keys that are no longer in use |
 //!
 //! A freeze closes the gate, and sweeps the table. After that no grant succeeds, and it knows the keys of the shard
 //! (`table/sweep.rs`). An export marks the shard, and reads those keys. After the mark no other change of a lease counts
@@ -33,12 +32,10 @@ mod names;
 mod scan;
 mod served;
 mod terms;
-mod trim;
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::task::Waker;
-use std::time::Duration;
 
 pub(super) use self::by_id::ById;
 use self::moves::Frozen;
@@ -47,40 +44,34 @@ pub(crate) use self::scan::ShardCounts;
 pub(crate) use self::served::Awaited;
 use self::served::Awaiting;
 use super::Engine;
-use super::thread_state::{self, ThreadState};
+use super::thread_state::ThreadState;
 use super::ticks::BadTtl;
 use crate::error::AcquireError;
 use crate::queue::PlainRequest;
-use crate::routing::{NotServed, Routes, Routing, ShardState, Span};
+use crate::routing::{NotServed, Router, ShardState, Span};
 use crate::sync::wake::postpone;
-use crate::sync::{Arc, AtomicBool, Mutex, Ordering, facade};
+use crate::sync::{AtomicBool, Mutex, Ordering, facade};
 use crate::table::{Ask, Layout, Refused};
 use crate::types::{Key, ToKey};
-
-/// A name stays for so long after its lease would have ended here. The way to the next node is added to the lease.
-const NAME_GRACE: Duration = Duration::from_secs(60);
 
 facade::thread_local! {
     /// The thread is in [`ShardHandler::calling`].
     static IS_CALLING: Cell<bool> = const { Cell::new(false) };
 }
 
-/// What an engine keeps of its shards, beside their [`Routes`].
+/// What an engine keeps of its shards, beside their [`Routes`](crate::routing::Routes).
 #[derive(Debug)]
 pub(super) struct Shards {
     frozen: Mutex<BTreeMap<Span, Frozen>>,
-    /// Requests carry the names of their keys: for people, or to route them.
-    wants_names: bool,
     /// Set before the first shard is marked as exported. Until then no holder has to look for a mark.
     has_exported: AtomicBool,
     awaiting: Awaiting,
 }
 
 impl Shards {
-    pub(super) fn new(routes: Option<&Routes>, introspection: bool) -> Self {
+    pub(super) fn new() -> Self {
         Self {
             frozen: Mutex::new(BTreeMap::new()),
-            wants_names: introspection || routes.is_some_and(|it| it.routing == Routing::Ranges),
             has_exported: AtomicBool::new(false),
             awaiting: Awaiting::default(),
         }
@@ -102,7 +93,7 @@ pub(crate) struct ShardHandler<'e, L: Layout> {
 #[derive(Clone, Copy)]
 pub(crate) struct NodeHandler<'e, L: Layout> {
     engine: &'e Engine<L>,
-    pub(crate) routes: &'e Routes,
+    pub(crate) routes: Router<'e>,
 }
 
 impl<L: Layout> NodeHandler<'_, L> {
@@ -123,7 +114,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     /// `None` on a plain manager.
     #[inline(always)]
     pub(crate) fn node(self) -> Option<NodeHandler<'e, L>> {
-        let (engine, routes) = (self.engine, self.engine.table.routes.as_ref()?);
+        let (engine, routes) = (self.engine, self.engine.table.router()?);
         Some(NodeHandler { engine, routes })
     }
 
@@ -177,7 +168,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         Err(AcquireError::ShardFull { limit })
     }
 
-    fn limit(self) -> Option<(&'e Routes, usize)> {
+    fn limit(self) -> Option<(Router<'e>, usize)> {
         let routes = self.node()?.routes;
         Some((routes, routes.limit?))
     }
@@ -332,15 +323,6 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         Some(self.node()?.routes.map().find(position)?.span.clone())
     }
 
-    /// Keeps the name of a key whose lease may last for so long on another node, so that its holder's calls find the way.
-    pub(super) fn keep_name(self, key: Key, lasting: Duration) {
-        let time = &self.engine.time;
-        if let Some(node) = self.node().filter(|it| it.routes.needs_name(key)) {
-            let until = time.after(time.tick_of(time.now()), lasting.saturating_add(NAME_GRACE));
-            node.keep_name_until(key, until);
-        }
-    }
-
     /// Runs a grant, if the key's shard has room for one more lease.
     #[inline(always)]
     pub(super) fn within_limit<T>(
@@ -386,73 +368,6 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         counted.ok_or(Refused::ShardFull(limit))
     }
 
-    /// Whether [`name_of`](Self::name_of) may return a name.
-    #[inline(always)]
-    pub(crate) fn wants_names(self) -> bool {
-        self.engine.shards.wants_names
-    }
-
-    /// The name that a request for this key has to carry, if any.
-    #[inline(always)]
-    pub(crate) fn name_of(self, key: Key, named: &impl ToKey) -> Option<Arc<str>> {
-        if self.wants_names() {
-            self.name_of_slow(key, named)
-        } else {
-            None
-        }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn name_of_slow(self, key: Key, named: &impl ToKey) -> Option<Arc<str>> {
-        let for_people = || self.engine.observers.keeps_names().then(|| named.name())?;
-        self.pin_slow(key, named.key_bytes()).or_else(for_people)
-    }
-
-    /// Lets the key be routed as long as the result lives (`routing/names.rs`). Costs nothing for an integer.
-    #[inline(always)]
-    pub(crate) fn pin(self, key: Key, named: &impl ToKey) -> Option<Arc<str>> {
-        self.may_pin(named)
-            .then(|| self.pin_slow(key, named.key_bytes()))?
-    }
-
-    /// The same for a call by token. Without its name, this node can't tell whether another one has the key's lease.
-    #[inline(always)]
-    pub(crate) fn pin_or_refuse(
-        self,
-        key: Key,
-        named: &impl ToKey,
-    ) -> Result<Option<Arc<str>>, NotServed> {
-        let pin = self.pin(key, named);
-        let could_be_elsewhere = || {
-            named.is_key_identity() && self.node().is_some_and(|it| !it.routes.serves_all_keys())
-        };
-        if pin.is_none() && self.wants_names() && could_be_elsewhere() {
-            self.check(key)?;
-        }
-        Ok(pin)
-    }
-
-    #[inline(always)]
-    pub(crate) fn may_pin(self, named: &impl ToKey) -> bool {
-        (named.key_bytes().is_some() || named.is_key_identity()) && self.wants_names()
-    }
-
-    #[inline(never)]
-    pub(super) fn pin_slow(self, key: Key, bytes: Option<&[u8]>) -> Option<Arc<str>> {
-        let (engine, routes) = (self.engine, self.node()?.routes);
-        let now = routes.needs_name(key).then(|| engine.time.now())?;
-        let state = thread_state::take(engine);
-        let pin = routes.names.pin(
-            key,
-            bytes,
-            (engine.time.tick_of(now), engine.observers.keeps_names()),
-            |key| engine.table.may_have(&state, key),
-        );
-        thread_state::put(state);
-        pin
-    }
-
     /// On a node, a token that no lease is above.
     pub(super) fn highest_token(self) -> Option<u64> {
         let routes = self.node()?.routes;
@@ -463,6 +378,6 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
 
 #[cold]
 #[inline(never)]
-fn check(routes: &Routes, key: Key) -> Result<(), NotServed> {
+fn check(routes: Router<'_>, key: Key) -> Result<(), NotServed> {
     routes.gate(key).check()
 }

@@ -224,7 +224,11 @@ impl<L: Layout> NodeHandler<'_, L> {
         for key in self.fetching(&frozen.keys) {
             // Before the leases: a name is dropped only after them.
             let (name, before, mut last) = (self.routes.name_of(key), saver.len(), 0);
-            let label = name.is_none().then(|| self.label_of(key)).flatten();
+            let shown = name
+                .is_none()
+                .then(|| engine.table.shown_name(key))
+                .flatten();
+            let label = shown.map(|text| (key, text.as_bytes().into()));
             let pin = engine.shards().pin(key, &key);
             let add = |part: &Surveyed<'_>, seen| {
                 match part {
@@ -298,7 +302,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         for span in &spans {
             self.drop_leases(all, span);
         }
-        self.begin_trim();
+        self.engine.expiry().begin_trim();
         Ok(())
     }
 
@@ -371,10 +375,10 @@ impl<L: Layout> NodeHandler<'_, L> {
         if engine.time.authority(engine.time.now()) == Some(Duration::ZERO) {
             return Err(ShardError::NoAuthority);
         }
-        let pin = |(key, name): &(Key, Arc<[u8]>)| engine.shards().pin_slow(*key, Some(name));
+        let pin = |(key, name): &(Key, Arc<[u8]>)| engine.table.pin(*key, Some(name));
         // A takeover has pinned them.
         let unpinned = export.names.iter().filter(|_| journal.is_none());
-        let _pins: Vec<_> = unpinned.map(pin).collect();
+        let _pins: Vec<_> = unpinned.chain(&export.holders.labels).map(pin).collect();
         // The leases are counted in a record of their own, which stays closed until all are there. Until
         // then it counts as exported, so that a guard of a lease that is coming back does not take it for lost.
         engine.shards.has_exported.store(true, Ordering::SeqCst);
@@ -390,7 +394,6 @@ impl<L: Layout> NodeHandler<'_, L> {
         let number = |((key, token), numbering): &(LockName, Numbering)| {
             self.with_key(*key, |it| it.number_entries(*token, numbering))
         };
-        self.show_names(export);
         if import(engine, content).is_err()
             || !export.transferred.iter().all(mark)
             || !export.holders.entries.iter().all(number)
@@ -399,7 +402,6 @@ impl<L: Layout> NodeHandler<'_, L> {
             for key in export.keys() {
                 self.evict(key, Loss::Moved);
             }
-            self.forget_names(export);
             self.routes.change(span, |map| {
                 map.update(span, |it| self.routes.clear_count(it));
             });

@@ -1,33 +1,103 @@
-//! The names of keys in a move: those that routing needs, and those that introspection shows to people.
+//! The name of a key on its way from the caller to the table, which keeps it for routing or for people (`table/names`).
 
-use std::sync::Arc;
+use std::time::Duration;
 
-use super::{Exported, NodeHandler};
-use crate::table::Layout;
-use crate::types::Key;
+use super::ShardHandler;
+use crate::routing::NotServed;
+use crate::table::{Given, Layout, Pin};
+use crate::types::{Key, ToKey};
 
-impl<L: Layout> NodeHandler<'_, L> {
-    /// The name that introspection shows for a key.
-    pub(super) fn label_of(self, key: Key) -> Option<(Key, Arc<[u8]>)> {
-        Some((key, self.engine.observers.name_of(key)?.as_bytes().into()))
+/// A name stays for so long after its lease would have ended here. The way to the next node is added to the lease.
+const NAME_GRACE: Duration = Duration::from_secs(60);
+
+impl<L: Layout> ShardHandler<'_, L> {
+    /// Whether the table keeps the names of any keys.
+    #[inline(always)]
+    pub(crate) fn wants_names(self) -> bool {
+        self.engine.table.has_names()
     }
 
-    /// Gives introspection the names of an export's keys, before their leases are added: so their grants have names too.
-    ///
-    /// A name is forgotten when the last lease of its key ends. So after an import that fails, the caller has to
-    /// [`forget_names`](Self::forget_names).
-    pub(super) fn show_names(self, export: &Exported) {
-        let names = export.names.iter().chain(&export.holders.labels);
-        let observers = &self.engine.observers;
-        for (key, name) in names.filter(|_| observers.keeps_names()) {
-            observers.set_name(*key, &String::from_utf8_lossy(name).into());
+    /// Whether the table may want the bytes of that name. It costs nothing to tell for an integer.
+    #[inline(always)]
+    pub(crate) fn may_pin(self, named: &impl ToKey) -> bool {
+        (named.key_bytes().is_some() || named.is_key_identity()) && self.wants_names()
+    }
+
+    /// Runs `f` on the name that the table wants of this key. It never gets [`Given::Pinned`].
+    #[inline(always)]
+    pub(crate) fn with_name<R>(
+        self,
+        key: Key,
+        named: &impl ToKey,
+        f: impl FnOnce(Given<'_>) -> R,
+    ) -> R {
+        let (table, text);
+        table = &self.engine.table;
+        let bytes = if table.needs_name(key) || named.is_own_name() && table.labels_all() {
+            named.key_bytes()
+        } else {
+            text = table.labels_all().then(|| named.name()).flatten();
+            text.as_deref().map(str::as_bytes)
+        };
+        f(bytes.map_or(Given::Nameless, Given::Bytes))
+    }
+
+    /// The pin that a request for this key has to carry, if any.
+    #[inline(always)]
+    pub(crate) fn name_of(self, key: Key, named: &impl ToKey) -> Option<Pin> {
+        self.wants_names().then(|| self.name_of_slow(key, named))?
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn name_of_slow(self, key: Key, named: &impl ToKey) -> Option<Pin> {
+        self.with_name(key, named, |given| self.pin_given(key, given))
+    }
+
+    /// The same for a name from [`with_name`](Self::with_name).
+    pub(crate) fn pin_given(self, key: Key, given: Given<'_>) -> Option<Pin> {
+        match given {
+            Given::Bytes(name) => self.engine.table.pin(key, Some(name)),
+            Given::Nameless | Given::Pinned => self.pin_slow(key, None),
         }
     }
 
-    /// Undoes [`show_names`](Self::show_names). The keys have no leases.
-    pub(super) fn forget_names(self, export: &Exported) {
-        for (key, _) in export.names.iter().chain(&export.holders.labels) {
-            self.engine.observers.forget(*key);
+    /// Lets the key be routed as long as the result lives.
+    #[inline(always)]
+    pub(crate) fn pin(self, key: Key, named: &impl ToKey) -> Option<Pin> {
+        self.may_pin(named)
+            .then(|| self.pin_slow(key, named.key_bytes()))?
+    }
+
+    #[inline(never)]
+    fn pin_slow(self, key: Key, bytes: Option<&[u8]>) -> Option<Pin> {
+        let table = &self.engine.table;
+        table.needs_name(key).then(|| table.pin(key, bytes))?
+    }
+
+    /// The same for a call by token. Without its name, this node can't tell whether another one has the key's lease.
+    #[inline(always)]
+    pub(crate) fn pin_or_refuse(
+        self,
+        key: Key,
+        named: &impl ToKey,
+    ) -> Result<Option<Pin>, NotServed> {
+        let pin = self.pin(key, named);
+        let could_be_elsewhere = || {
+            named.is_key_identity() && self.node().is_some_and(|it| !it.routes.serves_all_keys())
+        };
+        if pin.is_none() && self.wants_names() && could_be_elsewhere() {
+            self.check(key)?;
+        }
+        Ok(pin)
+    }
+
+    /// Keeps the name of a key whose lease may last for so long on another node, so that its holder's calls find the way.
+    pub(in crate::engine) fn keep_name(self, key: Key, lasting: Duration) {
+        let (engine, time) = (self.engine, &self.engine.time);
+        let until = || time.after(time.tick_of(time.now()), lasting.saturating_add(NAME_GRACE));
+        if engine.table.needs_name(key) && engine.table.keep_name_until(key, until()) {
+            engine.timers.wake_driver();
         }
     }
 }

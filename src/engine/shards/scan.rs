@@ -1,9 +1,5 @@
 //! Finds the keys of some shards: in the table's index by shard if it has one, and otherwise among all of its cells.
 
-use std::collections::HashSet;
-
-use foldhash::fast::RandomState;
-
 use super::NodeHandler;
 use crate::engine::observe::Surveyed;
 use crate::engine::queued::LockedKey;
@@ -38,19 +34,13 @@ impl<L: Layout> NodeHandler<'_, L> {
         let mut keys = if routes.indexes_shards {
             self.look_up(spans, stops)
         } else if routes.routing == Routing::Ranges {
-            // A name that comes later is that of a grant that comes later.
-            let mut named = HashSet::with_hasher(RandomState::default());
-            routes.names.for_each(|key, bytes| {
-                named.extend(index_of(spans, bytes).map(|_| key));
-            });
-            self.scan_for(stops, |key| match key.exact_bytes(&mut [0; 16]) {
-                Some(bytes) => index_of(spans, bytes).is_some(),
-                None => named.contains(&key),
+            self.scan_for(stops, |key, name| {
+                routes.at(key, name, |position| index_of(spans, position).is_some()) == Some(true)
             })
         } else {
             let bound = |span: Option<&Span>| span.and_then(Span::as_slots).unwrap_or_default();
             let slots = bound(spans.first()).start..bound(spans.last()).end;
-            self.scan_for(stops, |key| {
+            self.scan_for(stops, |key, _| {
                 let slot = routes.routing.slot(key);
                 slots.contains(&slot) && index_of(spans, &slot.to_be_bytes()).is_some()
             })
@@ -94,11 +84,17 @@ impl<L: Layout> NodeHandler<'_, L> {
         Ok(keys)
     }
 
-    fn scan_for(self, stops: bool, is_meant: impl Fn(Key) -> bool) -> Result<Vec<Key>, ShardError> {
+    fn scan_for(
+        self,
+        stops: bool,
+        is_meant: impl Fn(Key, Option<&[u8]>) -> bool,
+    ) -> Result<Vec<Key>, ShardError> {
         let sweep = || if stops { self.sweep_all() } else { Ok(()) };
         let mut keys = self.engine.table.scan_keys(sweep, &is_meant)?;
         // After the cells: a lease gets its queue before it leaves the table, and never goes back.
-        self.engine.queues.keys(is_meant, &mut keys);
+        self.engine
+            .queues
+            .keys(|key| is_meant(key, None), &mut keys);
         Ok(keys)
     }
 

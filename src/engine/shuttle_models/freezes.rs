@@ -16,7 +16,7 @@ impl World {
     }
 
     /// The same with that span, and that limit on its leases.
-    fn routed(routing: Routing, span: &Span, limit: Option<usize>) -> Arc<Self> {
+    pub(super) fn routed(routing: Routing, span: &Span, limit: Option<usize>) -> Arc<Self> {
         let world = Self::closed(Routes::new(routing, 20, limit), false);
         assert_eq!(world.shards().open(span, 1), Ok(()));
         world
@@ -291,24 +291,6 @@ fn shuttle_a_grant_in_a_range_is_refused_or_exported() {
         let granted: Vec<_> = (1..4).filter_map(grant).collect();
         assert_eq!(join(exporter), granted);
         assert_eq!(grant(4), None);
-    });
-}
-
-/// A new name has the older ones checked, while one of them is granted, or its lease moves with its bucket.
-#[test]
-fn shuttle_a_name_stays_while_its_key_is_held() {
-    const NAME: &str = "a name of over 15 bytes";
-    check(|| {
-        let world = World::routed(Routing::Ranges, &Span::keys("", ""), None);
-        let other = world.spawn(|world| {
-            for row in 0..2 {
-                let lease = world.locks.try_acquire(format!("{NAME}/{row}"), 2, LONG);
-                assert_eq!(lease.expect("free").release(), Ok(()));
-            }
-        });
-        let lease = world.locks.try_acquire(NAME, 1, LONG).expect("free");
-        join(other);
-        assert!(world.shards().routes.name_of(lease.key()).is_some());
     });
 }
 

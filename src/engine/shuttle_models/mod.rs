@@ -37,6 +37,9 @@
 //! | `a_new_record_and_the_timer_see_each_other` | the timer of a list of deferred leases | the timer is stopped without a second look at the records |
 //! | `a_light_lease_ends_once` | two releases of a lease that was handed over, with waiters | a release does not serve the queue |
 //! | `a_crowd_moves_to_its_queue` | a queue that takes over the sharers, against a release | it keeps a lease that has ended in the table |
+//! | `a_writer_waits_for_the_leases_in_lanes` | a grant and a release in a lane, against a stronger request | a queue does not close its lanes; the token is taken after the lane is unlocked |
+//! | `a_lease_in_a_lane_ends_once` | its guard against a release by token | a closed lane keeps its leases |
+//! | `a_grant_in_a_lane_is_refused_or_exported` | the same against the export of a shard | a queue does not close its lanes |
 //! | `a_loss_is_told_once_and_always` | signals against the ends of leases | a thread that adds a signal does not check the lease again after the mark; a thread that ends a lease does not set the signals |
 //! | `acquisitions_of_the_same_keys_all_get_them` | `acquire_all`, with one that is given up | the keys are acquired in the order given; dropping the future does not close its session |
 //! | `a_queue_moves_with_its_bucket` | waiters and tokens, through resizes | marks are not frozen, or not copied; a copy's version starts anew |
@@ -82,7 +85,8 @@
 //! | `a_transaction_stops_once_a_lock_is_exported` | the same against a transaction | a freeze is no intervention, or is one before it closes the gate; the transaction does not read the gate, or reads it before the counter |
 //! | `a_range_is_refused_or_exported` | the same against a lock of a space | the freeze is no intervention for its transaction |
 //! | `a_grant_in_a_range_is_refused_or_exported` | the same on a node that routes by ranges | a stale index of the ranges is used |
-//! | `a_name_stays_while_its_key_is_held` | the names of long keys on such a node | a name is dropped without a look at the table |
+//! | `a_name_stays_while_its_key_is_held` | labels and pins (rule P), against resizes and a hand-over | a copy or a mark gets no label |
+//! | `a_name_is_read_whole_or_not_at_all` | a label against the reuse of its cell | the reader does not load the bucket again |
 //! | `a_shard_has_room_for_exactly_its_limit` | the allowances of slots, against a split and a merge | no recall in a full shard, or at a split; a plain store on an allowance; a failed grant keeps its count |
 //! | `a_keep_alive_is_refused_or_exported` | the same against a session | the freeze leaves no note in the session's book |
 //! | `a_lease_is_never_told_to_be_over_while_its_shard_thaws` | a thaw against a call by token (I3) | the call is not repeated although the gate has opened meanwhile |
@@ -102,9 +106,11 @@ mod freezes;
 mod handing;
 mod indexed;
 mod journals;
+mod lanes;
 mod late;
 mod light;
 mod modes;
+mod names;
 mod places;
 mod ranges;
 mod resizes;

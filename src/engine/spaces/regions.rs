@@ -17,7 +17,7 @@ use std::collections::BTreeMap;
 use super::{LockedSpace, STRIPES};
 use crate::error::AcquireError;
 use crate::queue::{IntervalIndex, RangeTable};
-use crate::routing::{Routes, Routing, Span};
+use crate::routing::{Router, Routing, Span};
 use crate::sync::Mutex;
 use crate::table::Layout;
 use crate::types::{Interval, Key, Mode, Point};
@@ -109,7 +109,7 @@ impl Regions {
 }
 
 /// The positions of the shard that has this one; all, if there is no such shard.
-fn shard_at(routes: &Routes, position: &Point) -> Interval {
+fn shard_at(routes: Router<'_>, position: &Point) -> Interval {
     let (mut buffer, map) = ([0; 16], routes.map());
     let record = position.bytes(&mut buffer).and_then(|it| map.find(it));
     record.map_or_else(Interval::all, |it| it.span.positions())

@@ -13,7 +13,7 @@ use super::{LockedSpace, SpaceCore, SpaceHandler};
 use crate::engine::ticks::ENDLESS;
 use crate::error::AcquireError;
 use crate::queue::{LockName, RangeLock, Waiter};
-use crate::routing::{Gate, NotServed, Record, Routes, Routing, ShardState, Span};
+use crate::routing::{Gate, NotServed, Record, Router, Routing, ShardState, Span};
 use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::{Interval, Loss, Point};
@@ -41,7 +41,7 @@ pub(super) fn span_of(interval: &Interval) -> Span {
 }
 
 /// The gates of the shards that have a part of the interval, and whether they have all of it.
-fn gates(routes: &Routes, interval: &Interval) -> (Vec<Gate>, bool) {
+fn gates(routes: Router<'_>, interval: &Interval) -> (Vec<Gate>, bool) {
     let span = span_of(interval);
     let (map, mut gates, mut next) = (routes.map(), vec![], interval.start.clone());
     for record in map.overlapping(&span) {
@@ -55,14 +55,14 @@ fn gates(routes: &Routes, interval: &Interval) -> (Vec<Gate>, bool) {
 }
 
 /// Whether this node answers for a piece of the interval: its shard is open, or frozen and not exported.
-fn is_here(routes: &Routes, interval: &Interval) -> bool {
+fn is_here(routes: Router<'_>, interval: &Interval) -> bool {
     let (map, span) = (routes.map(), span_of(interval));
     let mut records = map.overlapping(&span);
     records.any(|it| it.gate.state() != ShardState::Closed && it.exported_for == 0)
 }
 
 /// The gate of the shard in which the interval begins, and whether it ends there too.
-fn first_gate(routes: &Routes, interval: &Interval) -> Result<(Gate, bool), NotServed> {
+fn first_gate(routes: Router<'_>, interval: &Interval) -> Result<(Gate, bool), NotServed> {
     let (mut start, mut end) = ([0; 16], [0; 16]);
     let (start, map) = (
         interval.start.bytes(&mut start).unwrap_or_default(),
@@ -187,11 +187,11 @@ impl<L: Layout> SpaceHandler<'_, L> {
 }
 
 impl<L: Layout> LockedSpace<'_, L> {
-    fn routes(&self) -> Option<&Routes> {
+    fn routes(&self) -> Option<Router<'_>> {
         Some(self.engine.shards().node()?.routes)
     }
 
-    pub(super) fn ranges(&self) -> Option<&Routes> {
+    pub(super) fn ranges(&self) -> Option<Router<'_>> {
         self.routes().filter(|it| it.routing == Routing::Ranges)
     }
 

@@ -17,14 +17,13 @@ fn manager(clock: &ManualClock) -> LockManager {
     builder.build().unwrap()
 }
 
-/// The capacity for queues, for sessions and for names.
-fn room(locks: &LockManager) -> [usize; 3] {
+/// The capacity for queues and for sessions.
+fn room(locks: &LockManager) -> [usize; 2] {
     let engine = locks.engine();
     let queues = engine.queues.stripes();
     [
         queues.map(|stripe| stripe.lock().queues.capacity()).sum(),
         engine.sessions.capacity(),
-        engine.observers.room(),
     ]
 }
 

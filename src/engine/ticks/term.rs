@@ -159,7 +159,7 @@ impl Timeline {
 
     /// Whether each key that its gate lets through may be granted at that reading.
     #[inline(always)]
-    pub(super) fn grants_all(&self, now: u64) -> bool {
+    pub(in crate::engine) fn grants_all(&self, now: u64) -> bool {
         now < self.term.grants.load(Ordering::Acquire)
     }
 

@@ -25,16 +25,21 @@ use crate::manager::away::{Wait, blocking};
 use crate::queue::{Acquired, PlainRequest, RangeAsk, Request, WaitPolicy, Waiter, Work};
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
-use crate::table::{FIRST_ENTRY, has_room_for};
-use crate::types::{FencingToken, Interval, Key, Mode};
+use crate::table::{FIRST_ENTRY, Given, Pin, has_room_for};
+use crate::types::{FencingToken, Interval, Key, Mode, ToKey};
 
 pub(super) type Answer = Result<FencingToken, AcquireError>;
+
+/// A transaction has room for a name of so many bytes.
+const LONGEST_SPELLED: usize = 1024;
 
 /// What a request has besides its key and mode.
 #[derive(Debug)]
 pub(super) enum Target {
     /// The name of the key, for a manager that keeps names.
-    Named(Arc<str>),
+    Named(Pin),
+    /// The same before it is pinned: the bytes are in [`State::name`].
+    Spelled,
     InSpace(Box<InSpace>),
 }
 
@@ -132,10 +137,29 @@ impl State {
         }
     }
 
-    /// Locks a key that is new to the transaction, if its bucket is empty.
+    /// The target of a request, on a manager that keeps names.
+    #[inline(never)]
+    pub(super) fn note_name(
+        &mut self,
+        engine: &Engine,
+        key: Key,
+        named: &impl ToKey,
+    ) -> Option<Target> {
+        engine.shards().with_name(key, named, |given| match given {
+            Given::Bytes(name) if name.len() <= LONGEST_SPELLED => {
+                self.name.clear();
+                self.name.extend_from_slice(name);
+                Some(Target::Spelled)
+            }
+            _ => engine.shards().pin_given(key, given).map(Target::Named),
+        })
+    }
+
+    /// Locks a key if the word of its bucket rules it out. Then the transaction has no lock on it, or has lost that: the check finds
+    /// out. Only the locks of spaces are in no bucket.
     #[inline(always)]
     fn lock_fast(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<Answer> {
-        if !self.is_plain() || self.locks.may_have(key) || !has_room_for(mode) {
+        if !self.is_plain() || key.space_of_lock().is_some() || !has_room_for(mode) {
             return None;
         }
         let (acquired, _) = engine.grant_if_idle(self.plain(key), mode)?;
@@ -165,15 +189,31 @@ impl State {
 
     /// The same for any key that can be granted at once as a plain lease.
     #[inline]
-    fn lock_plain(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<Answer> {
+    fn lock_plain(
+        &mut self,
+        engine: &Engine,
+        key: Key,
+        mode: Mode,
+        is_spelled: bool,
+    ) -> Option<Answer> {
         let is_special = self
             .rare
             .as_ref()
             .is_some_and(|rare| rare.is_prepared || !rare.away.is_empty());
-        if is_special || self.locks.place_of(key).is_some() || !has_room_for(mode) {
+        // As in `lock_fast`, an exclusive lease is granted only if the transaction has none.
+        let is_new = mode == Mode::Exclusive && self.is_plain() && key.space_of_lock().is_none();
+        if is_special || !has_room_for(mode) || !is_new && self.locks.has(key) {
             return None;
         }
-        let acquired = engine.queues().grant_plain(&self.plain(key), mode).ok()?;
+        let given = if is_spelled {
+            Given::Bytes(&self.name)
+        } else {
+            Given::Pinned
+        };
+        let acquired = engine
+            .queues()
+            .grant_plain(&self.plain(key), mode, given)
+            .ok()?;
         if self.push_and_check(engine, Lock::new(key, mode, &acquired), acquired.deadline)
             && self.is_plain()
         {
@@ -318,10 +358,13 @@ impl<'t> Asking<'t> {
     /// The answer, if the lock needs no wait and no request.
     #[inline(never)]
     pub(super) fn answer_plain(&mut self) -> Option<Answer> {
-        let (Step::New, None) = (&self.step, &self.target) else {
+        let (Step::New, None | Some(Target::Spelled)) = (&self.step, &self.target) else {
             return None;
         };
-        let answer = self.state.lock_plain(self.engine, self.key, self.mode)?;
+        let is_spelled = self.target.is_some();
+        let answer = self
+            .state
+            .lock_plain(self.engine, self.key, self.mode, is_spelled)?;
         self.step = Step::Done;
         Some(answer)
     }
@@ -393,6 +436,12 @@ impl<'t> Asking<'t> {
     /// Asks the engine. `None` if the request waits from now on.
     fn begin(&mut self, may_wait: bool) -> Result<Option<FencingToken>, AcquireError> {
         let engine = self.engine;
+        if let Some(Target::Spelled) = self.target {
+            let pin = engine
+                .shards()
+                .pin_given(self.key, Given::Bytes(&self.state.name));
+            self.target = pin.map(Target::Named);
+        }
         self.state.check(engine)?;
         let own = self.own_lock()?;
         if let Some(lock) = own
@@ -497,7 +546,7 @@ impl<'t> Asking<'t> {
             request.mode = lock.mode().join(self.mode);
         }
         if let Some(Target::Named(name)) = &self.target {
-            request.name = Some(Arc::clone(name));
+            request.name = Some(name.clone());
         }
         let rare = state.rare.as_ref().filter(|_| may_wait);
         let given_up = rare.and_then(|it| it.given_up);

@@ -8,7 +8,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use super::Transaction;
-use super::asking::{Answer, Asking, Target};
+use super::asking::{Answer, Asking};
 use crate::engine::block_on::block_on;
 use crate::error::{AcquireError, TransactionError};
 use crate::manager::away::{Wait, blocking};
@@ -19,13 +19,9 @@ impl<'m> Transaction<'m> {
     fn ask(&mut self, named: &impl ToKey, mode: Mode) -> Asking<'_> {
         let engine = self.engine.get();
         let key = Key::of_name(named, self.state.slot, &engine.seed);
-        let name = engine.shards().name_of(key, named);
-        Asking::new(
-            (engine, &mut self.state),
-            key,
-            mode,
-            name.map(Target::Named),
-        )
+        let wants_name = engine.shards().wants_names();
+        let target = wants_name.then(|| self.state.note_name(engine, key, named));
+        Asking::new((engine, &mut self.state), key, mode, target.flatten())
     }
 
     /// Locks `key` now, or returns why that is not possible. Never waits for the key.

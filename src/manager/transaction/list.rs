@@ -10,6 +10,8 @@ use crate::types::{Key, Mode};
 
 /// More locks than this have an index. Fewer are searched one by one, if a key may be among them.
 pub(super) const FEW: usize = 128;
+/// So many locks that the filter does not know are searched rather than added to it.
+const SCANNED: usize = 16;
 /// Room for so many locks is made at first.
 const FIRST: usize = 16;
 /// Another transaction has taken the lock.
@@ -95,7 +97,9 @@ impl KeyFilter {
 #[derive(Debug, Default)]
 pub(super) struct LockList {
     places: Vec<Lock>,
-    /// The keys of the locks, and maybe others.
+    /// `seen` and `index` know the locks before this place. A lock on a free key needs neither, and leaves them behind.
+    known: usize,
+    /// The keys of those locks, and maybe others.
     seen: KeyFilter,
     /// The number of places without a lock.
     holes: usize,
@@ -125,34 +129,36 @@ impl LockList {
         &mut self.places[place]
     }
 
-    #[inline(always)]
-    pub(super) fn may_have(&self, key: Key) -> bool {
-        let (word, bit) = KeyFilter::place(key);
-        self.seen.0[word] & bit != 0
-    }
-
     pub(super) fn place_of(&self, key: Key) -> Option<usize> {
-        match &self.index {
-            _ if !self.may_have(key) => None,
-            Some(index) => index.get(&key).copied(),
-            None => self
-                .places
-                .iter()
-                .position(|it| it.key == key && it.token != 0),
-        }
+        let (word, bit) = KeyFilter::place(key);
+        let first = match &self.index {
+            _ if self.seen.0[word] & bit == 0 => self.known,
+            Some(index) if index.contains_key(&key) => return index.get(&key).copied(),
+            Some(_) => self.known,
+            None => 0,
+        };
+        let mut rest = self.places[first..].iter();
+        Some(first + rest.position(|it| it.key == key && it.token != 0)?)
     }
 
-    /// Adds a lock whose key is new.
+    /// Whether it has a lock on the key. A series of such calls takes constant time for each.
+    #[inline]
+    pub(super) fn has(&mut self, key: Key) -> bool {
+        if self.places.len() > self.known + SCANNED {
+            self.catch_up();
+        }
+        self.place_of(key).is_some()
+    }
+
+    /// Adds a lock. Its key is new, or the earlier lock on it is lost.
     #[inline(always)]
     pub(super) fn push(&mut self, lock: Lock) {
-        let (word, bit) = KeyFilter::place(lock.key);
-        self.seen.0[word] |= bit;
         if self.places.len() == self.places.capacity() {
             self.grow();
         }
         self.places.push(lock);
         if self.places.len() > FEW {
-            self.add_to_index(lock.key);
+            self.catch_up();
         }
     }
 
@@ -162,18 +168,22 @@ impl LockList {
         self.places.reserve(FIRST);
     }
 
+    /// Makes `seen` and `index` know all locks.
     #[cold]
     #[inline(never)]
-    fn add_to_index(&mut self, key: Key) {
-        match &mut self.index {
-            Some(index) => _ = index.insert(key, self.places.len() - 1),
-            None => self.make_index(),
+    fn catch_up(&mut self) {
+        if self.places.len() > FEW && self.index.is_none() {
+            (self.index, self.known) = (Some(Box::default()), 0);
         }
-    }
-
-    fn make_index(&mut self) {
-        let locks = self.places.iter().enumerate().filter(|it| it.1.token != 0);
-        self.index = Some(Box::new(locks.map(|(at, it)| (it.key, at)).collect()));
+        let new = self.places.iter().enumerate().skip(self.known);
+        for (place, lock) in new.filter(|(_, lock)| lock.token != 0) {
+            let (word, bit) = KeyFilter::place(lock.key);
+            self.seen.0[word] |= bit;
+            if let Some(index) = &mut self.index {
+                index.entry(lock.key).or_insert(place);
+            }
+        }
+        self.known = self.places.len();
     }
 
     /// Takes out the lock at that place, and leaves a hole.
@@ -188,11 +198,12 @@ impl LockList {
 
     /// Takes out the locks from that place on.
     pub(super) fn truncate(&mut self, first: usize) {
+        self.known = self.known.min(first);
         for lock in self.places.drain(first..) {
             match &mut self.index {
                 _ if lock.token == 0 => self.holes -= 1,
-                Some(index) => _ = index.remove(&lock.key),
-                None => {}
+                Some(index) if index.get(&lock.key) >= Some(&first) => _ = index.remove(&lock.key),
+                _ => {}
             }
         }
         if first <= FEW {
@@ -207,6 +218,7 @@ impl LockList {
     #[inline(always)]
     pub(super) fn clear(&mut self) {
         self.places.clear();
+        self.known = 0;
     }
 
     pub(super) fn is_small(&self) -> bool {

@@ -35,6 +35,8 @@ pub(super) struct State {
     pub(super) owner: u64,
     pub(super) ttl: Duration,
     pub(super) locks: LockList,
+    /// The name of the key that it asks for, on a manager that keeps names.
+    pub(super) name: Vec<u8>,
     /// The slot of its names, on a node whose callers route them.
     pub(super) slot: Option<u32>,
     /// A new lock needs nothing but the check: it is not shared or prepared, has given up no wait, and has no lock away.
@@ -98,6 +100,7 @@ impl State {
             owner: own_owner,
             ttl: own_ttl,
             locks,
+            name: _,
             slot,
             is_plain,
             validated,
@@ -436,7 +439,9 @@ impl State {
         let is_light = lock.handle.queued_code().is_some()
             && lock.key.space_of_lock().is_none()
             && engine.leases().is_sure(lock.key, *now)
-            && engine.queues().release_light(lock.key, lock.token);
+            && engine
+                .queues()
+                .release_light(lock.handle, lock.name(), *now);
         let released = if is_light {
             Ok(())
         } else {

@@ -101,7 +101,7 @@ impl fmt::Display for ClusterError {
             Self::Thread(error) => write!(f, "could not start a thread: {error}"),
             Self::Store(error) => error.fmt(f),
             Self::OtherFingerprint => f.write_str(
-                "the store has a cluster with another name, routing, `epoch_bits` or hash seed: build the node like \
+                "the store has a cluster with another name, routing, `epoch_bits`, `key_hash` or hash seed: build the node like \
                  the others, or use another store",
             ),
             Self::OtherTerm { term } => {

@@ -1,5 +1,16 @@
 use super::*;
-use crate::routing::Gate;
+use crate::routing::{Gate, KeyNames};
+
+#[derive(Debug)]
+struct NoNames;
+
+impl KeyNames for NoNames {
+    fn read(&self, _: Key, _: &mut dyn FnMut(&[u8])) {}
+
+    fn hold(&self, _: Key) -> Option<Arc<dyn Any + Send + Sync>> {
+        None
+    }
+}
 
 #[test]
 fn a_lock_at_a_position_stays_counted_through_a_split() {
@@ -12,7 +23,7 @@ fn a_lock_at_a_position_stays_counted_through_a_split() {
                 for span in spans {
                     map.insert(Record::new(span.clone(), Gate::open(1, 0, 43)));
                 }
-                routes.recount(map, &whole, &old);
+                Router::new(&routes, &NoNames).recount(map, &whole, &old);
             });
         };
         let [low, middle, high] = [1, 2, 3].map(u32::to_be_bytes);

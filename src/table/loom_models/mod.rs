@@ -160,7 +160,9 @@ impl Hand {
                 |_| stamp,
                 |_, deadline| is_live(deadline),
             ) {
-                ChainGrant::Neither => table.grant_chain(local, &ask, |_| stamp, is_live),
+                ChainGrant::Neither => {
+                    table.grant_chain(local, (&ask, Given::Pinned), |_| stamp, is_live)
+                }
                 answer => answer,
             };
             match answer {

@@ -20,7 +20,13 @@ impl Hand {
         if *path == Path::Fast {
             let stamp = Stamp::new::<Wide>(deadline).of_mode(mode);
             let now = local.now;
-            if let Some(granted) = table.grant_beside(local, &ask, &stamp, |it| it > now) {
+            if let Some(granted) = table.grant_beside(
+                local,
+                (&ask, Checks::All(Given::Pinned)),
+                &stamp,
+                |it| it > now,
+                || true,
+            ) {
                 return Ok(lease(granted));
             }
         }

@@ -34,7 +34,7 @@ impl Hand {
                 let gate = table.routes.as_ref()?.fast_gate(ask.key);
                 table.grant_fast(local, &ask, Checks::Gate(gate), |_| stamp, |_, _| true)
             }
-            Path::ByKey => table.grant_chain(local, &ask, |_| stamp, |_| true),
+            Path::ByKey => table.grant_chain(local, (&ask, Given::Pinned), |_| stamp, |_| true),
             Path::Slow => ChainGrant::Neither,
         };
         let granted = short.granted().or_else(|| table.grant(local, &ask).ok())?;
@@ -50,7 +50,7 @@ impl Hand {
     fn freeze(&mut self) -> bool {
         set_gate(&self.table, 1, ShardState::Frozen);
         let sweep = || self.table.sweep(&mut self.local, 0..1, 0);
-        let keys = self.table.scan_keys(sweep, |key| key.as_raw() == 1);
+        let keys = self.table.scan_keys(sweep, |key, _| key.as_raw() == 1);
         !keys.expect("versions are left").is_empty()
     }
 }

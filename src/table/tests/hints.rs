@@ -12,7 +12,7 @@ fn grant(bench: &mut Bench, key: u128) -> Option<Granted> {
     let (ask, stamp) = (ask(bench, key, 0), Stamp::new::<Narrow>(10));
     match bench
         .table
-        .grant_chain(&mut bench.local, &ask, |_| stamp, |_| true)
+        .grant_chain(&mut bench.local, (&ask, Given::Pinned), |_| stamp, |_| true)
     {
         ChainGrant::Neither => bench.table.grant(&mut bench.local, &ask).ok(),
         answer => answer.granted(),

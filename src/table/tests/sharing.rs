@@ -20,9 +20,13 @@ impl Bench {
         // The short way and the long one agree.
         let stamp = Stamp::new::<Narrow>(ask.deadline).of_mode(mode);
         let now = self.local.now;
-        let short = self
-            .table
-            .grant_beside(&mut self.local, &ask, &stamp, |deadline| deadline > now);
+        let short = self.table.grant_beside(
+            &mut self.local,
+            (&ask, Checks::All(Given::Pinned)),
+            &stamp,
+            |deadline| deadline > now,
+            || true,
+        );
         short.map_or_else(|| self.table.grant(&mut self.local, &ask), Ok)
     }
 

@@ -29,17 +29,28 @@ fn an_empty_bucket_is_granted_on_the_short_path_up_to_its_last_version() {
     for token in 2..=limit {
         let beyond = ask(&bench, 1, token + 1);
         let local = &mut bench.local;
-        assert!(bench.table.grant_if_empty(local, &beyond, &stamp).is_none());
+        assert!(
+            bench
+                .table
+                .grant_if_empty(local, (&beyond, Checks::Unnoted), &stamp)
+                .is_none()
+        );
         let ask = ask(&bench, 1, token);
-        let granted = bench.table.grant_if_empty(&mut bench.local, &ask, &stamp);
+        let granted = bench
+            .table
+            .grant_if_empty(&mut bench.local, (&ask, Checks::Unnoted), &stamp);
         let granted = granted.expect("an empty bucket");
         assert_eq!(granted.token, token);
-        let again = bench.table.grant_if_empty(&mut bench.local, &ask, &stamp);
+        let again = bench
+            .table
+            .grant_if_empty(&mut bench.local, (&ask, Checks::Unnoted), &stamp);
         assert!(again.is_none(), "the bucket is not empty");
         assert_eq!(bench.release(1, granted), Ok(()));
     }
     let ask = ask(&bench, 1, 0);
-    let none = bench.table.grant_if_empty(&mut bench.local, &ask, &stamp);
+    let none = bench
+        .table
+        .grant_if_empty(&mut bench.local, (&ask, Checks::Unnoted), &stamp);
     assert!(none.is_none(), "no version is left");
 }
 
@@ -55,9 +66,10 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_short_path() {
         let stamp = Stamp::new::<Narrow>(10);
         for key in 0..few {
             let ask = ask(&bench, key, 0);
-            let beside = bench
-                .table
-                .grant_chain(&mut bench.local, &ask, |_| stamp, live);
+            let beside =
+                bench
+                    .table
+                    .grant_chain(&mut bench.local, (&ask, Given::Pinned), |_| stamp, live);
             let is_seen = few - key < FEW as u128;
             match beside {
                 ChainGrant::Held(held) => assert!(is_seen && held.key == ask.key),
@@ -65,9 +77,10 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_short_path() {
                 ChainGrant::Granted(..) => panic!("{key} is held"),
             }
             let over = |_| false;
-            let beside = bench
-                .table
-                .grant_chain(&mut bench.local, &ask, |_| stamp, over);
+            let beside =
+                bench
+                    .table
+                    .grant_chain(&mut bench.local, (&ask, Given::Pinned), |_| stamp, over);
             assert!(
                 matches!(beside, ChainGrant::Neither),
                 "a thief takes the long way"
@@ -83,9 +96,10 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_short_path() {
             .bucket(ask.hash)
             .load::<Narrow>()
             .version();
-        let beside = bench
-            .table
-            .grant_chain(&mut bench.local, &ask, |_| stamp, live);
+        let beside =
+            bench
+                .table
+                .grant_chain(&mut bench.local, (&ask, Given::Pinned), |_| stamp, live);
         match beside {
             ChainGrant::Granted(granted, _) => {
                 assert!(few < most && granted.token == last + 1);

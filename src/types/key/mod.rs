@@ -19,11 +19,12 @@
 //! | `0x80` to `0xff` | with the lower 7 bits of the top byte: a hash | a longer byte string |
 //!
 //! So integers, rows and short byte strings are exact: two of them are equal only if they are the same. Longer ones
-//! are kept as a 127-bit keyed hash, `SipHash-1-3` (Aumasson and Bernstein, 2012) under the manager's seed.
-//! Among a billion long names at once, the chance that any two coincide is below 10⁻²⁰, and without the seed
-//! such a pair can't be searched for. If two names did coincide they would share one lock; a key never has
+//! are kept as a 127-bit hash under the manager's seed (`hash.rs`).
+//! Among a billion long names at once, the chance that any two coincide is below 10⁻²⁰.
+//! If two names did coincide they would share one lock; a key never has
 //! two holders.
 
+mod hash;
 mod row;
 mod seed;
 #[cfg(feature = "serde")]
@@ -35,6 +36,7 @@ mod to_key;
 
 use std::{fmt, str};
 
+pub use hash::KeyHash;
 pub use row::RowKey;
 pub(crate) use seed::BucketHasher;
 pub use seed::HashSeed;
@@ -108,7 +110,7 @@ impl Key {
         if bytes.len() <= SHORT {
             Self(TAG_BYTES + ((bytes.len() as u128) << TAG_SHIFT) + load_short(bytes))
         } else {
-            Self(TAG_HASH | u128::from(seed.hash_long(bytes)))
+            Self(TAG_HASH | seed.hash_long(bytes))
         }
     }
 
@@ -120,7 +122,7 @@ impl Key {
             room.copy_from_slice(&part.0.to_le_bytes());
         }
         let bytes = &bytes[..size_of_val(parts)];
-        Self(TAG_PARTS | u128::from(seed.hash(bytes)) & ((1 << TAG_SHIFT) - 1))
+        Self(TAG_PARTS | seed.hash(bytes) & ((1 << TAG_SHIFT) - 1))
     }
 
     /// What the key came from, if its form still tells.

@@ -6,7 +6,7 @@ use std::fmt;
 use serde::de::{Deserialize, Deserializer, Error, Visitor};
 use serde::ser::{Serialize, Serializer};
 
-use super::{HashSeed, Key};
+use super::{HashSeed, Key, KeyHash};
 
 fn write<S: Serializer>(value: u128, serializer: S) -> Result<S::Ok, S::Error> {
     if serializer.is_human_readable() {
@@ -54,8 +54,15 @@ impl<'de> Deserialize<'de> for Key {
 }
 
 /// Its value, in the form of a [`Key`]: a secret, wherever it is stored.
+///
+/// A seed for another hash than the default is refused: it would come back as one that makes other keys.
 impl Serialize for HashSeed {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        if self.key_hash() != KeyHash::SipHash {
+            return Err(serde::ser::Error::custom(
+                "this seed is not for the default hash: store its `get()` and its `key_hash()`",
+            ));
+        }
         write(self.get(), serializer)
     }
 }

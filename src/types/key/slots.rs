@@ -27,7 +27,7 @@ impl Key {
             kind << KIND_SHIFT | self.0 & EXACT
         } else {
             // Not cut off: a raw identity looks like a hash, but may differ from another in any few bits.
-            HASHED | u128::from(seed.hash(&self.0.to_le_bytes())) & (HASHED - 1)
+            HASHED | seed.shorten(self.0, HASHED.ilog2()) & (HASHED - 1)
         };
         Self(u128::from(TAG_IN_SLOT << 24 | slot) << SLOT_SHIFT | rest)
     }
@@ -73,7 +73,15 @@ impl Key {
     }
 
     /// The bytes by which the key is ordered, if it is an unsigned integer or a short string.
+    #[inline(always)]
     pub(crate) fn exact_bytes(self, buffer: &mut [u8; 16]) -> Option<&[u8]> {
+        if self.0 >> TAG_SHIFT >= 0x80 {
+            return None;
+        }
+        self.exact_bytes_slow(buffer)
+    }
+
+    fn exact_bytes_slow(self, buffer: &mut [u8; 16]) -> Option<&[u8]> {
         if self.0 >> 64 == 0 {
             *buffer = self.0.to_be_bytes();
             return Some(&buffer[8..]);

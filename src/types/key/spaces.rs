@@ -10,7 +10,7 @@ const TAG_SPACE: u128 = 0x04 << TAG_SHIFT;
 impl Key {
     /// The number of the space with that name: 56 bits of a hash.
     pub(crate) fn space(name: Self, seed: &HashSeed) -> u64 {
-        (u128::from(seed.hash(&name.0.to_le_bytes())) as u64) >> 8
+        (u128::from(seed.sip(&name.0.to_le_bytes())) as u64) >> 8
     }
 
     /// A position of a space.

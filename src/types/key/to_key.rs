@@ -68,6 +68,13 @@ pub trait ToKey {
         None
     }
 
+    /// Whether [`name`](Self::name) has the same bytes as [`key_bytes`](Self::key_bytes), which needs no allocation.
+    #[doc(hidden)]
+    #[inline]
+    fn is_own_name(&self) -> bool {
+        false
+    }
+
     /// Whether this is a [`Key`], which may be in a slot already, and not a name.
     #[doc(hidden)]
     #[inline]
@@ -101,6 +108,11 @@ impl<T: ToKey + ?Sized> ToKey for &T {
     #[inline]
     fn key_bytes(&self) -> Option<&[u8]> {
         (**self).key_bytes()
+    }
+
+    #[inline]
+    fn is_own_name(&self) -> bool {
+        (**self).is_own_name()
     }
 
     #[inline]
@@ -197,6 +209,11 @@ macro_rules! text_to_key {
             #[inline]
             fn key_bytes(&self) -> Option<&[u8]> {
                 Some(self.as_bytes())
+            }
+
+            #[inline]
+            fn is_own_name(&self) -> bool {
+                true
             }
         }
     )* };

@@ -306,3 +306,26 @@ fn the_heartbeats_of_a_session_without_a_lease_reach_the_journal_that_knows_it()
     group.take_over(2, 3);
     session(2).keep_alive().unwrap();
 }
+
+#[test]
+fn the_intention_locks_of_a_busy_table_and_their_ends_reach_the_next_leader() {
+    for group in Group::of_each_routing() {
+        let lock = |owner: u64| {
+            let mut transaction = group[0].transaction(owner, TTL);
+            transaction
+                .try_lock(LONG_NAME, Mode::IntentionExclusive)
+                .unwrap();
+            transaction
+        };
+        let mut crowd = vec![];
+        for round in 1..=3 {
+            crowd.extend((0..30).map(lock));
+            crowd.truncate(25 * round);
+            group.commit(0);
+            assert_eq!(group.counts(), [crowd.len(); 3]);
+        }
+        let before = group[0].holders(LONG_NAME).unwrap();
+        group.take_over(1, 2);
+        assert_eq!(group[1].holders(LONG_NAME).unwrap(), before);
+    }
+}

@@ -6,7 +6,9 @@ use std::sync::{Arc, Mutex, MutexGuard};
 
 use tenure::node::{Forwarded, Span};
 
-use tenure::{Builder, Events, HashSeed, LockManager, ManualClock, Node, Space, Timestamp};
+use tenure::{
+    Builder, Events, HashSeed, KeyHash, LockManager, ManualClock, Node, Space, Timestamp,
+};
 
 use super::Subject;
 use super::layout::{Layout, NODES, UNITS, ms, ticks};
@@ -81,6 +83,8 @@ pub(crate) fn builder(setting: Setting, clock: &ManualClock) -> Builder {
     let mut builder = LockManager::builder().clock(clock.clone()).driver(false);
     builder = builder
         .hash_seed(HashSeed::new(setting.hash_seed.into()))
+        .key_hash([KeyHash::SipHash, KeyHash::Xxh3][usize::from(setting.hash_seed / 2 % 2)])
+        .introspection(setting.hash_seed / 4 % 4 == 0)
         .keep_expired(true);
     builder = setting
         .prevention

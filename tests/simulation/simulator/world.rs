@@ -7,12 +7,12 @@ use std::mem::ManuallyDrop;
 use std::ops::Range;
 use std::pin::Pin;
 
-use tenure::{AcquireError, FencingToken, Holder, Lease};
+use tenure::{AcquireError, FencingToken, Holder, Lease, Mode};
 
 use super::cluster::Cluster;
 use super::durability::Wait;
 use super::groups::Client;
-use super::layout::{Target, UNITS};
+use super::layout::{Target, UNITS, ms};
 use super::leases::Slot;
 use super::script::{Caller, GroupCall, GuardCall, LEASES, LONG, Link, SET, Setting, Step, Style};
 use super::sets::GATHERER;
@@ -318,12 +318,35 @@ impl World {
 
     /// Makes a call that may wait.
     pub(crate) fn submit(&mut self, request: Request, step: Step, call: Call) {
+        self.make_busy(&request);
         self.add_waiter(request, step, call);
         self.asked.insert(request.target);
         self.spec.ask(request);
         let event = self.poll(request.caller);
         assert!(event.is_some() || request.may_wait);
         self.settle(event.into_iter().collect());
+    }
+
+    /// Before an intention lock, other transactions come and go at its key, so that the lock may be held in a lane.
+    fn make_busy(&self, request: &Request) {
+        let setting = &self.spec.setting;
+        let is_intention = matches!(
+            request.mode,
+            Mode::IntentionShared | Mode::IntentionExclusive
+        );
+        let Target::Key(key) = request.target else {
+            return;
+        };
+        if is_intention && !setting.has_subscriber && setting.max_leases.is_none() {
+            let locks = &self.cluster.hosts[self.node_of(request.target)].locks;
+            let pass_by = |_| {
+                let mut transaction = locks.transaction(u64::MAX, ms(1_000));
+                let _ =
+                    transaction.try_lock(&self.cluster.layout.names[key], Mode::IntentionShared);
+                transaction
+            };
+            drop((0..10).map(pass_by).collect::<Vec<_>>());
+        }
     }
 
     fn poll(&mut self, caller: Caller) -> Option<Event> {

@@ -1,28 +1,20 @@
-//! Drops what a node keeps of keys that are no longer in use: their names (`routing/names.rs`), and their entries in the
+//! Drops what is kept of keys that are no longer in use: their names (`table/names/pins.rs`), and their entries in a node's
 //! index (`table/shard_index.rs`).
 //!
-//! New keys have old ones checked, which is enough while new keys come. This file covers a node that has become idle. All
+//! New keys have old ones checked, which is enough while new keys come. This file covers an engine that has become idle. All
 //! keys are checked when the table has shrunk, when a shard has closed, or on request. A name that was kept for a moved lease goes at its tick.
 //!
 //! The thread that turns the wheel does a share in each turn, so that no expiry waits long. It first ends any resize:
 //! until then the table can't tell cheaply whether a key is in use.
 
-use super::NodeHandler;
+use super::ExpiryHandler;
 use crate::table::{GROUPS_A_STEP, Layout};
-use crate::types::Key;
 
-impl<L: Layout> NodeHandler<'_, L> {
-    /// Keeps the name of a key until that tick, whatever the table says.
-    pub(super) fn keep_name_until(self, key: Key, tick: u64) {
-        if self.routes.names.keep_until(key, tick) {
-            self.engine.timers.wake_driver();
-        }
-    }
-
+impl<L: Layout> ExpiryHandler<'_, L> {
     /// Asks for a check of all keys, if most are not in use.
     pub(in crate::engine) fn begin_trim(self) {
         let leases = usize::try_from(self.engine.threads.totals().leases).unwrap_or(0);
-        self.routes.names.begin_trim(leases);
+        self.engine.table.begin_names_trim(leases);
         self.engine.table.begin_index_trim(leases);
         if self.trim_due() == Some(0) {
             self.engine.timers.wake_driver();
@@ -32,7 +24,7 @@ impl<L: Layout> NodeHandler<'_, L> {
     /// The tick at which [`trim_some`](Self::trim_some) next has something to do.
     pub(in crate::engine) fn trim_due(self) -> Option<u64> {
         let now = self.engine.table.wants_index_trim().then_some(0);
-        now.or_else(|| self.routes.names.next_due())
+        now.or_else(|| self.engine.table.names_due())
     }
 
     /// Does a share of what is due at the clock reading `now`. False if nothing is.
@@ -44,8 +36,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         engine.with(now, |thread| {
             if !engine.table.help_resize(thread, GROUPS_A_STEP) {
                 engine.table.catch_up(thread);
-                let is_in_use = |key| engine.table.may_have(thread, key);
-                self.routes.names.trim(tick, is_in_use);
+                engine.table.trim_names(tick);
                 engine.table.trim_index(thread);
             }
         });
@@ -53,7 +44,7 @@ impl<L: Layout> NodeHandler<'_, L> {
     }
 
     /// Does all of it.
-    pub(in crate::engine) fn trim(self) {
+    pub(in crate::engine) fn trim_keys(self) {
         self.begin_trim();
         let now = self.engine.time.now();
         while self.trim_some(now) {}

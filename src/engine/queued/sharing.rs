@@ -1,0 +1,142 @@
+//! Grants and releases in the lanes of a key (`queue/lanes.rs`), and when a queue opens them.
+//!
+//! Opening and closing cost about as much as ten grants. So lanes open for a key that has a crowd of sharers, and for one in
+//! every few intention locks that meet another lease of their key. A busy table has them soon, and a key that keeps changing
+//! its mode seldom pays for them. They close after a short time, so that an idle key needs no memory (I9).
+//!
+//! An engine that is observed, or has a limit on leases, opens none.
+
+use std::time::Duration;
+
+use super::{LockedKey, LockedQueue, QueueHandler};
+use crate::engine::thread_state::ThreadState;
+use crate::queue::{Acquired, Light, OpenLanes, PlainRequest, Seat, Sharing};
+use crate::table::{FIRST_ENTRY, Given, Handle, Layout, Marked};
+use crate::types::{Key, Mode};
+
+/// Lanes stay open for so long at most.
+const OPEN_FOR: Duration = Duration::from_millis(250);
+
+impl<L: Layout> QueueHandler<'_, L> {
+    /// Grants a lease with the thread's stamp, if the key is open for it in the thread's lane.
+    #[inline(always)]
+    pub(in crate::engine) fn grant_in_lane(
+        self,
+        thread: &mut ThreadState,
+        (plain, hash): (&PlainRequest, u64),
+        mode: Mode,
+        given: Given<'_>,
+    ) -> Option<Acquired> {
+        let (table, deadline) = (&self.engine.table, thread.last.stamp.deadline);
+        let mut lane = self.engine.queues.0.lanes.lock(thread.lane);
+        let open = lane.open_for(plain.key, mode, deadline)?;
+        // Rule P: the gate goes by the caller's name.
+        if let (Some(name), Given::Bytes(own)) = (&open.name, given)
+            && **name != *own
+        {
+            return None;
+        }
+        let ask = plain.ask(hash, deadline, mode);
+        let token = table.issue_in_lane(thread, &ask, given)?;
+        let lease = Light::of(&ask.contents(token), table.time_of_grant(thread));
+        let Seat(seat) = open.hold(thread.lane, lease);
+        drop(lane);
+        thread.counters.add_grant();
+        Some(Acquired {
+            handle: Handle::queued(mode.code(), FIRST_ENTRY).with_seat(seat),
+            token,
+            deadline,
+        })
+    }
+
+    /// Releases a lease that is live at that reading, if it is still in the seat of its handle.
+    #[inline(always)]
+    pub(super) fn release_in_lane(self, handle: Handle, lease: (Key, u64), now: u64) -> Option<()> {
+        let (engine, seat) = (self.engine, Seat(handle.seat()?));
+        let mut state = engine.take_fast()?;
+        let is_live = |deadline| engine.time.is_before(now, deadline);
+        let released = engine.queues.0.lanes.release(lease, seat, is_live);
+        if released.is_some() {
+            state.counters.add_end();
+            engine.table.note_change(&mut state, lease.0);
+        }
+        if state.has_chores() {
+            // `now` may be only a bound of the time.
+            engine.finish_slow(state, engine.time.now());
+        } else {
+            crate::engine::thread_state::put_back(state);
+        }
+        released
+    }
+
+    /// Opens the key in the thread's lane for a valid request in that mode. False if it can't be shared so simply.
+    #[inline(never)]
+    pub(super) fn open_lane(self, plain: &PlainRequest, mode: Mode) -> bool {
+        let engine = self.engine;
+        let open = |locked: &mut LockedKey<'_, L>, now| {
+            let deadline = engine.time.deadline(now, plain.ttl).ok()?;
+            locked.changing(|locked| locked.open_lane(mode, deadline))
+        };
+        !engine.counts_leases() && self.with_key_fast(plain.key, open).is_some()
+    }
+}
+
+impl<L: Layout> LockedKey<'_, L> {
+    fn open_lane(&mut self, mode: Mode, deadline: u64) -> Option<()> {
+        let (engine, key) = (self.engine, self.key);
+        let open = self.stripe.get_open(key).and_then(|it| it.lanes.as_ref());
+        if !open.is_some_and(|lanes| lanes.terms.allows(mode, deadline)) {
+            let is_new = !self.has_queue();
+            if is_new
+                && (self.stripe.is_closed() || !matches!(self.mark(), Marked::Yes | Marked::Ended))
+            {
+                return None;
+            }
+            if self
+                .light_queue()?
+                .open_lanes(mode, deadline, is_new)
+                .is_none()
+            {
+                // A queue that is new, or has just closed its lanes, may be empty.
+                self.tidy();
+                return None;
+            }
+        }
+        let name = engine.table.needs_name(key);
+        let name = name
+            .then(|| engine.table.with_name(key, |name| name.into()))
+            .flatten();
+        let lanes = self.stripe.get_open(key)?.lanes.as_mut()?;
+        lanes.open(key, self.thread.lane, name);
+        Some(())
+    }
+}
+
+impl<L: Layout> LockedQueue<'_, L> {
+    /// Lets lanes grant that mode, if no waiter comes first and no lease is in the way.
+    fn open_lanes(&mut self, mode: Mode, deadline: u64, is_new: bool) -> Option<()> {
+        let (engine, now) = (self.engine, self.thread.now);
+        // Readers and writers often take turns at a key, so a few readers are no reason.
+        let is_worth_it = is_new || mode != Mode::Shared || self.queue.is_crowded();
+        if !is_worth_it || !self.queue.is_calm(now) {
+            return None;
+        }
+        let in_table = engine.table.all_live(self.thread, self.key, self.hash).0;
+        let fits = |strongest: &Mode| {
+            (mode == *strongest || mode == Mode::IntentionShared)
+                && self.queue.holders.admit(*strongest)
+                && (in_table.iter()).all(|it| strongest.is_compatible(it.contents.mode.get()))
+        };
+        let mode = [Mode::IntentionExclusive, Mode::Shared]
+            .into_iter()
+            .find(fits)?;
+        self.need_timer().ok()?;
+        // The end of a lease in the table would serve the queue, and so close the lanes.
+        self.take_over_crowd();
+        let until = engine.time.after(now, OPEN_FOR).min(deadline);
+        let lanes = OpenLanes::new(&engine.queues.0.lanes, Sharing { mode, until });
+        self.queue.lanes = Some(lanes);
+        self.set_timer();
+        Some(())
+    }
+}

@@ -1,0 +1,209 @@
+//! Lanes: the light leases of a busy key that all may share, kept by thread.
+//!
+//! A table that each transaction locks in an intention mode would have all threads meet at the lock of its queue. So a queue
+//! without waiters may *open* lanes for two modes that exclude neither each other nor any lease of the key. A thread then
+//! grants these modes under the mutex of its own lane, with a token from the key's bucket and without a cell. PostgreSQL's
+//! fast-path locks work alike.
+//!
+//! | the key in a lane | grants and releases there | next state |
+//! |---|---|---|
+//! | closed | fail, and go to the queue | open, by the lane's thread under the lock of the queue |
+//! | open | succeed | closed, by any thread under the lock of the queue, which takes the leases |
+//!
+//! Each access to a queue through its [`Stripe`](super::Stripe) first closes all its lanes, unless it says otherwise. So a
+//! waiter, a search for a cycle, a renewal, an export and a cut find all leases in the queue, and know nothing of lanes. The
+//! queue's timer closes them too, before any of their leases can expire.
+//!
+//! - *A grant* against *a stronger request*. The grant takes its token and stores its lease under the lane's mutex. If it has
+//!   that first, the request finds the lease, and any later token is higher. If the request has, the grant finds the key closed,
+//!   and takes its turn in the queue.
+//! - *A release* against *the closing*. It finds its lease in the lane, or else in the queue once that is unlocked.
+//!
+//! A lane is locked after a stripe. Only the locks that reading a gate takes come inside it.
+
+use std::collections::HashMap;
+
+use crossbeam_utils::CachePadded;
+use foldhash::fast::RandomState;
+
+use super::Light;
+use crate::sync::shrink::shrink;
+use crate::sync::{Arc, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
+use crate::types::{Key, Mode};
+
+const LANE_BITS: u32 = if MODELLED { 1 } else { 5 };
+const LANES: usize = 1 << LANE_BITS;
+
+/// A key has at most so many leases in one lane: a [`Seat`] has to fit into a handle beside the mode.
+const SEATS: usize = 1 << 20;
+
+/// Of a thread's intention locks that meet another lease, one in so many opens lanes.
+const ONE_IN: u32 = if MODELLED { 2 } else { 8 };
+
+/// Counts the intention locks of a thread that have met another lease of their key.
+#[derive(Debug, Default)]
+pub(crate) struct Meetings(u32);
+
+impl Meetings {
+    /// Counts one. True if it should open lanes.
+    #[inline]
+    pub(crate) fn count(&mut self) -> bool {
+        self.0 = (self.0 + 1) % ONE_IN;
+        self.0 == 0
+    }
+}
+
+/// The lanes of an engine.
+#[derive(Debug)]
+pub(crate) struct Lanes {
+    lanes: [CachePadded<Mutex<Lane>>; LANES],
+    threads: AtomicUsize,
+}
+
+/// The keys that are open in one lane.
+#[derive(Debug, Default)]
+pub(crate) struct Lane(HashMap<Key, OpenKey, RandomState>);
+
+/// One key in one lane.
+#[derive(Debug)]
+pub(crate) struct OpenKey {
+    terms: Sharing,
+    /// The name that routes the key, if it needs one.
+    pub(crate) name: Option<Box<[u8]>>,
+    /// A seat without a lease has the token 0.
+    seats: Vec<Light>,
+    free: Vec<u32>,
+}
+
+/// What the lanes of a key may grant.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Sharing {
+    /// `IntentionExclusive` or `Shared`. `IntentionShared` goes with both.
+    pub(crate) mode: Mode,
+    /// The queue's timer fires by this tick, and no lease of a lane may end before it.
+    pub(crate) until: u64,
+}
+
+impl Sharing {
+    #[inline(always)]
+    pub(crate) fn allows(self, mode: Mode, deadline: u64) -> bool {
+        let kind = mode.kind();
+        (kind == self.mode.kind() || kind == Mode::IntentionShared.kind()) && deadline >= self.until
+    }
+}
+
+/// What a queue knows of its open lanes.
+#[derive(Debug)]
+pub(crate) struct OpenLanes {
+    pub(crate) terms: Sharing,
+    all: Arc<Lanes>,
+    /// A bit for each.
+    open: u32,
+}
+
+/// Where a lease was granted: `[place in the lane | lane]`, plus one. It is a hint, since the lane may have been closed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Seat(pub(crate) u32);
+
+impl Lanes {
+    pub(super) fn new() -> Arc<Self> {
+        Arc::new(Self {
+            lanes: std::array::from_fn(|_| CachePadded::default()),
+            threads: AtomicUsize::new(0),
+        })
+    }
+
+    /// The lane of a new thread.
+    pub(crate) fn assign(&self) -> u32 {
+        (self.threads.fetch_add(1, Ordering::Relaxed) % LANES) as u32
+    }
+
+    #[inline(always)]
+    pub(crate) fn lock(&self, lane: u32) -> MutexGuard<'_, Lane> {
+        self.lanes[lane as usize % LANES].lock()
+    }
+
+    /// Takes out the lease with that token, if it is in that seat and its deadline `is_live`.
+    #[inline(always)]
+    pub(crate) fn release(
+        &self,
+        (key, token): (Key, u64),
+        Seat(seat): Seat,
+        is_live: impl Fn(u64) -> bool,
+    ) -> Option<()> {
+        let (mut lane, place) = (self.lock(seat - 1), (seat - 1) >> LANE_BITS);
+        let open = lane.0.get_mut(&key)?;
+        let lease = open.seats.get_mut(place as usize)?;
+        (lease.token == token && is_live(lease.deadline)).then(|| {
+            lease.token = 0;
+            open.free.push(place);
+        })
+    }
+
+    /// The deadline of the lease with that token, if it is in that seat.
+    pub(crate) fn deadline(&self, (key, token): (Key, u64), Seat(seat): Seat) -> Option<u64> {
+        let (lane, place) = (self.lock(seat - 1), (seat - 1) >> LANE_BITS);
+        let lease = lane.0.get(&key)?.seats.get(place as usize)?;
+        (lease.token == token).then_some(lease.deadline)
+    }
+}
+
+impl Lane {
+    /// The key, if it is open here for such a lease.
+    #[inline(always)]
+    pub(crate) fn open_for(&mut self, key: Key, mode: Mode, deadline: u64) -> Option<&mut OpenKey> {
+        let has_room = |open: &OpenKey| open.seats.len() < SEATS || !open.free.is_empty();
+        (self.0.get_mut(&key)).filter(|open| open.terms.allows(mode, deadline) && has_room(open))
+    }
+}
+
+impl OpenKey {
+    /// Holds a lease in the lane of that number.
+    #[inline(always)]
+    pub(crate) fn hold(&mut self, lane: u32, lease: Light) -> Seat {
+        let place = if let Some(place) = self.free.pop() {
+            self.seats[place as usize] = lease;
+            place
+        } else {
+            self.seats.push(lease);
+            self.seats.len() as u32 - 1
+        };
+        Seat((place << LANE_BITS | lane) + 1)
+    }
+}
+
+impl OpenLanes {
+    /// With no lane yet.
+    pub(crate) fn new(all: &Arc<Lanes>, terms: Sharing) -> Self {
+        let all = Arc::clone(all);
+        Self {
+            terms,
+            all,
+            open: 0,
+        }
+    }
+
+    /// Opens the key in one more lane.
+    pub(crate) fn open(&mut self, key: Key, lane: u32, name: Option<Box<[u8]>>) {
+        self.open |= 1 << lane;
+        self.all.lock(lane).0.entry(key).or_insert(OpenKey {
+            terms: self.terms,
+            name,
+            seats: vec![],
+            free: vec![],
+        });
+    }
+
+    /// Closes the key in all lanes, and returns their leases in the order of their tokens.
+    pub(super) fn close(self, key: Key) -> Vec<Light> {
+        let mut leases = vec![];
+        for lane in (0..LANES as u32).filter(|lane| self.open >> lane & 1 == 1) {
+            let keys = &mut self.all.lock(lane).0;
+            let seats = keys.remove(&key).into_iter().flat_map(|open| open.seats);
+            leases.extend(seats.filter(|lease| lease.token != 0));
+            shrink(keys);
+        }
+        leases.sort_unstable_by_key(|lease| lease.token);
+        leases
+    }
+}

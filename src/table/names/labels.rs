@@ -1,0 +1,195 @@
+//! The memory of labels: up to four more cache lines for each cell, at the cell's index in slabs of their own.
+//!
+//! | line | words |
+//! |---|---|
+//! | 0 | the length of the name plus 1, or 0 if there is none; the time of the grant; the first 48 bytes |
+//! | 1 to 3 | 64 more bytes each |
+//!
+//! A slab is made when a name first needs it, and its pages when they are written. Like a cell's own words, these are stored
+//! with release and loaded with acquire (`cell.rs`). A reader may see the words of two lives, and so trusts no length.
+
+use std::sync::OnceLock;
+
+use crate::sync::{AtomicU64, Ordering};
+use crate::table::cell::CELL_WORDS;
+use crate::table::layout::Layout;
+use crate::table::slab::Slab;
+
+const LINES: usize = 4;
+const WORD: usize = size_of::<u64>();
+const LINE: usize = CELL_WORDS * WORD;
+
+const LENGTH: usize = 0;
+const TIME: usize = 1;
+const NAME: usize = 2;
+
+/// The bytes of a name in the first line.
+const FIRST: usize = LINE - NAME * WORD;
+/// The longest name that a label holds.
+const LONGEST: usize = FIRST + (LINES - 1) * LINE;
+
+/// Room for the name of any label.
+pub(super) type Buffer = [u8; LONGEST];
+pub(super) const EMPTY: Buffer = [0; LONGEST];
+
+/// Where the name of a label is.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Stored {
+    /// In so many bytes of the buffer.
+    Here(usize),
+    /// Only among the pins.
+    TooLong,
+}
+
+type Line = [AtomicU64; CELL_WORDS];
+
+#[derive(Debug)]
+pub(super) struct Labels<L: Layout>([OnceLock<Slab<L>>; LINES]);
+
+/// Stores the bytes in as many words as they need.
+#[inline(always)]
+fn store(words: &[AtomicU64], bytes: &[u8]) {
+    let (whole, rest) = bytes.as_chunks();
+    for (word, bytes) in words.iter().zip(whole) {
+        word.store(u64::from_le_bytes(*bytes), Ordering::Release);
+    }
+    if let Some(word) = words.get(whole.len()).filter(|_| !rest.is_empty()) {
+        let last = match bytes.last_chunk() {
+            // One load that overlaps the word before.
+            Some(&last) => u64::from_le_bytes(last) >> (8 * (WORD - rest.len())),
+            None => (rest.iter()).rfold(0, |word, &byte| word << 8 | u64::from(byte)),
+        };
+        word.store(last, Ordering::Release);
+    }
+}
+
+fn load(words: &[AtomicU64], bytes: &mut [u8]) {
+    for (word, bytes) in words.iter().zip(bytes.as_chunks_mut().0) {
+        *bytes = word.load(Ordering::Acquire).to_le_bytes();
+    }
+}
+
+/// The lines after the first that a name of that length has.
+fn more_lines(length: usize) -> std::ops::Range<usize> {
+    match length {
+        ..=LONGEST => 1..1 + length.saturating_sub(FIRST).div_ceil(LINE),
+        _ => 0..0,
+    }
+}
+
+impl<L: Layout> Labels<L> {
+    pub(super) fn new() -> Self {
+        Self([const { OnceLock::new() }; LINES])
+    }
+
+    /// Whether a label holds that name itself.
+    #[inline(always)]
+    pub(super) fn fits(name: &[u8]) -> bool {
+        name.len() <= LONGEST
+    }
+
+    /// `None` if no label has needed that line's chunk so far.
+    #[inline(always)]
+    fn line(&self, line: usize, cell: u32) -> Option<&Line> {
+        Some(self.0[line].get()?.get(cell)?.0)
+    }
+
+    /// `None` if the memory can't be had.
+    #[inline(always)]
+    fn line_or_new(&self, line: usize, cell: u32) -> Option<&Line> {
+        self.line(line, cell).or_else(|| self.new_line(line, cell))
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn new_line(&self, line: usize, cell: u32) -> Option<&Line> {
+        if self.0[line].get().is_none() {
+            // If another thread has been faster, its slab stays.
+            let _ = self.0[line].set(Slab::new()?);
+        }
+        self.0[line].get()?.ensure(cell);
+        self.line(line, cell)
+    }
+
+    /// Labels a private cell. Of a name that does not fit, it keeps the length. False if there is no memory for it.
+    #[inline(always)]
+    pub(super) fn write(&self, cell: u32, name: Option<&[u8]>, time: u64) -> bool {
+        let Some(first) = self.line_or_new(0, cell) else {
+            return false;
+        };
+        let length = name.map_or(0, |name| name.len() as u64 + 1);
+        first[LENGTH].store(length, Ordering::Release);
+        first[TIME].store(time, Ordering::Release);
+        match name {
+            Some(name) if name.len() <= FIRST => store(&first[NAME..], name),
+            Some(name) if Self::fits(name) => return self.write_long(cell, first, name),
+            _ => {}
+        }
+        true
+    }
+
+    #[inline(never)]
+    fn write_long(&self, cell: u32, first: &Line, name: &[u8]) -> bool {
+        store(&first[NAME..], &name[..FIRST]);
+        (1..).zip(name[FIRST..].chunks(LINE)).all(|(line, bytes)| {
+            let words = self.line_or_new(line, cell);
+            words.map(|words| store(words, bytes)).is_some()
+        })
+    }
+
+    /// `None` if the label has no name.
+    pub(super) fn read(&self, cell: u32, buffer: &mut Buffer) -> Option<Stored> {
+        let first = self.line(0, cell)?;
+        let length = first[LENGTH].load(Ordering::Acquire).checked_sub(1)? as usize;
+        if length > LONGEST {
+            return Some(Stored::TooLong);
+        }
+        let (head, tail) = buffer.split_at_mut(FIRST);
+        load(&first[NAME..], head);
+        for (line, bytes) in more_lines(length).zip(tail.chunks_mut(LINE)) {
+            load(self.line(line, cell)?, bytes);
+        }
+        Some(Stored::Here(length))
+    }
+
+    /// Whether the label holds that name, or none.
+    #[inline(never)]
+    pub(super) fn has(&self, cell: u32, name: Option<&[u8]>) -> bool {
+        let mut buffer = EMPTY;
+        match self.read(cell, &mut buffer) {
+            Some(Stored::Here(length)) => name == Some(&buffer[..length]),
+            Some(Stored::TooLong) => false,
+            None => name.is_none(),
+        }
+    }
+
+    pub(super) fn time(&self, cell: u32) -> u64 {
+        let first = self.line(0, cell);
+        first.map_or(super::UNKNOWN_TIME, |it| it[TIME].load(Ordering::Acquire))
+    }
+
+    /// Copies a label to a private cell. False if there is no memory for it.
+    #[inline(never)]
+    pub(super) fn copy(&self, from: u32, to: u32) -> bool {
+        let copy = |line| {
+            // A cell that has been recycled may have none. Its copy is never published.
+            let Some(source) = self.line(line, from) else {
+                return true;
+            };
+            let target = self.line_or_new(line, to);
+            for (source, target) in source.iter().zip(target.into_iter().flatten()) {
+                target.store(source.load(Ordering::Acquire), Ordering::Release);
+            }
+            target.is_some()
+        };
+        let length = self
+            .line(0, from)
+            .map(|it| it[LENGTH].load(Ordering::Acquire));
+        copy(0) && more_lines(length.unwrap_or(0).saturating_sub(1) as usize).all(copy)
+    }
+
+    /// The most that a label has taken so far.
+    pub(super) fn bytes_per_cell(&self) -> usize {
+        LINE * self.0.iter().filter_map(OnceLock::get).count()
+    }
+}

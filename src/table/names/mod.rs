@@ -1,0 +1,359 @@
+//! Rule P: the names of keys, beside their leases. A [`Key`] has only a hash of a long name. A node that routes by ranges
+//! needs the bytes, and so do its exports and journals. Introspection shows names to people, with the age of each lease.
+//!
+//! Each cell of such a key has a *label* (`labels.rs`): the name, and the time of the grant. It is written while the cell is
+//! private, is copied with the cell, and ends with it. So the rules of a cell's own words hold for it too, and no end of a
+//! lease pays for it. A reader finds a linked cell of the key, reads its label, and then loads the bucket again (rule 7).
+//!
+//! A key without a cell has a name only while it is *pinned* (`pins.rs`).
+//!
+//! | the cell | gets its name from |
+//! |---|---|
+//! | a short grant | the caller's bytes, without a lock |
+//! | the mark beside a lease, a copy | that cell |
+//! | all others | another cell of the key, or else the caller's pin. Without a name, a key that needs one gets no cell |
+//!
+//! # Races
+//!
+//! A reader looks at the cells, *then* at the pins. An export pins a name, *then* ends the lease. So the guard of that lease
+//! finds one of the two. A grant links its cell, *then* drops its pin: a reader that misses both has read the bucket before
+//! the lease began.
+//!
+//! # Two names with one key
+//!
+//! They may be in different shards, and a lease has to get the token, and go with the export, of its own. So all cells of a key
+//! have one name. A short grant beside a lease compares the names. Any other grant is refused while a cell or a pin has another.
+
+mod labels;
+mod pins;
+
+use std::any::Any;
+use std::sync::Arc;
+
+use self::labels::{Buffer, Labels, Stored};
+pub(crate) use self::pins::Pin;
+use self::pins::Pins;
+use super::array::Array;
+use super::bucket::{DONE, FROZEN, UNINIT};
+use super::layout::Layout;
+use super::local::Local;
+use super::{Checks, Table, WALK_CHECK};
+use crate::routing::{KeyNames, Router};
+use crate::types::Key;
+
+/// In place of the time of a grant.
+pub(crate) const UNKNOWN_TIME: u64 = u64::MAX;
+
+/// Under introspection, each change of a lease is reported to a histogram, a recorder or a subscriber.
+pub(crate) const REPORTS_ENDS: bool = cfg!(any(
+    feature = "histograms",
+    feature = "metrics",
+    feature = "tracing"
+));
+
+/// What a grant knows of the name of its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Given<'n> {
+    /// If the key has a name, the caller has pinned it.
+    Pinned,
+    Nameless,
+    Bytes(&'n [u8]),
+}
+
+/// The names of a table that keeps any.
+#[derive(Debug)]
+pub(super) struct Names<L: Layout> {
+    labels: Labels<L>,
+    pins: Pins,
+    /// Each cell has a label, for introspection. Otherwise only those of the keys that need a name to be routed have one.
+    is_for_all: bool,
+}
+
+impl<L: Layout> Table<L> {
+    /// Keeps the names that its routes need, and all names for `introspection`. No thread has seen the table yet.
+    pub(crate) fn with_names(mut self, introspection: bool) -> Self {
+        let is_needed = introspection || self.routes.as_ref().is_some_and(|it| it.has_ranges());
+        self.names = is_needed.then(|| {
+            Box::new(Names {
+                labels: Labels::new(),
+                pins: Pins::new(),
+                is_for_all: introspection,
+            })
+        });
+        self
+    }
+
+    /// The routes of a node, for keys of any kind.
+    #[inline(always)]
+    pub(crate) fn router(&self) -> Option<Router<'_>> {
+        Some(Router::new(self.routes.as_ref()?, self))
+    }
+
+    #[inline(always)]
+    pub(crate) fn has_names(&self) -> bool {
+        self.names.is_some()
+    }
+
+    /// Whether each cell has a label.
+    #[inline(always)]
+    pub(crate) fn labels_all(&self) -> bool {
+        self.names.as_ref().is_some_and(|names| names.is_for_all)
+    }
+
+    /// Whether the key can be routed only by its name.
+    #[inline(always)]
+    pub(crate) fn needs_name(&self, key: Key) -> bool {
+        self.routes.as_ref().is_some_and(|it| it.needs_name(key))
+    }
+
+    /// The names, if the cells of that key have labels.
+    #[inline(always)]
+    fn names_of(&self, key: Key) -> Option<&Names<L>> {
+        let names = self.names.as_deref()?;
+        (names.is_for_all || self.needs_name(key)).then_some(names)
+    }
+
+    /// The time for a lease that the thread grants now, if the table keeps such times.
+    #[inline(always)]
+    pub(crate) fn time_of_grant(&self, local: &Local) -> u64 {
+        if self.labels_all() {
+            local.latest_reading()
+        } else {
+            UNKNOWN_TIME
+        }
+    }
+
+    /// When the lease in that cell was granted, if that is known. It counts only if the lease still stands afterwards.
+    #[inline(always)]
+    pub(crate) fn granted_in(&self, cell: u32) -> Option<u64> {
+        let names = self.names.as_deref().filter(|names| names.is_for_all)?;
+        Some(names.labels.time(cell)).filter(|&time| time != UNKNOWN_TIME)
+    }
+
+    /// The same for the report of its end, in a build that makes such reports.
+    #[inline(always)]
+    pub(super) fn granted_for_report(&self, cell: u32) -> Option<u64> {
+        REPORTS_ENDS.then(|| self.granted_in(cell))?
+    }
+
+    /// When the table's lease with that key and token was granted, if that is known.
+    pub(crate) fn granted_at(&self, key: Key, token: u64) -> Option<u64> {
+        let time = |at| (self.cell(at).token() == token).then(|| self.granted_in(at));
+        self.labels_all().then(|| self.read_cell(key, time))??
+    }
+
+    /// Labels a private cell of the key. False if the key needs a name and has none, or the name can't be stored.
+    #[inline(always)]
+    pub(super) fn label(&self, local: &Local, at: u32, key: Key, given: Given<'_>) -> bool {
+        let Some(names) = self.names_of(key) else {
+            return true;
+        };
+        let time = local.latest_reading();
+        match given {
+            Given::Bytes(name) => {
+                Labels::<L>::fits(name) && names.labels.write(at, Some(name), time)
+            }
+            Given::Nameless => !self.needs_name(key) && names.labels.write(at, None, time),
+            Given::Pinned => self.label_slow(local, at, key, time),
+        }
+    }
+
+    /// The same with the name that the key has already, and that time.
+    #[inline(never)]
+    pub(super) fn label_slow(&self, local: &Local, at: u32, key: Key, time: u64) -> bool {
+        let Some(names) = self.names_of(key) else {
+            return true;
+        };
+        let write = |name: &[u8]| {
+            if !Labels::<L>::fits(name) {
+                // Only the pins have these bytes. No check may drop them before the cell is linked.
+                local.last_pin.replace(self.pin(key, Some(name)));
+            }
+            names.labels.write(at, Some(name), time)
+        };
+        let nameless = || !self.needs_name(key) && names.labels.write(at, None, time);
+        self.with_name(key, write).unwrap_or_else(nameless)
+    }
+
+    /// Gives a private cell the label of another cell of the key. False if there is no memory for it.
+    #[inline(always)]
+    pub(super) fn copy_label(&self, key: Key, from: u32, to: u32) -> bool {
+        self.names_of(key)
+            .is_none_or(|names| names.labels.copy(from, to))
+    }
+
+    /// Whether a grant may stand beside the lease in that cell, as far as their names go.
+    #[inline(always)]
+    pub(super) fn has_same_name(&self, at: u32, key: Key, checks: Checks<'_>) -> bool {
+        let (Some(names), Checks::All(given)) = (self.names_of(key), checks) else {
+            return true;
+        };
+        match given {
+            Given::Pinned => true,
+            Given::Nameless => names.labels.has(at, None),
+            Given::Bytes(name) => names.labels.has(at, Some(name)),
+        }
+    }
+
+    /// Runs `read` on the linked cells of the key, until it has an answer. Changes nothing, and takes no lock.
+    fn read_cell<R>(&self, key: Key, mut read: impl FnMut(u32) -> Option<R>) -> Option<R> {
+        let hash = self.hash(key);
+        loop {
+            let found = self.current.with(|newest| {
+                let newest = newest?;
+                match newest.bucket(hash).load::<L>().flag() {
+                    // A lease that lasts throughout this call is still in the parent, frozen or not.
+                    UNINIT => self.read_chain(&*newest.parent.load()?, (key, hash), &mut read),
+                    // There is a newer array.
+                    FROZEN => None,
+                    _ => self.read_chain(newest, (key, hash), &mut read),
+                }
+            });
+            if let Some(found) = found {
+                return found;
+            }
+        }
+    }
+
+    /// The same in one array. `None` if the bucket has changed.
+    #[expect(clippy::option_option, reason = "the inner one is that of `read`")]
+    fn read_chain<R>(
+        &self,
+        array: &Array,
+        (key, hash): (Key, u64),
+        read: &mut impl FnMut(u32) -> Option<R>,
+    ) -> Option<Option<R>> {
+        let bucket = array.bucket(hash);
+        let word = bucket.load_in_order::<L>();
+        if matches!(word.flag(), UNINIT | DONE) {
+            return None;
+        }
+        let (mut at, mut found, mut steps) = (word.cell(), None, 0);
+        while at != 0 && found.is_none() {
+            let cell = self.cell(at);
+            if cell.state::<L>().is_kept() && cell.key() == key {
+                found = read(at);
+            }
+            (at, steps) = (cell.next(), steps + 1);
+            if steps % WALK_CHECK == 0 && bucket.load::<L>() != word {
+                return None;
+            }
+        }
+        // Rule 7: the cell may have been recycled, and its label be of two lives.
+        (bucket.load_in_order::<L>() == word).then_some(found)
+    }
+
+    /// The label of any cell of the key that has a name.
+    fn stored(&self, names: &Names<L>, key: Key, buffer: &mut Buffer) -> Option<Stored> {
+        self.read_cell(key, |at| names.labels.read(at, buffer))
+    }
+
+    /// Runs `f` on the key's name, if it has one.
+    pub(crate) fn with_name<R>(&self, key: Key, f: impl FnOnce(&[u8]) -> R) -> Option<R> {
+        let (names, mut buffer) = (self.names_of(key)?, labels::EMPTY);
+        match self.stored(names, key, &mut buffer) {
+            Some(Stored::Here(length)) => Some(f(&buffer[..length])),
+            Some(Stored::TooLong) | None => Some(f(&names.pins.get(key)?.0)),
+        }
+    }
+
+    /// The same for a grant: `None` also while two names have that key.
+    pub(super) fn with_only_name<R>(&self, key: Key, f: impl FnOnce(&[u8]) -> R) -> Option<R> {
+        let (names, mut buffer) = (self.names_of(key)?, labels::EMPTY);
+        match (self.stored(names, key, &mut buffer), names.pins.get(key)) {
+            (_, Some((_, true))) => None,
+            (Some(Stored::Here(length)), pinned) => {
+                let name = &buffer[..length];
+                pinned.is_none_or(|it| *it.0 == *name).then(|| f(name))
+            }
+            (_, pinned) => Some(f(&pinned?.0)),
+        }
+    }
+
+    /// Runs `f` on the name in that cell of a key that needs one. It counts only if the cell stays the key's meanwhile.
+    pub(super) fn with_name_in<R>(
+        &self,
+        at: u32,
+        key: Key,
+        f: impl FnOnce(&[u8]) -> R,
+    ) -> Option<R> {
+        let (names, mut buffer) = (self.names.as_deref()?, labels::EMPTY);
+        match names.labels.read(at, &mut buffer)? {
+            Stored::Here(length) => Some(f(&buffer[..length])),
+            Stored::TooLong => Some(f(&names.pins.get(key)?.0)),
+        }
+    }
+
+    /// The key's name for people, if the table keeps all names.
+    pub(crate) fn shown_name(&self, key: Key) -> Option<Arc<str>> {
+        let text = |name: &[u8]| String::from_utf8_lossy(name).into();
+        self.labels_all().then(|| self.with_name(key, text))?
+    }
+
+    /// Keeps the key's name as long as the result lives: these `bytes`, or else the name that it has now.
+    pub(crate) fn pin(&self, key: Key, bytes: Option<&[u8]>) -> Option<Pin> {
+        let names = self.names_of(key)?;
+        let pin = |name: &[u8]| {
+            let stays = !Labels::<L>::fits(name);
+            names.pins.pin(key, (name, stays), |key| self.has_cell(key))
+        };
+        match bytes {
+            Some(bytes) => Some(pin(bytes)),
+            None => self.with_name(key, pin),
+        }
+    }
+
+    fn has_cell(&self, key: Key) -> bool {
+        self.read_cell(key, |_| Some(())).is_some()
+    }
+
+    /// Keeps the key's name until that tick, also without a lease. True if [`names_due`](Self::names_due) has become earlier.
+    pub(crate) fn keep_name_until(&self, key: Key, tick: u64) -> bool {
+        let _pin = self.pin(key, None);
+        let names = self.names.as_deref();
+        names.is_some_and(|names| names.pins.keep_until(key, tick))
+    }
+
+    /// The number of names that are pinned or kept.
+    pub(crate) fn pinned_names(&self) -> usize {
+        self.names.as_ref().map_or(0, |names| names.pins.len())
+    }
+
+    /// Asks for a check of all pinned names, if most are not in use: the table has only so many `leases`.
+    pub(crate) fn begin_names_trim(&self, leases: usize) {
+        if let Some(names) = &self.names {
+            names.pins.begin_trim(leases);
+        }
+    }
+
+    /// The tick at which [`trim_names`](Self::trim_names) next has something to do.
+    pub(crate) fn names_due(&self) -> Option<u64> {
+        self.names.as_ref()?.pins.next_due()
+    }
+
+    /// Does a share of the checks that are due at that tick.
+    pub(crate) fn trim_names(&self, now: u64) {
+        if let Some(names) = &self.names {
+            names.pins.trim(now, |key| self.has_cell(key));
+        }
+    }
+
+    /// The bytes of the labels of all cells that were ever used.
+    pub(super) fn names_memory(&self) -> usize {
+        let per_cell = self
+            .names
+            .as_ref()
+            .map_or(0, |it| it.labels.bytes_per_cell());
+        per_cell * self.slab.used() as usize
+    }
+}
+
+impl<L: Layout> KeyNames for Table<L> {
+    fn read(&self, key: Key, look: &mut dyn FnMut(&[u8])) {
+        self.with_name(key, look);
+    }
+
+    fn hold(&self, key: Key) -> Option<Arc<dyn Any + Send + Sync>> {
+        Some(self.pin(key, None)?.erased())
+    }
+}

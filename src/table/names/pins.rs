@@ -1,0 +1,246 @@
+//! The names that no label has.
+//!
+//! | a name stays | for |
+//! |---|---|
+//! | while it has a [`Pin`] | a call on a slow path, a waiter, an import, a row of a journal, a count of a shard |
+//! | until a tick | the guard of a lease that has moved, which may ask where it went |
+//! | while its key has a cell | a name that is too long for a label |
+//!
+//! The first kind goes with its last pin. No end of a lease pays for the third. Instead, each new name of that kind has the two
+//! oldest ones checked, so memory follows the keys in use (I9). If no new names come, [`Pins::trim`] makes the same checks.
+//!
+//! A check holds the lock of the name's stripe, so no pin is taken or dropped meanwhile. A grant links its cell, *then* drops its
+//! pin. So a check that finds no pin finds the cell. No other lock is taken inside that of a stripe.
+
+use std::any::Any;
+use std::cmp::Reverse;
+use std::collections::hash_map::Entry;
+use std::collections::{BinaryHeap, HashMap, VecDeque};
+use std::fmt;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use crossbeam_utils::CachePadded;
+use foldhash::fast::RandomState;
+
+use crate::sync::shrink::{Round, shrink, shrinks};
+use crate::sync::{MODELLED, Mutex};
+use crate::types::Key;
+
+const STRIPES: usize = if MODELLED { 1 } else { 64 };
+const CHECKED: usize = 2;
+
+type Shared = Arc<CachePadded<Mutex<Stripe>>>;
+
+#[derive(Debug)]
+pub(super) struct Pins {
+    stripes: Box<[Shared]>,
+    /// No tick in any `kept` is earlier, except while [`Pins::trim`] goes through the stripes. It is lowered under the
+    /// lock of the stripe that has the tick.
+    first_kept: AtomicU64,
+    trimming: Round,
+}
+
+#[derive(Debug, Default)]
+struct Stripe {
+    by_key: HashMap<Key, Name, RandomState>,
+    /// The keys of the names that are too long for a label, in the order in which they are checked.
+    long: VecDeque<Key>,
+    /// The names that stay until a tick, each with that tick or an earlier one.
+    kept: BinaryHeap<Reverse<(u64, Key)>>,
+}
+
+#[derive(Debug)]
+struct Name {
+    bytes: Arc<[u8]>,
+    pins: u32,
+    /// So many of the pins were taken for other bytes.
+    strangers: u32,
+    /// It stays until this tick. 0 if it is not in `kept`.
+    kept_until: u64,
+    /// It is in `long`.
+    is_long: bool,
+}
+
+/// Keeps the name of a key, as long as it or a clone lives.
+#[derive(Clone, Debug)]
+pub(crate) struct Pin(Arc<Held>);
+
+struct Held {
+    stripe: Shared,
+    key: Key,
+    is_stranger: bool,
+}
+
+impl Pin {
+    pub(super) fn erased(self) -> Arc<dyn Any + Send + Sync> {
+        self.0
+    }
+}
+
+impl Drop for Held {
+    fn drop(&mut self) {
+        self.stripe.lock().change(self.key, |name| {
+            name.pins -= 1;
+            name.strangers -= u32::from(self.is_stranger);
+        });
+    }
+}
+
+impl fmt::Debug for Held {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.key.fmt(f)
+    }
+}
+
+impl Pins {
+    pub(super) fn new() -> Self {
+        Self {
+            stripes: (0..STRIPES).map(|_| Shared::default()).collect(),
+            first_kept: AtomicU64::new(u64::MAX),
+            trimming: Round::default(),
+        }
+    }
+
+    fn stripe(&self, key: Key) -> &Shared {
+        &self.stripes[key.hashed_slot(STRIPES as u32) as usize]
+    }
+
+    /// The key's name, and whether it has a pin for other bytes too.
+    pub(super) fn get(&self, key: Key) -> Option<(Arc<[u8]>, bool)> {
+        let stripe = self.stripe(key).lock();
+        let name = stripe.by_key.get(&key)?;
+        Some((Arc::clone(&name.bytes), name.strangers > 0))
+    }
+
+    /// Pins the key's name, which is `bytes` if it has none yet. One that `is_long` also stays while its key `has_cell`.
+    pub(super) fn pin(
+        &self,
+        key: Key,
+        (bytes, is_long): (&[u8], bool),
+        has_cell: impl Fn(Key) -> bool,
+    ) -> Pin {
+        let shared = self.stripe(key);
+        let mut stripe = shared.lock();
+        if is_long && !stripe.by_key.contains_key(&key) {
+            stripe.check_long(CHECKED, has_cell);
+            stripe.long.push_back(key);
+        }
+        let name = stripe.by_key.entry(key).or_insert_with(|| Name {
+            bytes: bytes.into(),
+            pins: 0,
+            strangers: 0,
+            kept_until: 0,
+            is_long,
+        });
+        let is_stranger = *name.bytes != *bytes;
+        name.pins += 1;
+        name.strangers += u32::from(is_stranger);
+        drop(stripe);
+        Pin(Arc::new(Held {
+            stripe: Arc::clone(shared),
+            key,
+            is_stranger,
+        }))
+    }
+
+    /// Keeps a pinned name until that tick. True if [`next_due`](Self::next_due) has become earlier.
+    pub(super) fn keep_until(&self, key: Key, tick: u64) -> bool {
+        let (stripe, tick) = (&mut *self.stripe(key).lock(), tick.max(1));
+        let Some(name) = stripe.by_key.get_mut(&key) else {
+            return false;
+        };
+        let is_new = name.kept_until == 0;
+        name.kept_until = name.kept_until.max(tick);
+        stripe.kept.extend(is_new.then_some(Reverse((tick, key))));
+        is_new && self.first_kept.fetch_min(tick, Ordering::Relaxed) > tick
+    }
+
+    /// Asks for a check of all long names, if most are not in use: the table has only so many `leases`.
+    pub(super) fn begin_trim(&self, leases: usize) {
+        let long: usize = self.stripes.iter().map(|it| it.lock().long.len()).sum();
+        if long > 2 * leases {
+            self.trimming.begin(STRIPES);
+        }
+    }
+
+    /// The tick at which [`trim`](Self::trim) next has something to do.
+    pub(super) fn next_due(&self) -> Option<u64> {
+        let now = self.trimming.is_under_way().then_some(0);
+        now.or(Some(self.first_kept.load(Ordering::Relaxed)).filter(|&it| it < u64::MAX))
+    }
+
+    /// Does a share of the checks that are due at the tick `now`.
+    pub(super) fn trim(&self, now: u64, has_cell: impl Fn(Key) -> bool) {
+        if self.first_kept.load(Ordering::Relaxed) <= now {
+            // Races with `keep_until`. If that has a stripe first, its tick is read there. If not, it comes after this.
+            self.first_kept.store(u64::MAX, Ordering::Relaxed);
+            for stripe in &self.stripes {
+                let mut stripe = stripe.lock();
+                stripe.drop_kept(now);
+                if let Some(&Reverse((tick, _))) = stripe.kept.peek() {
+                    self.first_kept.fetch_min(tick, Ordering::Relaxed);
+                }
+            }
+        }
+        self.trimming.step(|at| {
+            let mut stripe = self.stripes[at].lock();
+            let checked = stripe.long.len();
+            stripe.check_long(checked, &has_cell);
+            checked
+        });
+    }
+
+    pub(super) fn len(&self) -> usize {
+        self.stripes.iter().map(|it| it.lock().by_key.len()).sum()
+    }
+}
+
+impl Stripe {
+    /// Changes a name, and drops it if nothing keeps it any more.
+    fn change(&mut self, key: Key, change: impl FnOnce(&mut Name)) {
+        if let Entry::Occupied(mut entry) = self.by_key.entry(key) {
+            let name = entry.get_mut();
+            change(name);
+            if name.pins == 0 && name.kept_until == 0 && !name.is_long {
+                entry.remove();
+                shrink(&mut self.by_key);
+            }
+        }
+    }
+
+    /// Drops the oldest long names, if they are not in use.
+    fn check_long(&mut self, count: usize, has_cell: impl Fn(Key) -> bool) {
+        for _ in 0..count {
+            let Some(key) = self.long.pop_front() else {
+                break;
+            };
+            let is_held = |name: &Name| name.pins > 0 || name.kept_until > 0;
+            if self.by_key.get(&key).is_some_and(is_held) || has_cell(key) {
+                self.long.push_back(key);
+            } else {
+                self.change(key, |name| name.is_long = false);
+            }
+        }
+        if let Some(room) = shrinks(self.long.len(), self.long.capacity()) {
+            self.long.shrink_to(room);
+        }
+    }
+
+    /// Ends the time of some of the names that were kept until `now` or less.
+    fn drop_kept(&mut self, now: u64) {
+        for _ in 0..Round::STEP / STRIPES {
+            let Some(&Reverse((_, key))) = self.kept.peek().filter(|it| it.0.0 <= now) else {
+                break;
+            };
+            self.kept.pop();
+            match self.by_key.get(&key).map(|name| name.kept_until) {
+                Some(later) if later > now => self.kept.push(Reverse((later, key))),
+                _ => self.change(key, |name| name.kept_until = 0),
+            }
+        }
+        if let Some(room) = shrinks(self.kept.len(), self.kept.capacity()) {
+            self.kept.shrink_to(room);
+        }
+    }
+}
