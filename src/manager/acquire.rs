@@ -125,7 +125,7 @@ impl LockManager {
             ttl,
             at_least: 0,
         };
-        Acquire::of_key(EngineRef::Borrowed(&self.engine), plain, &named)
+        Acquire::of_key(EngineRef::Borrowed(&self.engine, None), plain, &named)
     }
 }
 
@@ -346,7 +346,7 @@ impl<'m> Acquire<'m> {
     #[inline(always)]
     fn grant_or(self, slow: impl FnOnce(Self) -> Answer) -> Result<Lease<'m>, AcquireError> {
         let PlainRequest { key, owner, .. } = self.plain;
-        let EngineRef::Borrowed(engine) = self.engine else {
+        let EngineRef::Borrowed(engine, _) = self.engine else {
             let engine = self.engine.clone();
             return Ok(Lease::with_engine(
                 engine,
@@ -358,7 +358,7 @@ impl<'m> Acquire<'m> {
         let mut this = ManuallyDrop::new(self);
         let located = match this.grant_fast(engine) {
             Some(located) => located,
-            None => engine.locate(slow(this.take(EngineRef::Borrowed(engine)))?),
+            None => engine.locate(slow(this.take(EngineRef::Borrowed(engine, None)))?),
         };
         Ok(Lease::new(engine, key, OwnerId(owner), &located))
     }
@@ -596,7 +596,7 @@ impl<'m> Acquire<'m> {
     /// in the queue.
     #[inline(always)]
     pub fn try_now(self) -> Result<Lease<'m>, AcquireError> {
-        if let EngineRef::Borrowed(engine) = self.engine
+        if let EngineRef::Borrowed(engine, _) = self.engine
             && self.is_bare()
             && self.terms.is_none()
             && !self.reentrant
@@ -872,7 +872,7 @@ impl<'m> Future for Acquire<'m> {
     #[inline(always)]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let PlainRequest { key, owner, .. } = self.plain;
-        let EngineRef::Borrowed(engine) = self.engine else {
+        let EngineRef::Borrowed(engine, _) = self.engine else {
             let acquired = ready!(self.poll_slow(context))?;
             let engine = self.engine.clone();
             return Poll::Ready(Ok(Lease::with_engine(

@@ -118,7 +118,7 @@ impl LockManager {
         keys.dedup_by_key(|key| key.0);
         names.sort_unstable_by_key(|name| name.0);
         AcquireAll {
-            engine: EngineRef::Borrowed(&self.engine),
+            engine: EngineRef::Borrowed(&self.engine, None),
             keys,
             names,
             owner: owner.into(),

@@ -6,12 +6,14 @@ use crate::engine::Engine;
 use crate::manager::Lease;
 use crate::queue::Acquired;
 use crate::sync::Arc;
+use crate::table::Cell;
 use crate::types::{Key, OwnerId};
 
 /// A reference to the engine: borrowed from the manager, or owned.
 #[derive(Clone)]
 pub(crate) enum EngineRef<'m> {
-    Borrowed(&'m Engine),
+    /// A lease may also know the cell that its token was granted in, which spares its release a look-up. Here that takes no room.
+    Borrowed(&'m Engine, Option<Cell<'m>>),
     /// Can outlive the manager.
     Owned(Arc<Engine>),
 }
@@ -20,15 +22,23 @@ impl EngineRef<'_> {
     #[inline]
     pub(crate) fn get(&self) -> &Engine {
         match self {
-            Self::Borrowed(engine) => engine,
+            Self::Borrowed(engine, _) => engine,
             Self::Owned(engine) => engine,
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn cell(&self) -> Option<Cell<'_>> {
+        match self {
+            Self::Borrowed(_, cell) => *cell,
+            Self::Owned(_) => None,
         }
     }
 
     /// Returns the same reference without the borrow.
     pub(crate) fn to_owned_ref(&self) -> EngineRef<'static> {
         EngineRef::Owned(match self {
-            Self::Borrowed(engine) => engine.share(),
+            Self::Borrowed(engine, _) => engine.share(),
             Self::Owned(engine) => Arc::clone(engine),
         })
     }
@@ -59,7 +69,7 @@ impl EngineRef<'_> {
         // lease, which it does not own.
         let owner = OwnerId::default();
         let lease = ManuallyDrop::new(Lease::with_engine(
-            EngineRef::Borrowed(self.get()),
+            EngineRef::Borrowed(self.get(), None),
             key,
             owner,
             acquired,
@@ -82,7 +92,7 @@ impl EngineRef<'_> {
     #[inline]
     pub(crate) fn is_closed(&self) -> bool {
         match self {
-            Self::Borrowed(_) => false,
+            Self::Borrowed(..) => false,
             Self::Owned(engine) => engine.is_closed(),
         }
     }

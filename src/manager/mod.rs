@@ -416,7 +416,7 @@ impl LockManager {
         let engine = &*self.engine;
         let now = engine.time.now();
         let Some(wanted) = engine.time.plain_renewal(now, ttl) else {
-            return self.renew_confined(&key, token, ttl);
+            return self.renew_confined((self.key(&key), &key), token, ttl);
         };
         let name = engine.name(key.to_key(&engine.seed), token.get());
         if let Some(deadline) = engine.renew_by_key_fast(&name, &wanted) {
@@ -439,14 +439,14 @@ impl LockManager {
 
     /// Renews a lease on a node or under a term. Also for a TTL that is out of range.
     #[inline(never)]
-    fn renew_confined(
+    pub(crate) fn renew_confined(
         &self,
-        named: &impl ToKey,
+        (key, named): (Key, &impl ToKey),
         token: FencingToken,
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {
         let engine = &*self.engine;
-        let name = engine.name(self.key(named), token.get());
+        let name = engine.name(key, token.get());
         match engine.renew_on_node_fast(&name, named.key_bytes(), ttl) {
             Some(until) => Ok(engine.time.start_of(until)),
             None => self.renew_confined_slow(named, name, ttl),

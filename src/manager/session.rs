@@ -32,7 +32,7 @@ impl LockManager {
         ttl: Duration,
     ) -> Result<Session<'_>, AcquireError> {
         let core = self.engine.sessions().open(owner.into(), ttl, false)?;
-        Ok(Session::new(EngineRef::Borrowed(&self.engine), core))
+        Ok(Session::new(EngineRef::Borrowed(&self.engine, None), core))
     }
 
     /// See [`Node::session_by_id`](crate::Node::session_by_id).
@@ -42,7 +42,7 @@ impl LockManager {
         ttl: Duration,
     ) -> Result<Session<'_>, AcquireError> {
         let core = self.engine.sessions().by_id(id, ttl)?;
-        let mut session = Session::new(EngineRef::Borrowed(&self.engine), core).kept_open();
+        let mut session = Session::new(EngineRef::Borrowed(&self.engine, None), core).kept_open();
         session.is_by_id = true;
         Ok(session)
     }

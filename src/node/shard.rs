@@ -181,6 +181,7 @@ impl<'n> Shard<'n> {
 
     /// Begins a transaction, like [`LockManager::transaction`](crate::LockManager::transaction). It may lock keys of
     /// all shards of the node. Under [`Routing::Caller`], its names are those of this slot.
+    #[inline(always)]
     pub fn transaction(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Transaction<'n> {
         self.node.transaction(owner, ttl).in_slot(self.slot())
     }
@@ -279,7 +280,8 @@ impl<'n> Shard<'n> {
         token: FencingToken,
         ttl: Duration,
     ) -> Result<Timestamp, RenewError> {
-        self.node.renew(self.inside(key), token, ttl)
+        let raw = self.route(&key).0;
+        (self.node).renew_confined((raw, &self.inside(key)), token, ttl)
     }
 
     /// Releases a lease by its token, like [`LockManager::release`](crate::LockManager::release).

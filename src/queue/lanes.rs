@@ -35,7 +35,7 @@ const LANE_BITS: u32 = if MODELLED { 1 } else { 5 };
 const LANES: usize = 1 << LANE_BITS;
 
 /// A key has at most so many leases in one lane: a [`Seat`] has to fit into a handle beside the mode.
-const SEATS: usize = 1 << 20;
+const SEATS: u32 = 1 << 20;
 
 /// Of a thread's intention locks that meet another lease, one in so many opens lanes.
 const ONE_IN: u32 = if MODELLED { 2 } else { 8 };
@@ -67,12 +67,13 @@ pub(crate) struct Lane(HashMap<Key, OpenKey, RandomState>);
 /// One key in one lane.
 #[derive(Debug)]
 pub(crate) struct OpenKey {
-    terms: Sharing,
+    pub(crate) terms: Sharing,
     /// The name that routes the key, if it needs one.
     pub(crate) name: Option<Box<[u8]>>,
-    /// A seat without a lease has the token 0.
+    /// A seat without a lease has the token 0, and the place of the next such seat as its deadline.
     seats: Vec<Light>,
-    free: Vec<u32>,
+    /// The place of the first of those. Their list ends with the number of seats.
+    free: u32,
 }
 
 /// What the lanes of a key may grant.
@@ -80,7 +81,7 @@ pub(crate) struct OpenKey {
 pub(crate) struct Sharing {
     /// `IntentionExclusive` or `Shared`. `IntentionShared` goes with both.
     pub(crate) mode: Mode,
-    /// The queue's timer fires by this tick, and no lease of a lane may end before it.
+    /// They grant before this tick only. The queue's timer fires by then, and no lease of the key ends earlier.
     pub(crate) until: u64,
 }
 
@@ -130,14 +131,17 @@ impl Lanes {
         (key, token): (Key, u64),
         Seat(seat): Seat,
         is_live: impl Fn(u64) -> bool,
-    ) -> Option<()> {
+    ) -> bool {
         let (mut lane, place) = (self.lock(seat - 1), (seat - 1) >> LANE_BITS);
-        let open = lane.0.get_mut(&key)?;
-        let lease = open.seats.get_mut(place as usize)?;
-        (lease.token == token && is_live(lease.deadline)).then(|| {
-            lease.token = 0;
-            open.free.push(place);
-        })
+        if let Some(open) = lane.0.get_mut(&key)
+            && let Some(lease) = open.seats.get_mut(place as usize)
+            && lease.token == token
+            && is_live(lease.deadline)
+        {
+            (lease.token, lease.deadline, open.free) = (0, open.free.into(), place);
+            return true;
+        }
+        false
     }
 
     /// The deadline of the lease with that token, if it is in that seat.
@@ -152,7 +156,7 @@ impl Lane {
     /// The key, if it is open here for such a lease.
     #[inline(always)]
     pub(crate) fn open_for(&mut self, key: Key, mode: Mode, deadline: u64) -> Option<&mut OpenKey> {
-        let has_room = |open: &OpenKey| open.seats.len() < SEATS || !open.free.is_empty();
+        let has_room = |open: &OpenKey| open.free < SEATS;
         (self.0.get_mut(&key)).filter(|open| open.terms.allows(mode, deadline) && has_room(open))
     }
 }
@@ -161,13 +165,13 @@ impl OpenKey {
     /// Holds a lease in the lane of that number.
     #[inline(always)]
     pub(crate) fn hold(&mut self, lane: u32, lease: Light) -> Seat {
-        let place = if let Some(place) = self.free.pop() {
-            self.seats[place as usize] = lease;
-            place
+        let place = self.free;
+        if let Some(seat) = self.seats.get_mut(place as usize) {
+            self.free = std::mem::replace(seat, lease).deadline as u32;
         } else {
             self.seats.push(lease);
-            self.seats.len() as u32 - 1
-        };
+            self.free += 1;
+        }
         Seat((place << LANE_BITS | lane) + 1)
     }
 }
@@ -190,7 +194,7 @@ impl OpenLanes {
             terms: self.terms,
             name,
             seats: vec![],
-            free: vec![],
+            free: 0,
         });
     }
 

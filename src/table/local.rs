@@ -18,7 +18,7 @@ use crate::sync::{Arc, AtomicU64, Ordering};
 use crate::types::{Key, Loss, ModeBits};
 
 /// Free cells that a thread keeps at most.
-pub(crate) const KEPT: usize = 64;
+pub(crate) const KEPT: usize = 224;
 /// Cells that travel between a thread and the table at once.
 pub(crate) const BATCH: usize = 32;
 const _: () = assert!(KEPT < u8::MAX as usize);

@@ -131,6 +131,9 @@ impl<L: Layout> Table<L> {
                 .rev()
                 .find(|&at| self.cell(at).token() == token && self.cell(at).key() == name.key);
             let handle = copy.map(|at| {
+                if grants {
+                    self.relabel(copies.0, at);
+                }
                 let cell = self.cell(at);
                 let head = Head::over(cell.behind(), at, name.hash);
                 Handle::new(name.hash, head, cell.state::<L>()).of_mode(changed.mode.get())

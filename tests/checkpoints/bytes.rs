@@ -63,8 +63,8 @@ fn a_change_of_any_bit_is_seen() {
             let expected = match at {
                 0..8 => matches!(error, RestoreError::NotACheckpoint),
                 // This bit makes it a format that is known.
-                8 if (1..=4).contains(&changed[8]) => matches!(error, RestoreError::Damaged),
-                8..12 => matches!(error, RestoreError::Format { known: 4, .. }),
+                8 if (1..=5).contains(&changed[8]) => matches!(error, RestoreError::Damaged),
+                8..12 => matches!(error, RestoreError::Format { known: 5, .. }),
                 _ => matches!(error, RestoreError::Damaged),
             };
             assert!(expected, "bit {bit} of byte {at}: {error}");
@@ -110,11 +110,11 @@ fn counts_that_promise_too_much_take_no_memory() {
 #[test]
 fn bytes_of_a_later_format_are_told_as_such() {
     let mut bytes = checkpoint().to_bytes();
-    bytes[8] = 5;
-    let format = RestoreError::Format { found: 5, known: 4 };
+    bytes[8] = 6;
+    let format = RestoreError::Format { found: 6, known: 5 };
     assert_eq!(Checkpoint::from_bytes(&bytes), Err(format.clone()));
     let mut text = serde_json::to_value(checkpoint()).unwrap();
-    text["format"] = json!(5);
+    text["format"] = json!(6);
     let error = serde_json::from_value::<Checkpoint>(text).unwrap_err();
     assert_eq!(error.to_string(), format.to_string());
 }

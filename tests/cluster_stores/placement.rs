@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use tenure::node::ShardState;
 use tenure::node::cluster::{Cluster, ClusterError, Memory, Status, Store};
 
 use crate::members::refusal;
@@ -182,5 +183,10 @@ fn living_members_with_one_address_share_the_shards_after_a_term() {
     };
     let members = [join(), join()];
     done(members[1].served());
-    assert_eq!(members.map(|member| member.node().shards().len()), [4, 4]);
+    // The first may not have closed the shards yet that it has handed over.
+    let open = |member: &Cluster| {
+        let shards = member.node().shards().into_iter();
+        shards.filter(|it| it.state == ShardState::Open).count()
+    };
+    assert_eq!(members.each_ref().map(open), [4, 4]);
 }

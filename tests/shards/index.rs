@@ -56,7 +56,8 @@ fn is_in(node: &Node, span: &Span, key: Key) -> bool {
 fn index_bytes(node: &Node) -> usize {
     let stats = node.stats();
     assert!(!stats.resizing);
-    stats.memory_bytes - 8 * stats.buckets - 64 * stats.cells
+    let has_names = node.routing() == Routing::Ranges;
+    stats.memory_bytes - 8 * stats.buckets - (64 << u32::from(has_names)) * stats.cells
 }
 
 /// A sweep of a bucket uses up one token of its keys. So the tokens show which buckets it has touched.

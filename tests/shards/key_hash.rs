@@ -11,7 +11,7 @@ fn hashing(hash: KeyHash, routing: Routing) -> Node {
     node.build().expect("valid options")
 }
 
-/// Exports and checkpoints store them. The first is also what the reference implementation of XXH3 computes.
+/// Exports and checkpoints store them. But for its top bit, the first is what the reference implementation of XXH3 computes.
 #[test]
 fn its_keys_never_change() {
     let seed = HashSeed::new(7).with_key_hash(KeyHash::Xxh3);
@@ -22,7 +22,15 @@ fn its_keys_never_change() {
         node.shard(3).key(LONG_NAME),
         node.shard(3).key("thirteen byte"),
     ];
-    assert_eq!(keys.map(|key| format!("{:032x}", key.as_raw())), [""; 4]);
+    assert_eq!(
+        keys.map(|key| format!("{:032x}", key.as_raw())),
+        [
+            "9c7bed921ece5b465383639a1b35a926",
+            "05a763f448f0f94c9896f40da38363bd",
+            "0600000390fcd6e0ea99655508d632ce",
+            "06000003e9eda5c38b118ddefa2d9b8c"
+        ]
+    );
     assert_eq!(node.fingerprint(), 0);
 }
 

@@ -372,7 +372,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// The same for a lease that others may stand beside, which the thread's lane may grant too.
-    #[inline(never)]
+    #[inline(always)]
     pub(super) fn grant_shared_or_wait(
         &self,
         plain: &PlainRequest,

@@ -74,8 +74,10 @@ impl<L: Layout> Engine<L> {
                     let given = bytes.map_or(Given::Pinned, Given::Bytes);
                     self.table.gate_by_name(routes, thread, name.key, given)
                 };
-                gate.is_open()
-                    .then(|| self.table.renew_by_key_fast(thread, name, &wanted))?
+                if !gate.is_open() {
+                    return None;
+                }
+                self.table.renew_by_key_fast(thread, name, &wanted)
             },
         )?;
         // An export raises this number, and then reads the leases. So it has the new deadline, or the caller renews again.
@@ -193,26 +195,50 @@ impl<L: Layout> Engine<L> {
             || self.release_in_place_only(handle, key, token, now)
     }
 
-    /// Releases the first of these live leases, as long as each bucket is as its grant left it and no token is 0.
-    /// Returns their number.
+    /// Releases the first of these live leases, as long as each is in its lane, or its bucket is as its grant left it, and no
+    /// token is 0. Returns their number.
     #[inline(always)]
-    pub(crate) fn release_unchanged(&self, leases: impl Iterator<Item = (Handle, u64)>) -> usize {
+    pub(crate) fn release_unchanged<T>(
+        &self,
+        leases: std::slice::Iter<'_, T>,
+        parts: impl Fn(&T) -> (Handle, &Key, u64),
+    ) -> usize {
         let Some(mut state) = self.take_fast() else {
             return 0;
         };
         let mut released = 0;
         if !state.is_limited {
-            for (handle, token) in leases {
-                let cell = self.table.cell(handle.cell());
-                if token == 0 || !Table::<L>::release_by_grant_word(&mut state, handle, token, cell)
-                {
+            for (handle, key, token) in leases.map(parts) {
+                let is_released = match handle.cell() {
+                    _ if token == 0 => false,
+                    0 => self
+                        .queues()
+                        .release_in_lane(&mut state, handle, (*key, token), |_| true),
+                    at => Table::<L>::release_by_grant_word(
+                        &mut state,
+                        handle,
+                        token,
+                        self.table.cell(at),
+                    ),
+                };
+                if !is_released {
                     break;
                 }
                 released += 1;
             }
         }
-        thread_state::put_back(state);
+        self.finish_release(state);
         released
+    }
+
+    /// Puts back the state after releases that have read no clock, or only a bound of it.
+    #[inline(always)]
+    pub(in crate::engine) fn finish_release(&self, state: Box<ThreadState>) {
+        if state.may_be_unfinished() {
+            self.finish_slow(state, self.time.now());
+        } else {
+            thread_state::put_back(state);
+        }
     }
 
     /// The part of a release that is inlined: its bucket is as its grant left it.
@@ -341,12 +367,7 @@ impl<L: Layout> Engine<L> {
         let released = self
             .table
             .release_in_place(&mut state, handle, token, is_live);
-        if state.may_be_unfinished() {
-            // `now` may be only a bound of the time.
-            self.finish_slow(state, self.time.now());
-        } else {
-            thread_state::put_back(state);
-        }
+        self.finish_release(state);
         released
     }
 

@@ -30,6 +30,9 @@ impl<L: Layout> QueueHandler<'_, L> {
         let (table, deadline) = (&self.engine.table, thread.last.stamp.deadline);
         let mut lane = self.engine.queues.0.lanes.lock(thread.lane);
         let open = lane.open_for(plain.key, mode, deadline)?;
+        if !(self.engine.time).is_before(thread.last.now, open.terms.until) {
+            return None;
+        }
         // Rule P: the gate goes by the caller's name.
         if let (Some(name), Given::Bytes(own)) = (&open.name, given)
             && **name != *own
@@ -49,24 +52,22 @@ impl<L: Layout> QueueHandler<'_, L> {
         })
     }
 
-    /// Releases a lease that is live at that reading, if it is still in the seat of its handle.
-    #[inline(always)]
-    pub(super) fn release_in_lane(self, handle: Handle, lease: (Key, u64), now: u64) -> Option<()> {
-        let (engine, seat) = (self.engine, Seat(handle.seat()?));
-        let mut state = engine.take_fast()?;
-        let is_live = |deadline| engine.time.is_before(now, deadline);
-        let released = engine.queues.0.lanes.release(lease, seat, is_live);
-        if released.is_some() {
-            state.counters.add_end();
-            engine.table.note_change(&mut state, lease.0);
+    /// Releases a lease whose deadline `is_live`, if it is still in the seat of its handle. May leave chores.
+    #[inline(never)]
+    pub(in crate::engine) fn release_in_lane(
+        self,
+        thread: &mut ThreadState,
+        handle: Handle,
+        lease: (Key, u64),
+        is_live: impl Fn(u64) -> bool,
+    ) -> bool {
+        let lanes = &self.engine.queues.0.lanes;
+        let is_released = (handle.seat()).is_some_and(|it| lanes.release(lease, Seat(it), is_live));
+        if is_released {
+            thread.counters.add_end();
+            self.engine.table.note_change(thread, lease.0);
         }
-        if state.has_chores() {
-            // `now` may be only a bound of the time.
-            engine.finish_slow(state, engine.time.now());
-        } else {
-            crate::engine::thread_state::put_back(state);
-        }
-        released
+        is_released
     }
 
     /// Opens the key in the thread's lane for a valid request in that mode. False if it can't be shared so simply.
@@ -133,7 +134,9 @@ impl<L: Layout> LockedQueue<'_, L> {
         self.need_timer().ok()?;
         // The end of a lease in the table would serve the queue, and so close the lanes.
         self.take_over_crowd();
-        let until = engine.time.after(now, OPEN_FOR).min(deadline);
+        // The end of one of its leases may begin a lock-delay.
+        let due = self.queue.next_due().unwrap_or(deadline).min(deadline);
+        let until = engine.time.after(now, OPEN_FOR).min(due);
         let lanes = OpenLanes::new(&engine.queues.0.lanes, Sharing { mode, until });
         self.queue.lanes = Some(lanes);
         self.set_timer();

@@ -150,7 +150,17 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Releases a light lease that is live at that reading. If this returns false, nothing has happened.
     #[inline(never)]
     pub(crate) fn release_light(self, handle: Handle, lease: (Key, u64), now: u64) -> bool {
-        self.release_in_lane(handle, lease, now).is_some() || self.release_in_queue(lease)
+        let is_live = |deadline| self.engine.time.is_before(now, deadline);
+        if handle.seat().is_some()
+            && let Some(mut state) = self.engine.take_fast()
+        {
+            let is_released = self.release_in_lane(&mut state, handle, lease, is_live);
+            self.engine.finish_release(state);
+            if is_released {
+                return true;
+            }
+        }
+        self.release_in_queue(lease)
     }
 
     #[inline(never)]

@@ -107,7 +107,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedKey<'_, L> {
     /// Serves the queue, and has it take over the lease with that token.
     fn take_over_token(&mut self, token: u64) -> Result<(), AcquireError> {
-        self.check_served()?;
+        self.engine.shards().refusal(self.key).map_or(Ok(()), Err)?;
         self.serve();
         if !self.take_over(|it| it.token == token) {
             return Err(Shortage::Memory.error(&self.engine.capacity));

@@ -180,8 +180,13 @@ impl<'m> Lease<'m> {
         let (handle, token) = (self.handle(), mem::take(&mut self.token));
         let deadline = *self.deadline.get_mut();
         let engine = self.engine.get();
-        let released =
-            engine.release_in_chunk(now, (handle, self.granted_in), deadline, self.key, token);
-        released.or_else(|why| unreleased(engine, (self.key, token), why, self.member()))
+        let released = engine.release_in_chunk(
+            now,
+            (handle, self.engine.cell()),
+            deadline,
+            self.key(),
+            token,
+        );
+        released.or_else(|why| unreleased(engine, (self.key(), token), why, self.member()))
     }
 }

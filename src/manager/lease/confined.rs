@@ -15,7 +15,7 @@ use crate::types::{FencingToken, Key, Mode, Timestamp};
 
 impl Lease<'_> {
     fn lock_name(&self) -> LockName {
-        (self.key, self.token)
+        (self.key(), self.token)
     }
 
     #[inline(always)]
@@ -48,7 +48,7 @@ impl Lease<'_> {
         here: impl Fn() -> Option<u64>,
     ) -> Option<u64> {
         let engine = self.engine.get();
-        match engine.shards().for_holder(self.key, here) {
+        match engine.shards().for_holder(self.key(), here) {
             Some(deadline) => engine.authority().confirm(self.lock_name(), deadline?),
             None => blocking(self.ask(Op::Check, member, wait)).ok(),
         }
@@ -60,7 +60,7 @@ impl Lease<'_> {
         // The deadline of a lease that has ended early promises nothing.
         let over = || self.known_deadline().min(time.tick_of(time.now()));
         let here = || {
-            let term = engine.authority().term_end(self.key, self.token);
+            let term = engine.authority().term_end(self.key(), self.token);
             self.current_deadline().unwrap_or_else(over).min(term)
         };
         // The term of this node says nothing about the next one.
@@ -68,20 +68,20 @@ impl Lease<'_> {
             || blocking(self.ask(Op::Check, self.member(), Wait::Block)).unwrap_or_else(|_| over());
         engine
             .shards()
-            .for_holder(self.key, here)
+            .for_holder(self.key(), here)
             .unwrap_or_else(elsewhere)
     }
 
     /// Renews the lease on this node. `None` if it is exported: then only its copy is prolonged, for the case of a thaw.
     pub(crate) fn renew_here(&self, ttl: Duration) -> Option<Result<u64, RenewError>> {
         let engine = self.engine.get();
-        engine.shards().for_holder(self.key, || {
+        engine.shards().for_holder(self.key(), || {
             let (name, now) = (self.name(), engine.time.now());
             let wanted = engine
                 .time
                 .renewal(now, ttl)
                 .map_err(|bad| bad_ttl(ttl, bad))?;
-            let deadline = match engine.authority().deadline(self.key, now, ttl) {
+            let deadline = match engine.authority().deadline(self.key(), now, ttl) {
                 // The term may be back in time, and the lease may be over whatever the term is.
                 Err(BadTtl::NoAuthority) if engine.shards().is_node() => {
                     engine.time.deadline_of(now, ttl)
@@ -92,7 +92,7 @@ impl Lease<'_> {
             let is_quiet = !engine.observers.is_on();
             let renewed = match is_quiet.then(|| engine.renew_fast(self.handle(), &name, &wanted)) {
                 Some(Some(renewed)) => {
-                    engine.note_renewal(self.key);
+                    engine.note_renewal(self.key());
                     Ok(renewed)
                 }
                 _ => engine.leases().renew_by_key(&name, deadline, now),
@@ -137,7 +137,7 @@ impl Lease<'_> {
         }
         let (engine, mode) = (self.engine.get(), Mode::Shared);
         let change = || engine.leases().weaken(&self.name(), mode);
-        let Some(weaker) = engine.shards().for_holder(self.key, change) else {
+        let Some(weaker) = engine.shards().for_holder(self.key(), change) else {
             // Before the call: cancelled or unanswered, it goes on. So the guard must not count on its old mode (I1).
             let old = self.handle().mode::<Wide>();
             let new = if old.covers(mode) { mode } else { old };
@@ -163,9 +163,9 @@ impl Lease<'_> {
         if self.engine.is_closed() {
             return Release::Done(Err(ReleaseError::Closed));
         }
-        match engine.release_guarded(self.handle(), self.known_deadline(), self.key, token) {
+        match engine.release_guarded(self.handle(), self.known_deadline(), self.key(), token) {
             Ok(()) => Release::Done(Ok(())),
-            Err(why) => Release::after(engine, (self.key, token), why, self.member()),
+            Err(why) => Release::after(engine, (self.key(), token), why, self.member()),
         }
     }
 }
@@ -230,7 +230,7 @@ impl Lease<'_> {
         // One that is over or has left has no deadline here. The journal or the next node answers for it.
         let deadline = engine
             .shards()
-            .for_holder(self.key, || self.current_deadline());
+            .for_holder(self.key(), || self.current_deadline());
         // The journal would answer for the other entries of the lease.
         if deadline == Some(None) && self.entry() != FIRST_ENTRY {
             let token = self.token();

@@ -19,7 +19,7 @@ use crate::manager::engine_ref::EngineRef;
 use crate::queue::Acquired;
 use crate::sync::Ordering;
 use crate::sync::facade::AtomicU64;
-use crate::table::{Cell, Ended, Handle, Name, Unrenewed, Wanted, Wide};
+use crate::table::{Ended, Handle, Name, Unrenewed, Wanted, Wide};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp};
 
 /// A lease on a key, as a guard: dropping it releases the lease.
@@ -73,7 +73,8 @@ use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp};
 #[must_use = "dropping a lease releases it; `detach` gives up the guard and keeps the lease"]
 pub struct Lease<'m> {
     engine: EngineRef<'m>,
-    key: Key,
+    /// Its halves: the alignment of a `Key` would make the guard larger.
+    key: [u64; 2],
     /// 0 once the guard has been given up.
     token: u64,
     owner: OwnerId,
@@ -84,9 +85,11 @@ pub struct Lease<'m> {
     state: AtomicU64,
     /// In ticks.
     deadline: AtomicU64,
-    /// The cell that this token was granted in, if the guard knows its address. Only a release uses it.
-    granted_in: Option<Cell<'m>>,
 }
+
+// As documented.
+#[cfg(all(target_pointer_width = "64", not(any(tenure_loom, tenure_shuttle))))]
+const _: () = assert!(size_of::<Lease<'_>>() == 72);
 
 impl<'m> Lease<'m> {
     #[inline(always)]
@@ -96,9 +99,12 @@ impl<'m> Lease<'m> {
         owner: OwnerId,
         (acquired, cell): &Located<'m>,
     ) -> Self {
-        let mut lease = Self::with_engine(EngineRef::Borrowed(engine), key, owner, acquired);
-        lease.granted_in = Some(*cell);
-        lease
+        Self::with_engine(
+            EngineRef::Borrowed(engine, Some(*cell)),
+            key,
+            owner,
+            acquired,
+        )
     }
 
     #[inline(always)]
@@ -110,13 +116,12 @@ impl<'m> Lease<'m> {
     ) -> Self {
         Self {
             engine,
-            key,
+            key: [key.as_raw() as u64, (key.as_raw() >> 64) as u64],
             token: acquired.token,
             owner,
             place: AtomicU64::new(acquired.handle.place),
             state: AtomicU64::new(acquired.handle.state),
             deadline: AtomicU64::new(acquired.deadline),
-            granted_in: None,
         }
     }
 
@@ -133,8 +138,9 @@ impl<'m> Lease<'m> {
 
     /// Returns the key, as the manager stores it.
     #[must_use]
+    #[inline(always)]
     pub fn key(&self) -> Key {
-        self.key
+        Key::from_raw(u128::from(self.key[0]) | u128::from(self.key[1]) << 64)
     }
 
     /// Returns the owner that the lease was granted to.
@@ -276,7 +282,7 @@ impl<'m> Lease<'m> {
     fn name(&self) -> Name {
         Name {
             entry: self.handle().entry(),
-            ..self.engine.get().name(self.key, self.token)
+            ..self.engine.get().name(self.key(), self.token)
         }
     }
 
@@ -313,7 +319,7 @@ impl<'m> Lease<'m> {
         let known = self.deadline.load(Ordering::Relaxed);
         // It may have been shortened since (`LockManager::set_ttl`).
         if wanted.is_met_by(known)
-            && engine.is_unchanged(self.handle(), self.key, self.token, known)
+            && engine.is_unchanged(self.handle(), self.key(), self.token, known)
         {
             return Ok(engine.time.start_of(known));
         }
@@ -327,7 +333,7 @@ impl<'m> Lease<'m> {
         if engine.observers.is_on() {
             return self.renew_by_key(wanted, now);
         }
-        let renewed = engine.renew_unchanged(self.handle(), self.key, self.token, wanted);
+        let renewed = engine.renew_unchanged(self.handle(), self.key(), self.token, wanted);
         if let Some((deadline, handle)) = renewed {
             // The lease is still in the same place.
             self.state.store(handle.state, Ordering::Relaxed);
@@ -391,8 +397,8 @@ impl<'m> Lease<'m> {
             state: *self.state.get_mut(),
         };
         let deadline = *self.deadline.get_mut();
-        let (engine, key, token) = (self.engine.get(), self.key, self.token);
-        if engine.release_simple((handle, self.granted_in), deadline, token) {
+        let (engine, key, token) = (self.engine.get(), self.key(), self.token);
+        if engine.release_simple((handle, self.engine.cell()), deadline, token) {
             return Ok(());
         }
         // By value: a reference would keep the guard out of registers.
@@ -546,7 +552,7 @@ impl<'m> Lease<'m> {
     /// # Ok::<(), tenure::AcquireError>(())
     /// ```
     pub fn upgrade_to(&mut self, mode: Mode, ttl: Duration) -> Upgrade<'_, 'm> {
-        let (engine, lease) = (self.engine.get(), (self.key, self.token));
+        let (engine, lease) = (self.engine.get(), (self.key(), self.token));
         // A session's lease that has left and come back has a deadline of its own, which follows that of the session.
         let is_in_session =
             engine.shards().has_exported() && engine.sessions().has_moved(self.owner.0, lease);
@@ -574,7 +580,7 @@ impl<'m> Lease<'m> {
         }
         let engine = self.engine.get();
         let keep = || engine.queues().keep_mode(&self.name(), mode);
-        let kept = engine.shards().for_holder(self.key, keep).flatten();
+        let kept = engine.shards().for_holder(self.key(), keep).flatten();
         self.token = kept.unwrap_or(self.token);
         kept.is_some()
     }
@@ -586,14 +592,16 @@ impl<'m> Lease<'m> {
 
     /// Takes over the exclusive lease that an upgrade has granted.
     pub(crate) fn become_upgraded(&mut self, acquired: &Acquired) {
-        let (engine, old) = (self.engine.get(), (self.key, self.token));
+        let (engine, old) = (self.engine.get(), (self.key(), self.token));
         if engine.shards().has_exported() {
             engine
                 .sessions()
                 .follow_upgrade(self.owner.0, old, acquired.token);
         }
         self.token = acquired.token;
-        self.granted_in = None;
+        if let EngineRef::Borrowed(_, cell) = &mut self.engine {
+            *cell = None;
+        }
         self.note((acquired.deadline, acquired.handle));
     }
 
@@ -610,7 +618,7 @@ impl<'m> Lease<'m> {
             self.engine
                 .get()
                 .queues()
-                .unguard(handle, self.key, self.token);
+                .unguard(handle, self.key(), self.token);
         }
         Self::discard(ManuallyDrop::new(self));
         token
@@ -631,7 +639,6 @@ impl<'m> Lease<'m> {
             place: AtomicU64::new(*self.place.get_mut()),
             state: AtomicU64::new(*self.state.get_mut()),
             deadline: AtomicU64::new(*self.deadline.get_mut()),
-            granted_in: None,
         };
         Self::discard(ManuallyDrop::new(self));
         owned
@@ -644,7 +651,12 @@ impl Drop for Lease<'_> {
         if self.token != 0 && !self.engine.is_closed() {
             let (handle, deadline) = (self.handle(), *self.deadline.get_mut());
             let engine = self.engine.get();
-            engine.release_dropped((handle, self.granted_in), deadline, self.key, self.token);
+            engine.release_dropped(
+                (handle, self.engine.cell()),
+                deadline,
+                self.key(),
+                self.token,
+            );
         }
     }
 }

@@ -100,7 +100,7 @@ impl Paused {
 
     pub(super) fn resume<'t>(self, engine: &'t Engine, state: &'t mut State) -> Asking<'t> {
         let mut asking = Asking::new((engine, state), self.key, self.mode, self.target);
-        asking.step = self.step;
+        *asking.step = self.step;
         asking
     }
 }
@@ -122,8 +122,9 @@ pub(super) struct Asking<'t> {
     state: &'t mut State,
     key: Key,
     mode: Mode,
-    target: Option<Target>,
-    step: Step,
+    // Most requests have nothing to drop in these two, and so make no call for it.
+    target: ManuallyDrop<Option<Target>>,
+    step: ManuallyDrop<Step>,
 }
 
 impl State {
@@ -245,19 +246,19 @@ impl<'t> Asking<'t> {
             state,
             key,
             mode,
-            target,
-            step: Step::New,
+            target: ManuallyDrop::new(target),
+            step: ManuallyDrop::new(Step::New),
         }
     }
 
     /// The answer, if the lock needs nothing but an empty bucket.
     #[inline(always)]
     pub(super) fn answer_fast(&mut self) -> Option<Answer> {
-        let (Step::New, None) = (&self.step, &self.target) else {
+        let (Step::New, None) = (&*self.step, &*self.target) else {
             return None;
         };
         let answer = self.state.lock_fast(self.engine, self.key, self.mode)?;
-        self.step = Step::Done;
+        self.step = ManuallyDrop::new(Step::Done);
         Some(answer)
     }
 
@@ -267,14 +268,14 @@ impl<'t> Asking<'t> {
         // Only a copy is passed on and dropped, so that this one stays in registers.
         let mut this = ManuallyDrop::new(self);
         let (engine, key, mode) = (this.engine, this.key, this.mode);
-        if matches!((&this.step, &this.target), (Step::New, None))
+        if matches!((&*this.step, &*this.target), (Step::New, None))
             && let Some(answer) = this.state.lock_fast(engine, key, mode)
         {
             return answer;
         }
         slow(&mut Asking {
-            target: this.target.take(),
-            step: std::mem::replace(&mut this.step, Step::Done),
+            target: ManuallyDrop::new(this.target.take()),
+            step: std::mem::replace(&mut this.step, ManuallyDrop::new(Step::Done)),
             engine,
             state: this.state,
             key,
@@ -293,7 +294,7 @@ impl<'t> Asking<'t> {
     }
 
     pub(super) fn is_new(&self) -> bool {
-        matches!(self.step, Step::New)
+        matches!(*self.step, Step::New)
     }
 
     #[inline(never)]
@@ -351,39 +352,39 @@ impl<'t> Asking<'t> {
             key: self.key,
             mode: self.mode,
             target: self.target.take(),
-            step: std::mem::replace(&mut self.step, Step::Done),
+            step: std::mem::replace(&mut *self.step, Step::Done),
         }
     }
 
     /// The answer, if the lock needs no wait and no request.
     #[inline(never)]
     pub(super) fn answer_plain(&mut self) -> Option<Answer> {
-        let (Step::New, None | Some(Target::Spelled)) = (&self.step, &self.target) else {
+        let (Step::New, None | Some(Target::Spelled)) = (&*self.step, &*self.target) else {
             return None;
         };
         let is_spelled = self.target.is_some();
         let answer = self
             .state
             .lock_plain(self.engine, self.key, self.mode, is_spelled)?;
-        self.step = Step::Done;
+        (self.step, self.target) = (ManuallyDrop::new(Step::Done), ManuallyDrop::new(None));
         Some(answer)
     }
 
     /// Does not panic: after the answer, it stays pending.
     pub(super) fn poll(&mut self, context: &Context<'_>) -> Poll<Answer> {
-        if !matches!(self.step, Step::Confirming(_)) {
+        if !matches!(*self.step, Step::Confirming(_)) {
             let places = self.state.locks.places().len();
             let token = std::task::ready!(self.poll_here(context))?;
             let Some(asked) = self.state.ask_away(self.engine, Op::Check) else {
                 return Poll::Ready(Ok(token));
             };
-            self.step = Step::Confirming(Box::new(Confirming {
+            *self.step = Step::Confirming(Box::new(Confirming {
                 asked,
                 token,
                 places,
             }));
         }
-        while let Step::Confirming(confirming) = &mut self.step {
+        while let Step::Confirming(confirming) = &mut *self.step {
             let outcome = std::task::ready!(confirming.asked.sent.answers.poll(context));
             match self
                 .state
@@ -392,7 +393,7 @@ impl<'t> Asking<'t> {
                 Ok(Some(next)) => confirming.asked = next,
                 confirmed => {
                     let (token, places) = (confirming.token, confirming.places);
-                    self.step = Step::Done;
+                    *self.step = Step::Done;
                     return Poll::Ready(self.confirm(confirmed.map(drop), places).map(|()| token));
                 }
             }
@@ -402,25 +403,25 @@ impl<'t> Asking<'t> {
 
     fn poll_here(&mut self, context: &Context<'_>) -> Poll<Answer> {
         loop {
-            if let Step::New = self.step {
-                self.step = Step::Done;
+            if let Step::New = *self.step {
+                *self.step = Step::Done;
                 if let Some(answer) = self.begin(true).transpose() {
                     return Poll::Ready(answer);
                 }
             }
-            let Step::Waiting(waiter) = &self.step else {
+            let Step::Waiting(waiter) = &*self.step else {
                 return Poll::Pending;
             };
             let answer = std::task::ready!(waiter.poll(context));
             let is_upgrade = waiter.request.upgrade.is_some();
-            self.step = Step::Done;
+            *self.step = Step::Done;
             let time = &self.engine.time;
             match answer {
                 // Nothing was done under it, and the transaction has nothing else to lose.
                 Ok(late)
                     if self.state.count() == 0 && !time.is_before(time.now(), late.deadline) =>
                 {
-                    self.step = Step::New;
+                    *self.step = Step::New;
                 }
                 Ok(acquired) => return Poll::Ready(self.take(&acquired)),
                 Err(error) => {
@@ -436,11 +437,11 @@ impl<'t> Asking<'t> {
     /// Asks the engine. `None` if the request waits from now on.
     fn begin(&mut self, may_wait: bool) -> Result<Option<FencingToken>, AcquireError> {
         let engine = self.engine;
-        if let Some(Target::Spelled) = self.target {
+        if let Some(Target::Spelled) = *self.target {
             let pin = engine
                 .shards()
                 .pin_given(self.key, Given::Bytes(&self.state.name));
-            self.target = pin.map(Target::Named);
+            *self.target = pin.map(Target::Named);
         }
         self.state.check(engine)?;
         let own = self.own_lock()?;
@@ -464,7 +465,7 @@ impl<'t> Asking<'t> {
         match entered {
             Ok(Entered::Granted(acquired)) => self.take(&acquired).map(Some),
             Ok(Entered::Waiting(waiter)) => {
-                self.step = Step::Waiting(waiter);
+                *self.step = Step::Waiting(waiter);
                 Ok(None)
             }
             Err(error) => {
@@ -491,7 +492,7 @@ impl<'t> Asking<'t> {
     /// The place of the lock that the transaction has on the same key, position or range.
     fn own_lock(&mut self) -> Result<Option<usize>, AcquireError> {
         let (engine, locks) = (self.engine, &self.state.locks);
-        let Some(Target::InSpace(asked)) = &self.target else {
+        let Some(Target::InSpace(asked)) = &*self.target else {
             return match locks.place_of(self.key) {
                 Some(_) if engine.spaces().of(self.key).is_some() => Err(AcquireError::NotInSpace),
                 place => Ok(place),
@@ -517,7 +518,7 @@ impl<'t> Asking<'t> {
     /// Whether that lock of the transaction is the answer already.
     fn is_met_by(&self, lock: &Lock) -> bool {
         // The token has to be above those of the transaction's other locks there, or a resource would reject it.
-        let is_newest = match &self.target {
+        let is_newest = match &*self.target {
             Some(Target::InSpace(asked)) => !asked.is_range && lock.follows_ranges(self.ranges()),
             _ => true,
         };
@@ -533,7 +534,7 @@ impl<'t> Asking<'t> {
         let mut request = Request::in_mode(state.plain(key), self.mode);
         let (locks, is_in_space) = (
             state.count(),
-            matches!(self.target, Some(Target::InSpace(_))),
+            matches!(*self.target, Some(Target::InSpace(_))),
         );
         if locks > 0 {
             request.waits = WaitPolicy::ForNoPlace;
@@ -545,7 +546,7 @@ impl<'t> Asking<'t> {
             (request.upgrade, request.entry) = (Some(lock.token), FIRST_ENTRY);
             request.mode = lock.mode().join(self.mode);
         }
-        if let Some(Target::Named(name)) = &self.target {
+        if let Some(Target::Named(name)) = &*self.target {
             request.name = Some(name.clone());
         }
         let rare = state.rare.as_ref().filter(|_| may_wait);
@@ -566,7 +567,7 @@ impl<'t> Asking<'t> {
 
     fn enter(&self, request: Request, may_wait: bool) -> Result<Entered, AcquireError> {
         let (engine, queues) = (self.engine, self.engine.queues());
-        if let Some(Target::InSpace(asked)) = &self.target {
+        if let Some(Target::InSpace(asked)) = &*self.target {
             let ask = RangeAsk {
                 interval: asked.interval.clone(),
                 is_numeric: asked.is_numeric,
@@ -601,7 +602,7 @@ impl<'t> Asking<'t> {
 
     /// Makes a grant a lock of the transaction.
     fn take(&mut self, acquired: &Acquired) -> Answer {
-        if let Some(Target::InSpace(asked)) = &self.target
+        if let Some(Target::InSpace(asked)) = &*self.target
             && asked.is_range
         {
             self.state.rare().ranges = self.ranges().wrapping_add(1);
@@ -623,15 +624,22 @@ impl<'t> Asking<'t> {
             .field("key", &self.key)
             .field("mode", &self.mode)
             .field("owner", &self.state.owner)
-            .field("waiting", &matches!(self.step, Step::Waiting(_)))
+            .field("waiting", &matches!(*self.step, Step::Waiting(_)))
             .finish_non_exhaustive()
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn clear(&mut self) {
+        self.give_up();
+        *self.target = None;
     }
 
     /// Leaves the queue. A lock that was granted at this moment passes on, but an upgrade stays.
     #[cold]
     fn give_up(&mut self) {
         let engine = self.engine;
-        let waiter = match std::mem::replace(&mut self.step, Step::Done) {
+        let waiter = match std::mem::replace(&mut *self.step, Step::Done) {
             Step::Waiting(waiter) => waiter,
             // No caller has its token.
             Step::Confirming(confirming) => {
@@ -669,8 +677,8 @@ impl<'t> Asking<'t> {
 impl Drop for Asking<'_> {
     #[inline(always)]
     fn drop(&mut self) {
-        if let Step::Waiting(_) | Step::Confirming(_) = self.step {
-            self.give_up();
+        if !matches!((&*self.step, &*self.target), (Step::New | Step::Done, None)) {
+            self.clear();
         }
     }
 }

@@ -183,6 +183,14 @@ impl Asking<'_> {
     }
 
     #[inline(never)]
+    fn poll_slow(&mut self, context: &Context<'_>) -> Poll<Answer> {
+        match self.answer_plain() {
+            Some(answer) => Poll::Ready(answer),
+            None => self.poll(context),
+        }
+    }
+
+    #[inline(never)]
     fn block(&mut self, timeout: Option<Duration>) -> Answer {
         if let Some(answer) = self.answer_plain() {
             return answer;
@@ -206,11 +214,11 @@ impl Future for TransactionLock<'_, '_> {
     type Output = Result<FencingToken, AcquireError>;
 
     /// Polls the lock. Does not panic: after it has resolved, it stays pending.
-    #[inline]
+    #[inline(always)]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        match self.0.answer_fast().or_else(|| self.0.answer_plain()) {
+        match self.0.answer_fast() {
             Some(answer) => Poll::Ready(answer),
-            None => self.0.poll(context),
+            None => self.0.poll_slow(context),
         }
     }
 }

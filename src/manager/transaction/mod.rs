@@ -82,7 +82,7 @@ impl LockManager {
     #[inline(always)]
     pub fn transaction(&self, owner: impl Into<OwnerId>, ttl: Duration) -> Transaction<'_> {
         Transaction {
-            engine: EngineRef::Borrowed(&self.engine),
+            engine: EngineRef::Borrowed(&self.engine, None),
             state: spare::begin(&self.engine, owner.into().0, ttl),
         }
     }

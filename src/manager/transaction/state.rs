@@ -581,7 +581,7 @@ impl State {
     fn release_unchanged(&self, engine: &Engine, first: usize, now: u64) -> usize {
         let locks = self.locks.places()[first..].iter();
         if engine.time.is_before(now, self.valid_until) && !self.may_be_resumed(engine) {
-            return first + engine.release_unchanged(locks.map(|it| (it.handle, it.token)));
+            return first + engine.release_unchanged(locks, |it| (it.handle, &it.key, it.token));
         }
         first
     }
@@ -593,12 +593,12 @@ impl State {
         first: usize,
         mut now: u64,
     ) -> (Result<(), TransactionError>, Vec<LockName>) {
-        let (mut released, mut moved) = (Ok(()), vec![]);
-        for lock in self.locks.from(first) {
-            match self.release(engine, lock, &mut now) {
-                Ok(()) => {}
-                Err(TransactionError::Moved { .. }) => moved.push(lock.name()),
-                Err(lost) => {
+        let (mut released, mut moved, mut place) = (Ok(()), vec![], first);
+        while let Some(lock) = self.locks.places().get(place) {
+            match (lock.token != 0).then(|| self.release(engine, lock, &mut now)) {
+                None | Some(Ok(())) => {}
+                Some(Err(TransactionError::Moved { .. })) => moved.push(lock.name()),
+                Some(Err(lost)) => {
                     // A loss says more than a lapse.
                     if matches!(released, Ok(()) | Err(TransactionError::AuthorityLost)) {
                         released = Err(lost);
@@ -609,6 +609,7 @@ impl State {
                     }
                 }
             }
+            place = self.release_unchanged(engine, place + 1, now);
         }
         (released, moved)
     }
@@ -655,7 +656,10 @@ impl State {
     ) -> Result<(), TransactionError> {
         let core = self.core.take();
         let phase = core.as_ref().map(|core| engine.transactions().end(core));
-        let (mut released, moved) = self.release_places(engine, first);
+        let (mut released, moved) = match first {
+            0 => self.release_places(engine, 0),
+            _ => self.release_places_slow(engine, first, engine.time.now()),
+        };
         self.locks.clear();
         if self.rare.is_some() || !moved.is_empty() {
             let sent = self.end_rare(engine, core.as_deref(), moved);

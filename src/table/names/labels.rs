@@ -168,6 +168,12 @@ impl<L: Layout> Labels<L> {
         first.map_or(super::UNKNOWN_TIME, |it| it[TIME].load(Ordering::Acquire))
     }
 
+    pub(super) fn set_time(&self, cell: u32, time: u64) {
+        if let Some(first) = self.line(0, cell) {
+            first[TIME].store(time, Ordering::Release);
+        }
+    }
+
     /// Copies a label to a private cell. False if there is no memory for it.
     #[inline(never)]
     pub(super) fn copy(&self, from: u32, to: u32) -> bool {

@@ -175,6 +175,13 @@ impl<L: Layout> Table<L> {
         self.with_name(key, write).unwrap_or_else(nameless)
     }
 
+    /// Gives the private copy of a lease the time of a new grant.
+    pub(super) fn relabel(&self, local: &Local, at: u32) {
+        if let Some(names) = self.names.as_deref().filter(|names| names.is_for_all) {
+            names.labels.set_time(at, local.latest_reading());
+        }
+    }
+
     /// Gives a private cell the label of another cell of the key. False if there is no memory for it.
     #[inline(always)]
     pub(super) fn copy_label(&self, key: Key, from: u32, to: u32) -> bool {

@@ -44,7 +44,7 @@ pub(super) struct Pins {
 #[derive(Debug, Default)]
 struct Stripe {
     by_key: HashMap<Key, Name, RandomState>,
-    /// The keys of the names that are too long for a label, in the order in which they are checked.
+    /// The keys of the names that are too long for a label, in the order in which they are checked. Some may have gone.
     long: VecDeque<Key>,
     /// The names that stay until a tick, each with that tick or an earlier one.
     kept: BinaryHeap<Reverse<(u64, Key)>>,
@@ -58,7 +58,7 @@ struct Name {
     strangers: u32,
     /// It stays until this tick. 0 if it is not in `kept`.
     kept_until: u64,
-    /// It is in `long`.
+    /// It stays until a check of `long` drops it.
     is_long: bool,
 }
 
@@ -177,7 +177,7 @@ impl Pins {
             self.first_kept.store(u64::MAX, Ordering::Relaxed);
             for stripe in &self.stripes {
                 let mut stripe = stripe.lock();
-                stripe.drop_kept(now);
+                stripe.drop_kept(now, &has_cell);
                 if let Some(&Reverse((tick, _))) = stripe.kept.peek() {
                     self.first_kept.fetch_min(tick, Ordering::Relaxed);
                 }
@@ -228,7 +228,7 @@ impl Stripe {
     }
 
     /// Ends the time of some of the names that were kept until `now` or less.
-    fn drop_kept(&mut self, now: u64) {
+    fn drop_kept(&mut self, now: u64, has_cell: impl Fn(Key) -> bool) {
         for _ in 0..Round::STEP / STRIPES {
             let Some(&Reverse((_, key))) = self.kept.peek().filter(|it| it.0.0 <= now) else {
                 break;
@@ -236,7 +236,10 @@ impl Stripe {
             self.kept.pop();
             match self.by_key.get(&key).map(|name| name.kept_until) {
                 Some(later) if later > now => self.kept.push(Reverse((later, key))),
-                _ => self.change(key, |name| name.kept_until = 0),
+                _ => self.change(key, |name| {
+                    name.kept_until = 0;
+                    name.is_long = name.is_long && (name.pins > 0 || has_cell(key));
+                }),
             }
         }
         if let Some(room) = shrinks(self.kept.len(), self.kept.capacity()) {

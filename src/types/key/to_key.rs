@@ -96,7 +96,7 @@ impl ToKey for Key {
 }
 
 impl<T: ToKey + ?Sized> ToKey for &T {
-    #[inline]
+    #[inline(always)]
     fn to_key(&self, seed: &HashSeed) -> Key {
         (**self).to_key(seed)
     }
