@@ -22,7 +22,6 @@ mod lasting;
 mod moves;
 mod nodes;
 mod pairs;
-mod peer;
 mod plan;
 mod real;
 mod rounds;

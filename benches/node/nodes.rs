@@ -1,13 +1,11 @@
 //! The nodes that are measured, and their keys.
 
 use std::hash::Hash;
-use std::time::Duration;
 
 use tenure::node::{NodeBuilder, Routing, Span};
 use tenure::{AcquireError, Builder, Lease, Node, OwnerId};
+pub(crate) use tenure_benches::peer::{TTL, shard_of};
 
-/// Longer than any run.
-pub(crate) const TTL: Duration = Duration::from_secs(3_600);
 pub(crate) const OWNER: OwnerId = OwnerId(1);
 
 /// The shards of a node, unless a table varies their number.
@@ -157,10 +155,4 @@ impl Numbers {
         self.state = product.wrapping_add(1_442_695_040_888_963_407);
         self.state & !0xFF | self.thread
     }
-}
-
-/// One of so many shards, by the high bits of a random number.
-#[inline(always)]
-pub(crate) fn shard_of(number: u64, shards: u32) -> u32 {
-    (((number >> 32) * u64::from(shards)) >> 32) as u32
 }

@@ -7,9 +7,9 @@ use tenure::node::Routing;
 use tenure_benches::measure::{Budget, Kind, Lane, Track, interleave};
 
 use crate::nodes::{self, Long, Name, Numbers, OWNER, TTL, shard_of};
-use crate::peer::{self, Peer, UNLIMITED};
 use crate::plan::{Plan, Target, print_head, print_row};
 use crate::rounds::Calm;
+use tenure_benches::peer::{self, Peer, UNLIMITED};
 
 /// A number of shards, and the target for the ratio to the peer there.
 type Size = (u32, Target);
@@ -39,7 +39,7 @@ pub(crate) fn run(plan: &Plan) {
         ]
     });
     compare(plan, "Hashed", &WITH_TARGETS, |shards| {
-        let (node, peer) = (nodes::hashed(shards), Peer::new(shards, UNLIMITED));
+        let (node, peer) = (nodes::hashed(shards), Peer::<_>::new(shards, UNLIMITED));
         [
             lane(shards, Kind::Tenure, move |key| key.pair(&node)),
             lane(shards, Kind::Coarse, move |key| {
@@ -88,7 +88,7 @@ pub(crate) fn run(plan: &Plan) {
 }
 
 fn peer_by_caller(shards: u32, limit: usize) -> Lane<'static> {
-    let peer = Peer::new(shards, limit);
+    let peer = Peer::<_>::new(shards, limit);
     lane(shards, Kind::Coarse, move |key| {
         peer::released(peer.acquire(peer.in_shard(shard_of(key, shards), &key), &key))
     })
@@ -97,7 +97,7 @@ fn peer_by_caller(shards: u32, limit: usize) -> Lane<'static> {
 fn ranges<K: Name + 'static>(shards: u32) -> [Lane<'static>; 2] {
     let (node, peer) = (
         nodes::of_ranges::<K>(shards),
-        Peer::<K>::of_ranges::<K>(shards),
+        Peer::<K>::of_ranges(nodes::boundaries::<K>(shards)),
     );
     [
         lane(shards, Kind::Tenure, move |key| K::of(key).pair(&node)),

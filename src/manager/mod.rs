@@ -353,10 +353,15 @@ impl LockManager {
         plain: &PlainRequest,
         named: &impl ToKey,
     ) -> Result<Located<'_>, AcquireError> {
-        self.engine.shards().with_name(plain.key, named, |given| {
-            let answer = self.engine.grant_named(plain, given);
-            answer.unwrap_or_else(|| self.acquire_pinned(plain, given))
-        })
+        self.engine.shards().with_name(
+            plain.key,
+            named,
+            #[inline(always)]
+            |given| match self.engine.grant_named(plain, given) {
+                Some(answer) => answer,
+                None => self.acquire_pinned(plain, given),
+            },
+        )
     }
 
     #[cold]

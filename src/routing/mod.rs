@@ -194,13 +194,16 @@ impl Routes {
     /// The gate for the fast path of a grant. If the key has no slot, it is a closed one, and a slower path decides.
     #[inline(always)]
     pub(crate) fn fast_gate(&self, key: Key) -> SlotGate<'_> {
+        if let Some(gate) = self.caller_gate(key.slot()) {
+            return gate;
+        }
         let slot = key.hashed_slot(self.hashed_gates.len() as u32);
         match self.hashed_gates.get(slot as usize) {
             Some(gate) if key != Key::UNROUTED => SlotGate(gate),
-            _ => self.caller_gate(key.slot()).unwrap_or_else(|| {
+            _ => {
                 unlikely();
                 SlotGate(&self.no_gate)
-            }),
+            }
         }
     }
 

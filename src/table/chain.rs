@@ -16,11 +16,10 @@ impl<L: Layout> Table<L> {
             let cell = self.cell(at);
             let next = cell.next();
             let state = cell.state::<L>();
-            // Rule 6: the killer may not have reported yet.
             if state.is_killed() {
                 // Rule 6: the killer may not have reported yet. Whichever of the two wins, the cell is `DEAD`
                 // afterwards, and this thread's to free.
-                self.report_once(local, at, state);
+                self.report_once(local, cell, state);
             }
             self.give_cell(local, at);
             at = next;
@@ -88,6 +87,23 @@ impl<L: Layout> Table<L> {
             assert!(!head.is_clear(), "a link keeps CLEAR");
         }
         assert_eq!(head, Head::EMPTY);
+    }
+
+    /// Whether that cell is the second and last of the chain of `word`, behind a lease. Then the bucket has no mark.
+    #[inline(always)]
+    pub(super) fn is_tail(
+        &self,
+        bucket: super::array::Bucket<'_>,
+        word: BucketWord<L>,
+        cell: u32,
+    ) -> bool {
+        let first = self.cell(word.cell());
+        let behind = first.behind();
+        word.is_normal()
+            && behind.is_alone()
+            && behind.cell() == cell
+            && first.state::<L>().is_held()
+            && bucket.load_in_order::<L>() == word
     }
 
     /// Whether the chain of `word` links the cell; `None` if the bucket has changed meanwhile.

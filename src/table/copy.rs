@@ -194,7 +194,7 @@ impl<L: Layout> Table<L> {
             let state = cell.state::<L>();
             if state.is_killed() {
                 // Rule 6. The killer stops at a bucket that has moved on, or races with this: one of the two reports.
-                self.report_once(local, at, state);
+                self.report_once(local, self.cell(at), state);
             } else {
                 cell.set_state(state.with_tag(DEAD));
             }

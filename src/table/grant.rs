@@ -192,12 +192,11 @@ impl<L: Layout> Table<L> {
             checks,
             #[inline(always)]
             |local, bucket, word| {
-                // Beside many leases the second case is frequent, and a branch between the two often mispredicted.
-                if matches!(checks, Checks::Ungated) {
-                    if word.is_empty() {
-                        return Ok(Head::EMPTY);
-                    }
-                } else if word.head().lacks(ask.hash) {
+                // Only a plain manager asks this first. On a busy node, that branch would often be mispredicted.
+                if matches!(checks, Checks::Ungated) && word.is_empty() {
+                    return Ok(Head::EMPTY);
+                }
+                if word.head().lacks(ask.hash) {
                     return Ok(word.head());
                 }
                 // The fingerprint is known a cache miss earlier than the key, and so is a wrong guess of the processor.
@@ -254,7 +253,7 @@ impl<L: Layout> Table<L> {
         };
         if let Checks::All(given) = checks
             && self.has_names()
-            && !(local.free.peek()).is_some_and(|new| self.label(local, new, ask.key, given))
+            && (local.free.peek().is_none() || !self.label(local, local.free.top(), ask.key, given))
         {
             return ChainGrant::Neither;
         }

@@ -145,7 +145,7 @@ impl<L: Layout> Table<L> {
 
     /// Rule 5: takes a killed cell out of sight, and reports the end unless another thread has.
     ///
-    /// False if this call has unlinked the cell, and knows that the key has no mark, and no queue to tell.
+    /// False if this call has done both, and knows that the key has no mark, and no queue to tell.
     #[inline(always)]
     pub(super) fn finish_kill(
         &self,
@@ -181,12 +181,16 @@ impl<L: Layout> Table<L> {
             let Some(word) = Self::drop_clear(bucket, word) else {
                 continue;
             };
-            match self.links(bucket, word, at) {
+            let is_tail = self.is_tail(bucket, word, at);
+            match is_tail
+                .then_some(true)
+                .or_else(|| self.links(bucket, word, at))
+            {
                 Some(true) => {
                     // No release can unlink this cell any more with a word that it loaded while the lease was held. So
                     // the only rivals are the threads that skip or free the cell (rule 6).
-                    self.report_once(local, at, killed);
-                    return true;
+                    self.report_once(local, cell, killed);
+                    return !is_tail;
                 }
                 Some(false) => return true,
                 None => {}
@@ -245,12 +249,13 @@ impl<L: Layout> Table<L> {
     }
 
     /// Rule 6: `KILLED_* -> DEAD`, and the winner reports.
-    pub(super) fn report_once(&self, local: &mut Local, at: u32, killed: State<L>) {
+    #[inline(always)]
+    pub(super) fn report_once(&self, local: &mut Local, cell: Cell<'_>, killed: State<L>) {
         // These are read before the CAS: afterwards the cell may be in another life.
-        let (deadline, key) = (killed.deadline(self.cell(at).era()), self.cell(at).key());
+        let (deadline, key) = (killed.deadline(cell.era()), cell.key());
         // Publishes: the end is reported. The killer, a thread that skips the cell and one that frees its chain may all
         // try. The first one counts the end; the others fail, and count nothing.
-        if self.cell(at).change(killed, killed.with_tag(DEAD)) {
+        if cell.change(killed, killed.with_tag(DEAD)) {
             self.count(local, killed, deadline, || key);
         }
     }

@@ -24,7 +24,7 @@
 //! # An end against a mark
 //!
 //! A thread that ends a lease changes the state or the bucket by CAS, *then* looks for a mark in the bucket. (Not if
-//! its CAS has emptied the bucket, or has replaced a word with a hint: rule M.) A thread that puts a mark changes the
+//! its CAS has emptied the bucket, or has replaced a word with a hint, or only one lease was beside its own: rule M.) A thread that puts a mark changes the
 //! bucket by CAS, *then* loads the state of the lease. Both sides are sequentially consistent. If the end comes first,
 //! the marker sees that the lease is over (a kill), or its CAS fails (a release that unlinks). If the mark comes first,
 //! the other thread sees it, and tells the queue. A lease that is given a weaker mode counts as an end here. If several

@@ -113,8 +113,12 @@ impl<L: Layout> Table<L> {
             mode: Mode::Exclusive,
             ..*ask
         };
-        let unlabelled = || self.grant_if_empty(local, (&alone, Checks::Unnoted), &stamp);
-        let granted = match (!self.labels_all()).then(unlabelled).flatten() {
+        let unlabelled = if self.labels_all() {
+            None
+        } else {
+            self.grant_if_empty(local, (&alone, Checks::Unnoted), &stamp)
+        };
+        let granted = match unlabelled {
             Some(granted) => granted,
             None => self.grant_in_chain(local, alone, stamp)?,
         };

@@ -1,4 +1,4 @@
-//! Shared by the benchmarks: contenders take turns, and their samples become ratios.
+//! Shared by the benchmarks: the peer that they all measure, and the runner in which contenders take turns.
 
 // Counts become ratios here; none of them comes near 2^52.
 #![allow(clippy::cast_precision_loss, clippy::cast_sign_loss)]
@@ -9,7 +9,9 @@
     clippy::must_use_candidate
 )]
 // A benchmark may panic if a contender fails.
-#![allow(clippy::missing_panics_doc)]
+#![allow(clippy::missing_panics_doc, clippy::missing_errors_doc)]
 
 pub mod measure;
+pub mod peer;
+pub mod time;
 pub mod turns;

@@ -14,7 +14,7 @@ use super::calls::{
     oldest_first, tuple_of,
 };
 use crate::nodes::{Meter, SHARDS, shard_of};
-use crate::peer::{Guard, Peer, PeerKey, Place, UNLIMITED, released};
+use tenure_benches::peer::{Guard, Peer, PeerKey, Place, UNLIMITED, released};
 
 /// The mutexes of a peer that stands in for a manager.
 const STRIPES: u32 = 64;

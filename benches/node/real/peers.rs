@@ -6,8 +6,8 @@ use tenure::node::Routing;
 use tenure_benches::measure::{Kind, Lane, Seat};
 
 use super::rows::{Out, ROWS, Row, TABLE, with_key};
-use crate::nodes::{Long, Meter, SHARDS, shard_of};
-use crate::peer::{Guard, Peer, Place, UNLIMITED, released};
+use crate::nodes::{Long, Meter, SHARDS, TTL, boundaries, shard_of};
+use tenure_benches::peer::{Guard, Peer, Place, UNLIMITED, released};
 
 /// A peer with that routing and so many leases out, as a contender for each row.
 pub(super) fn lanes(routing: Routing, out: usize) -> Box<dyn Fn(Row) -> Lane<'static>> {
@@ -17,9 +17,11 @@ pub(super) fn lanes(routing: Routing, out: usize) -> Box<dyn Fn(Row) -> Lane<'st
         Routing::Caller { .. } => routed(of_slots(), out, |peer, number, key| {
             peer.in_shard(shard_of(number, SHARDS), key)
         }),
-        _ => routed(Peer::of_ranges::<Long>(SHARDS), out, |peer, _, key| {
-            peer.by_range(key)
-        }),
+        _ => routed(
+            Peer::of_ranges(boundaries::<Long>(SHARDS)),
+            out,
+            |peer, _, key| peer.by_range(key),
+        ),
     }
 }
 
@@ -51,11 +53,11 @@ fn routed(
                     released(acquire(number, number))
                 }),
                 Row::Transaction => seat.repeat(move || {
-                    let (shard, table) = (numbers.draw(), black_box(TABLE));
+                    let (home, table) = (numbers.draw(), black_box(TABLE));
                     let mut guards = Vec::with_capacity(16);
-                    guards.extend(peer.intend(route(peer, shard, table), table));
+                    guards.extend(peer.intend(route(peer, home, table), table));
                     for _ in 0..ROWS {
-                        guards.extend(acquire(shard, numbers.draw()));
+                        guards.extend(acquire(home, numbers.draw()));
                     }
                     guards.len() == ROWS + 1 && guards.into_iter().all(Guard::release)
                 }),
@@ -66,7 +68,7 @@ fn routed(
                 Row::Renewal => seat.repeat(move || {
                     let (number, token) = out.any(numbers.draw());
                     with_key(number, |key| {
-                        peer.renew(route(peer, number, key), key, token)
+                        peer.renew(route(peer, number, key), key, token, TTL)
                     })
                 }),
             }

@@ -22,7 +22,6 @@ mod removed;
 mod rocksdb;
 mod scc;
 mod sharded;
-mod time;
 
 use std::collections::hash_map::RandomState as SipHash;
 use std::mem;
@@ -44,7 +43,8 @@ pub(crate) use removed::Removed;
 pub(crate) use rocksdb::RocksDb;
 pub(crate) use scc::Scc;
 pub(crate) use sharded::Sharded;
-pub(crate) use time::{Coarse, Precise, Time};
+pub(crate) use tenure_benches::peer::HeldBy;
+pub(crate) use tenure_benches::time::{Coarse, Precise, Time};
 
 /// The crate.
 pub(crate) const TENURE: &str = "tenure";
@@ -215,15 +215,6 @@ impl LeaseTable for LockManager {
 pub(crate) struct Handle {
     key: u64,
     token: u64,
-}
-
-/// The refusal of a hand-rolled table.
-#[expect(dead_code, reason = "the benchmark only needs it to be computed")]
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct HeldBy {
-    owner: u64,
-    token: u64,
-    remaining: Duration,
 }
 
 /// One counter of tokens for all keys, alone on its cache lines.

@@ -313,7 +313,7 @@ impl<L: Layout> Engine<L> {
 
     /// Grants an exclusive lease with that name by a short walk, or says why not. `None` if the case is not that simple: then the
     /// caller pins the name, and goes on with [`GrantHandler::grant`].
-    #[inline(never)]
+    #[inline(always)]
     pub(crate) fn grant_named(
         &self,
         plain: &PlainRequest,

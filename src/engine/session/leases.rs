@@ -157,7 +157,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     /// Releases a session's lease that is still in the table. False if the lease is not there, or is over.
-    #[inline]
+    #[inline(always)]
     pub(in crate::engine) fn release(
         self,
         handle: Handle,

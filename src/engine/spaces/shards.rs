@@ -327,7 +327,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             return Err(OVER);
         }
         let gates = missing.iter().flat_map(|part| gates(routes, part).0);
-        let refusal = gates.filter_map(|gate| gate.check().err()).last();
+        let refusal = gates.filter_map(|gate| gate.check().err()).next_back();
         Ok(Some(refusal.unwrap_or(UNKNOWN)))
     }
 

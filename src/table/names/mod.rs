@@ -38,7 +38,7 @@ use super::bucket::{DONE, FROZEN, UNINIT};
 use super::layout::Layout;
 use super::local::Local;
 use super::{Checks, Table, WALK_CHECK};
-use crate::routing::{KeyNames, Router};
+use crate::routing::{KeyNames, Router, Routes};
 use crate::types::Key;
 
 /// In place of the time of a grant.
@@ -72,7 +72,7 @@ pub(super) struct Names<L: Layout> {
 impl<L: Layout> Table<L> {
     /// Keeps the names that its routes need, and all names for `introspection`. No thread has seen the table yet.
     pub(crate) fn with_names(mut self, introspection: bool) -> Self {
-        let is_needed = introspection || self.routes.as_ref().is_some_and(|it| it.has_ranges());
+        let is_needed = introspection || self.routes.as_ref().is_some_and(Routes::has_ranges);
         self.names = is_needed.then(|| {
             Box::new(Names {
                 labels: Labels::new(),

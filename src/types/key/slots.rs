@@ -3,7 +3,6 @@
 //! Exports store these keys, and all nodes have to agree on them. So nothing here may change between versions.
 
 use super::{HashSeed, Key, SHORT, TAG_SHIFT, ToKey};
-use crate::sync::hint::unlikely;
 
 /// A slot has 24 bits in a key.
 pub(crate) const MAX_SLOTS: u32 = 1 << 24;
@@ -48,10 +47,7 @@ impl Key {
     #[inline(always)]
     pub(crate) fn of_name(named: &impl ToKey, slot: Option<u32>, seed: &HashSeed) -> Self {
         match (named.to_key(seed), slot) {
-            (key, Some(slot)) if !key.is_in_slot(named) => {
-                unlikely();
-                key.in_slot(slot, seed)
-            }
+            (key, Some(slot)) if !key.is_in_slot(named) => key.in_slot(slot, seed),
             (key, _) => key,
         }
     }

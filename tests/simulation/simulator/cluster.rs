@@ -84,7 +84,7 @@ pub(crate) fn builder(setting: Setting, clock: &ManualClock) -> Builder {
     builder = builder
         .hash_seed(HashSeed::new(setting.hash_seed.into()))
         .key_hash([KeyHash::SipHash, KeyHash::Xxh3][usize::from(setting.hash_seed / 2 % 2)])
-        .introspection(setting.hash_seed / 4 % 4 == 0)
+        .introspection((setting.hash_seed / 4).is_multiple_of(4))
         .keep_expired(true);
     builder = setting
         .prevention

@@ -336,29 +336,36 @@ pub struct Track {
     pub disturbances: Vec<f64>,
 }
 
-/// Lets the contenders take turns for that many rounds, each round starting with the next one.
-pub fn interleave(lanes: &[Lane<'_>], threads: u64, rounds: u64, budget: Budget) -> Vec<Track> {
-    let mut tracks: Vec<_> = lanes
-        .iter()
-        .map(|lane| Track {
-            name: lane.name,
-            kind: lane.kind,
-            nanos: vec![],
-            rates: vec![],
-            success_rates: vec![],
-            disturbances: vec![],
-        })
-        .collect();
+/// The runner of all comparisons. Each round gives every contender a turn, and starts with the next one. Returns the outcomes
+/// of each contender.
+pub fn take_turns<C, O>(contenders: &[C], rounds: u64, run: impl Fn(&C, u64) -> O) -> Vec<Vec<O>> {
+    let mut outcomes: Vec<_> = contenders.iter().map(|_| vec![]).collect();
     for round in 0..rounds {
-        for turn in 0..lanes.len() {
-            let lane = (turn + round as usize) % lanes.len();
-            let slice = Slice::calm(&lanes[lane], threads, round, budget);
-            let track = &mut tracks[lane];
-            track.nanos.push(slice.mean(Sample::nanos_per_operation));
-            track.rates.push(slice.rate());
-            track.success_rates.push(slice.mean(Sample::success_rate));
-            track.disturbances.push(slice.disturbance());
+        for turn in 0..contenders.len() {
+            let at = (turn + round as usize) % contenders.len();
+            outcomes[at].push(run(&contenders[at], round));
         }
     }
-    tracks
+    outcomes
+}
+
+/// Measures the operations of the contenders in turns.
+pub fn interleave(lanes: &[Lane<'_>], threads: u64, rounds: u64, budget: Budget) -> Vec<Track> {
+    let run = |lane: &Lane<'_>, round| Slice::calm(lane, threads, round, budget);
+    let track = |(lane, slices): (&Lane<'_>, Vec<Slice>)| {
+        let each = |figure: fn(&Slice) -> f64| slices.iter().map(figure).collect();
+        Track {
+            name: lane.name,
+            kind: lane.kind,
+            nanos: each(|slice| slice.mean(Sample::nanos_per_operation)),
+            rates: each(Slice::rate),
+            success_rates: each(|slice| slice.mean(Sample::success_rate)),
+            disturbances: each(Slice::disturbance),
+        }
+    };
+    lanes
+        .iter()
+        .zip(take_turns(lanes, rounds, run))
+        .map(track)
+        .collect()
 }

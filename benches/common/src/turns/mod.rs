@@ -12,6 +12,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use crate::measure::statistics::quantile;
+use crate::measure::take_turns;
 
 /// The state that the threads or tasks share. Only the holder of the lock writes it, except `present`.
 #[derive(Debug)]
@@ -135,20 +136,12 @@ impl<O> Track<O> {
     }
 }
 
-/// Lets the contenders take turns for that many rounds, each round starting with the next one.
+/// Runs the contenders in turns, each for a slice of that length.
 pub fn interleave<O>(lanes: &[Lane<'_, O>], rounds: usize, slice: Duration) -> Vec<Track<O>> {
-    let track = |lane: &Lane<'_, O>| Track {
-        name: lane.name,
-        outcomes: vec![],
-    };
-    let mut tracks: Vec<_> = lanes.iter().map(track).collect();
-    for round in 0..rounds {
-        for turn in 0..lanes.len() {
-            let lane = (turn + round) % lanes.len();
-            tracks[lane].outcomes.push((lanes[lane].run)(slice));
-        }
-    }
-    tracks
+    let outcomes = take_turns(lanes, rounds as u64, |lane, _| (lane.run)(slice));
+    let names = lanes.iter().map(|lane| lane.name);
+    let track = |(name, outcomes)| Track { name, outcomes };
+    names.zip(outcomes).map(track).collect()
 }
 
 /// Prints the medians of the contenders, and the ratios to the first of them within a round.

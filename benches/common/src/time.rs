@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use tenure::{Clock, CoarseClock};
 
 /// A source of time, read without a virtual call.
-pub(crate) trait Time: Send + Sync + 'static {
+pub trait Time: Send + Sync + 'static {
     /// A reading.
     type Point: Copy + Ord + Send + Sync + 'static;
 
@@ -30,7 +30,7 @@ pub(crate) trait Time: Send + Sync + 'static {
 
 /// The coarse clock that `tenure` reads too: the same ticker, the same reading.
 #[derive(Debug)]
-pub(crate) struct Coarse(CoarseClock);
+pub struct Coarse(CoarseClock);
 
 impl Time for Coarse {
     /// Nanoseconds.
@@ -68,7 +68,7 @@ impl Time for Coarse {
 
 /// [`Instant::now`], as hand-rolled tables usually have it.
 #[derive(Debug)]
-pub(crate) struct Precise(Instant);
+pub struct Precise(Instant);
 
 impl Time for Precise {
     type Point = Instant;
