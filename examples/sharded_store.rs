@@ -22,7 +22,8 @@ use tenure::node::cluster::{Cluster, Memory};
 use tenure::node::{Node, Routing, Span};
 use tenure::resources::{ResourceError, sqlite};
 use tenure::{
-    AcquireError, FencingToken, HolderId, LockManager, Mode, Prevention, Remedy, TransactionError,
+    AcquireError, FencingToken, HolderId, KeyHash, LockManager, Mode, Prevention, Remedy,
+    TransactionError,
 };
 use tokio::task::{JoinSet, block_in_place};
 use tokio::time::sleep;
@@ -257,7 +258,8 @@ async fn run() -> Result<(), Failure> {
     let stores = [stores.connect(), stores.connect(), stores.connect()];
     let mut members = BTreeMap::new();
     for (address, store) in ["a", "b", "c"].into_iter().zip(&stores) {
-        let locks = LockManager::builder().deadlock_prevention(Prevention::WaitDie);
+        let locks = LockManager::builder().key_hash(KeyHash::Xxh3);
+        let locks = locks.deadlock_prevention(Prevention::WaitDie);
         let node = Node::builder("bank", Routing::Ranges).locks(locks);
         let member = Cluster::builder(node, store.clone(), address).join();
         members.insert(address.to_owned(), member.await?);

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use anyhow::{Context, Result};
 use futures_util::future::try_join_all;
 use tenure::node::{Node, Routing};
+use tenure::{KeyHash, LockManager};
 use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
 use crate::locks::{Group, Store};
@@ -34,7 +35,9 @@ pub(crate) async fn serve(options: Options<'_>, is_broken: bool) -> Result<()> {
         std::process::exit(0);
     });
     std::fs::create_dir_all(options.directory)?;
-    let (node, mut groups) = (Node::new("kv", Routing::Ranges)?, Vec::new());
+    let locks = LockManager::builder().key_hash(KeyHash::Xxh3);
+    let node = Node::builder("kv", Routing::Ranges).locks(locks).build()?;
+    let mut groups = Vec::new();
     for number in 0..GROUPS {
         let group = Arc::new(Group::new(&node, number == 0));
         groups.push((

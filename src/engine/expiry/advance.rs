@@ -7,7 +7,7 @@
 //! 4. If the key has a queue, `chores` (`after_op.rs`) passes the key on to the next waiter.
 //!
 //! `advance` also moves a share of a resize that is under way. On a node, it drops names that are no longer needed
-//! (`shards/trim.rs`).
+//! (`trim.rs`).
 
 use scopeguard::guard;
 

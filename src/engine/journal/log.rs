@@ -68,7 +68,7 @@ pub(super) struct Led {
     pub(super) pins: Pins,
 }
 
-/// Keep the names of the keys in an image, so that the note of a release finds the way (`routing/names.rs`).
+/// Keep the names of the keys in an image, so that the note of a release finds the way (`table/names`).
 pub(super) type Pins = HashMap<Key, crate::table::Pin, foldhash::fast::RandomState>;
 
 /// The delta of the last cut, until it is applied.
