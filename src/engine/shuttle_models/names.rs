@@ -1,10 +1,18 @@
 //! The names of keys (rule P), on a node that routes by ranges.
 
 use super::*;
-use crate::routing::{Routing, Span};
+use crate::routing::{Routes, Routing, Span};
 
+/// A node with one bucket.
 fn ranged() -> Arc<World> {
-    World::routed(Routing::Ranges, &Span::keys("", ""), None)
+    let world = World::of(|plain| Options {
+        routes: Routes::new(Routing::Ranges, 20, None),
+        time: plain.time.of_node(false),
+        buckets: 1,
+        ..plain
+    });
+    assert_eq!(world.shards().open(&Span::keys("", ""), 1), Ok(()));
+    world
 }
 
 /// A name that takes two lines of a label, or is too long for one.
@@ -19,8 +27,8 @@ fn shuttle_a_name_stays_while_its_key_is_held() {
         let (world, is_long) = (ranged(), toss());
         let own = name("a", is_long);
         let other = world.spawn(move |world| {
-            for letter in ["b", "c"] {
-                let lease = world.locks.try_acquire(name(letter, is_long), 2, LONG);
+            let acquire = |letter| world.locks.try_acquire(name(letter, is_long), 2, LONG);
+            for lease in ["b", "c", "d", "e", "f", "g"].map(acquire) {
                 assert_eq!(lease.expect("free").release(), Ok(()));
             }
         });
