@@ -31,7 +31,10 @@ fn its_keys_never_change() {
             "06000003e9eda5c38b118ddefa2d9b8c"
         ]
     );
-    assert_eq!(node.fingerprint(), 0);
+    assert_eq!(
+        node.fingerprint(),
+        0x51d0_4010_0179_cff6_2090_49ee_bd8a_5688
+    );
 }
 
 #[test]

@@ -221,3 +221,28 @@ fn a_name_is_not_granted_beside_another_with_the_same_key() {
         );
     }
 }
+
+#[test]
+fn a_lock_that_was_lost_with_its_name_fails_the_resumption_after_a_move() {
+    let clock = ManualClock::new();
+    let (from, to) = (roomy(&clock), node(Routing::Ranges, &clock));
+    let (mut before, mut after) = (from.transaction(1, TTL), to.transaction(1, TTL));
+    for key in [LONG_NAME, "short"] {
+        before.try_lock(key, Mode::Exclusive).unwrap();
+    }
+    from.revoke(LONG_NAME).unwrap();
+    move_shard(&from, &to, all_keys(), 2);
+    assert!(after.resume(before.take_moved()).is_err());
+}
+
+#[test]
+fn the_upgrade_of_a_lease_that_has_ended_with_its_name_says_that_it_is_over() {
+    let node = roomy(&ManualClock::new());
+    let mut lease = node.acquire(LONG_NAME, 1, TTL).shared().wait().unwrap();
+    node.revoke(LONG_NAME).unwrap();
+    let token = lease.token();
+    assert_eq!(
+        lease.upgrade(TTL).wait(),
+        Err(AcquireError::Lapsed { token })
+    );
+}

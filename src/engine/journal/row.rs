@@ -108,6 +108,15 @@ impl Row {
         }
     }
 
+    /// The latest deadline of its leases, or 0.
+    pub(super) fn last_deadline(&self) -> u64 {
+        match self {
+            Self::Free => 0,
+            Self::Plain(row) => row.deadline,
+            Self::Full(row) => row.leases.iter().map(|it| it.remaining).max().unwrap_or(0),
+        }
+    }
+
     /// The number of its leases.
     pub(super) fn count(&self) -> usize {
         match self {

@@ -59,6 +59,25 @@ impl<L: Layout> JournalHandler<'_, L> {
         });
     }
 
+    /// Keeps the names of the keys in the images of a span, and returns for how long their leases last there. The next leader
+    /// has these, even those that have ended here, so their guards have to find the way.
+    pub(in crate::engine) fn keep_names(self, log: &Log, span: &Span) -> Vec<(Key, Duration)> {
+        let (engine, routes, mut kept) = (self.engine, self.node.routes, vec![]);
+        if !routes.has_ranges() {
+            return kept;
+        }
+        for (_, image) in log.state.lock().images.overlapping(span) {
+            let now = image.time_at(engine.time.now());
+            for (key, row) in image.rows().filter(|(key, _)| routes.needs_name(*key)) {
+                let _pin = engine.table.pin(key, row.name());
+                let lasting = Duration::from_nanos(row.last_deadline().saturating_sub(now));
+                engine.shards().keep_name(key, lasting);
+                kept.push((key, lasting));
+            }
+        }
+        kept
+    }
+
     /// Opens a closed span with the locks in its images. Called during a change of shards.
     pub(in crate::engine) fn take_over(
         self,

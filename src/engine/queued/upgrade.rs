@@ -65,6 +65,9 @@ impl<L: Layout> QueueHandler<'_, L> {
             .deadline(plain.key, engine.time.now(), plain.ttl)
         {
             Err(BadTtl::NoAuthority) if engine.authority.is_awaited_by(request) => {}
+            Err(BadTtl::NoAuthority) if engine.shards().has_forgotten(plain.key) => {
+                return Err(lapsed(request.upgrade.unwrap_or(1)));
+            }
             Err(bad) => return Err(engine.shards().refuse(plain, Some(bad))),
             Ok(_) => {}
         }

@@ -150,6 +150,11 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         }
     }
 
+    /// Whether the key needs a name, and that has ended with its last lease.
+    pub(in crate::engine) fn has_forgotten(self, key: Key) -> bool {
+        self.check(key).is_err_and(|it| self.is_nameless(key, it))
+    }
+
     fn is_nameless(self, key: Key, refusal: NotServed) -> bool {
         refusal.state == ShardState::Unrouted
             && self.node().is_some_and(|it| it.routes.needs_name(key))

@@ -201,6 +201,8 @@ impl<L: Layout> NodeHandler<'_, L> {
 
     fn mark_and_read(self, span: &Span, epochs: (u64, u64), frozen: &mut Frozen) -> Exported {
         self.engine.transactions().withdraw_unseen(span);
+        let journal = self.routes.map().find(span.start()).and_then(Log::of);
+        frozen.lasting = journal.map_or(vec![], |log| self.journals().keep_names(&log, span));
         self.engine
             .shards
             .has_exported
@@ -220,7 +222,6 @@ impl<L: Layout> NodeHandler<'_, L> {
         let (mut saver, mut names, mut sessions) =
             (Saver::new(engine, true), vec![], BTreeMap::new());
         let mut labels = vec![];
-        frozen.lasting.clear();
         for key in self.fetching(&frozen.keys) {
             // Before the leases: a name is dropped only after them.
             let (name, before, mut last) = (self.routes.name_of(key), saver.len(), 0);

@@ -126,9 +126,12 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let (spaces, name) = (self.engine.spaces(), (key, token));
         let has_left = |refusal: NotServed| refusal.state != ShardState::Frozen;
         let Some(space) = spaces.of(key) else {
-            let refusal = self.engine.shards().refusal(key);
-            return if refusal.is_some_and(has_left) && self.engine.shards().is_exported(key) {
+            let shards = self.engine.shards();
+            return if shards.refusal(key).is_some_and(has_left) && shards.is_exported(key) {
                 Whereabouts::Left
+            } else if shards.has_exported() && shards.has_forgotten(key) {
+                // It is lost, in a shard that can't be told. Both halves of the transaction have to fail.
+                Whereabouts::LeftInPart
             } else {
                 Whereabouts::Here
             };

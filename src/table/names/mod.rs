@@ -351,7 +351,7 @@ impl<L: Layout> Table<L> {
             .names
             .as_ref()
             .map_or(0, |it| it.labels.bytes_per_cell());
-        per_cell * self.slab.used() as usize
+        per_cell * (self.slab.used() as usize - 1)
     }
 }
 

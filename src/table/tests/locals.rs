@@ -22,7 +22,10 @@ fn the_youngest_free_cell_is_taken_first_and_the_oldest_go_back() {
     let all: Vec<_> = (1..=KEPT as u32).collect();
     assert!(all.iter().all(|&cell| cells.push(cell)));
     assert!(cells.vacancy().is_none() && !cells.push(1_000));
-    assert_eq!((cells.peek(), cells.pop()), (Some(64), Some(64)));
+    assert_eq!(
+        (cells.peek(), cells.pop()),
+        (all.last().copied(), all.last().copied())
+    );
     assert!(cells.vacancy().is_some());
     let mut oldest = [0; BATCH];
     assert_eq!(cells.take_oldest(&mut oldest), BATCH);

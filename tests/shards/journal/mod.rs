@@ -248,6 +248,22 @@ fn a_guard_of_a_deposed_leader_follows_its_lock_or_is_told_that_it_is_lost() {
 }
 
 #[test]
+fn such_a_guard_also_follows_a_lock_whose_end_has_not_committed() {
+    for is_cut in [false, true] {
+        for group in Group::of_each_routing() {
+            let lease = group[0].try_acquire(LONG_NAME, 1, TTL).unwrap();
+            group.commit(0);
+            group[0].revoke(LONG_NAME).unwrap();
+            assert!(!is_cut || group.journals[0].cut().is_some());
+            group.take_over(1, 2);
+            lease.renew(TTL).unwrap();
+            drop(lease);
+            assert_eq!(group[1].len(), 0);
+        }
+    }
+}
+
+#[test]
 fn a_lock_that_expires_without_a_leader_leaves_its_lock_delay_and_does_not_come_back() {
     let group = Group::new(HASHED, ALL);
     let lease = group[0].acquire("a", 1, TTL).lock_delay(10 * SECOND).wait();
