@@ -192,11 +192,12 @@ impl<L: Layout> Table<L> {
             checks,
             #[inline(always)]
             |local, bucket, word| {
-                // Only a plain manager asks this first. On a busy node, that branch would often be mispredicted.
-                if matches!(checks, Checks::Ungated) && word.is_empty() {
-                    return Ok(Head::EMPTY);
-                }
-                if word.head().lacks(ask.hash) {
+                // A grant beside another key costs all grants 8 instructions. Only those of a plain `try_acquire` leave it to a call.
+                if matches!(checks, Checks::Ungated) {
+                    if word.is_empty() {
+                        return Ok(Head::EMPTY);
+                    }
+                } else if word.head().lacks(ask.hash) {
                     return Ok(word.head());
                 }
                 // The fingerprint is known a cache miss earlier than the key, and so is a wrong guess of the processor.

@@ -278,8 +278,13 @@ impl<L: Layout> Table<L> {
     /// A token for a lease in a lane of the key's queue, which knows that no lease is in its way. `None` if the case is not that
     /// simple. The table has no limit on leases.
     #[inline(always)]
-    pub(crate) fn issue_in_lane(&self, local: &Local, ask: &Ask, given: Given<'_>) -> Option<u64> {
-        let (array, checks) = (&*local.array, Checks::All(given));
+    pub(crate) fn issue_in_lane(
+        &self,
+        local: &Local,
+        ask: &Ask,
+        checks: Checks<'_>,
+    ) -> Option<u64> {
+        let array = &*local.array;
         let bucket = array.bucket(ask.hash);
         loop {
             let word = Some(bucket.load::<L>()).filter(|word| word.is_normal())?;

@@ -351,6 +351,16 @@ impl<L: Layout> Engine<L> {
         }
     }
 
+    /// The same if the key has no name, and is open in the thread's lane.
+    #[inline(always)]
+    pub(crate) fn grant_if_open(&self, plain: &PlainRequest, mode: Mode) -> Option<Acquired> {
+        let mut state = self.take_for(plain, self.observers.fast_id())?;
+        let asked = (plain, self.table.hash(plain.key));
+        let acquired = (self.queues()).grant_in_lane(&mut state, asked, mode, Checks::Inlined);
+        thread_state::put_back(state);
+        acquired
+    }
+
     /// Grants an exclusive lease if the table can, for an acquisition that would wait.
     #[inline(never)]
     pub(super) fn grant_exclusive_or_wait(
@@ -372,7 +382,7 @@ impl<L: Layout> Engine<L> {
     }
 
     /// The same for a lease that others may stand beside, which the thread's lane may grant too.
-    #[inline(always)]
+    #[inline(never)]
     pub(super) fn grant_shared_or_wait(
         &self,
         plain: &PlainRequest,
@@ -383,7 +393,10 @@ impl<L: Layout> Engine<L> {
             return self.grant_general(plain, mode, given);
         };
         let asked = (plain, self.table.hash(plain.key));
-        if let Some(acquired) = self.queues().grant_in_lane(&mut state, asked, mode, given) {
+        if let Some(acquired) =
+            self.queues()
+                .grant_in_lane(&mut state, asked, mode, Checks::All(given))
+        {
             // A short grant leaves no chores, and an engine with lanes has no limit.
             thread_state::put_back(state);
             return Ok(acquired);

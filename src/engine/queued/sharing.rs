@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{Acquired, Light, OpenLanes, PlainRequest, Seat, Sharing};
-use crate::table::{FIRST_ENTRY, Given, Handle, Layout, Marked};
+use crate::table::{Checks, FIRST_ENTRY, Given, Handle, Layout, Marked};
 use crate::types::{Key, Mode};
 
 /// Lanes stay open for so long at most.
@@ -25,7 +25,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         thread: &mut ThreadState,
         (plain, hash): (&PlainRequest, u64),
         mode: Mode,
-        given: Given<'_>,
+        checks: Checks<'_>,
     ) -> Option<Acquired> {
         let (table, deadline) = (&self.engine.table, thread.last.stamp.deadline);
         let mut lane = self.engine.queues.0.lanes.lock(thread.lane);
@@ -34,13 +34,13 @@ impl<L: Layout> QueueHandler<'_, L> {
             return None;
         }
         // Rule P: the gate goes by the caller's name.
-        if let (Some(name), Given::Bytes(own)) = (&open.name, given)
+        if let (Some(name), Checks::All(Given::Bytes(own))) = (&open.name, checks)
             && **name != *own
         {
             return None;
         }
         let ask = plain.ask(hash, deadline, mode);
-        let token = table.issue_in_lane(thread, &ask, given)?;
+        let token = table.issue_in_lane(thread, &ask, checks)?;
         let lease = Light::of(&ask.contents(token), table.time_of_grant(thread));
         let Seat(seat) = open.hold(thread.lane, lease);
         drop(lane);

@@ -163,8 +163,33 @@ impl State {
         if !self.is_plain() || key.space_of_lock().is_some() || !has_room_for(mode) {
             return None;
         }
-        let (acquired, _) = engine.grant_if_idle(self.plain(key), mode)?;
-        let lock = Lock::new(key, mode, &acquired);
+        match engine.grant_if_idle(self.plain(key), mode) {
+            Some((acquired, _)) => self.take_short(engine, key, mode, &acquired),
+            None if mode == Mode::Exclusive => None,
+            None => self.lock_in_lane(engine, key, mode),
+        }
+    }
+
+    /// The same for an intention lock on a busy key.
+    #[inline(never)]
+    fn lock_in_lane(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<Answer> {
+        if !mode.is_intention() || self.locks.has(key) {
+            return None;
+        }
+        let acquired = engine.grant_if_open(&self.plain(key), mode)?;
+        self.take_short(engine, key, mode, &acquired)
+    }
+
+    /// Makes the grant of a short path a lock of a plain transaction.
+    #[inline(always)]
+    fn take_short(
+        &mut self,
+        engine: &Engine,
+        key: Key,
+        mode: Mode,
+        acquired: &Acquired,
+    ) -> Option<Answer> {
+        let lock = Lock::new(key, mode, acquired);
         if !self.push_and_check(engine, lock, acquired.deadline) {
             unlikely();
             if let Err(error) = self.settle_short(engine)? {
