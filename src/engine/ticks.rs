@@ -78,6 +78,12 @@ impl Wanted for Renewal<'_> {
     }
 
     #[inline]
+    fn at_least(&self, deadline: u64) -> Option<u64> {
+        let wanted = self.time.tick_of(self.end).max(deadline);
+        self.time.is_before(self.now, deadline).then_some(wanted)
+    }
+
+    #[inline]
     fn ticks(&self) -> (u64, u64) {
         (self.time.tick_of(self.now), self.time.tick_of(self.end))
     }

@@ -125,22 +125,27 @@ impl LockManager {
             ttl,
             at_least: 0,
         };
-        Acquire::of_key(EngineRef::Borrowed(&self.engine, None), plain, &named)
+        Acquire::of_key(
+            &self.engine,
+            |it| EngineRef::Borrowed(it, None),
+            plain,
+            &named,
+        )
     }
 }
 
 /// Returns the options of a request whose key has a name.
 #[cold]
 #[inline(never)]
-fn named(engine: &Engine, plain: PlainRequest, key: &impl ToKey) -> Option<Box<Options>> {
+fn named(engine: &Engine, key: Key, named: &impl ToKey) -> Option<Box<Options>> {
     let shards = engine.shards();
-    shards.with_name(plain.key, key, |given| {
+    shards.with_name(key, named, |given| {
         let options = match given {
             Given::Bytes(name) => match Short::new(name) {
                 Some(short) => Options::Name(short),
-                None => Options::pinned(plain, shards.pin_given(plain.key, given)),
+                None => Options::pinned(key, shards.pin_given(key, given)),
             },
-            _ => Options::pinned(plain, Some(shards.pin_given(plain.key, given)?)),
+            _ => Options::pinned(key, Some(shards.pin_given(key, given)?)),
         };
         Some(Box::new(options))
     })
@@ -154,7 +159,14 @@ enum Options {
 }
 
 impl Options {
-    fn pinned(plain: PlainRequest, name: Option<table::Pin>) -> Self {
+    /// [`Acquire::enter`] fills in the rest of the request.
+    fn pinned(key: Key, name: Option<table::Pin>) -> Self {
+        let plain = PlainRequest {
+            key,
+            owner: 0,
+            ttl: Duration::ZERO,
+            at_least: 0,
+        };
         Self::Request(Request {
             name,
             ..Request::plain(plain)
@@ -264,13 +276,19 @@ impl<'m> Acquire<'m> {
 
     /// Returns the acquisition of a key that may have a name.
     #[inline(always)]
-    pub(super) fn of_key(engine: EngineRef<'m>, plain: PlainRequest, key: &impl ToKey) -> Self {
-        let options = if engine.get().shards().wants_names() {
-            named(engine.get(), plain, key)
+    pub(super) fn of_key<'e>(
+        engine: &'e Engine,
+        hold: impl FnOnce(&'e Engine) -> EngineRef<'m>,
+        plain: PlainRequest,
+        key: &impl ToKey,
+    ) -> Self {
+        let options = if engine.shards().wants_names() {
+            named(engine, plain.key, key)
         } else {
             None
         };
-        Self::new(engine, plain, options)
+        // Only now: across that call, the reference would have to be in memory.
+        Self::new(hold(engine), plain, options)
     }
 
     pub(crate) fn of_request(engine: EngineRef<'m>, mut request: Request) -> Self {
@@ -381,7 +399,7 @@ impl<'m> Acquire<'m> {
                 return Ok(Entered::Granted(acquired));
             }
             *options = Options::pinned(
-                self.plain,
+                self.plain.key,
                 engine.shards().pin_given(self.plain.key, name.given()),
             );
         }

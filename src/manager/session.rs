@@ -421,7 +421,8 @@ impl<'m> Session<'m> {
     /// acquisition fails with [`SessionOver`](AcquireError::SessionOver).
     #[inline(always)]
     pub fn acquire(&self, key: impl ToKey) -> Acquire<'m> {
-        let acquire = Acquire::of_key(self.engine.clone(), self.plain(&key), &key);
+        let (engine, hold) = (self.engine.get(), |_| self.engine.clone());
+        let acquire = Acquire::of_key(engine, hold, self.plain(&key), &key);
         acquire.in_session(&self.core, self.lock_delay)
     }
 

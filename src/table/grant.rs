@@ -192,12 +192,17 @@ impl<L: Layout> Table<L> {
             checks,
             #[inline(always)]
             |local, bucket, word| {
-                // A grant beside another key costs all grants 8 instructions. Only those of a plain `try_acquire` leave it to a call.
-                if matches!(checks, Checks::Ungated) {
-                    if word.is_empty() {
-                        return Ok(Head::EMPTY);
-                    }
-                } else if word.head().lacks(ask.hash) {
+                // On a node with many leases, a branch for the empty bucket would often be mispredicted.
+                let is_plain = match checks {
+                    Checks::Ungated => true,
+                    Checks::Inlined => self.routes.is_none(),
+                    _ => false,
+                };
+                if is_plain && word.is_empty() {
+                    return Ok(Head::EMPTY);
+                }
+                // This costs every grant 8 instructions, so a plain `try_acquire` leaves it to a call.
+                if !matches!(checks, Checks::Ungated) && word.head().lacks(ask.hash) {
                     return Ok(word.head());
                 }
                 // The fingerprint is known a cache miss earlier than the key, and so is a wrong guess of the processor.

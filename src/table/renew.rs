@@ -41,6 +41,8 @@ pub(crate) trait Wanted {
     fn is_met_by(&self, deadline: u64) -> bool;
     /// The deadline in ticks, if a lease with that other one is live now and ends before.
     fn later_than(&self, deadline: u64) -> Option<u64>;
+    /// The later one of both deadlines, if a lease with that other one is live now.
+    fn at_least(&self, deadline: u64) -> Option<u64>;
     /// Now and the deadline, in ticks.
     fn ticks(&self) -> (u64, u64);
 }
@@ -52,6 +54,10 @@ impl Wanted for (u64, u64) {
 
     fn later_than(&self, deadline: u64) -> Option<u64> {
         (deadline > self.0 && deadline < self.1).then_some(self.1)
+    }
+
+    fn at_least(&self, deadline: u64) -> Option<u64> {
+        (deadline > self.0).then_some(self.1.max(deadline))
     }
 
     fn ticks(&self) -> (u64, u64) {
@@ -136,9 +142,8 @@ impl<L: Layout> Table<L> {
             return None;
         }
         let old = state.deadline(era);
-        let Some(deadline) = wanted.later_than(old) else {
-            return wanted.is_met_by(old).then_some(old);
-        };
+        // A deadline that is late enough is written again: among many leases, a wrong guess of that branch costs more.
+        let deadline = wanted.at_least(old)?;
         let renewed = state.with_deadline(era, deadline)?;
         failpoint!("renew/before");
         // Publishes the new deadline. Races with a kill, a freeze and any other change of the state. There is no retry:

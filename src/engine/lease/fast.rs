@@ -209,18 +209,12 @@ impl<L: Layout> Engine<L> {
         let mut released = 0;
         if !state.is_limited {
             for (handle, key, token) in leases.map(parts) {
-                let is_released = match handle.cell() {
-                    _ if token == 0 => false,
-                    0 => self
-                        .queues()
-                        .release_in_lane(&mut state, handle, (*key, token), |_| true),
-                    at => Table::<L>::release_by_grant_word(
-                        &mut state,
-                        handle,
-                        token,
-                        self.table.cell(at),
-                    ),
-                };
+                let cell = self.table.cell(handle.cell());
+                let is_released = token != 0
+                    && (Table::<L>::release_by_grant_word(&mut state, handle, token, cell) || {
+                        unlikely();
+                        (self.queues()).release_in_lane(&mut state, handle, (*key, token), |_| true)
+                    });
                 if !is_released {
                     break;
                 }
