@@ -3,7 +3,8 @@
 //!
 //! In its favour: it has no waiters, and intention locks are only a count; a shard has no state, term or epoch to check;
 //! a key is hashed once for a pair, by `foldhash`, and stored inline up to 48 bytes; a release reads no clock and compares
-//! no key; no timer reclaims expired leases; and no two shards share a cache line.
+//! no key; no timer reclaims expired leases; and no two shards share a cache line. Its search among ranges compares the
+//! first 16 bytes as a number.
 
 use std::hash::{BuildHasher, Hash};
 use std::hint::black_box;
@@ -32,6 +33,12 @@ pub trait PeerKey: Hash + Ord {
 
     fn store(&self) -> Self::Stored;
     fn of(stored: &Self::Stored) -> &Self;
+
+    /// A number in the order of the keys, if it is quicker to compare than they are.
+    #[inline(always)]
+    fn abbreviated(&self) -> Option<u128> {
+        None
+    }
 }
 
 impl<K: Copy + Hash + Ord + Send + Sync> PeerKey for K {
@@ -60,6 +67,14 @@ impl PeerKey for [u8] {
     fn of(stored: &Self::Stored) -> &Self {
         stored
     }
+
+    #[inline(always)]
+    fn abbreviated(&self) -> Option<u128> {
+        let padded = || std::array::from_fn(|at| self.get(at).copied().unwrap_or(0));
+        Some(u128::from_be_bytes(
+            self.first_chunk().copied().unwrap_or_else(padded),
+        ))
+    }
 }
 
 pub struct Peer<K: PeerKey + ?Sized, T: Time = Coarse> {
@@ -68,6 +83,7 @@ pub struct Peer<K: PeerKey + ?Sized, T: Time = Coarse> {
     shards: Box<[Line<K::Stored, T::Point>]>,
     /// Empty unless the shards are ranges.
     boundaries: Box<[K::Stored]>,
+    abbreviations: Box<[u128]>,
     max_leases_per_shard: usize,
     /// Allocated between the tables of the shards, to keep these apart.
     _spacers: Vec<HashTable<Record<K::Stored, T::Point>>>,
@@ -130,6 +146,7 @@ impl<K: PeerKey + ?Sized, T: Time> Peer<K, T> {
             hasher: RandomState::default(),
             shards: lines.into(),
             boundaries: Box::default(),
+            abbreviations: Box::default(),
             max_leases_per_shard,
             _spacers: spacers,
         }
@@ -141,6 +158,10 @@ impl<K: PeerKey + ?Sized, T: Time> Peer<K, T> {
         let boundaries: Box<[_]> = starts.map(store).collect();
         let shards = boundaries.len() as u32 + 1;
         Self {
+            abbreviations: boundaries
+                .iter()
+                .filter_map(|it| K::of(it).abbreviated())
+                .collect(),
             boundaries,
             ..Self::new(shards, UNLIMITED)
         }
@@ -161,7 +182,18 @@ impl<K: PeerKey + ?Sized, T: Time> Peer<K, T> {
 
     #[inline(always)]
     pub fn by_range(&self, key: &K) -> Place {
-        let shard = self.boundaries.partition_point(|start| K::of(start) <= key);
+        let is_passed = |start: &K::Stored| K::of(start) <= key;
+        let shard = match key.abbreviated() {
+            Some(own) => {
+                let first = self.abbreviations.partition_point(|&it| it < own);
+                let rest = self.abbreviations.iter().zip(&self.boundaries).skip(first);
+                first
+                    + rest
+                        .take_while(|(it, start)| **it == own && is_passed(start))
+                        .count()
+            }
+            None => self.boundaries.partition_point(is_passed),
+        };
         Place(shard, self.hasher.hash_one(key))
     }
 

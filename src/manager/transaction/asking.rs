@@ -180,6 +180,16 @@ impl State {
         self.take_short(engine, key, mode, &acquired)
     }
 
+    /// The same for an exclusive lock on the key whose name is in [`State::name`].
+    #[inline(never)]
+    fn lock_spelled(&mut self, engine: &Engine, key: Key) -> Option<Answer> {
+        if !self.is_plain() || key.space_of_lock().is_some() {
+            return None;
+        }
+        let granted = engine.grant_named(&self.plain(key), Given::Bytes(&self.name))?;
+        self.take_short(engine, key, Mode::Exclusive, &granted.ok()?.0)
+    }
+
     /// Makes the grant of a short path a lock of a plain transaction.
     #[inline(always)]
     fn take_short(
@@ -279,11 +289,14 @@ impl<'t> Asking<'t> {
     /// The answer, if the lock needs nothing but an empty bucket.
     #[inline(always)]
     pub(super) fn answer_fast(&mut self) -> Option<Answer> {
-        let (Step::New, None) = (&*self.step, &*self.target) else {
-            return None;
+        let answer = match (&*self.step, &*self.target, self.mode) {
+            (Step::New, None, mode) => self.state.lock_fast(self.engine, self.key, mode)?,
+            (Step::New, Some(Target::Spelled), Mode::Exclusive) => {
+                self.state.lock_spelled(self.engine, self.key)?
+            }
+            _ => return None,
         };
-        let answer = self.state.lock_fast(self.engine, self.key, self.mode)?;
-        self.step = ManuallyDrop::new(Step::Done);
+        (self.step, self.target) = (ManuallyDrop::new(Step::Done), ManuallyDrop::new(None));
         Some(answer)
     }
 
@@ -293,9 +306,7 @@ impl<'t> Asking<'t> {
         // Only a copy is passed on and dropped, so that this one stays in registers.
         let mut this = ManuallyDrop::new(self);
         let (engine, key, mode) = (this.engine, this.key, this.mode);
-        if matches!((&*this.step, &*this.target), (Step::New, None))
-            && let Some(answer) = this.state.lock_fast(engine, key, mode)
-        {
+        if let Some(answer) = this.answer_fast() {
             return answer;
         }
         slow(&mut Asking {
