@@ -127,6 +127,8 @@ fn import(node: &Node, clock: &ManualClock, export: &Export, options: u8) {
             match node.try_acquire(key, 2, TTL) {
                 Ok(lease) => assert!(Some(lease.token()) > highest, "I2"),
                 Err(AcquireError::Delayed { .. } | AcquireError::ShardFull { .. }) => {}
+                // A long name has ended with its lease.
+                Err(AcquireError::Unroutable) => assert_eq!(node.routing(), Routing::Ranges),
                 Err(error) => panic!("{error:?}"),
             }
         }

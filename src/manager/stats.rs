@@ -96,7 +96,7 @@ impl LockManager {
         }
     }
 
-    /// Frees memory that this thread keeps: up to 64 free cells, and the buckets that it used last.
+    /// Frees memory that this thread keeps: up to 224 free cells, and the buckets that it used last.
     ///
     /// Those buckets may belong to a table that was larger. After ten million leases, two idle
     /// threads kept 128 MiB of them. Call this on threads that have used the manager and will not

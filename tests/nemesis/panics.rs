@@ -426,11 +426,11 @@ impl Field {
                 }
             }
         };
-        // A thread that lives has up to 64 free ones at hand.
+        // A thread that lives has up to 224 free ones at hand.
         assert!(leases.len() <= room, "{point}: more than there is room for");
         let lost = room - leases.len();
         let at_hand = if driver && self.options == Options::Plain {
-            64
+            224
         } else {
             0
         };
@@ -585,9 +585,10 @@ fn a_key_is_handed_on_though_its_release_is_cut_off() {
     const DOOMED: &str = "doomed";
     const HOUR: Duration = Duration::from_secs(3_600);
     let _scenario = FailScenario::setup();
-    // The table holds a shared lease that was handed over, and the queue an exclusive one.
+    // The table holds a permit that was handed over, and the queue any other lease.
     for (mode, point) in [
-        (tenure::Mode::Shared, "release/unlinked"),
+        (tenure::Mode::Permit { of: 2 }, "release/unlinked"),
+        (tenure::Mode::Shared, "handover/waking"),
         (tenure::Mode::Exclusive, "handover/waking"),
     ] {
         let builder = LockManager::builder().clock(ManualClock::new());

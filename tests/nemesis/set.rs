@@ -369,7 +369,7 @@ impl Arm {
     fn crowd(&self, end: Instant) {
         while Instant::now() < end {
             let grant = |key: u64| self.locks.try_acquire(1_000 + key, 9, 20 * TTL);
-            let crowd: Vec<_> = (0..1_500).map(grant).collect();
+            let crowd: Vec<_> = (0..3_000).map(grant).collect();
             let mut sizes = self.sizes.lock().unwrap();
             sizes.insert(self.locks.stats().buckets);
             drop(crowd);
