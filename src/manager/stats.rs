@@ -65,7 +65,7 @@ pub struct Stats {
     /// Bytes of the timer wheel, which has one shard for each processor of the machine, up to 16.
     pub wheel_bytes: usize,
     /// With [`introspection`](crate::Builder::introspection), the leases: each has a name or an age. Also the names that are kept
-    /// apart from leases: for waiters, for leases that have moved or are in a journal, and those of over 240 bytes.
+    /// apart from leases: for waiters, for leases that have moved, were lost or are in a journal, and those of over 240 bytes.
     pub names: usize,
 }
 

@@ -69,7 +69,8 @@ pub enum Routing {
     /// a UUID as a slice, `&id[..]`. [Recipes](crate::recipes) make keys of their own, and so need another routing.
     ///
     /// A grant searches the bounds of the shards. The node keeps the bytes of names that are longer than 15 bytes while they are in
-    /// use. So pass such a name itself: its [`Key`] is `Unrouted` on a node that does not know it at the moment.
+    /// use, and those of about the last 8,192 leases that expired or were taken from their holders. So pass such a name itself:
+    /// its [`Key`] is `Unrouted` on a node that does not know it at the moment.
     Ranges,
 }
 

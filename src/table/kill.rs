@@ -104,6 +104,9 @@ impl<L: Layout> Table<L> {
         reason: u64,
     ) -> bool {
         debug_assert!(state.is_lease());
+        if matches!(reason, KILLED_EXPIRED | KILLED_REVOKED) {
+            self.keep_name_of_lost(contents.key);
+        }
         let (killed, granted) = (state.with_tag(reason), self.granted_for_report(at));
         // Publishes: the lease is over, for this reason. If a renewal comes first, the deadline in the state differs
         // and this fails; if this does, the renewal fails. The same holds for a downgrade, for a freeze, which would

@@ -1,6 +1,6 @@
 //! The names of keys: under `Ranges` they go when they are no longer needed (I9), and they move with their leases.
 
-use tenure::{HashSeed, Key, Lease, ToKey};
+use tenure::{HashSeed, Key, Lease, Remedy, ToKey, TransactionError};
 
 use super::*;
 
@@ -222,6 +222,90 @@ fn a_name_is_not_granted_beside_another_with_the_same_key() {
     }
 }
 
+/// Loses so many leases that no name of an earlier one stays.
+fn forget_lost_names(node: &Node) {
+    for name in (0..2 * MANY).map(|row| format!("{LONG_NAME}/{row}")) {
+        node.try_acquire(&name, 1, TTL).unwrap().detach();
+        node.revoke(&name).unwrap();
+    }
+}
+
+/// I9.
+#[test]
+fn only_the_last_lost_names_stay() {
+    let node = roomy(&ManualClock::new());
+    forget_lost_names(&node);
+    assert_eq!(node.stats().names, 8_192);
+}
+
+/// A node that has a shard with `LONG_NAME`, and has given its other shard away.
+fn with_a_part(clock: &ManualClock) -> Node {
+    let (node, other) = (roomy(clock), node(Routing::Ranges, clock));
+    node.split(Span::keys("", "m"), Span::keys("m", ""), 2)
+        .unwrap();
+    move_shard(&node, &other, Span::keys("m", ""), 3);
+    node
+}
+
+#[test]
+fn a_transaction_knows_the_shard_of_a_lock_however_it_was_lost() {
+    for loss in ["expiry", "revocation", "replacement", "transfer", "abort"] {
+        // In a cell, and in a lane.
+        for sharers in [0, 12] {
+            let clock = ManualClock::new();
+            let (node, mode) = (with_a_part(&clock), Mode::IntentionExclusive);
+            let share = |owner| node.acquire(LONG_NAME, owner, TTL).mode(mode).wait();
+            let others: Vec<_> = (2..2 + sharers).map(|it| share(it).unwrap()).collect();
+            let mut transaction = node.transaction(1, TTL);
+            let token = transaction.try_lock(LONG_NAME, mode).unwrap();
+            let key = transaction.tokens().next().unwrap().0;
+            drop(others);
+            match loss {
+                "expiry" => clock.advance(2 * TTL),
+                "revocation" => drop(node.revoke(LONG_NAME).unwrap()),
+                "replacement" => drop(node.replace(LONG_NAME, 2, TTL).unwrap()),
+                "transfer" => {
+                    node.transfer(LONG_NAME, token, 2).unwrap();
+                    node.release(LONG_NAME, token).unwrap();
+                }
+                _ => assert!(transaction.handle().abort()),
+            }
+            drive(&node);
+            assert!(node.is_empty(), "{loss}");
+            let over = Err(RenewError::Expired { token });
+            assert_eq!(node.renew(key, token, TTL), over, "{loss}");
+            assert_eq!(transaction.take_moved(), [], "{loss}");
+            let resumed = node.transaction(1, TTL).resume([(key, token)]);
+            assert_eq!(resumed, Err(TransactionError::Lost { key, token }));
+        }
+    }
+}
+
+#[test]
+fn a_lease_that_has_expired_with_its_session_is_over_by_its_key() {
+    let clock = ManualClock::new();
+    let node = with_a_part(&clock);
+    let session = node.session(1, TTL).unwrap();
+    let lease = session.try_acquire(LONG_NAME).unwrap();
+    clock.advance(2 * TTL);
+    drive(&node);
+    let token = lease.token();
+    let released = node.release(lease.key(), token);
+    assert_eq!(released, Err(ReleaseError::Expired { token }));
+}
+
+#[test]
+fn a_lock_that_is_resumed_by_its_name_is_lost_on_its_node_and_has_moved_on_another() {
+    let node = with_a_part(&ManualClock::new());
+    let lease = node.try_acquire(LONG_NAME, 1, TTL).unwrap();
+    let token = lease.token();
+    drop(lease);
+    let resume = |name: &str| node.transaction(1, TTL).resume([(name, token)]);
+    assert_eq!(resume(LONG_NAME).unwrap_err().remedy(), Remedy::Over);
+    let elsewhere = resume(&format!("z{LONG_NAME}"));
+    assert_eq!(elsewhere.unwrap_err().remedy(), Remedy::Elsewhere);
+}
+
 #[test]
 fn a_lock_that_was_lost_with_its_name_fails_the_resumption_after_a_move() {
     let clock = ManualClock::new();
@@ -231,6 +315,7 @@ fn a_lock_that_was_lost_with_its_name_fails_the_resumption_after_a_move() {
         before.try_lock(key, Mode::Exclusive).unwrap();
     }
     from.revoke(LONG_NAME).unwrap();
+    forget_lost_names(&from);
     move_shard(&from, &to, all_keys(), 2);
     assert!(after.resume(before.take_moved()).is_err());
 }
@@ -240,6 +325,7 @@ fn the_upgrade_of_a_lease_that_has_ended_with_its_name_says_that_it_is_over() {
     let node = roomy(&ManualClock::new());
     let mut lease = node.acquire(LONG_NAME, 1, TTL).shared().wait().unwrap();
     node.revoke(LONG_NAME).unwrap();
+    forget_lost_names(&node);
     let token = lease.token();
     assert_eq!(
         lease.upgrade(TTL).wait(),

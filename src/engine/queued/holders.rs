@@ -128,6 +128,9 @@ impl<L: Layout> LockedQueue<'_, L> {
         engine.table.uncount(|| key);
         thread.vacated += 1;
         let clean = terms::is_clean(&holder, loss);
+        if !clean {
+            engine.table.keep_name_of_lost(key);
+        }
         // One without a deadline of its own belongs to a caller that never got it: it waits for other keys.
         if !clean
             && !matches!(loss, Loss::Revoked | Loss::Moved)

@@ -174,6 +174,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         if let Some(deadline) = holder.map(|holder| terms::told_deadline(time, holder))
             && let Some(mut holder) = self.queue.holders.remove(name.token)
         {
+            self.engine.table.keep_name_of_lost(name.key);
             self.thread
                 .signal_loss(&holder.transfer(owner), Loss::Revoked);
             if let Some(session) = holder.session.take() {

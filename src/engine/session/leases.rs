@@ -288,6 +288,9 @@ impl<L: Layout> SessionHandler<'_, L> {
         while let Some(lease) = self.engine.table.session_lease(thread, key, hash)
             && lease.token == token
         {
+            if !session.was_closed() {
+                self.engine.table.keep_name_of_lost(key);
+            }
             if self
                 .engine
                 .table

@@ -317,6 +317,9 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
             // Its task may not run for a long time.
             locks.push((waiter.key(), granted.token));
         }
+        for &(key, _) in &locks {
+            self.engine.table.keep_name_of_lost(key);
+        }
         // Any other error says that the lock is over.
         let whole = self.engine.transactions();
         locks.retain(|&(key, token)| match whole.release(key, token) {

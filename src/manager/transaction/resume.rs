@@ -55,10 +55,13 @@ impl Transaction<'_> {
         &mut self,
         locks: impl IntoIterator<Item = (K, FencingToken)>,
     ) -> Result<(), TransactionError> {
-        let mut names: Vec<_> = locks
-            .into_iter()
-            .map(|(key, it)| (self.key_of(&key), it))
-            .collect();
+        let (mut names, mut pins) = (vec![], vec![]);
+        for (named, token) in locks {
+            let key = self.key_of(&named);
+            // So that a lock that is over can be told from one on another node.
+            pins.extend(self.engine.get().shards().pin(key, &named));
+            names.push((key, token));
+        }
         names.sort_unstable();
         names.dedup();
         let (engine, state) = (self.engine.get(), &mut self.state);
@@ -72,7 +75,8 @@ impl Transaction<'_> {
     ///
     /// Pass them to [`resume`](Self::resume) of a transaction on the node that serves them now. Only if that
     /// succeeds were they held throughout. A range that has left in part is among them, and also stays here
-    /// with its other part. Locks of a frozen shard stay: it may thaw.
+    /// with its other part. Locks of a frozen shard stay: it may thaw. A lost lock whose name the node has
+    /// [forgotten](crate::node::Routing::Ranges) counts as one that has left in part, so that both transactions fail.
     ///
     /// A node that [forwards](crate::Node::forward_with) needs neither call.
     #[must_use]

@@ -2,10 +2,11 @@
 //! needs the bytes, and so do its exports and journals. Introspection shows names to people, with the age of each lease.
 //!
 //! Each cell of such a key has a *label* (`labels.rs`): the name, and the time of the grant. It is written while the cell is
-//! private, is copied with the cell, and ends with it. So the rules of a cell's own words hold for it too, and no end of a
-//! lease pays for it. A reader finds a linked cell of the key, reads its label, and then loads the bucket again (rule 7).
+//! private, is copied with the cell, and ends with it. So the rules of a cell's own words hold for it too, and no release
+//! pays for it. A reader finds a linked cell of the key, reads its label, and then loads the bucket again (rule 7).
 //!
-//! A key without a cell has a name only while it is *pinned* (`pins.rs`).
+//! A key without a cell has a name only while it is *pinned* (`pins.rs`). A guard or a transaction that has lost its lease still
+//! asks for the key's shard. So an expiry, a revocation, a transfer and an abort pin the name for a while.
 //!
 //! | the cell | gets its name from |
 //! |---|---|
@@ -15,7 +16,7 @@
 //!
 //! # Races
 //!
-//! A reader looks at the cells, *then* at the pins. An export pins a name, *then* ends the lease. So the guard of that lease
+//! A reader looks at the cells, *then* at the pins. An export or a loss pins a name, *then* ends the lease. So its guard
 //! finds one of the two. A grant links its cell, *then* drops its pin: a reader that misses both has read the bucket before
 //! the lease began.
 //!
@@ -319,6 +320,25 @@ impl<L: Layout> Table<L> {
         let _pin = self.pin(key, None);
         let names = self.names.as_deref();
         names.is_some_and(|names| names.pins.keep_until(key, tick))
+    }
+
+    /// Lets the key be routed for a while without a lease. Called before a lease ends without its holder's call.
+    #[inline(always)]
+    pub(crate) fn keep_name_of_lost(&self, key: Key) {
+        if let Some(names) = &self.names {
+            self.keep_name_of_lost_slow(names, key);
+        }
+    }
+
+    #[inline(never)]
+    fn keep_name_of_lost_slow(&self, names: &Names<L>, key: Key) {
+        let mut buffer = labels::EMPTY;
+        // A longer name outlasts its cell anyway.
+        if self.needs_name(key)
+            && let Some(Stored::Here(length)) = self.stored(names, key, &mut buffer)
+        {
+            names.pins.keep_lost(key, &buffer[..length]);
+        }
     }
 
     /// The number of names that are pinned or kept.

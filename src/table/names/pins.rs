@@ -5,6 +5,7 @@
 //! | while it has a [`Pin`] | a call on a slow path, a waiter, an import, a row of a journal, a count of a shard |
 //! | until a tick | the guard of a lease that has moved, which may ask where it went |
 //! | while its key has a cell | a name that is too long for a label |
+//! | while it is among the last [`LOST`] of its stripe | the holder of a lease that was lost, which still knows it by its [`Key`] |
 //!
 //! The first kind goes with its last pin. No end of a lease pays for the third. Instead, each new name of that kind has the two
 //! oldest ones checked, so memory follows the keys in use (I9). If no new names come, [`Pins::trim`] makes the same checks.
@@ -29,6 +30,8 @@ use crate::types::Key;
 
 const STRIPES: usize = if MODELLED { 1 } else { 64 };
 const CHECKED: usize = 2;
+/// 8,192 in all, as documented.
+const LOST: usize = 128;
 
 type Shared = Arc<CachePadded<Mutex<Stripe>>>;
 
@@ -48,6 +51,8 @@ struct Stripe {
     long: VecDeque<Key>,
     /// The names that stay until a tick, each with that tick or an earlier one.
     kept: BinaryHeap<Reverse<(u64, Key)>>,
+    /// The keys of the leases that were lost last, the oldest first. Each entry counts as a pin.
+    lost: VecDeque<Key>,
 }
 
 #[derive(Debug)]
@@ -126,13 +131,7 @@ impl Pins {
             stripe.check_long(CHECKED, has_cell);
             stripe.long.push_back(key);
         }
-        let name = stripe.by_key.entry(key).or_insert_with(|| Name {
-            bytes: bytes.into(),
-            pins: 0,
-            strangers: 0,
-            kept_until: 0,
-            is_long,
-        });
+        let name = stripe.name(key, bytes, is_long);
         let is_stranger = *name.bytes != *bytes;
         name.pins += 1;
         name.strangers += u32::from(is_stranger);
@@ -142,6 +141,23 @@ impl Pins {
             key,
             is_stranger,
         }))
+    }
+
+    /// Keeps the name of a lease that is being lost, in place of the oldest such name. It fits into a label.
+    pub(super) fn keep_lost(&self, key: Key, bytes: &[u8]) {
+        let stripe = &mut *self.stripe(key).lock();
+        let is_kept = |name: &Name| name.kept_until > 0;
+        // The end of a moved lease's copy, or of many sharers of one key, displaces no others.
+        if stripe.lost.back() == Some(&key) || stripe.by_key.get(&key).is_some_and(is_kept) {
+            return;
+        }
+        stripe.name(key, bytes, false).pins += 1;
+        if stripe.lost.len() == LOST
+            && let Some(oldest) = stripe.lost.pop_front()
+        {
+            stripe.change(oldest, |name| name.pins -= 1);
+        }
+        stripe.lost.push_back(key);
     }
 
     /// Keeps a pinned name until that tick. True if [`next_due`](Self::next_due) has become earlier.
@@ -197,6 +213,17 @@ impl Pins {
 }
 
 impl Stripe {
+    /// The key's name, which is `bytes` if it has none yet. The caller makes it stay.
+    fn name(&mut self, key: Key, bytes: &[u8], is_long: bool) -> &mut Name {
+        self.by_key.entry(key).or_insert_with(|| Name {
+            bytes: bytes.into(),
+            pins: 0,
+            strangers: 0,
+            kept_until: 0,
+            is_long,
+        })
+    }
+
     /// Changes a name, and drops it if nothing keeps it any more.
     fn change(&mut self, key: Key, change: impl FnOnce(&mut Name)) {
         if let Entry::Occupied(mut entry) = self.by_key.entry(key) {

@@ -264,6 +264,21 @@ fn such_a_guard_also_follows_a_lock_whose_end_has_not_committed() {
 }
 
 #[test]
+fn the_abort_of_a_transaction_that_has_lost_its_lock_reaches_the_next_leader() {
+    for group in Group::of_each_routing() {
+        let mut transaction = group[0].transaction(1, TTL);
+        transaction.try_lock(LONG_NAME, Mode::Exclusive).unwrap();
+        drop(group[0].replace(LONG_NAME, 2, TTL).unwrap());
+        group.commit(0);
+        group.take_over(1, 2);
+        transaction.handle().abort();
+        let part = group[1].transaction_by_id(transaction.detach(), TTL);
+        let refusal = part.try_lock("other", Mode::Exclusive);
+        assert_eq!(refusal, Err(AcquireError::Aborted { by: None }));
+    }
+}
+
+#[test]
 fn a_lock_that_expires_without_a_leader_leaves_its_lock_delay_and_does_not_come_back() {
     let group = Group::new(HASHED, ALL);
     let lease = group[0].acquire("a", 1, TTL).lock_delay(10 * SECOND).wait();
