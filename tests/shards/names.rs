@@ -282,6 +282,20 @@ fn a_transaction_knows_the_shard_of_a_lock_however_it_was_lost() {
 }
 
 #[test]
+fn a_lost_name_outlasts_the_time_for_which_an_earlier_move_has_kept_it() {
+    let clock = ManualClock::new();
+    let (a, b) = (with_a_part(&clock), node(Routing::Ranges, &clock));
+    let lease = a.try_acquire(LONG_NAME, 1, TTL).unwrap();
+    let (key, token) = (lease.key(), lease.detach());
+    move_shard(&a, &b, Span::keys("", "m"), 4);
+    move_shard(&b, &a, Span::keys("", "m"), 5);
+    a.revoke(LONG_NAME).unwrap();
+    clock.advance(10 * TTL);
+    drive(&a);
+    assert_eq!(a.release(key, token), Err(ReleaseError::Expired { token }));
+}
+
+#[test]
 fn a_lease_that_has_expired_with_its_session_is_over_by_its_key() {
     let clock = ManualClock::new();
     let node = with_a_part(&clock);

@@ -333,9 +333,10 @@ impl<L: Layout> Table<L> {
     #[inline(never)]
     fn keep_name_of_lost_slow(&self, names: &Names<L>, key: Key) {
         let mut buffer = labels::EMPTY;
-        // A longer name outlasts its cell anyway.
+        // A longer name outlasts its cell anyway, and so does that of an exported lease.
         if self.needs_name(key)
             && let Some(Stored::Here(length)) = self.stored(names, key, &mut buffer)
+            && !self.router().is_some_and(|it| it.is_exported(key))
         {
             names.pins.keep_lost(key, &buffer[..length]);
         }

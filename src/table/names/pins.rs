@@ -146,9 +146,8 @@ impl Pins {
     /// Keeps the name of a lease that is being lost, in place of the oldest such name. It fits into a label.
     pub(super) fn keep_lost(&self, key: Key, bytes: &[u8]) {
         let stripe = &mut *self.stripe(key).lock();
-        let is_kept = |name: &Name| name.kept_until > 0;
-        // The end of a moved lease's copy, or of many sharers of one key, displaces no others.
-        if stripe.lost.back() == Some(&key) || stripe.by_key.get(&key).is_some_and(is_kept) {
+        // The ends of many sharers of one key displace no others.
+        if stripe.lost.back() == Some(&key) {
             return;
         }
         stripe.name(key, bytes, false).pins += 1;
