@@ -86,6 +86,23 @@ impl ServerBuilder {
         self
     }
 
+    /// Sets the password of the user `operator`, and denies these commands to all other clients: `FLUSHDB`, `FLUSHALL`,
+    /// `CLIENT KILL`, and those that change a group's members or leader.
+    ///
+    /// It does not make applications authenticate: [`password`](Self::password) and [`users`](Self::users) do.
+    pub fn operator_password(mut self, password: impl Into<String>) -> Self {
+        self.config.credentials.operator = Some(password.into());
+        self
+    }
+
+    /// Also serves clients that send no password. It is the step between no passwords and required ones.
+    ///
+    /// Such a node can be in a group with nodes of either kind, so the group serves during the change.
+    pub fn password_optional(mut self, is_optional: bool) -> Self {
+        self.config.credentials.are_optional = is_optional;
+        self
+    }
+
     /// Has no effect, since every change is in the log. Zero is refused.
     pub fn snapshot_every(mut self, interval: Duration) -> Self {
         self.config.snapshot_every = interval.min(MAX_DURATION);
@@ -109,6 +126,15 @@ impl ServerBuilder {
     /// Zero, the default, means half of the memory that the process may use, where the system tells that.
     pub fn max_memory(mut self, bytes: usize) -> Self {
         self.config.max_memory = bytes.min(MAX_SIZE);
+        self
+    }
+
+    /// The limit of the memory for the requests, transactions, replies and messages of all clients, in bytes. Beyond it,
+    /// the client that takes most is disconnected.
+    ///
+    /// Zero, the default, means that it follows [`max_memory`](Self::max_memory).
+    pub fn client_memory(mut self, bytes: usize) -> Self {
+        self.config.client_memory = bytes.min(MAX_SIZE);
         self
     }
 

@@ -21,6 +21,8 @@ pub(super) struct Config {
     pub(super) snapshot_every: Duration,
     /// Zero until [`fit`](Self::fit) has chosen the default.
     pub(super) max_memory: usize,
+    /// Zero for the default, which follows `max_memory`.
+    pub(super) client_memory: usize,
     pub(super) databases: u32,
     pub(super) max_clients: u64,
     pub(super) max_waiting: usize,
@@ -43,6 +45,7 @@ impl Default for Config {
             credentials: Credentials::default(),
             snapshot_every: Duration::from_secs(10),
             max_memory: 0,
+            client_memory: 0,
             databases: 16,
             max_clients: 10_000,
             max_waiting: 100_000,

@@ -9,6 +9,8 @@ use super::syntax::{check_password, check_user_name};
 
 /// The user of clients that send a password alone.
 pub(super) const DEFAULT_USER: &str = "default";
+/// The user of the operator's password.
+pub(super) const OPERATOR: &str = "operator";
 
 #[derive(Clone, Default)]
 pub(super) struct Credentials {
@@ -16,6 +18,10 @@ pub(super) struct Credentials {
     pub(super) password: Option<String>,
     /// Names and passwords. An empty list is not the same as none: it may be a mistake.
     pub(super) users: Option<Vec<(String, String)>>,
+    /// The password of [`OPERATOR`]. Without one, every client may do what an operator does.
+    pub(super) operator: Option<String>,
+    /// Clients that send no password are served too.
+    pub(super) are_optional: bool,
 }
 
 impl Credentials {
@@ -23,6 +29,12 @@ impl Credentials {
     pub(super) fn check(&self) -> Result<(), ServerError> {
         if let Some(password) = &self.password {
             check_password(password).map_err(|cause| ServerError::invalid("password", cause))?;
+        }
+        self.check_operator()
+            .map_err(|cause| ServerError::invalid("operator-password", cause))?;
+        if self.are_optional && !self.are_set() {
+            let cause = "there is no password that could be optional: set a password or users";
+            return Err(ServerError::invalid("password-optional", cause));
         }
         let Some(users) = &self.users else {
             return Ok(());
@@ -45,39 +57,60 @@ impl Credentials {
         Err(ServerError::invalid("user", cause))
     }
 
-    pub(super) fn are_required(&self) -> bool {
+    fn check_operator(&self) -> Result<(), String> {
+        let Some(operator) = &self.operator else {
+            return Ok(());
+        };
+        check_password(operator)?;
+        let cause = if self.of_applications().any(|it| it.0 == OPERATOR) {
+            "the list of users has one named `operator`: rename it"
+        } else if self.of_applications().any(|it| it.1 == operator) {
+            "an application has the same password: choose another one"
+        } else {
+            return Ok(());
+        };
+        Err(cause.to_owned())
+    }
+
+    /// Names and passwords.
+    fn of_applications(&self) -> impl Iterator<Item = (&str, &String)> {
+        let named = self.users.iter().flatten().map(|it| (&*it.0, &it.1));
+        named.chain(self.password.iter().map(|it| (DEFAULT_USER, it)))
+    }
+
+    fn all(&self) -> impl Iterator<Item = (&str, &String)> {
+        let operator = self.operator.iter().map(|it| (OPERATOR, it));
+        self.of_applications().chain(operator)
+    }
+
+    /// Whether applications have passwords.
+    pub(super) fn are_set(&self) -> bool {
         self.password.is_some() || self.users.is_some()
     }
 
+    pub(super) fn are_required(&self) -> bool {
+        self.are_set() && !self.are_optional
+    }
+
     pub(super) fn has_user(&self, user: &[u8]) -> bool {
-        user == DEFAULT_USER.as_bytes()
-            || self
-                .users
-                .iter()
-                .flatten()
-                .any(|it| it.0.as_bytes() == user)
+        user == DEFAULT_USER.as_bytes() || self.all().any(|it| it.0.as_bytes() == user)
+    }
+
+    /// Whether a user that was [accepted](Self::accept) has sent the operator's password.
+    pub(super) fn is_operator(&self, user: &[u8]) -> bool {
+        self.operator.is_some() && user == OPERATOR.as_bytes()
     }
 
     /// Whether a client with these credentials is served. The time depends on their lengths only.
     pub(super) fn accept(&self, user: &[u8], password: &[u8]) -> bool {
-        if !self.are_required() {
-            // A client that names a user must notice a server that has lost its users.
-            return user == DEFAULT_USER.as_bytes();
+        // A client that names another user must notice a server that has lost its users.
+        if !self.are_set() && user == DEFAULT_USER.as_bytes() {
+            return true;
         }
-        let named = self
-            .users
-            .iter()
-            .flatten()
-            .map(|(name, password)| (&**name, password));
-        let all = named.chain(
-            self.password
-                .iter()
-                .map(|password| (DEFAULT_USER, password)),
-        );
-        all.fold(Choice::from(0), |found, (name, secret)| {
+        let found = self.all().fold(Choice::from(0), |found, (name, secret)| {
             found | (name.as_bytes().ct_eq(user) & secret.as_bytes().ct_eq(password))
-        })
-        .into()
+        });
+        found.into()
     }
 }
 

@@ -223,6 +223,18 @@ impl<'a> Call<'a> {
         Ok(())
     }
 
+    /// Fails for an application, if the server has an operator's password.
+    pub(super) fn check_operator(&self) -> CommandResult {
+        if self.client.is_operator || self.node.config.credentials.operator.is_none() {
+            return Ok(());
+        }
+        let (command, client) = (self.command.name.to_lowercase(), self.client.profile.id);
+        tracing::warn!(command, client, "denied a command of the operator");
+        Err(CommandError(format!(
+            "NOPERM this user has no permissions to run the '{command}' command: send AUTH operator PASSWORD first"
+        )))
+    }
+
     pub(super) fn check_deadline(&self) -> CommandResult {
         if self.deadline.is_some_and(|it| Instant::now() > it) {
             return Err(CommandError::at_limit(
@@ -290,6 +302,8 @@ pub(crate) struct Client {
     pub(crate) subscriptions: Subscriptions,
     pub(crate) db: u32,
     pub(crate) authenticated: bool,
+    /// It has sent the operator's password, here or to the node that forwards its commands.
+    pub(crate) is_operator: bool,
     /// Another node has commands of this client that are not answered yet. No command may run here before they are.
     pub(crate) is_forwarding: bool,
     pub(super) last_command: Option<&'static Command>,
@@ -303,6 +317,7 @@ impl Client {
             profile,
             db: 0,
             authenticated: !node.config.credentials.are_required(),
+            is_operator: false,
             is_forwarding: false,
             last_command: None,
             transaction: Transaction::default(),

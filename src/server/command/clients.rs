@@ -123,6 +123,7 @@ pub(super) fn list(call: &mut Call<'_>) -> CommandResult {
 
 /// `CLIENT KILL address`, or `CLIENT KILL filter value…`. The locks of a client outlive its connection.
 pub(super) fn kill(call: &mut Call<'_>) -> CommandResult {
+    call.check_operator()?;
     let (mut filters, mut skips_me) = (vec![], call.args.len() > 2);
     match call.args[1..].as_chunks() {
         ([], [address]) => filters.push(Filter::Address(0, address)),

@@ -61,7 +61,7 @@ pub(super) fn select(call: &mut Call<'_>) -> CommandResult {
 /// `AUTH [user] password`.
 pub(super) fn auth(call: &mut Call<'_>) -> CommandResult {
     let (user, password) = match *call.args {
-        [_] if !call.node.config.credentials.are_required() => return Err(NO_PASSWORD.into()),
+        [_] if !call.node.config.credentials.are_set() => return Err(NO_PASSWORD.into()),
         [password] => (DEFAULT_USER.as_bytes(), password),
         [user, password] => (user, password),
         _ => return Err(SYNTAX.into()),
@@ -78,6 +78,7 @@ fn authenticate(call: &mut Call<'_>, user: &[u8], password: &[u8]) -> CommandRes
         return Err("WRONGPASS invalid username-password pair or user is disabled.".into());
     }
     call.client.authenticated = true;
+    call.client.is_operator = call.node.config.credentials.is_operator(user);
     call.client.profile.labels.lock().user =
         Some(user.escape_ascii().to_string().replace(' ', "\\x20"));
     Ok(())

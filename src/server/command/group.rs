@@ -60,15 +60,38 @@ pub(super) fn replace(call: &mut Call<'_>) -> CommandResult {
 }
 
 fn change(call: &mut Call<'_>, change: Change) -> CommandResult {
+    operate(call, |group| group::change(group, change))
+}
+
+pub(super) fn found(call: &mut Call<'_>) -> CommandResult {
+    operate(call, group::found_alone)
+}
+
+/// `TRANSFER [address]`.
+pub(super) fn transfer(call: &mut Call<'_>) -> CommandResult {
+    let to = match call.args {
+        [_] => None,
+        [_, to] => Some(address(to)?),
+        _ => return Err(SYNTAX.into()),
+    };
+    operate(call, |group| group::transfer(group, to))
+}
+
+/// Replies when an operator's work is done.
+fn operate<F: Future<Output = Result<(), String>> + Send + 'static>(
+    call: &mut Call<'_>,
+    work: impl FnOnce(Arc<Group>) -> F,
+) -> CommandResult {
+    call.check_operator()?;
     if call.is_queued {
         return Err(NOT_IN_TRANSACTION.into());
     }
-    let group = Arc::clone(group(call)?);
+    let work = work(Arc::clone(group(call)?));
     call.next = Next::Await(Box::pin(async move {
         let mut replies = Replies::default();
-        match group::change(group, change).await {
+        match work.await {
             Ok(()) => replies.ok(),
-            Err(error) => replies.error(&error),
+            Err(cause) => replies.error(&format!("ERR {cause}")),
         }
         (replies, Tickets::new())
     }));

@@ -73,6 +73,9 @@ fn flush(call: &mut Call<'_>, db: Option<u32>) -> CommandResult {
     if !is_flush_mode(call.args) {
         return Err(SYNTAX.into());
     }
+    call.check_operator()?;
+    let (command, from) = (call.command.name, call.client.profile.addresses()[0]);
+    tracing::warn!(db, from, "{command} frees locks whose holders are not told");
     for mut keyspace in call.access.keyspaces() {
         keyspace.clear(db);
     }

@@ -195,6 +195,8 @@ pub(super) static COMMANDS: &[Command] = &[
     ]),
     row("TENURE.GROUP",             -2, Keys::None,            NO_SCRIPT,               introspection::help).with(&[
         row("TENURE.GROUP|STATUS",   2, Keys::None,            NO_SCRIPT,               group::status),
+        row("TENURE.GROUP|FOUND",    2, Keys::None,            NO_SCRIPT,               group::found),
+        row("TENURE.GROUP|TRANSFER", -2, Keys::None,           USES_LOCKS | NO_SCRIPT,  group::transfer),
         row("TENURE.GROUP|ADD",      3, Keys::None,            USES_LOCKS | NO_SCRIPT,  group::add),
         row("TENURE.GROUP|REMOVE",   3, Keys::None,            USES_LOCKS | NO_SCRIPT,  group::remove),
         row("TENURE.GROUP|REPLACE", -3, Keys::None,            USES_LOCKS | NO_SCRIPT,  group::replace),

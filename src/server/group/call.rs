@@ -3,8 +3,10 @@
 use std::collections::HashSet;
 use std::time::Duration;
 
-use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest};
-use openraft::type_config::alias::VoteOf;
+use openraft::raft::{
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
+};
+use openraft::type_config::alias::{LogIdOf, VoteOf};
 use serde::{Deserialize, Serialize};
 
 use super::types::{Types, size};
@@ -18,11 +20,62 @@ pub(super) enum Call {
     /// An append without entries, and the nodes that the leader can't reach. Its success says only that the node follows this leader. The answer also says whether
     /// its disk is nearly full.
     Heartbeat(AppendEntriesRequest<Types>, HashSet<u64>),
-    Vote(VoteRequest<Types>),
-    PreVote(VoteRequest<Types>),
+    Vote(Ballot),
+    PreVote(Ballot),
     Snapshot(VoteOf<Types>, Option<Base>),
     Transfer(TransferLeaderRequest<Types>),
     Subscribers(Query),
+}
+
+/// A request for a vote.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Ballot {
+    pub(super) vote: VoteOf<Types>,
+    pub(super) last_log_id: Option<LogIdOf<Types>>,
+    /// The leader of the term before has handed over to the candidate.
+    is_transfer: bool,
+}
+
+impl From<VoteRequest<Types>> for Ballot {
+    fn from(request: VoteRequest<Types>) -> Self {
+        Self {
+            vote: request.vote,
+            last_log_id: request.last_log_id,
+            is_transfer: request.leadership_transfer_from.is_some(),
+        }
+    }
+}
+
+impl Ballot {
+    /// For a node with that vote. A term has one leader, so the term tells whether this node's leader has handed over.
+    pub(super) fn request(self, own: Option<VoteOf<Types>>) -> VoteRequest<Types> {
+        let term = self.vote.leader_id.term;
+        VoteRequest {
+            leadership_transfer_from: own
+                .filter(|it| self.is_transfer && term.checked_sub(1) == Some(it.leader_id.term)),
+            ..VoteRequest::new(self.vote, self.last_log_id)
+        }
+    }
+}
+
+/// The answer to an append or a heartbeat.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Appended {
+    All,
+    /// No node sends it. It keeps the numbers of the others.
+    UpTo(Option<LogIdOf<Types>>),
+    Conflict,
+    HigherVote(VoteOf<Types>),
+}
+
+impl From<AppendResult<Types>> for Appended {
+    fn from(result: AppendResult<Types>) -> Self {
+        match result {
+            Ok(_) => Self::All,
+            Err(AppendError::Conflict { .. }) => Self::Conflict,
+            Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
+        }
+    }
 }
 
 impl Call {

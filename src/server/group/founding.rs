@@ -1,11 +1,12 @@
 //! Founds a new group.
 //!
 //! That needs every listed node to run, with the same list and in no group. So a node that has lost its disk founds no
-//! second group, even if the others are down. For the same reason a list of one founds nothing. A node that has heard of a
+//! second group, even if the others are down. For the same reason a list of one founds nothing by itself. A node that has heard of a
 //! group counts as one of it, so the nodes found none either if they lose their disks in turn. The first node of the sorted
 //! list is the founder.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -18,6 +19,10 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 const OUTSIDER: &str = "this node is not a member of the group: send TENURE.GROUP ADD with its address to a member, or \
                         TENURE.GROUP REPLACE if it has lost its data. If a majority has, no second group is founded: \
                         clients may hold locks, so stop all nodes and run tenure serve --repair";
+
+const ALONE: &str = "this node is in no group, and one peer founds none: it may have lost the disk of a group that has grown \
+                     since. If the group is new, send TENURE.GROUP FOUND to this node. Otherwise send TENURE.GROUP REPLACE \
+                     with its address to another member";
 
 /// Returns when this node is in a group.
 pub(super) async fn found_or_wait(group: &Group) {
@@ -34,7 +39,8 @@ pub(super) async fn found_or_wait(group: &Group) {
 
 async fn try_to_found(group: &Group) -> Result<(), String> {
     if group.peers.len() < 2 {
-        return Err(OUTSIDER.to_owned());
+        let is_alone = group.peers.len() == 1 && group.memory.founder().is_none();
+        return Err(if is_alone { ALONE } else { OUTSIDER }.to_owned());
     }
     let answers = join_all(
         group
@@ -75,16 +81,39 @@ async fn try_to_found(group: &Group) -> Result<(), String> {
         return Err(OUTSIDER.to_owned());
     }
     if first == Some(group.node) {
-        let pinned = group.memory.pin(first);
-        pinned.await.map_err(|error| error.to_string())?;
-        if group.memory.founder() == Some(group.node) {
-            group
-                .raft
-                .initialize(nodes)
-                .await
-                .map_err(|error| error.to_string())?;
-            tracing::info!("founded the group");
-        }
+        found(group, nodes).await?;
     }
+    Ok(())
+}
+
+/// Founds a group of one, on the operator's word that no other node has been in it.
+pub(crate) async fn found_alone(group: Arc<Group>) -> Result<(), String> {
+    let [address] = &group.peers[..] else {
+        return Err(
+            "only a node with its own address alone in --peers is founded by hand".to_owned(),
+        );
+    };
+    if group.raft.is_initialized().await.is_ok_and(|it| it) {
+        return Err("this node is in a group already".to_owned());
+    }
+    let peer = group.dialer.describe(address).await;
+    let peer = peer.map_err(|error| format!("give this node's own address in --peers: {error}"))?;
+    if peer.node != group.node {
+        return Err(format!(
+            "{address} is another node: give this node's own address in --peers"
+        ));
+    }
+    found(&group, [(group.node, BasicNode::new(address))].into()).await
+}
+
+async fn found(group: &Group, nodes: BTreeMap<u64, BasicNode>) -> Result<(), String> {
+    let pinned = group.memory.pin(Some(group.node));
+    pinned.await.map_err(|error| error.to_string())?;
+    if group.memory.founder() != Some(group.node) {
+        return Err(OUTSIDER.to_owned());
+    }
+    let founded = group.raft.initialize(nodes).await;
+    founded.map_err(|error| error.to_string())?;
+    tracing::info!("founded the group");
     Ok(())
 }

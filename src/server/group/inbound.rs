@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Snapshot;
-use openraft::raft::AppendEntriesResponse;
 use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
@@ -13,11 +12,11 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tokio_rustls::server::TlsStream;
 
-use super::call::Call;
+use super::call::{Appended, Call};
 use super::memory::Greeting;
 use super::node::Group;
 use super::thread::adopt;
-use super::types::{size, to_snapshot, to_vote};
+use super::types::{from_vote, size, to_snapshot, to_vote};
 use super::wire::{CONNECT_TIMEOUT, Description, Hello, PREAMBLE, Purpose, explain, receive, send};
 use crate::server::refusals::Limit;
 use crate::server::stats::Task;
@@ -166,7 +165,8 @@ async fn answer(
             if size > 0 && !group.log.fits(size) {
                 return Err(io::ErrorKind::StorageFull.into());
             }
-            reply(stream, raft.append_entries(request).await).await
+            let answer = raft.append_entries(request).await;
+            reply(stream, answer.map(Appended::from)).await
         }
         Call::Heartbeat(request, offline) => {
             *group.links.offline.lock() = offline;
@@ -179,14 +179,17 @@ async fn answer(
                 group.log.state().vote == Some(vote)
             };
             let answer = tokio::select! {
-                answer = raft.append_entries(request) => answer,
-                true = is_following => Ok(AppendEntriesResponse::Success),
+                answer = raft.append_entries(request) => answer.map(Appended::from),
+                true = is_following => Ok(Appended::All),
             };
             let (is_low, gossip) = (group.is_low_on_disk(), group.memory.gossip());
             reply(stream, answer.map(|it| ((it, is_low), gossip))).await
         }
-        Call::Vote(request) => reply(stream, raft.vote(request).await).await,
-        Call::PreVote(request) => reply(stream, raft.pre_vote(request).await).await,
+        Call::Vote(ballot) => {
+            let request = ballot.request(group.log.state().vote.map(from_vote));
+            reply(stream, raft.vote(request).await).await
+        }
+        Call::PreVote(ballot) => reply(stream, raft.pre_vote(ballot.request(None)).await).await,
         Call::Snapshot(vote, base) => {
             let snapshot = Snapshot {
                 meta: to_snapshot(base)?,

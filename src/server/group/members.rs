@@ -75,7 +75,7 @@ pub(crate) fn status(group: &Group) -> String {
     text
 }
 
-/// Runs on the leader. The change goes on if the future is dropped. The error is a reply.
+/// Runs on the leader. The change goes on if the future is dropped.
 pub(crate) async fn change(group: Arc<Group>, change: Change) -> Result<(), String> {
     let task = tokio::spawn(async move {
         let _changing = group
@@ -91,9 +91,7 @@ pub(crate) async fn change(group: Arc<Group>, change: Change) -> Result<(), Stri
         );
         Ok::<_, String>(())
     });
-    task.await
-        .unwrap_or_else(|error| Err(unfinished(error)))
-        .map_err(|cause| format!("ERR {cause}"))
+    task.await.unwrap_or_else(|error| Err(unfinished(error)))
 }
 
 fn unfinished(cause: impl std::fmt::Display) -> String {
@@ -180,7 +178,7 @@ async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
         .metrics()
         .membership_config
         .membership()
-        .learner_ids()
+        .non_write_voter_ids()
         .any(|it| removed.contains(&it))
     {
         apply(group, ChangeMembers::RemoveNodes(removed)).await?;

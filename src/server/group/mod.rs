@@ -43,7 +43,9 @@ mod wire;
 pub(super) use self::forward::{
     FRAME_HEAD, Forwarder, Request, WAITED, Watching, write_frame_head,
 };
+pub(super) use self::founding::found_alone;
 pub(super) use self::inbound::accept;
+pub(super) use self::leading::transfer;
 pub(super) use self::members::{Change, change, status};
 pub(super) use self::node::Group;
 pub(super) use self::options::GroupConfig;

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use serde::de::DeserializeOwned;
 
-use super::call::Call;
+use super::call::{Appended, Call};
 use super::link::Links;
 use super::types::{Types, from_snapshot};
 use super::wire::{decode, decode_with_appendix};
@@ -52,19 +52,11 @@ impl Peer {
             .and_then(|bytes| decode(&bytes))
             .map_err(|error| Unreachable::new(&error))
     }
-}
 
-impl RaftNetworkV2<Types> for Peer {
-    type SnapshotData = ();
-
-    async fn append_entries(
-        &mut self,
+    async fn heartbeat(
+        &self,
         request: AppendEntriesRequest<Types>,
-        _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        if !self.sends_heartbeats {
-            return Ok(self.call(Call::Append(request)).await?);
-        }
+    ) -> Result<Appended, Unreachable<Types>> {
         let offline = self.links.offline.lock().clone();
         let answer = self
             .links
@@ -74,7 +66,7 @@ impl RaftNetworkV2<Types> for Peer {
         let memory = &self.links.dialer.memory;
         memory.hear(&gossip.unwrap_or_default());
         // A heartbeat names the last entry that the node has acknowledged.
-        if matches!(answer, AppendEntriesResponse::Conflict) {
+        if matches!(answer, Appended::Conflict) {
             memory.warn_of(self.node);
         }
         let mut low = self.links.low_on_disk.lock();
@@ -85,13 +77,38 @@ impl RaftNetworkV2<Types> for Peer {
         }
         Ok(answer)
     }
+}
+
+impl RaftNetworkV2<Types> for Peer {
+    type SnapshotData = ();
+
+    async fn append_entries(
+        &mut self,
+        request: AppendEntriesRequest<Types>,
+        _: RPCOption,
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let before = request.prev_log_id;
+        let last = request.entries.last().map(|it| it.log_id).or(before);
+        let answer = if self.sends_heartbeats {
+            self.heartbeat(request).await?
+        } else {
+            self.call(Call::Append(request)).await?
+        };
+        Ok(match (answer, before) {
+            (Appended::All, _) => Ok(last),
+            (Appended::UpTo(id), _) => Ok(id),
+            (Appended::Conflict, Some(log_id)) => Err(AppendError::Conflict { log_id, hint: None }),
+            (Appended::Conflict, None) => Ok(None),
+            (Appended::HigherVote(vote), _) => Err(AppendError::HigherVote(vote)),
+        })
+    }
 
     async fn vote(
         &mut self,
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.call(Call::Vote(request)).await?)
+        Ok(self.call(Call::Vote(request.into())).await?)
     }
 
     async fn pre_vote(
@@ -99,7 +116,7 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         _: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        Ok(self.call(Call::PreVote(request)).await?)
+        Ok(self.call(Call::PreVote(request.into())).await?)
     }
 
     async fn full_snapshot(

@@ -30,14 +30,14 @@ pub(super) const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Leader {
+pub(crate) struct Leader {
     pub(super) node: u64,
-    pub(super) term: u64,
-    pub(super) address: String,
+    pub(crate) term: u64,
+    pub(crate) address: String,
 }
 
 pub(crate) struct Group {
-    pub(super) name: String,
+    pub(crate) name: String,
     pub(super) node: u64,
     pub(super) peers: Vec<String>,
     pub(super) raft: Raft<Types, Machine>,
@@ -53,7 +53,8 @@ pub(crate) struct Group {
     /// When the last of them has succeeded.
     pub(super) last_dial: Mutex<tokio::time::Instant>,
     pub(super) acceptor: TlsAcceptor,
-    pub(super) leader: watch::Sender<Option<Leader>>,
+    /// `None` while this node is in contact with none.
+    pub(crate) leader: watch::Sender<Option<Leader>>,
     /// The highest term of a leader that has called this node, and when it did so last.
     pub(super) heard: Mutex<Option<(u64, Instant)>>,
     /// The number of entries that a leader has said are committed.

@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::path::PathBuf;
+use std::time::Duration;
 
 use crate::server::error::ServerError;
 use crate::server::syntax::{check_cluster_name, check_secrets, parse_peer};
@@ -21,6 +22,42 @@ pub struct GroupOptions {
     name: String,
     secret: String,
     peers: Vec<String>,
+    timeouts: Timeouts,
+}
+
+/// The timeouts on fast disks and links.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Timeouts {
+    pub(super) election: Duration,
+    pub(super) leader: Duration,
+    pub(super) commit: Duration,
+}
+
+impl Default for Timeouts {
+    fn default() -> Self {
+        Self {
+            election: Duration::from_millis(900),
+            leader: Duration::from_secs(3),
+            commit: Duration::from_secs(5),
+        }
+    }
+}
+
+impl Timeouts {
+    fn check(self) -> Result<Self, ServerError> {
+        let range = Duration::from_millis(100)..=Duration::from_secs(600);
+        for (option, timeout) in [
+            ("election-timeout", self.election),
+            ("leader-timeout", self.leader),
+            ("commit-timeout", self.commit),
+        ] {
+            if !range.contains(&timeout) {
+                let cause = format!("{timeout:?} is out of range: give 100 ms to 10 minutes");
+                return Err(ServerError::invalid(option, cause));
+            }
+        }
+        Ok(self)
+    }
 }
 
 impl GroupOptions {
@@ -32,6 +69,7 @@ impl GroupOptions {
             name: name.into(),
             secret: secret.into(),
             peers: vec![],
+            timeouts: Timeouts::default(),
         }
     }
 
@@ -41,6 +79,27 @@ impl GroupOptions {
     /// it waits to be added to a group. A single address makes a group of the directory of a single server.
     pub fn peers(mut self, addresses: impl IntoIterator<Item = impl Into<String>>) -> Self {
         self.peers.extend(addresses.into_iter().map(Into::into));
+        self
+    }
+
+    /// The time without a heartbeat after which a follower stands for election; 900 ms by default.
+    ///
+    /// A ninth of it is the interval of heartbeats. Like the other timeouts, it grows on slow disks and links. Give all
+    /// nodes the same.
+    pub fn election_timeout(mut self, timeout: Duration) -> Self {
+        self.timeouts.election = timeout;
+        self
+    }
+
+    /// The time for which a command waits for a leader, before it gets `CLUSTERDOWN`; 3 s by default.
+    pub fn leader_timeout(mut self, timeout: Duration) -> Self {
+        self.timeouts.leader = timeout;
+        self
+    }
+
+    /// The time for which the leader waits for a majority to store a change, before it stops serving; 5 s by default.
+    pub fn commit_timeout(mut self, timeout: Duration) -> Self {
+        self.timeouts.commit = timeout;
         self
     }
 
@@ -61,6 +120,7 @@ impl GroupOptions {
             secrets,
             peers,
             directory,
+            timeouts: self.timeouts.check()?,
         })
     }
 }
@@ -71,6 +131,7 @@ impl fmt::Debug for GroupOptions {
         f.debug_struct("GroupOptions")
             .field("name", &self.name)
             .field("peers", &self.peers)
+            .field("timeouts", &self.timeouts)
             .finish_non_exhaustive()
     }
 }
@@ -82,4 +143,5 @@ pub(crate) struct GroupConfig {
     /// Sorted.
     pub(super) peers: Vec<String>,
     pub(super) directory: PathBuf,
+    pub(super) timeouts: Timeouts,
 }

@@ -54,7 +54,7 @@ fn raft_config(name: &str) -> openraft::Config {
         max_in_snapshot_log_to_keep: 64,
         enable_pre_vote: Some(true),
         broadcast_submitted_on_append: Some(true),
-        backoff: "20ms 40ms ...320ms".to_owned(),
+        backoff: Some("20ms 40ms ...320ms".to_owned()),
         // A leader may have sent entries that its own disk has lost. In the same term, it would use their numbers again.
         enable_leader_restore: Some(false),
         // Until the node has greeted the others.

@@ -11,8 +11,8 @@ use openraft::type_config::alias::{EntryOf, LogIdOf, VoteOf};
 use openraft::{LogState, RaftLogReader};
 use parking_lot::Mutex;
 
-use super::types::{Types, from_stored, log_id, position, to_stored, to_vote};
-use crate::server::log::{Entry, Log, Position, Vote, Write};
+use super::types::{Types, from_stored, from_vote, log_id, position, to_stored, to_vote};
+use crate::server::log::{Entry, Log, Position, Write};
 
 const CACHE_SIZE: usize = 8 << 20;
 /// The bytes of entries in one request to a follower. Its heartbeats must not wait long behind them.
@@ -118,11 +118,7 @@ impl RaftLogReader<Types> for Store {
     }
 
     async fn read_vote(&mut self) -> io::Result<Option<VoteOf<Types>>> {
-        let convert = |it: Vote| VoteOf::<Types> {
-            committed: it.is_committed,
-            ..VoteOf::<Types>::new(it.term, it.node)
-        };
-        Ok(self.log.state().vote.map(convert))
+        Ok(self.log.state().vote.map(from_vote))
     }
 }
 

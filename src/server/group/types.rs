@@ -52,6 +52,13 @@ pub(super) fn to_vote(vote: &VoteOf<Types>) -> Vote {
     }
 }
 
+pub(super) fn from_vote(vote: Vote) -> VoteOf<Types> {
+    VoteOf::<Types> {
+        committed: vote.is_committed,
+        ..VoteOf::<Types>::new(vote.term, vote.node)
+    }
+}
+
 fn members(membership: &Membership<u64, BasicNode>) -> Members {
     Members {
         voters: membership.get_joint_config().clone(),

@@ -121,7 +121,7 @@ fn no_leader_or_candidate_below_the_floor_is_supported() {
     };
     let vote = |term, index| {
         let last = Some(LogId::new_term_index(1, index));
-        Call::Vote(VoteRequest::new(VoteOf::<Types>::new(term, 3), last))
+        Call::Vote(VoteRequest::new(VoteOf::<Types>::new(term, 3), last).into())
     };
     let (voters, mut doubt) = (&[&[1, 2, 3][..]], Doubt::default());
     assert!(!doubt.permits(&append(9)) && !doubt.permits(&vote(9, 99)));
