@@ -8,7 +8,7 @@ use std::time::Instant;
 use parking_lot::Mutex;
 
 use super::credentials::DEFAULT_USER;
-use super::keyspace::Inbox;
+use super::keyspace::{Inbox, Receipts};
 
 #[derive(Debug, Default)]
 pub(super) struct Clients(Mutex<BTreeMap<u64, Arc<Profile>>>);
@@ -37,7 +37,12 @@ impl Clients {
 #[derive(Debug)]
 pub(super) enum Origin {
     /// Another node of the group, which forwards one client's commands.
-    Peer,
+    Peer {
+        /// The client's address.
+        remote: Box<str>,
+        /// As at the start. `None` for a node without pipes.
+        receipts: Option<Box<Receipts>>,
+    },
     Client {
         remote: Box<str>,
         local: Box<str>,
@@ -93,7 +98,7 @@ impl Profile {
     /// The client's address, and the one at which it has connected.
     pub(super) fn addresses(&self) -> [&str; 2] {
         match &self.origin {
-            Origin::Peer => ["?:0"; 2],
+            Origin::Peer { remote, .. } => [remote, "?:0"],
             Origin::Client { remote, local } => [remote, local],
         }
     }

@@ -51,6 +51,7 @@ mod command;
 mod config;
 mod credentials;
 mod error;
+mod frames;
 #[cfg(any(fuzzing, test))]
 #[doc(hidden)]
 pub mod fuzzing;

@@ -374,6 +374,8 @@ pub(crate) enum Next {
     Abort,
     Wait(Box<Waiting>),
     Await(Task),
+    /// The same for `PUBLISH`, with the receivers at this node. They are the reply if the task's is lost with the leader.
+    Publish(Task, usize),
     /// This node of a group is not the leader. The command has not run.
     Forward(Box<Forward>),
     /// The command has not run. Try it again when those that were forwarded are answered.

@@ -22,7 +22,10 @@ fn request(
         db: client.db,
         is_resp3,
         watching,
+        is_operator: client.is_operator,
         waits_since: None,
+        has_receipt: true,
+        is_in_doubt: false,
     }
 }
 
@@ -46,6 +49,7 @@ pub(crate) fn command(client: &mut Client, is_resp3: bool, words: &[&[u8]]) -> N
     } else {
         request(client, is_resp3, &[words], Watching::Unrelated)
     };
+    request.has_receipt = !is(words[0], "TENURE.GROUP") && !is(words[0], "SENTINEL");
     request.waits_since = may_wait.then(Instant::now);
     Next::Forward(Box::new(Forward {
         request,

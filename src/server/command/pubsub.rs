@@ -49,6 +49,9 @@ fn confirm(call: &mut Call<'_>, name: Option<&[u8]>) {
 
 pub(super) fn subscribe(call: &mut Call<'_>) -> CommandResult {
     check_local(call)?;
+    if let Some(error) = call.node.router.group().and_then(|it| it.isolation()) {
+        return Err(CommandError(error));
+    }
     let (space, limit) = (space(call), call.node.config.max_memory);
     if call.is_queued && space == Space::ShardChannels {
         return Err("ERR SSUBSCRIBE isn't allowed for a DENY BLOCKING client".into());
@@ -135,14 +138,19 @@ fn ask(
         reply(counts, call.replies);
         return Ok(());
     };
-    call.next = Next::Await(Box::pin(async move {
+    let receivers = matches!(query, Query::Receivers(..)).then(|| counts.values().sum());
+    let task = Box::pin(async move {
         for (name, count) in group::subscribers(&group, query).await {
             *counts.entry(name).or_default() += count;
         }
         let mut replies = Replies::default();
         reply(counts, &mut replies);
         (replies, tickets)
-    }));
+    });
+    call.next = match receivers {
+        Some(count) => Next::Publish(task, count),
+        None => Next::Await(task),
+    };
     Ok(())
 }
 

@@ -1,7 +1,6 @@
-//! What one node asks of another, and how long it waits.
+//! What one node asks of another. The forms of the messages are those of peer protocol 2.
 
 use std::collections::HashSet;
-use std::time::Duration;
 
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, TransferLeaderRequest, VoteRequest,
@@ -9,7 +8,7 @@ use openraft::raft::{
 use openraft::type_config::alias::{LogIdOf, VoteOf};
 use serde::{Deserialize, Serialize};
 
-use super::types::{Types, size};
+use super::types::Types;
 use crate::server::keyspace::Query;
 use crate::server::log::Base;
 
@@ -76,22 +75,4 @@ impl From<AppendResult<Types>> for Appended {
             Err(AppendError::HigherVote(vote)) => Self::HigherVote(vote),
         }
     }
-}
-
-impl Call {
-    pub(super) fn timeout(&self) -> Duration {
-        let size = match self {
-            Self::Heartbeat(..) | Self::PreVote(_) | Self::Transfer(_) => {
-                return Duration::from_secs(1);
-            }
-            Self::Append(request) => request.entries.iter().map(size).sum(),
-            Self::Vote(_) | Self::Snapshot(..) | Self::Subscribers(_) => 0,
-        };
-        disk_timeout(size)
-    }
-}
-
-/// How long another node may take to store that many bytes: a second more for each megabyte.
-pub(super) fn disk_timeout(size: usize) -> Duration {
-    Duration::from_secs(5) + Duration::from_micros(size as u64)
 }

@@ -1,125 +1,86 @@
-//! Forwards the commands of one client to the leader, on a connection of their own.
+//! Forwards the commands of one client to the leader, in a pipe of their own.
 //!
-//! The leader reads them as it reads any client's. Each of its replies is a *frame*: a length (4 bytes), the connection's
-//! database (4) and whether it uses RESP3 (1), and then the reply. An empty frame says that this command and all later ones
-//! were not run, since the node is not the leader any more.
+//! The leader reads them as it reads any client's, and replies in [frames](crate::server::frames).
 //!
-//! | a request | if the leader changes, or the connection breaks |
+//! | a request | if the leader changes, or the pipe breaks |
 //! |---|---|
 //! | was not sent, or got an empty frame | goes to the next leader; without one, it gets `CLUSTERDOWN` |
-//! | was sent, and has no answer | may have run: the client is disconnected |
+//! | was sent, and has no answer | gets the reply that [the log](super::outcomes) has for it, or else counts as not sent |
+//! | the same, and the log does not tell in time | may have run: the client is disconnected |
+//!
+//! A leader without pipes takes a connection for each client, and logs no replies.
 
 use std::collections::VecDeque;
 use std::future::pending;
-use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
+use std::{fmt, io};
 
-use bytes::{Buf, BytesMut};
-use tokio::io::{AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, watch};
-use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::node::{Group, Leader};
-use super::wire::{Purpose, Stream};
+use super::outcomes::Session;
+use super::pipes::{Pipes, WINDOW};
+use super::sessions::{NOT_SERVING, Opening, Task};
+use super::timing::within;
+use super::upstream::{Duplex, Request, Upstream, Watching, flush};
+use super::wire::{Purpose, encode};
+use crate::server::frames::Frame;
 use crate::server::resp::Replies;
-use crate::server::stats::Task;
+use crate::server::stats;
 
-pub(crate) const FRAME_HEAD: usize = 9;
-/// A line with this word and a number of milliseconds has no reply. The next command has waited so long already.
-pub(crate) const WAITED: &str = "WAITED";
-/// How long a request waits for a leader: enough for two elections.
-const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
-/// A leader that sends heartbeats and takes no connection may be running a script. A request waits that many timeouts for it.
-const BUSY_TIMEOUTS: usize = 3;
-/// How long a former leader has to answer the requests that it has got.
+/// How long a former leader without pipes has to answer the requests that it has got.
 const LAST_ANSWERS: Duration = Duration::from_millis(300);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// A leader that closes that many pipes of a client in a row has disconnected it on purpose.
+const MAX_CLOSINGS: u32 = 3;
 
-/// How a request relates to the client's watches, which the leader has.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Watching {
-    Unrelated,
-    /// The first `WATCH` of a transaction.
-    Begins,
-    /// An `EXEC` after that. On another connection, it fails as if a key had changed.
-    Needed,
-}
+const NO_LEADER: &str = "it is not the leader any more, and no other has taken over";
+const UNFINISHED: &str = "ERR the leader has failed, and the change may be unfinished: look at TENURE.GROUP STATUS, and repeat it";
 
-/// Commands that run together or not at all. The client gets the reply to the last one.
-#[derive(Debug)]
-pub(crate) struct Request {
-    pub(crate) bytes: Vec<u8>,
-    pub(crate) commands: usize,
-    pub(crate) db: u32,
-    pub(crate) is_resp3: bool,
-    pub(crate) watching: Watching,
-    /// For a command that may wait for another client: since when it does.
-    pub(crate) waits_since: Option<std::time::Instant>,
-}
-
-/// The reply to a request, and the state of the connection after it.
-#[derive(Debug)]
-pub(crate) struct Answer {
-    pub(crate) reply: BytesMut,
-    pub(crate) db: u32,
-    pub(crate) is_resp3: bool,
-}
-
-/// Fills in the head of a frame that ends with these bytes.
-pub(crate) fn write_frame_head(frame: &mut [u8], db: u32, is_resp3: bool) {
-    let length = (frame.len() - FRAME_HEAD) as u32;
-    frame[..4].copy_from_slice(&length.to_le_bytes());
-    frame[4..8].copy_from_slice(&db.to_le_bytes());
-    frame[8] = is_resp3.into();
-}
-
-fn take_frame(input: &mut BytesMut) -> Option<Answer> {
-    let length = u32::from_le_bytes(*input.first_chunk()?) as usize;
-    let mut reply =
-        (input.len() >= FRAME_HEAD + length).then(|| input.split_to(FRAME_HEAD + length))?;
-    reply.advance(4);
-    Some(Answer {
-        db: reply.get_u32_le(),
-        is_resp3: reply.get_u8() != 0,
-        reply,
-    })
-}
-
-/// Dropping it closes the connection to the leader, which ends a wait there.
-#[derive(Debug)]
+/// It works only while it is polled, so a client that does not read holds up its pipe. Dropping it ends a wait at the leader.
 pub(crate) struct Forwarder {
     requests: mpsc::UnboundedSender<Request>,
-    answers: mpsc::UnboundedReceiver<Answer>,
-    _task: JoinSet<()>,
+    answers: mpsc::UnboundedReceiver<Frame>,
+    /// `None` once an outcome is unknown.
+    relay: Option<Pin<Box<dyn Future<Output = ()> + Send>>>,
+    buffered: Arc<AtomicUsize>,
 }
 
 impl Forwarder {
-    pub(crate) fn new(group: Arc<Group>) -> Self {
+    /// `client` is its address, for the leader's log of messages.
+    pub(crate) fn new(group: Arc<Group>, client: &str) -> Self {
         let ((requests, incoming), (outgoing, answers)) =
             (mpsc::unbounded_channel(), mpsc::unbounded_channel());
-        let mut task = JoinSet::new();
-        task.spawn(async move {
-            let mut relay = Relay {
-                leader: group.leader.subscribe(),
-                group,
-                incoming,
-                outgoing,
-                queue: VecDeque::new(),
-            };
+        let buffered = Arc::<AtomicUsize>::default();
+        let mut relay = Relay {
+            leader: group.leader.subscribe(),
+            group,
+            client: client.into(),
+            incoming,
+            outgoing,
+            buffered: Arc::clone(&buffered),
+            queue: VecDeque::new(),
+            attempts: Attempts::default(),
+        };
+        let relay = async move {
             if let Err(error) = relay.run().await {
                 let cause = format_args!(
                     "disconnected a client, since the outcome of its command is unknown: {error}"
                 );
-                relay.group.shards.stats.fail(Task::Forward, cause);
+                relay.group.shards.stats.fail(stats::Task::Forward, cause);
             }
-        });
+        };
         Self {
             requests,
             answers,
-            _task: task,
+            relay: Some(Box::pin(relay)),
+            buffered,
         }
     }
 
@@ -129,33 +90,60 @@ impl Forwarder {
     }
 
     /// The answers come in the order of the requests. `None` if the outcome of the next is unknown.
-    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Answer>> {
-        self.answers.poll_recv(context)
+    pub(crate) fn poll(&mut self, context: &mut Context<'_>) -> Poll<Option<Frame>> {
+        if self.answers.is_empty() {
+            self.relay
+                .take_if(|it| it.as_mut().poll(context).is_ready());
+        }
+        match self.answers.try_recv() {
+            Err(_) if self.relay.is_some() => Poll::Pending,
+            answer => Poll::Ready(answer.ok()),
+        }
+    }
+
+    /// The bytes of its buffers. While it is not polled, its pipe may fill up too.
+    pub(crate) fn memory(&self, is_polled: bool) -> usize {
+        self.buffered.load(Ordering::Relaxed) + if is_polled { 0 } else { WINDOW }
+    }
+}
+
+impl fmt::Debug for Forwarder {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Forwarder").finish_non_exhaustive()
     }
 }
 
 struct Relay {
     group: Arc<Group>,
     leader: watch::Receiver<Option<Leader>>,
+    client: Box<str>,
     incoming: mpsc::UnboundedReceiver<Request>,
-    outgoing: mpsc::UnboundedSender<Answer>,
+    outgoing: mpsc::UnboundedSender<Frame>,
+    buffered: Arc<AtomicUsize>,
     /// The requests without an answer.
     queue: VecDeque<Request>,
+    attempts: Attempts,
 }
 
-/// The state of one connection to a leader.
+/// What has failed since the last answer.
 #[derive(Default)]
-struct Upstream {
-    output: BytesMut,
-    /// For each request that was sent, the number of frames that are still to come.
-    frames: VecDeque<usize>,
-    db: u32,
-    is_resp3: bool,
-    has_watches: bool,
+struct Attempts {
+    /// The term of the last leader that has taken the requests without answering, and when it first did so.
+    failed: Option<(u64, Instant)>,
+    closings: u32,
+    cause: Option<io::Error>,
+}
+
+/// The way to a leader.
+struct Route {
+    leader: Leader,
+    stream: Box<dyn Duplex>,
+    session: Option<(Session, Arc<Pipes>)>,
 }
 
 impl Relay {
     async fn run(&mut self) -> io::Result<()> {
+        let group = Arc::clone(&self.group);
         loop {
             if self.queue.is_empty() {
                 let Some(request) = self.incoming.recv().await else {
@@ -163,73 +151,72 @@ impl Relay {
                 };
                 self.queue.push_back(request);
             }
-            let mut failure = None;
-            if let Some((stream, leader)) = self.connect_in_time(&mut failure).await {
-                self.relay(stream, &leader).await?;
+            let since = self.attempts.failed.map_or_else(Instant::now, |it| it.1);
+            // In boxes, so that a client does not have room for the rare steps.
+            let route = within(since, || group.timing.leader(), Box::pin(self.connect())).await;
+            let Some(route) = route else {
+                self.refuse_all();
+                continue;
+            };
+            let (term, start) = (route.leader.term, Instant::now());
+            self.relay(route).await?;
+            self.buffered.store(0, Ordering::Relaxed);
+            if self.queue.is_empty() {
                 continue;
             }
-            self.queue
-                .extend(std::iter::from_fn(|| self.incoming.try_recv().ok()));
-            let error = self.group.unavailable(failure.as_ref());
-            while !self.queue.is_empty() {
-                self.answer_here(|replies| replies.error(&error));
+            // A command that has waited for a lock has a new timeout at each failover.
+            let is_again = self.attempts.failed.is_some_and(|it| it.0 == term);
+            if is_again && start.elapsed() < group.timing.leader() {
+                let _ = timeout(RETRY_INTERVAL, self.leader.changed()).await;
+            } else {
+                self.attempts.failed = Some((term, Instant::now()));
             }
+        }
+    }
+
+    fn refuse_all(&mut self) {
+        self.queue
+            .extend(std::iter::from_fn(|| self.incoming.try_recv().ok()));
+        let error = self.group.unavailable(self.attempts.cause.as_ref());
+        while !self.queue.is_empty() {
+            self.answer_here(|replies| replies.error(&error));
         }
     }
 
     fn answer_here(&mut self, write: impl FnOnce(&mut Replies)) {
-        if let Some(Request { db, is_resp3, .. }) = self.queue.pop_front() {
-            let mut replies = Replies {
-                bytes: vec![],
-                is_resp3,
-            };
+        let Some(request) = self.queue.front() else {
+            return;
+        };
+        let (db, is_resp3, bytes) = (request.db, request.is_resp3, vec![]);
+        let mut replies = Replies { bytes, is_resp3 };
+        if request.is_in_doubt {
+            replies.error(UNFINISHED);
+        } else {
             write(&mut replies);
-            let _ = self.outgoing.send(Answer {
-                reply: replies.bytes[..].into(),
-                db,
-                is_resp3,
-            });
         }
+        let reply = replies.bytes[..].into();
+        self.answer(Frame {
+            reply,
+            db,
+            is_resp3,
+        });
     }
 
-    async fn connect_in_time(
-        &mut self,
-        failure: &mut Option<io::Error>,
-    ) -> Option<(Stream, Leader)> {
+    fn answer(&mut self, frame: Frame) {
+        self.queue.pop_front();
+        self.attempts = Attempts::default();
+        let _ = self.outgoing.send(frame);
+    }
+
+    async fn connect(&mut self) -> Route {
         let group = Arc::clone(&self.group);
-        for _ in 0..BUSY_TIMEOUTS {
-            tokio::select! {
-                connected = self.connect(failure) => return Some(connected),
-                () = give_up(&group) => {}
-            }
-            let has_failed = failure
-                .as_ref()
-                .is_some_and(|it| it.kind() != io::ErrorKind::TimedOut);
-            if has_failed || group.leader.borrow().is_none() {
-                break;
-            }
-        }
-        None
-    }
-
-    async fn connect(&mut self, failure: &mut Option<io::Error>) -> (Stream, Leader) {
         loop {
             let leader = self.leader.borrow_and_update().clone();
-            if let Some(leader) = leader {
-                let dial = async {
-                    let _turn = self.group.dials.acquire().await;
-                    self.group
-                        .dialer
-                        .connect(&leader.address, Purpose::Forward(leader.node))
-                        .await
-                };
+            if let Some(leader) = leader.filter(|it| it.term >= *group.outcomes.term.borrow()) {
                 tokio::select! {
-                    connected = dial => match connected {
-                        Ok((stream, _)) => {
-                            *self.group.last_dial.lock() = Instant::now();
-                            return (stream, leader);
-                        }
-                        Err(error) => *failure = Some(error),
+                    route = open(&group, leader, &self.client) => match route {
+                        Ok(route) => return route,
+                        Err(error) => self.attempts.cause = Some(error),
                     },
                     _ = self.leader.changed() => continue,
                 }
@@ -238,130 +225,148 @@ impl Relay {
         }
     }
 
-    /// Returns when the requests that are left have not run.
-    async fn relay(&mut self, stream: Stream, leader: &Leader) -> io::Result<()> {
+    /// Returns when the requests that are left have had no effect.
+    async fn relay(&mut self, route: Route) -> io::Result<()> {
+        let (group, leader) = (Arc::clone(&self.group), &route.leader);
+        let session = route.session.as_ref().map(|it| &it.0);
         let ((mut reader, mut writer), mut upstream) =
-            (tokio::io::split(stream), Upstream::default());
-        let (mut input, mut is_flushed) = (BytesMut::new(), true);
-        let mut view = self.leader.clone();
-        let replaced = async {
-            let is_same =
-                |it: &Option<Leader>| it.as_ref().is_some_and(|it| it.node == leader.node);
-            while view.wait_for(|it| !is_same(it)).await.is_ok() {
-                sleep(LAST_ANSWERS).await;
-                if !is_same(&view.borrow()) {
-                    return;
-                }
-            }
-            pending::<()>().await;
-        };
-        tokio::pin!(replaced);
+            (tokio::io::split(route.stream), Upstream::new(session));
+        let mut replaced = Box::pin(replaced(&group, leader, session));
+        let mut is_flushed = true;
         let ended = loop {
             if self
                 .leader
                 .borrow()
                 .as_ref()
-                .is_some_and(|it| it.node == leader.node)
+                .is_some_and(|it| it.is(leader))
             {
                 self.send_queued(&mut upstream);
-            } else if upstream.frames.is_empty() {
+            } else if upstream.is_idle() {
                 return Ok(());
             }
             is_flushed &= upstream.output.is_empty();
-            input.reserve(512);
+            self.buffered.store(upstream.make_room(), Ordering::Relaxed);
             tokio::select! {
-                // The end of an idle connection is seen before a request is sent into it.
+                // The end of an idle pipe is seen before a request is sent into it.
                 biased;
-                read = reader.read_buf(&mut input) => match read {
-                    Ok(0) => break io::ErrorKind::UnexpectedEof.into(),
-                    Ok(_) if self.take_answers(&mut input, &mut upstream) => {}
-                    Ok(_) => return Ok(()),
-                    Err(error) => break error,
+                read = reader.read_buf(&mut upstream.input) => match read {
+                    Ok(0) => break Some(io::ErrorKind::UnexpectedEof.into()),
+                    Ok(_) if upstream.take_answers(|it| self.answer(it)) => {}
+                    Ok(_) => return Ok(self.attempts.cause = Some(io::Error::other(NOT_SERVING))),
+                    Err(error) => break Some(error),
                 },
                 Some(request) = self.incoming.recv() => self.queue.push_back(request),
                 // After an error, the answers that have arrived are still read.
                 _ = flush(&mut writer, &mut upstream.output), if !is_flushed => is_flushed = true,
                 _ = self.leader.changed() => {}
-                () = &mut replaced => break io::Error::other("it is not the leader any more"),
+                is_settled = &mut replaced => break (!is_settled).then(|| io::Error::other(NO_LEADER)),
             }
         };
-        if upstream.frames.is_empty() {
+        drop((reader, writer));
+        if upstream.is_idle() {
             return Ok(());
         }
-        Err(io::Error::new(
-            ended.kind(),
-            format!("{}: {ended}", leader.address),
-        ))
+        let unknown =
+            |cause: &dyn fmt::Display| io::Error::other(format!("{}: {cause}", leader.address));
+        match (ended, &route.session) {
+            (None, _) => {}
+            (Some(error), Some((session, pipes)))
+                if error.kind() == io::ErrorKind::UnexpectedEof =>
+            {
+                self.attempts.closings += u32::from(!pipes.is_closed());
+                if self.attempts.closings >= MAX_CLOSINGS {
+                    return Err(unknown(&"it closes the client's session"));
+                }
+                let settled = Box::pin(settle(&group, leader, session));
+                let settled = within(Instant::now(), || 2 * group.timing.leader(), settled).await;
+                settled.ok_or_else(|| unknown(&NO_LEADER))?;
+            }
+            (Some(error), _) => return Err(unknown(&error)),
+        }
+        let unanswered = upstream.recover(|it| self.answer(it));
+        let unanswered = unanswered.ok_or_else(|| unknown(&"the log lacks a reply"))?;
+        for request in self.queue.iter_mut().take(unanswered) {
+            request.is_in_doubt = !request.has_receipt;
+        }
+        Ok(())
     }
 
-    fn send_queued(&mut self, upstream: &mut Upstream) {
-        while let Some(request) = self.queue.get(upstream.frames.len()) {
-            if request.watching == Watching::Needed && !upstream.has_watches {
-                if !upstream.frames.is_empty() {
-                    return;
-                }
+    fn send_queued(&mut self, upstream: &mut Upstream<'_>) {
+        while let Some(request) = self.queue.get(upstream.unanswered()) {
+            let lacks_watches = request.watching == Watching::Needed && !upstream.has_watches;
+            if !lacks_watches && !request.is_in_doubt {
+                upstream.send(request);
+            } else if upstream.is_idle() {
                 self.answer_here(Replies::nil_array);
-                continue;
-            }
-            let mut frames = request.commands;
-            if std::mem::replace(&mut upstream.db, request.db) != request.db {
-                upstream
-                    .output
-                    .extend_from_slice(format!("SELECT {}\r\n", request.db).as_bytes());
-                frames += 1;
-            }
-            if std::mem::replace(&mut upstream.is_resp3, request.is_resp3) != request.is_resp3 {
-                upstream.output.extend_from_slice(if request.is_resp3 {
-                    b"HELLO 3\r\n"
-                } else {
-                    b"HELLO 2\r\n"
-                });
-                frames += 1;
-            }
-            if let Some(since) = request.waits_since {
-                upstream.output.extend_from_slice(
-                    format!("{WAITED} {}\r\n", since.elapsed().as_millis()).as_bytes(),
-                );
-            }
-            upstream.has_watches |= request.watching == Watching::Begins;
-            upstream.output.extend_from_slice(&request.bytes);
-            upstream.frames.push_back(frames);
-        }
-    }
-
-    /// False after an empty frame.
-    fn take_answers(&mut self, input: &mut BytesMut, upstream: &mut Upstream) -> bool {
-        while let Some(answer) = take_frame(input) {
-            match upstream.frames.front_mut() {
-                Some(frames @ 2..) if !answer.reply.is_empty() => *frames -= 1,
-                Some(_) if !answer.reply.is_empty() => {
-                    upstream.frames.pop_front();
-                    self.queue.pop_front();
-                    // A transaction may have changed them. No request is sent behind one.
-                    (upstream.db, upstream.is_resp3) = (answer.db, answer.is_resp3);
-                    let _ = self.outgoing.send(answer);
-                }
-                _ => return false,
+            } else {
+                return;
             }
         }
-        true
     }
 }
 
-/// Returns when no client has reached a leader for the timeout. While others do, this one only waits for its turn.
-async fn give_up(group: &Group) {
-    let mut since = Instant::now();
-    while since.elapsed() < LEADER_TIMEOUT {
-        sleep_until(since + LEADER_TIMEOUT).await;
-        since = since.max(*group.last_dial.lock());
+async fn open(group: &Group, leader: Leader, client: &str) -> io::Result<Route> {
+    let Some(pipes) = group.pipes_to(&leader)? else {
+        let _turn = group.dials.acquire().await;
+        let purpose = Purpose::Forward(leader.node);
+        let (stream, _) = group.dialer.connect(&leader.address, purpose).await?;
+        return Ok(Route {
+            leader,
+            stream: Box::new(stream),
+            session: None,
+        });
+    };
+    let (term, task) = (leader.term, Task::Serve(client.into()));
+    let session = group.outcomes.expect(term);
+    Ok(Route {
+        leader,
+        stream: Box::new(pipes.open(session.number, &encode(&Opening { term, task }))),
+        session: Some((session, pipes)),
+    })
+}
+
+/// Returns true when the session is settled, or false when the leader has been away for too long.
+async fn replaced(group: &Group, leader: &Leader, session: Option<&Session>) -> bool {
+    let mut view = group.leader.subscribe();
+    let is_same = |it: &Option<Leader>| it.as_ref().is_some_and(|it| it.is(leader));
+    let limit = || session.map_or(LAST_ANSWERS, |_| 2 * group.timing.leader());
+    let away = async {
+        while view.wait_for(|it| !is_same(it)).await.is_ok() {
+            let back = async { view.wait_for(is_same).await.is_ok() };
+            if within(Instant::now(), limit, back).await.is_none() {
+                return;
+            }
+        }
+    };
+    let settled = async {
+        match session {
+            Some(session) => session.settled().await,
+            None => pending().await,
+        }
+    };
+    tokio::select! {
+        biased;
+        () = settled => true,
+        () = away => false,
     }
 }
 
-/// Cancel safe. After an error, the rest is dropped.
-async fn flush(writer: &mut (impl AsyncWrite + Unpin), output: &mut BytesMut) -> io::Result<()> {
-    writer
-        .write_all_buf(output)
-        .await
-        .inspect_err(|_| output.clear())?;
-    writer.flush().await
+/// Returns when the session is settled. Its pipe has closed, and the leader may still be there.
+async fn settle(group: &Group, leader: &Leader, session: &Session) {
+    let (term, task) = (session.term, Task::Settle(session.number));
+    let opening = encode(&Opening { term, task });
+    let ask = async {
+        loop {
+            if let Ok(Some(pipes)) = group.pipes_to(leader) {
+                // The leader closes it when it has done the work, or can't.
+                let _ = pipes.open(group.outcomes.draw(), &opening).read_u8().await;
+                sleep(group.timing.heartbeat() + group.timing.of(2, 2)).await;
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        () = session.settled() => {}
+        () = ask => {}
+    }
 }

@@ -9,20 +9,20 @@ use serde::Serialize;
 use tokio::io::{AsyncReadExt, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_rustls::server::TlsStream;
 
 use super::call::{Appended, Call};
-use super::memory::Greeting;
 use super::node::Group;
+use super::pings::carry;
+use super::pipes::Pipes;
+use super::sessions::{NOT_SERVING, wait_until_serving};
 use super::thread::adopt;
+use super::timing::within;
 use super::types::{from_vote, size, to_snapshot, to_vote};
-use super::wire::{CONNECT_TIMEOUT, Description, Hello, PREAMBLE, Purpose, explain, receive, send};
+use super::wire::{Description, Hello, Introduction, PREAMBLE, Purpose, explain, receive, send};
 use crate::server::refusals::Limit;
 use crate::server::stats::Task;
-
-/// How long a forwarded client waits for this node to begin serving, or to hand over.
-const OPENING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How long a heartbeat waits for the disk.
 const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(10);
@@ -36,15 +36,19 @@ pub(crate) async fn accept<A>(
     has_room: bool,
 ) -> Option<(TlsStream<TcpStream>, A)> {
     let from = stream.peer_addr().ok()?.ip();
-    let (mut stream, hello, greeting) =
-        match timeout(CONNECT_TIMEOUT, greet(group, stream)).await.ok()? {
-            Ok(greeted) => greeted,
-            Err(error) => {
-                group.shards.stats.failures(Task::Peer).add(1);
-                tracing::debug!(%from, %error, "refused a node");
-                return None;
-            }
-        };
+    let greeted = within(
+        Instant::now(),
+        || group.timing.connect(),
+        greet(group, stream),
+    );
+    let (mut stream, hello, introduction) = match greeted.await? {
+        Ok(greeted) => greeted,
+        Err(error) => {
+            group.shards.stats.failures(Task::Peer).add(1);
+            tracing::debug!(%from, %error, "refused a node");
+            return None;
+        }
+    };
     let admission = matches!(hello.purpose, Purpose::Forward(_)).then_some(admission);
     if admission.is_some() && !has_room {
         let stats = &group.shards.stats;
@@ -56,15 +60,24 @@ pub(crate) async fn accept<A>(
         );
         return send(&mut stream, &refusal).await.ok().and(None);
     }
-    let has_greeted = greeting.is_some();
-    let answer = admit(group, &hello, greeting).await.map(|()| Description {
-        node: group.node,
-        founder: group.memory.founder(),
-        peers: group.peers.clone(),
-    });
-    if has_greeted {
-        let greeting = group.memory.greeting();
-        send(&mut stream, &(&answer, greeting)).await.ok()?;
+    let caller = introduction
+        .as_ref()
+        .map(|it| (it.greeting.node, it.pipes_of));
+    let answer = admit(group, &hello, introduction)
+        .await
+        .map(|()| Description {
+            node: group.node,
+            founder: group.memory.founder(),
+            peers: group.peers.clone(),
+        });
+    // Before the answer: the caller then knows that the pipes of its last connection are closed.
+    let pipes = match (caller, &answer) {
+        (Some((node, Some(process))), Ok(_)) => Some((node, replace_pipes(group, process))),
+        _ => None,
+    };
+    if caller.is_some() {
+        let introduction = group.dialer.introduction(None);
+        send(&mut stream, &(&answer, introduction)).await.ok()?;
     } else {
         send(&mut stream, &answer).await.ok()?;
     }
@@ -73,7 +86,7 @@ pub(crate) async fn accept<A>(
         Purpose::Raft(_) => {
             // In a set, so that the task is cancelled with this future.
             let mut task = JoinSet::new();
-            task.spawn_on(answer_calls(Arc::clone(group), stream), &group.raft_runtime);
+            task.spawn_on(serve(Arc::clone(group), stream, pipes), &group.raft_runtime);
             // An error means that the other node has disconnected, or this one has stopped.
             task.join_next().await.and(None)
         }
@@ -84,18 +97,25 @@ pub(crate) async fn accept<A>(
 async fn greet(
     group: &Group,
     mut stream: TcpStream,
-) -> io::Result<(TlsStream<TcpStream>, Hello, Option<Greeting>)> {
+) -> io::Result<(TlsStream<TcpStream>, Hello, Option<Introduction>)> {
     let mut preamble = [0; 2];
     stream.read_exact(&mut preamble).await?;
     if preamble != PREAMBLE {
         return Err(io::Error::other("it has another version of the protocol"));
     }
     let mut stream = group.acceptor.accept(stream).await.map_err(explain)?;
-    let (hello, greeting) = receive(&mut stream).await?;
-    Ok((stream, hello, greeting))
+    let (hello, introduction) = receive(&mut stream).await?;
+    Ok((stream, hello, introduction))
 }
 
-async fn admit(group: &Group, hello: &Hello, greeting: Option<Greeting>) -> Result<(), String> {
+async fn admit(
+    group: &Group,
+    hello: &Hello,
+    introduction: Option<Introduction>,
+) -> Result<(), String> {
+    let (greeting, is_optional) = introduction
+        .map(|it| (it.greeting, it.is_password_optional))
+        .unzip();
     // Also a node that is refused proves that its group exists.
     let met = group.memory.meet(hello.founder, greeting).await;
     met.map_err(|error| error.to_string())?;
@@ -103,7 +123,10 @@ async fn admit(group: &Group, hello: &Hello, greeting: Option<Greeting>) -> Resu
     if !is_of_group && matches!(hello.purpose, Purpose::Raft(_)) {
         group.memory.note_other_group();
     }
-    group.dialer.settings.check(&hello.settings)?;
+    group.dialer.settings.check(
+        &hello.settings,
+        group.dialer.is_password_optional || is_optional == Some(true),
+    )?;
     let (Purpose::Raft(node) | Purpose::Forward(node)) = hello.purpose else {
         return Ok(());
     };
@@ -116,27 +139,35 @@ async fn admit(group: &Group, hello: &Hello, greeting: Option<Greeting>) -> Resu
     if !is_of_group {
         return Err("it is a node of another group of the same name".to_owned());
     }
-    if matches!(hello.purpose, Purpose::Forward(_)) {
-        let (mut leader, mut serving) = (group.leader.subscribe(), group.is_serving.subscribe());
-        let decided = async {
-            tokio::select! {
-                _ = serving.wait_for(|it| *it) => {}
-                _ = leader.wait_for(|it| it.as_ref().is_some_and(|it| it.node != group.node)) => {}
-            }
-        };
-        let _ = timeout(OPENING_TIMEOUT, decided).await;
-        if !*group.is_serving.borrow() {
-            return Err(
-                "it does not serve: a majority has to be connected and have room on its disks"
-                    .to_owned(),
-            );
-        }
+    if matches!(hello.purpose, Purpose::Forward(_))
+        && wait_until_serving(group, None).await.is_none()
+    {
+        return Err(NOT_SERVING.to_owned());
     }
     Ok(())
 }
 
-async fn answer_calls(group: Arc<Group>, mut stream: TlsStream<TcpStream>) -> io::Result<()> {
+/// Closes the pipes of that process, and returns its new ones.
+fn replace_pipes(group: &Group, process: u64) -> Arc<Pipes> {
+    let (pipes, mut accepted) = (Arc::default(), group.accepted.lock());
+    accepted.retain(|_, it| it.strong_count() > 0);
+    let old = accepted.insert(process, Arc::downgrade(&pipes));
+    // Under the lock, so that a third connection is not answered before this is done.
+    if let Some(old) = old.and_then(|it| it.upgrade()) {
+        old.close();
+    }
+    pipes
+}
+
+async fn serve(
+    group: Arc<Group>,
+    mut stream: TlsStream<TcpStream>,
+    pipes: Option<(u64, Arc<Pipes>)>,
+) -> io::Result<()> {
     adopt(stream.get_mut().0)?;
+    if let Some((node, pipes)) = pipes {
+        return Err(carry(&group, node, &pipes, stream, false).await);
+    }
     let (mut reader, mut writer) = tokio::io::split(stream);
     loop {
         let (call, gossip) = receive(&mut reader).await?;
@@ -168,8 +199,7 @@ async fn answer(
             let answer = raft.append_entries(request).await;
             reply(stream, answer.map(Appended::from)).await
         }
-        Call::Heartbeat(request, offline) => {
-            *group.links.offline.lock() = offline;
+        Call::Heartbeat(request, _) => {
             group.hear(&request);
             // `openraft` answers only after all earlier entries are synced, so a slow disk would depose the leader. The
             // log's vote changes before this node supports another leader.
@@ -189,7 +219,13 @@ async fn answer(
             let request = ballot.request(group.log.state().vote.map(from_vote));
             reply(stream, raft.vote(request).await).await
         }
-        Call::PreVote(ballot) => reply(stream, raft.pre_vote(ballot.request(None)).await).await,
+        Call::PreVote(ballot) => {
+            let answer = raft.pre_vote(ballot.request(None)).await;
+            if answer.as_ref().is_ok_and(|it| it.vote_granted) {
+                *group.supported.lock() = Some(Instant::now());
+            }
+            reply(stream, answer).await
+        }
         Call::Snapshot(vote, base) => {
             let snapshot = Snapshot {
                 meta: to_snapshot(base)?,

@@ -1,27 +1,21 @@
-//! Serves the table while this node is the leader, and hands the leadership over.
+//! Serves the table while this node is the leader.
 
 use std::io;
-use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::ReadPolicy;
 use openraft::impls::ProgressResponder;
 use openraft::vote::leader_id_std::CommittedLeaderId;
-use openraft::{Instant as _, ReadPolicy};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
-use super::call::disk_timeout;
-use super::node::Group;
+use super::hand_over::{hand_over, wait_for_reason};
+use super::node::{Group, Serving};
+use super::timing::within;
 use super::types::Batch;
 use crate::server::keyspace::{Clock, Keyspace, Policy, Sink, serve};
 use crate::server::standalone::SLACK;
 use crate::server::stats::Task;
 
-/// For the last batches before a hand-over, and then for the hand-over.
-const HAND_OVER_TIMEOUT: Duration = Duration::from_secs(1);
-/// A leader hands over if one write to its disk takes this long, or the disk is nearly full. It does so only after it has
-/// led for the second time, since the other disks may be no better.
-const STUCK_AFTER: Duration = Duration::from_secs(3);
-const SHORTEST_LEAD: Duration = Duration::from_secs(5);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Commits the batches of one term.
@@ -58,10 +52,15 @@ impl Sink for Proposer<'_> {
 
     /// A majority may answer heartbeats and still store nothing. Then clients must not wait for ever.
     async fn commit(&mut self, batch: Vec<u8>) -> io::Result<()> {
-        let limit = disk_timeout(batch.len());
-        let committed = timeout(limit, self.propose(batch)).await;
-        committed.map_err(|_| {
-            io::Error::other(format!("no majority has stored a batch for {limit:.0?}"))
+        let (size, start, timing) = (batch.len(), Instant::now(), &self.group.timing);
+        *self.group.committing.lock() = Some(start);
+        scopeguard::defer!(*self.group.committing.lock() = None);
+        let committed = within(start, || timing.commit(size), self.propose(batch)).await;
+        committed.ok_or_else(|| {
+            io::Error::other(format!(
+                "no majority has stored a batch for {:.0?}",
+                start.elapsed()
+            ))
         })?
     }
 
@@ -75,7 +74,7 @@ impl Sink for Proposer<'_> {
         if read.is_ok_and(|it| it.committed_leader_id().term == self.term) {
             return Ok(());
         }
-        // That round gives up after one heartbeat interval. A commit waits for a slow majority.
+        // That round gives up after an election timeout. A commit waits for a slow majority.
         self.commit(vec![]).await
     }
 }
@@ -83,6 +82,7 @@ impl Sink for Proposer<'_> {
 /// Returns when the node is leaving and is not the leader any more.
 pub(super) async fn lead_when_elected(group: &Group) -> io::Result<()> {
     let (mut leader, mut leaving) = (group.leader.subscribe(), group.is_leaving.subscribe());
+    let mut last_term = 0;
     loop {
         let elected = async {
             group.machine.rebuild().await?;
@@ -100,11 +100,11 @@ pub(super) async fn lead_when_elected(group: &Group) -> io::Result<()> {
             hand_over(group).await;
             return Ok(());
         };
-        let has_given_up = lead(group, term).await;
+        let has_given_up = lead(group, term, std::mem::replace(&mut last_term, term) == term).await;
         if let Some(keyspace) = group.shards.take(0) {
             group.machine.take_back(keyspace);
         }
-        group.is_serving.send_replace(false);
+        group.serving.send_replace(None);
         if !*leaving.borrow() {
             if has_given_up {
                 hand_over(group).await;
@@ -115,7 +115,7 @@ pub(super) async fn lead_when_elected(group: &Group) -> io::Result<()> {
 }
 
 /// Serves as long as it can. True if the node has stopped of its own accord.
-async fn lead(group: &Group, term: u64) -> bool {
+async fn lead(group: &Group, term: u64, has_led: bool) -> bool {
     let (shards, mut proposer) = (&*group.shards, Proposer { group, term });
     let mut leader = group.leader.subscribe();
     let deposed = leader.wait_for(|it| {
@@ -123,8 +123,14 @@ async fn lead(group: &Group, term: u64) -> bool {
             .is_none_or(|it| (it.node, it.term) != (group.node, term))
     });
     let served = async {
-        // Once this is applied, so are all earlier entries: also the last batch of an earlier keyspace of this term.
-        proposer.commit(vec![]).await?;
+        if has_led {
+            // Once this is applied, so is the last batch of the earlier keyspace of this term.
+            proposer.commit(vec![]).await?;
+        } else {
+            // `openraft` begins a term with an entry. Once that is applied, so are all earlier ones.
+            let mut applied = group.outcomes.term.subscribe();
+            let _ = applied.wait_for(|it| *it >= term).await;
+        }
         let policy = Policy {
             confirms_reads: true,
             slack: SLACK,
@@ -136,16 +142,17 @@ async fn lead(group: &Group, term: u64) -> bool {
         else {
             return Ok(false);
         };
+        let writer = keyspace.writer;
         shards.open(0, keyspace);
         shards.set_room(0, group.room());
-        group.is_serving.send_replace(true);
+        group.serving.send_replace(Some(Serving { term, writer }));
         serve(shards, 0, &mut proposer).await.map(|()| true)
     };
     let given_up = async {
-        wait_for_reason_to_hand_over(group).await;
-        group.is_serving.send_replace(false);
+        wait_for_reason(group).await;
+        group.serving.send_replace(None);
         if shards.with(0, Keyspace::close).is_some() {
-            sleep(HAND_OVER_TIMEOUT).await;
+            sleep(group.timing.hand_over()).await;
         }
     };
     tokio::select! {
@@ -156,76 +163,4 @@ async fn lead(group: &Group, term: u64) -> bool {
         () = given_up => true,
         _ = deposed => false,
     }
-}
-
-async fn wait_for_reason_to_hand_over(group: &Group) {
-    let (mut leaving, since) = (group.is_leaving.subscribe(), Instant::now());
-    while timeout(Duration::from_millis(250), leaving.wait_for(|it| *it))
-        .await
-        .is_err()
-    {
-        let is_unfit = group.is_low_on_disk() || group.log.busy_for() > STUCK_AFTER;
-        let is_better = |node| !group.links.low_on_disk.lock().contains(&node);
-        if is_unfit && since.elapsed() > SHORTEST_LEAD && successor(group).is_some_and(is_better) {
-            tracing::warn!("handing the leadership over, since the disk is full or stuck");
-            return;
-        }
-    }
-}
-
-/// The voter with room and the longest log, of those that have answered lately. `None` unless this node is the leader.
-fn successor(group: &Group) -> Option<u64> {
-    let metrics = group.metrics();
-    let (matched, heard) = (metrics.replication?, metrics.heartbeat?);
-    let silence = |node: &u64| {
-        heard
-            .get(node)
-            .copied()
-            .flatten()
-            .map_or(Duration::MAX, |it| it.elapsed())
-    };
-    let voters = metrics
-        .membership_config
-        .voter_ids()
-        .filter(|it| *it != group.node && silence(it) < HAND_OVER_TIMEOUT);
-    let low = group.links.low_on_disk.lock();
-    voters.max_by_key(|it| {
-        (
-            !low.contains(it),
-            matched.get(it).copied(),
-            std::cmp::Reverse(silence(it)),
-        )
-    })
-}
-
-async fn hand_over(group: &Group) {
-    let Some(successor) = successor(group) else {
-        return;
-    };
-    let mut leader = group.leader.subscribe();
-    let handed_over = async {
-        group.raft.trigger().transfer_leader(successor).await.ok()?;
-        leader
-            .wait_for(|it| it.as_ref().is_some_and(|it| it.node != group.node))
-            .await
-            .ok()
-            .map(drop)
-    };
-    if timeout(HAND_OVER_TIMEOUT, handed_over)
-        .await
-        .ok()
-        .flatten()
-        .is_none()
-    {
-        group.shards.stats.fail(
-            Task::HandOver,
-            "no node has taken the leadership over in time: the group will elect one",
-        );
-    }
-}
-
-/// Has the leader hand over to that node, or to the fittest one.
-pub(crate) async fn transfer(group: Arc<Group>, _to: Option<String>) -> Result<(), String> {
-    hand_over(&group).await;
-    Ok(())
 }

@@ -1,24 +1,33 @@
 //! A connection to another node, for one kind of calls.
 //!
-//! `openraft` gives up a heartbeat after 100 ms, and makes new clients for each election. A connection takes four round
-//! trips to open, so a task of its own keeps it. A call that was given up still runs to its end, and its answer is dropped.
+//! A connection takes three round trips to open, and `openraft` makes new clients for each election. So a task of its own keeps
+//! each one, and opens it as soon as the node is online. A call that was given up still runs to its end.
 
 use std::collections::{HashMap, HashSet};
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::type_config::alias::StoredMembershipOf;
 use parking_lot::Mutex;
+use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, oneshot};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::call::Call;
+use super::contacts::Contacts;
+use super::timing::within;
+use super::types::{Types, size};
 use super::wire::{Dialer, Purpose, Stream, receive_bytes, send};
 use crate::server::stats::{Stats, Task};
 
-/// Failures in a row are logged at this interval. All are counted.
+/// The failures of a node are logged at this interval. All are counted.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_INTERVAL: Duration = Duration::from_millis(20);
+/// The pause before a connection is opened without a call.
+const IDLE_INTERVAL: Duration = Duration::from_millis(200);
+/// An append may take that many times its usual limit, as long as the node is online.
+const PATIENCE: u32 = 8;
 
 /// Heartbeats and elections must not wait behind entries, which wait for the other node's disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -33,30 +42,143 @@ type Queued = (Call, oneshot::Sender<io::Result<Vec<u8>>>);
 
 /// The connections of this node. Their tasks end when it is dropped.
 pub(super) struct Links {
-    pub(super) dialer: Dialer,
-    stats: Arc<Stats>,
-    /// Read at each connection, since a member may move.
-    pub(super) addresses: Arc<Mutex<HashMap<u64, String>>>,
+    pub(super) shared: Arc<Shared>,
     /// The nodes whose disks were nearly full at their last heartbeat.
     pub(super) low_on_disk: Mutex<HashSet<u64>>,
-    /// The nodes whose last heartbeat or vote has failed. A follower has those of its leader.
-    pub(super) offline: Arc<Mutex<HashSet<u64>>>,
     /// When nodes have last failed to count their subscribers.
     pub(super) silent: Mutex<HashMap<u64, Instant>>,
     queues: Mutex<HashMap<(u64, Lane), mpsc::Sender<Queued>>>,
 }
 
+/// What the tasks of the links have too.
+pub(super) struct Shared {
+    node: u64,
+    pub(super) dialer: Dialer,
+    contacts: Arc<Contacts>,
+    stats: Arc<Stats>,
+    members: Mutex<HashMap<u64, Member>>,
+}
+
+#[derive(Default)]
+struct Member {
+    /// That of the log, and the one at which it was found instead. They are read at each connection.
+    address: String,
+    moved_to: Option<String>,
+    logged: Option<Instant>,
+}
+
+impl Shared {
+    fn address(&self, node: u64) -> String {
+        let members = self.members.lock();
+        let member = members
+            .get(&node)
+            .map(|it| it.moved_to.as_ref().unwrap_or(&it.address));
+        member.cloned().unwrap_or_default()
+    }
+
+    fn note_failure(&self, node: u64, error: &io::Error) {
+        let mut members = self.members.lock();
+        let is_due = |it: &&mut Member| it.logged.is_none_or(|it| it.elapsed() > LOG_INTERVAL);
+        let is_due = members
+            .get_mut(&node)
+            .filter(is_due)
+            .map(|it| it.logged = Some(Instant::now()));
+        drop(members);
+        match is_due {
+            Some(()) => self
+                .stats
+                .fail(Task::Peer, format_args!("a node can't be reached: {error}")),
+            None => _ = self.stats.failures(Task::Peer).add(1),
+        }
+    }
+}
+
 impl Links {
-    pub(super) fn new(dialer: Dialer, stats: Arc<Stats>) -> Self {
+    pub(super) fn new(
+        node: u64,
+        dialer: Dialer,
+        contacts: Arc<Contacts>,
+        stats: Arc<Stats>,
+    ) -> Self {
+        let members = Mutex::default();
         Self {
-            dialer,
-            stats,
-            addresses: Arc::default(),
+            shared: Arc::new(Shared {
+                node,
+                dialer,
+                contacts,
+                stats,
+                members,
+            }),
             low_on_disk: Mutex::default(),
-            offline: Arc::default(),
             silent: Mutex::default(),
             queues: Mutex::default(),
         }
+    }
+
+    pub(super) fn address(&self, node: u64) -> String {
+        self.shared.address(node)
+    }
+
+    pub(super) fn note_failure(&self, node: u64, error: &io::Error) {
+        self.shared.note_failure(node, error);
+    }
+
+    pub(super) fn set_address(&self, node: u64, address: &str) {
+        let mut members = self.shared.members.lock();
+        let member = members.entry(node).or_default();
+        if member.address != address {
+            (member.address, member.moved_to) = (address.to_owned(), None);
+        }
+    }
+
+    /// Also closes the connections to other nodes.
+    pub(super) fn set_members(&self, members: &StoredMembershipOf<Types>) {
+        members
+            .nodes()
+            .for_each(|(node, at)| self.set_address(*node, &at.addr));
+        let is_member = |node: &u64| members.get_node(node).is_some();
+        self.shared.members.lock().retain(|node, _| is_member(node));
+        self.low_on_disk.lock().retain(is_member);
+        self.queues.lock().retain(|(node, _), _| is_member(node));
+    }
+
+    pub(super) fn set_moved(&self, mut moved: HashMap<u64, String>) {
+        for (node, member) in &mut *self.shared.members.lock() {
+            member.moved_to = moved.remove(node).or(member.moved_to.take());
+        }
+    }
+
+    /// The other members that this node has no connection to.
+    pub(super) fn offline(&self) -> impl Iterator<Item = u64> {
+        let members: Vec<_> = self.shared.members.lock().keys().copied().collect();
+        let is_offline =
+            |node: &u64| *node != self.shared.node && !self.shared.contacts.is_online(*node);
+        members.into_iter().filter(is_offline)
+    }
+
+    /// Opens the connections that this node needs if it stands for election, and wins.
+    pub(super) fn prepare(&self, node: u64) {
+        for lane in [Lane::Entries, Lane::Heartbeats, Lane::Elections] {
+            self.queue(node, lane);
+        }
+    }
+
+    fn queue(&self, node: u64, lane: Lane) -> mpsc::Sender<Queued> {
+        let start = || {
+            let (queue, calls) = mpsc::channel(2);
+            let link = Link {
+                shared: Arc::clone(&self.shared),
+                node,
+                stream: None,
+            };
+            tokio::spawn(link.run(calls));
+            queue
+        };
+        self.queues
+            .lock()
+            .entry((node, lane))
+            .or_insert_with(start)
+            .clone()
     }
 
     /// Returns the bytes of the answer.
@@ -67,49 +189,33 @@ impl Links {
             Call::Vote(_) | Call::PreVote(_) | Call::Transfer(_) => Lane::Elections,
             Call::Subscribers(_) => Lane::Subscribers,
         };
-        let start = || {
-            let (queue, calls) = mpsc::channel(2);
-            let link = Link {
-                dialer: self.dialer.clone(),
-                stats: Arc::clone(&self.stats),
-                addresses: Arc::clone(&self.addresses),
-                offline: matches!(lane, Lane::Heartbeats | Lane::Elections)
-                    .then(|| Arc::clone(&self.offline)),
-                node,
-                stream: None,
-            };
-            tokio::spawn(link.run(calls));
-            queue
-        };
-        let queue = self
-            .queues
-            .lock()
-            .entry((node, lane))
-            .or_insert_with(start)
-            .clone();
         let (reply, answer) = oneshot::channel();
-        queue
-            .send((call, reply))
-            .await
-            .map_err(|_| io::ErrorKind::BrokenPipe)?;
+        let sent = self.queue(node, lane).send((call, reply)).await;
+        sent.map_err(|_| io::ErrorKind::BrokenPipe)?;
         answer.await.map_err(io::Error::other)?
     }
 }
 
 struct Link {
-    dialer: Dialer,
-    stats: Arc<Stats>,
-    addresses: Arc<Mutex<HashMap<u64, String>>>,
-    /// `None` if the calls wait for the other node's disk, and so fail while it is online.
-    offline: Option<Arc<Mutex<HashSet<u64>>>>,
+    shared: Arc<Shared>,
     node: u64,
     stream: Option<Stream>,
 }
 
 impl Link {
     async fn run(mut self, mut calls: mpsc::Receiver<Queued>) {
-        let mut logged: Option<Instant> = None;
-        while let Some((call, reply)) = calls.recv().await {
+        loop {
+            let next = tokio::select! {
+                biased;
+                next = calls.recv() => next,
+                () = self.wait_until_unconnected() => {
+                    self.stream = self.connect().await.ok();
+                    continue;
+                }
+            };
+            let Some((call, reply)) = next else {
+                return;
+            };
             if reply.is_closed() {
                 continue;
             }
@@ -123,47 +229,44 @@ impl Link {
             {
                 answer = self.exchange(&call).await;
             }
-            match (&self.offline, &answer) {
-                (Some(offline), Ok(_)) => _ = offline.lock().remove(&self.node),
-                (Some(offline), Err(_)) => _ = offline.lock().insert(self.node),
-                (None, _) => {}
-            }
-            match &answer {
-                Ok(_) => logged = None,
-                Err(_) if logged.is_some_and(|it| it.elapsed() < LOG_INTERVAL) => {
-                    _ = self.stats.failures(Task::Peer).add(1);
-                }
-                Err(error) => {
-                    logged = Some(Instant::now());
-                    self.stats
-                        .fail(Task::Peer, format_args!("a node can't be reached: {error}"));
-                }
-            }
+            let failure = answer
+                .as_ref()
+                .err()
+                .map(|it| self.shared.note_failure(self.node, it));
             let _ = reply.send(answer);
-            if logged.is_some() {
+            if failure.is_some() {
                 sleep(RETRY_INTERVAL).await;
             }
         }
     }
 
+    /// Returns when the node is online, and this link has no connection to it. Cancel safe.
+    async fn wait_until_unconnected(&mut self) {
+        let contacts = &self.shared.contacts;
+        if let Some(stream) = &mut self.stream {
+            // No byte comes without a call. A node that was offline may have lost the connection in silence.
+            tokio::select! {
+                _ = stream.read_u8() => {}
+                () = contacts.wait_until(self.node, false) => {}
+            }
+            self.stream = None;
+        }
+        sleep(IDLE_INTERVAL).await;
+        contacts.wait_until(self.node, true).await;
+    }
+
+    async fn connect(&self) -> io::Result<Stream> {
+        let (address, purpose) = (self.shared.address(self.node), Purpose::Raft(self.node));
+        Ok(self.shared.dialer.connect(&address, purpose).await?.0)
+    }
+
     /// After a timeout, the next call has a new connection: TCP may back off for much longer than a partition has lasted.
     async fn exchange(&mut self, call: &Call) -> io::Result<Vec<u8>> {
-        let address = self
-            .addresses
-            .lock()
-            .get(&self.node)
-            .cloned()
-            .unwrap_or_default();
         let mut stream = match self.stream.take() {
             Some(stream) => stream,
-            None => {
-                self.dialer
-                    .connect(&address, Purpose::Raft(self.node))
-                    .await?
-                    .0
-            }
+            None => self.connect().await?,
         };
-        let memory = &self.dialer.memory;
+        let memory = &self.shared.dialer.memory;
         if let Err(refusal) = memory.permit(call).await {
             self.stream = Some(stream);
             return Err(refusal);
@@ -175,12 +278,33 @@ impl Link {
             }
             receive_bytes(&mut stream).await
         };
-        let answer = timeout(call.timeout(), exchange)
-            .await
-            .unwrap_or_else(|elapsed| Err(elapsed.into()));
-        let answer =
-            answer.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))?;
+        let answer = within(Instant::now(), self.limit(call), exchange).await;
+        let answer = answer.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
+        let answer = answer.map_err(|error| {
+            io::Error::new(
+                error.kind(),
+                format!("{}: {error}", self.shared.address(self.node)),
+            )
+        })?;
         self.stream = Some(stream);
         Ok(answer)
+    }
+
+    /// The time limit of a call that begins now. Large entries on a slow link would be lost again and again with a fixed one.
+    fn limit(&self, call: &Call) -> impl FnMut() -> Duration {
+        let (timing, start) = (&self.shared.dialer.timing, Instant::now());
+        let mut online_for = Duration::ZERO;
+        move || match call {
+            Call::Heartbeat(..) | Call::PreVote(_) => timing.answer(),
+            Call::Transfer(_) => timing.hand_over(),
+            Call::Vote(_) | Call::Snapshot(..) | Call::Subscribers(_) => timing.commit(0),
+            Call::Append(request) => {
+                if self.shared.contacts.is_online(self.node) {
+                    online_for = start.elapsed();
+                }
+                let (least, size) = (timing.commit(0), request.entries.iter().map(size).sum());
+                least + online_for.min(PATIENCE * timing.commit(size).saturating_sub(least))
+            }
+        }
     }
 }

@@ -20,6 +20,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::{spawn_blocking, yield_now};
 
+use super::outcomes::Outcomes;
 use super::store::{READ_SIZE, Store};
 use super::types::{Batch, Types, from_snapshot, to_snapshot};
 use crate::server::keyspace::{Channels, Keyspace};
@@ -30,6 +31,7 @@ pub(super) struct Machine {
     store: Store,
     state: Arc<Mutex<State>>,
     channels: Arc<Channels>,
+    pub(super) outcomes: Arc<Outcomes>,
     /// The entries before this one were here at the start. Their messages are older than any subscription.
     first_new: u64,
     /// A rewrite has been applied, so the log before it can go.
@@ -69,6 +71,7 @@ impl Machine {
         Ok(Self {
             store,
             channels,
+            outcomes: Arc::new(Outcomes::new()),
             first_new,
             state: Arc::new(Mutex::new(state)),
             rewritten: Arc::default(),
@@ -174,8 +177,9 @@ impl RaftStateMachine<Types> for Machine {
     {
         let mut size = 0;
         while let Some((entry, responder)) = entries.try_next().await? {
-            {
-                let mut state = self.state.lock();
+            let term = entry.log_id.leader_id.term;
+            let batch = {
+                let (mut state, mut applied) = (self.state.lock(), Batch::default());
                 match entry.payload {
                     EntryPayload::Normal(Batch(batch)) if !batch.is_empty() => {
                         size += batch.len();
@@ -185,6 +189,7 @@ impl RaftStateMachine<Types> for Machine {
                         if entry.log_id.index >= self.first_new {
                             self.channels.deliver_batch(&batch);
                         }
+                        applied = Batch(batch);
                     }
                     EntryPayload::Membership(members) => {
                         state.applied.last_membership =
@@ -193,7 +198,9 @@ impl RaftStateMachine<Types> for Machine {
                     EntryPayload::Normal(_) | EntryPayload::Blank => {}
                 }
                 state.applied.last_log_id = Some(entry.log_id);
-            }
+                applied
+            };
+            self.outcomes.apply(term, &batch.0);
             if let Some(responder) = responder {
                 responder.send(());
             }
@@ -234,6 +241,8 @@ impl RaftStateMachine<Types> for Machine {
                 .log
                 .update(|state| state.base = from_snapshot(snapshot))
         };
+        let term = snapshot.last_log_id.map_or(0, |it| it.leader_id.term);
+        self.outcomes.skip_to(term);
         saved.await
     }
 

@@ -1,78 +1,23 @@
-//! Shows and changes the members of a group. A new node first catches up as a learner, and only then votes.
+//! Changes the members of a group. A new node first catches up as a learner, and only then votes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use openraft::{BasicNode, ChangeMembers, Instant as _, ServerState};
+use openraft::{BasicNode, ChangeMembers, Instant as _};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::node::{CONTACT_TIMEOUT, Group};
+use super::node::Group;
+use super::types::Batch;
 
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(120);
-/// A node that is being added has failed if it answers no heartbeat for this time.
-const SILENCE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Addresses of nodes. To have both is to replace one.
 #[derive(Debug)]
 pub(crate) struct Change {
     pub(crate) remove: Option<String>,
     pub(crate) add: Option<String>,
-}
-
-/// The state of the group as this node sees it, in the form of `INFO`.
-pub(crate) fn status(group: &Group) -> String {
-    let (metrics, leader) = (group.metrics(), group.leader.borrow().clone());
-    let members = &metrics.membership_config;
-    let role = match metrics.state {
-        _ if members.get_node(&group.node).is_none() => "outsider",
-        ServerState::Leader if leader.is_some() => "leader",
-        ServerState::Leader | ServerState::Candidate => "candidate",
-        ServerState::Follower => "follower",
-        ServerState::Learner | ServerState::Shutdown => "learner",
-    };
-    let mut text = format!(
-        "group:{}\r\nrole:{role}\r\nleader:{}\r\nterm:{}\r\nlast_entry:{}\r\napplied_entry:{}\r\n",
-        group.name,
-        leader.as_ref().map_or("", |it| &it.address),
-        metrics.current_term,
-        metrics.last_log_index.unwrap_or(0),
-        metrics.last_applied.map_or(0, |it| it.index),
-    );
-    let mut nodes: Vec<_> = members.nodes().collect();
-    nodes.sort_by_key(|(_, at)| &at.addr);
-    for (number, (node, at)) in nodes.into_iter().enumerate() {
-        let is_voter = members.voter_ids().any(|it| it == *node);
-        let _ = write!(
-            text,
-            "node{number}:address={},voter={}",
-            at.addr,
-            u8::from(is_voter)
-        );
-        if let (Some(matched), Some(heard)) = (&metrics.replication, &metrics.heartbeat) {
-            let next = |index: Option<u64>| index.map_or(0, |it| it + 1);
-            let lag = next(metrics.last_log_index).saturating_sub(next(
-                matched.get(node).copied().flatten().map(|it| it.index),
-            ));
-            let is_heard = heard
-                .get(node)
-                .copied()
-                .flatten()
-                .is_some_and(|it| it.elapsed() < CONTACT_TIMEOUT);
-            let _ = write!(
-                text,
-                ",online={},lag={lag}",
-                u8::from(is_heard || *node == group.node)
-            );
-        }
-        text.push_str("\r\n");
-    }
-    if let Some(obstacle) = group.obstacle() {
-        let _ = write!(text, "waiting:{obstacle}\r\n");
-    }
-    text
 }
 
 /// Runs on the leader. The change goes on if the future is dropped.
@@ -99,7 +44,7 @@ fn unfinished(cause: impl std::fmt::Display) -> String {
 }
 
 async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
-    let members = group.metrics().membership_config;
+    let members = group.members();
     let at = |address: &String| {
         members
             .nodes()
@@ -166,9 +111,10 @@ async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
     if let Some((node, at)) = added {
         // This also moves a member to its new address.
         apply(group, ChangeMembers::SetNodes([(node, at.clone())].into())).await?;
-        group.links.addresses.lock().insert(node, at.addr);
+        group.links.set_address(node, &at.addr);
         catch_up(group, node).await?;
     }
+    check_storage(group, &voters.keys().copied().collect()).await?;
     apply(
         group,
         ChangeMembers::ReplaceAllVoters(voters.into_keys().collect()),
@@ -186,8 +132,8 @@ async fn try_change(group: &Group, change: &Change) -> Result<(), String> {
     Ok(())
 }
 
-/// Returns when the node has got, within a second, all that the log had before. It then delays no commit as a voter.
-async fn catch_up(group: &Group, node: u64) -> Result<(), String> {
+/// Returns when the node has got, within a second or a few commits, all that the log had before. It then delays no commit as a voter.
+pub(super) async fn catch_up(group: &Group, node: u64) -> Result<(), String> {
     let mut heard = Instant::now();
     loop {
         let (target, start) = (group.metrics().last_log_index, Instant::now());
@@ -203,15 +149,15 @@ async fn catch_up(group: &Group, node: u64) -> Result<(), String> {
                 .get(&node)
                 .copied()
                 .flatten()
-                .is_some_and(|it| it.elapsed() < CONTACT_TIMEOUT)
+                .is_some_and(|it| it.elapsed() < group.timing.contact())
             {
                 heard = Instant::now();
-            } else if heard.elapsed() > SILENCE_TIMEOUT {
+            } else if heard.elapsed() > group.timing.commit(0) {
                 return Err(unfinished("the new node does not answer"));
             }
             sleep(Duration::from_millis(20)).await;
         }
-        if start.elapsed() < Duration::from_secs(1) {
+        if start.elapsed() < Duration::from_secs(1) + group.timing.of(2, 3) {
             return Ok(());
         }
     }
@@ -243,13 +189,42 @@ async fn check_majority(group: &Group, voters: &BTreeMap<u64, BasicNode>) -> Res
     Ok(())
 }
 
+/// Refuses voters of which no majority stores entries. A node with a full or stuck disk still answers.
+async fn check_storage(group: &Group, voters: &BTreeSet<u64>) -> Result<(), String> {
+    let is_majority = |voters: &BTreeSet<u64>, is_fit: &dyn Fn(&u64) -> bool| {
+        2 * voters.iter().filter(|it| is_fit(it)).count() > voters.len()
+    };
+    let mut low = group.links.low_on_disk.lock().clone();
+    low.extend(group.is_low_on_disk().then_some(group.node));
+    let has_room = |node: &u64| !low.contains(node);
+    // If most disks are nearly full already, a change is the way to larger ones.
+    let had_room = is_majority(&group.members().voter_ids().collect(), &has_room);
+    let stored = async {
+        let entry = group.raft.client_write(Batch::default()).await.ok()?.log_id;
+        loop {
+            let matched = group.metrics().replication?;
+            let has_stored = |node: &u64| matched.get(node).is_some_and(|it| *it >= Some(entry));
+            if is_majority(voters, &|node| {
+                has_stored(node) && (has_room(node) || !had_room)
+            }) {
+                return Some(());
+            }
+            sleep(Duration::from_millis(5)).await;
+        }
+    };
+    let cause = "no majority of the nodes would store changes afterwards: a disk is nearly full or stuck, or a node is \
+                 behind. Mend or REPLACE that node first";
+    let stored = timeout(group.timing.commit(0), stored).await;
+    stored.ok().flatten().ok_or_else(|| cause.to_owned())
+}
+
 /// Completes a change whose leader has failed half-way. Until then, the group needs a majority of the old members too.
 pub(super) async fn finish_changes(group: &Group) {
     loop {
         sleep(Duration::from_secs(1)).await;
         let is_joint = group.metrics().membership_config.get_joint_config().len() > 1;
         if is_joint
-            && *group.is_serving.borrow()
+            && group.serving.borrow().is_some()
             && let Ok(_changing) = group.changing.try_lock()
         {
             // The next round tries again.

@@ -45,7 +45,7 @@ const DISPLACED: &str = "another group of this name has a member at this address
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Greeting {
-    node: u64,
+    pub(super) node: u64,
     runs: Runs,
     /// Whether peers may remember the present run.
     reports: bool,

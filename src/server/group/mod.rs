@@ -10,7 +10,8 @@
 //! 2. A leader serves only after it has applied an entry of its own, and so all earlier ones.
 //! 3. Its batches are accepted only in the term in which it began to serve.
 //! 4. If it stops serving with effects that have not committed, it drops its table and reads the log again (`machine.rs`).
-//!    Their clients are disconnected: an error would say that nothing has happened.
+//!    Its own clients are disconnected then: an error would say that nothing has happened. Those of other nodes get their
+//!    outcomes from the log (`outcomes.rs`).
 //! 5. A node is named by a random number in its directory, and each connection names the node and the group that it is
 //!    for (`wire.rs`). So a wiped disk does not vote for what it has forgotten.
 //! 6. The nodes remember how far each other has come (`memory.rs`). One that was restored from an old copy has no vote
@@ -19,37 +20,50 @@
 //! None of this depends on a clock. `tests/model/clusters/leader.pml` fails if one of the first four is left out.
 
 mod call;
+mod contacts;
 mod doubt;
+mod elections;
 mod forward;
 mod founding;
+mod hand_over;
 mod inbound;
 mod leading;
 mod link;
 mod machine;
 mod members;
 mod memory;
+mod moves;
 mod network;
 mod node;
 mod options;
+mod outcomes;
+mod pings;
+mod pipes;
+mod resolver;
+mod sessions;
 mod start;
+mod status;
 mod store;
 mod subscribers;
 mod thread;
+mod timing;
 mod tls;
 mod types;
+mod upstream;
 mod vetting;
 mod wire;
 
-pub(super) use self::forward::{
-    FRAME_HEAD, Forwarder, Request, WAITED, Watching, write_frame_head,
-};
+pub(super) use self::forward::Forwarder;
 pub(super) use self::founding::found_alone;
+pub(super) use self::hand_over::transfer;
 pub(super) use self::inbound::accept;
-pub(super) use self::leading::transfer;
-pub(super) use self::members::{Change, change, status};
+pub(super) use self::members::{Change, change};
 pub(super) use self::node::Group;
 pub(super) use self::options::GroupConfig;
 pub use self::options::GroupOptions;
+pub(super) use self::sessions::{Opened, next_pipe};
 pub(super) use self::start::open;
+pub(super) use self::status::{gauges, status};
 pub(super) use self::subscribers::subscribers;
+pub(super) use self::upstream::{NEXT, Request, WAITED, Watching};
 pub(super) use self::wire::PREAMBLE;

@@ -1,6 +1,7 @@
 //! The calls that `openraft` makes to other nodes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
@@ -11,11 +12,18 @@ use openraft::raft::{
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use serde::de::DeserializeOwned;
+use tokio::time::Instant;
 
 use super::call::{Appended, Call};
 use super::link::Links;
-use super::types::{Types, from_snapshot};
+use super::store::READ_SIZE;
+use super::types::{Types, from_snapshot, size};
 use super::wire::{decode, decode_with_appendix};
+
+/// The bytes of entries in one append follow the link, so that one takes about this time. A broken connection then loses
+/// little, and heartbeats do not wait long behind it.
+const APPEND_TIME: Duration = Duration::from_millis(400);
+const SMALLEST_APPEND: usize = 16 << 10;
 
 pub(super) struct Network(pub(super) Arc<Links>);
 
@@ -23,17 +31,19 @@ pub(super) struct Peer {
     links: Arc<Links>,
     node: u64,
     sends_heartbeats: bool,
+    append_size: usize,
 }
 
 impl RaftNetworkFactory<Types> for Network {
     type Network = Peer;
 
     async fn new_client(&mut self, node: u64, at: &BasicNode) -> Peer {
-        self.0.addresses.lock().insert(node, at.addr.clone());
+        self.0.set_address(node, &at.addr);
         Peer {
             links: Arc::clone(&self.0),
             node,
             sends_heartbeats: false,
+            append_size: 4 * SMALLEST_APPEND,
         }
     }
 
@@ -53,17 +63,40 @@ impl Peer {
             .map_err(|error| Unreachable::new(&error))
     }
 
+    /// Keeps the first entries of the request, as many as the link carries in time. Returns their bytes.
+    fn cut(&self, request: &mut AppendEntriesRequest<Types>) -> usize {
+        let (mut count, mut sum) = (0, 0);
+        while let Some(entry) = request
+            .entries
+            .get(count)
+            .filter(|_| sum < self.append_size)
+        {
+            (count, sum) = (count + 1, sum + size(entry));
+        }
+        request.entries.truncate(count);
+        sum
+    }
+
+    fn adapt(&mut self, size: usize, time: Duration) {
+        let time = time.saturating_sub(self.links.shared.dialer.timing.of(1, 2));
+        if time > 2 * APPEND_TIME {
+            self.append_size = (self.append_size / 2).max(SMALLEST_APPEND);
+        } else if time < APPEND_TIME / 2 && size >= self.append_size {
+            self.append_size = (2 * self.append_size).min(READ_SIZE);
+        }
+    }
+
     async fn heartbeat(
         &self,
         request: AppendEntriesRequest<Types>,
     ) -> Result<Appended, Unreachable<Types>> {
-        let offline = self.links.offline.lock().clone();
+        let offline = self.links.offline().collect();
         let answer = self
             .links
             .call(self.node, Call::Heartbeat(request, offline));
         let answer = answer.await.and_then(|bytes| decode_with_appendix(&bytes));
         let ((answer, is_low), gossip) = answer.map_err(|error| Unreachable::new(&error))?;
-        let memory = &self.links.dialer.memory;
+        let memory = &self.links.shared.dialer.memory;
         memory.hear(&gossip.unwrap_or_default());
         // A heartbeat names the last entry that the node has acknowledged.
         if matches!(answer, Appended::Conflict) {
@@ -84,15 +117,19 @@ impl RaftNetworkV2<Types> for Peer {
 
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<Types>,
+        mut request: AppendEntriesRequest<Types>,
         _: RPCOption,
     ) -> Result<AppendResult<Types>, RPCError<Types>> {
-        let before = request.prev_log_id;
+        let (before, size) = (request.prev_log_id, self.cut(&mut request));
         let last = request.entries.last().map(|it| it.log_id).or(before);
         let answer = if self.sends_heartbeats {
             self.heartbeat(request).await?
         } else {
-            self.call(Call::Append(request)).await?
+            let (start, answer) = (Instant::now(), self.call(Call::Append(request)).await);
+            if answer.is_ok() {
+                self.adapt(size, start.elapsed());
+            }
+            answer?
         };
         Ok(match (answer, before) {
             (Appended::All, _) => Ok(last),

@@ -1,39 +1,61 @@
 //! What the tasks of a group's node share, and its view of the leader.
 
-use std::sync::Arc;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fmt, io};
 
+use bytes::BytesMut;
 use openraft::async_runtime::WatchReceiver;
 use openraft::raft::AppendEntriesRequest;
+use openraft::type_config::alias::StoredMembershipOf;
 use openraft::{Instant as _, Raft, RaftMetrics, ServerState};
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
-use tokio::sync::{Semaphore, watch};
+use tokio::sync::{Semaphore, mpsc, watch};
 use tokio::time::{Instant, timeout};
 use tokio_rustls::TlsAcceptor;
 
+use super::contacts::Contacts;
+use super::doubt::log_end;
 use super::link::Links;
 use super::machine::Machine;
 use super::memory::Memory;
-use super::types::Types;
+use super::outcomes::Outcomes;
+use super::pipes::{Pipe, Pipes};
+use super::store::Store;
+use super::timing::Timing;
+use super::types::{Types, position};
 use super::wire::Dialer;
 use crate::server::keyspace::{Room, Shards};
 use crate::server::log::Log;
 use crate::server::table::Usage;
 use crate::server::topology::{Member, Topology};
 
-/// A leader that has not been heard of for this time counts as none. So does this node without answers of a majority.
-pub(super) const CONTACT_TIMEOUT: Duration = Duration::from_secs(2);
-
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+const REMOVED: &str = "this node was removed from the group: stop it, and delete its directory";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Leader {
     pub(super) node: u64,
     pub(crate) term: u64,
     pub(crate) address: String,
+}
+
+impl Leader {
+    /// At whichever address.
+    pub(super) fn is(&self, other: &Self) -> bool {
+        (self.node, self.term) == (other.node, other.term)
+    }
+}
+
+/// The keyspace that is open on the leader.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Serving {
+    pub(super) term: u64,
+    pub(super) writer: u64,
 }
 
 pub(crate) struct Group {
@@ -49,20 +71,39 @@ pub(crate) struct Group {
     pub(super) memory: Arc<Memory>,
     pub(super) dialer: Dialer,
     pub(super) links: Arc<Links>,
+    pub(super) store: Store,
+    pub(super) timing: Arc<Timing>,
+    pub(super) contacts: Arc<Contacts>,
+    pub(super) outcomes: Arc<Outcomes>,
+    /// The pipes from this node to itself, and those from each other process.
+    pub(super) loopback: Arc<Pipes>,
+    pub(super) accepted: Mutex<HashMap<u64, Weak<Pipes>>>,
+    /// The pipes that they have opened, each with its purpose.
+    pub(super) opened: mpsc::UnboundedSender<(Pipe, BytesMut)>,
+    pub(super) incoming: tokio::sync::Mutex<mpsc::UnboundedReceiver<(Pipe, BytesMut)>>,
+    /// For the connections to a leader without pipes.
     pub(super) dials: Semaphore,
-    /// When the last of them has succeeded.
-    pub(super) last_dial: Mutex<tokio::time::Instant>,
     pub(super) acceptor: TlsAcceptor,
     /// `None` while this node is in contact with none.
     pub(crate) leader: watch::Sender<Option<Leader>>,
     /// The highest term of a leader that has called this node, and when it did so last.
     pub(super) heard: Mutex<Option<(u64, Instant)>>,
+    /// When this node has last granted a pre-vote.
+    pub(super) supported: Mutex<Option<Instant>>,
+    pub(super) may_stand: AtomicBool,
+    /// It has had no leader for longer than a command waits.
+    pub(super) is_isolated: AtomicBool,
     /// The number of entries that a leader has said are committed.
     pub(super) committed: AtomicU64,
     /// Whether this node has all entries but those of the last seconds.
     pub(super) is_up_to_date: AtomicBool,
-    /// Whether this node's keyspace is open.
-    pub(super) is_serving: watch::Sender<bool>,
+    pub(super) serving: watch::Sender<Option<Serving>>,
+    /// When the batch that is in flight was proposed.
+    pub(super) committing: Mutex<Option<Instant>>,
+    /// The keyspace refuses all commands, or all grants.
+    pub(super) is_refusing: AtomicBool,
+    /// The node to which an operator has asked this one to hand over.
+    pub(super) chosen: watch::Sender<Option<u64>>,
     pub(super) is_leaving: watch::Sender<bool>,
     /// Held during a change of the members.
     pub(super) changing: tokio::sync::Mutex<()>,
@@ -73,6 +114,27 @@ pub(crate) struct Group {
 impl Group {
     pub(super) fn metrics(&self) -> RaftMetrics<Types> {
         self.raft.metrics().borrow_watched().clone()
+    }
+
+    pub(super) fn members(&self) -> Arc<StoredMembershipOf<Types>> {
+        Arc::clone(&self.raft.metrics().borrow_watched().membership_config)
+    }
+
+    /// The leader sends a node no entry that removes it, so the node hears of that from the others.
+    pub(super) fn is_removed(&self) -> bool {
+        let members = self.members();
+        let own = log_end(members.log_id().map(position));
+        members.get_node(&self.node).is_some() && self.contacts.removal().is_some_and(|it| it > own)
+    }
+
+    /// `None` for a leader without pipes.
+    pub(super) fn pipes_to(&self, leader: &Leader) -> io::Result<Option<Arc<Pipes>>> {
+        if leader.node == self.node {
+            return Ok(Some(Arc::clone(&self.loopback)));
+        }
+        let contact = self.contacts.get(leader.node);
+        let offline = || io::Error::other(format!("this node can't connect to {}", leader.address));
+        Ok(contact.ok_or_else(offline)?.pipes)
     }
 
     pub(super) fn hear(&self, request: &AppendEntriesRequest<Types>) {
@@ -91,7 +153,7 @@ impl Group {
         if own.is_low() || low.is_empty() {
             return own;
         }
-        let voters: Vec<_> = self.metrics().membership_config.voter_ids().collect();
+        let voters: Vec<_> = self.members().voter_ids().collect();
         let fit = voters.iter().filter(|it| !low.contains(it)).count();
         if fit == voters.len() {
             own
@@ -106,7 +168,11 @@ impl Group {
     pub(super) async fn follow_room(&self) {
         let mut own = self.log.room.clone();
         while !matches!(timeout(POLL_INTERVAL, own.changed()).await, Ok(Err(_))) {
-            self.shards.set_room(0, self.room());
+            let room = self.room();
+            self.shards.set_room(0, room);
+            let is_quiet = self.shards.with(0, |it| !it.recovery_wait().is_zero());
+            let is_refusing = is_quiet == Some(true) || matches!(room, Room::None(_));
+            self.is_refusing.store(is_refusing, Ordering::Relaxed);
         }
     }
 
@@ -118,6 +184,7 @@ impl Group {
     pub(super) async fn follow_leader(&self) -> String {
         let mut changes = self.raft.server_metrics();
         let (mut elected, mut progress) = ((0, Instant::now()), Progress::default());
+        let mut led = Instant::now();
         loop {
             let has_stopped = matches!(timeout(POLL_INTERVAL, changes.changed()).await, Ok(Err(_)));
             let metrics = self.metrics();
@@ -130,7 +197,9 @@ impl Group {
                 elected = (metrics.current_term, Instant::now());
             }
             let applied = metrics.last_applied.map_or(0, |it| it.index + 1);
-            let is_up_to_date = progress.update(applied, self.committed.load(Ordering::Relaxed));
+            let reached = progress.update(applied, self.committed.load(Ordering::Relaxed));
+            let is_up_to_date = reached
+                .is_some_and(|it| it.elapsed() < self.timing.contact() + self.timing.of(0, 3));
             self.is_up_to_date.store(is_up_to_date, Ordering::Relaxed);
             let members = &metrics.membership_config;
             let silence = match metrics.state {
@@ -145,7 +214,7 @@ impl Group {
             };
             let leader = metrics
                 .current_leader
-                .filter(|_| silence.is_some_and(|it| it < CONTACT_TIMEOUT));
+                .filter(|_| silence.is_some_and(|it| it < self.timing.contact()));
             let leader = leader.and_then(|node| {
                 Some(Leader {
                     node,
@@ -153,6 +222,15 @@ impl Group {
                     address: members.get_node(&node)?.addr.clone(),
                 })
             });
+            if leader.is_some() {
+                led = Instant::now();
+            }
+            let is_isolated = led.elapsed() > self.timing.leader();
+            self.is_isolated.store(is_isolated, Ordering::Relaxed);
+            if is_isolated {
+                // They would wait in vain for messages, which their clients can have at another node.
+                self.shards.channels.close_all();
+            }
             if *self.leader.borrow() != leader {
                 let address = leader.as_ref().map_or("not known", |it| &it.address);
                 tracing::info!(term = metrics.current_term, "the leader is {address}");
@@ -161,10 +239,25 @@ impl Group {
         }
     }
 
+    /// Whether this node is the leader, and a command would succeed.
+    pub(super) fn is_ready_leader(&self) -> bool {
+        let limit = self.timing.contact() + self.timing.of(0, 3);
+        self.serving.borrow().is_some()
+            && !self.is_refusing.load(Ordering::Relaxed)
+            && self.committing.lock().is_none_or(|it| it.elapsed() < limit)
+    }
+
     /// Why clients should not be sent here. A node that lacks entries can't stand in for another that restarts.
     pub(crate) fn outage(&self) -> Option<String> {
         let leader = self.leader.borrow().as_ref().map(|it| it.node);
-        if leader.is_none_or(|it| it == self.node && !*self.is_serving.borrow()) {
+        let is_ready = leader.is_some_and(|node| match self.contacts.get(node) {
+            _ if node == self.node => self.is_ready_leader(),
+            Some(contact) => contact
+                .report
+                .map_or(contact.pipes.is_none(), |it| it.is_ready),
+            None => false,
+        });
+        if !is_ready || self.is_removed() || *self.is_leaving.borrow() {
             return Some(self.unavailable(None));
         }
         let is_behind = leader != Some(self.node) && !self.is_up_to_date.load(Ordering::Relaxed)
@@ -172,10 +265,22 @@ impl Group {
         is_behind.then(|| "LOADING this node is catching up".to_owned())
     }
 
+    /// The error for a new subscriber, if this node gets no messages.
+    pub(crate) fn isolation(&self) -> Option<String> {
+        self.is_isolated
+            .load(Ordering::Relaxed)
+            .then(|| self.unavailable(None))
+    }
+
     /// Why this node has no part in a group.
     pub(super) fn obstacle(&self) -> Option<String> {
-        let doubt = self.memory.obstacle().map(str::to_owned);
-        doubt.or_else(|| self.unfounded.lock().clone())
+        let obstacle = self
+            .memory
+            .obstacle()
+            .or(self.is_removed().then_some(REMOVED));
+        obstacle
+            .map(str::to_owned)
+            .or_else(|| self.unfounded.lock().clone())
     }
 
     /// The error for a client that has reached no leader, with the failure of its last try.
@@ -207,7 +312,7 @@ impl Group {
             is_replica: Some(*node) != leader,
             is_offline: *node != self.node
                 && Some(*node) != leader
-                && self.links.offline.lock().contains(node),
+                && !self.contacts.is_online(*node),
         });
         Topology {
             members: members.collect(),
@@ -216,55 +321,12 @@ impl Group {
     }
 
     pub(crate) fn voters(&self) -> usize {
-        self.metrics().membership_config.voter_ids().count()
+        self.members().voter_ids().count()
     }
 
     /// The number, the memory and the databases of the locks that this node has as a follower.
     pub(crate) fn held(&self) -> (usize, usize, Vec<Usage>) {
         self.machine.held()
-    }
-
-    /// The name, help and value of each gauge.
-    pub(crate) fn gauges(&self) -> [(&'static str, &'static str, u64); 5] {
-        let (metrics, leader) = (
-            self.metrics(),
-            self.leader.borrow().as_ref().map(|it| it.node),
-        );
-        let next = |id: Option<u64>| id.map_or(0, |index| index + 1);
-        let slowest = match &metrics.replication {
-            Some(followers) => followers
-                .values()
-                .map(|it| next(it.map(|it| it.index)))
-                .min(),
-            None => None,
-        };
-        let last =
-            next(metrics.last_log_index).max(next(metrics.cluster_committed.map(|it| it.index)));
-        let lag =
-            last.saturating_sub(slowest.unwrap_or(next(metrics.last_applied.map(|it| it.index))));
-        [
-            (
-                "tenure_leader",
-                "1 if this node is the leader.",
-                (leader == Some(self.node)).into(),
-            ),
-            (
-                "tenure_has_leader",
-                "1 if this node is in contact with a leader.",
-                leader.is_some().into(),
-            ),
-            (
-                "tenure_term",
-                "The term, which each election raises.",
-                metrics.current_term,
-            ),
-            ("tenure_voters", "Nodes that vote.", self.voters() as u64),
-            (
-                "tenure_lag_entries",
-                "Entries that this node has yet to apply; on the leader, that the slowest node lacks.",
-                lag,
-            ),
-        ]
     }
 }
 
@@ -278,7 +340,8 @@ struct Progress {
 }
 
 impl Progress {
-    fn update(&mut self, applied: u64, committed: u64) -> bool {
+    /// Returns `reached`.
+    fn update(&mut self, applied: u64, committed: u64) -> Option<Instant> {
         let present = (committed > 0).then(|| (committed, Instant::now()));
         for target in [self.target.take(), present].into_iter().flatten() {
             if applied < target.0 {
@@ -288,7 +351,6 @@ impl Progress {
             self.reached = Some(target.1);
         }
         self.reached
-            .is_some_and(|it| it.elapsed() < CONTACT_TIMEOUT)
     }
 }
 

@@ -5,21 +5,27 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::{Raft, SnapshotPolicy};
-use tokio::sync::{oneshot, watch};
-use tokio::task::spawn_blocking;
+use tokio::sync::{mpsc, oneshot, watch};
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::timeout;
 
+use super::contacts::Contacts;
+use super::elections::stand_when_due;
 use super::founding::found_or_wait;
 use super::leading::lead_when_elected;
 use super::link::Links;
 use super::machine::Machine;
 use super::members::finish_changes;
 use super::memory::Memory;
+use super::moves::follow_moves;
 use super::network::Network;
 use super::node::Group;
 use super::options::GroupConfig;
+use super::pings::keep_in_touch;
+use super::resolver::Resolver;
 use super::store::Store;
 use super::thread::RaftThread;
+use super::timing::Timing;
 use super::tls;
 use super::vetting::vet;
 use super::wire::{Dialer, Settings};
@@ -31,7 +37,7 @@ use crate::server::log::{Content, Entry, GroupState, Log, Members, Position, Wri
 use crate::server::recovery;
 use crate::server::standalone::close_log;
 
-/// After an election, all forwarded clients connect anew. Their handshakes must leave the leader time for commands.
+/// A leader without pipes takes a connection for each client. Their handshakes must leave the leader time for commands.
 const CONCURRENT_DIALS: usize = 8;
 
 const PURGE_INTERVAL: Duration = Duration::from_millis(20);
@@ -41,13 +47,14 @@ const SAMPLE_SECRET: &str = "16 or more random characters";
 const PUBLIC_SECRET: &str =
     "the secret is the manual's sample, which is public: `openssl rand -hex 16` makes one";
 
-/// A follower stands for election after 0.9 to 1.2 s without its leader: the longer timeout, and then one between the two.
-fn raft_config(name: &str) -> openraft::Config {
+/// A follower supports no candidate for the longest election timeout after a heartbeat. That ends before any node stands.
+fn raft_config(name: &str, timing: &Timing) -> openraft::Config {
+    let heartbeat = timing.heartbeat().as_millis() as u64;
     openraft::Config {
         cluster_name: name.to_owned(),
-        heartbeat_interval: 100,
-        election_timeout_min: 300,
-        election_timeout_max: 600,
+        heartbeat_interval: heartbeat,
+        election_timeout_min: 8 * heartbeat - 1,
+        election_timeout_max: 8 * heartbeat,
         install_snapshot_timeout: 10_000,
         max_payload_entries: 4096,
         snapshot_policy: SnapshotPolicy::Never,
@@ -57,7 +64,7 @@ fn raft_config(name: &str) -> openraft::Config {
         backoff: Some("20ms 40ms ...320ms".to_owned()),
         // A leader may have sent entries that its own disk has lost. In the same term, it would use their numbers again.
         enable_leader_restore: Some(false),
-        // Until the node has greeted the others.
+        // `elections.rs` has the timer.
         enable_elect: false,
         // The leader refills a follower that was restored from an old copy. That has no vote meanwhile.
         allow_log_reversion: Some(true),
@@ -106,18 +113,29 @@ pub(crate) async fn open(
         spawn_blocking(move || Arc::new(Memory::open(node, store, runs, stats)))
     };
     let memory = memory.await.map_err(ServerError::task)?;
+    let timing = Arc::new(Timing::new(options.timeouts, Arc::clone(&log)));
     let dialer = Dialer {
         tls: keys.1,
         settings: Settings::of(config),
+        is_password_optional: config.credentials.are_optional,
         memory: Arc::clone(&memory),
+        timing: Arc::clone(&timing),
+        resolver: Resolver::default(),
+        process: random(),
     };
-    let links = Arc::new(Links::new(dialer.clone(), Arc::clone(&shards.stats)));
+    let (contacts, (opened, incoming)) = (Arc::<Contacts>::default(), mpsc::unbounded_channel());
+    let links = Arc::new(Links::new(
+        node,
+        dialer.clone(),
+        Arc::clone(&contacts),
+        Arc::clone(&shards.stats),
+    ));
     let network = Network(Arc::clone(&links));
     let raft = Raft::new(
         node,
-        Arc::new(raft_config(&options.name)),
+        Arc::new(raft_config(&options.name, &timing)),
         network,
-        store,
+        store.clone(),
         machine.clone(),
     );
     let raft = thread.runtime.spawn(raft).await;
@@ -127,6 +145,7 @@ pub(crate) async fn open(
         peers: options.peers,
         raft: raft.map_err(ServerError::task)?.map_err(io::Error::other)?,
         raft_runtime: thread.runtime.clone(),
+        outcomes: Arc::clone(&machine.outcomes),
         machine,
         log,
         shards,
@@ -134,13 +153,25 @@ pub(crate) async fn open(
         dialer,
         links,
         dials: tokio::sync::Semaphore::new(CONCURRENT_DIALS),
-        last_dial: tokio::time::Instant::now().into(),
+        store,
+        timing,
+        contacts,
+        loopback: Arc::default(),
+        accepted: parking_lot::Mutex::default(),
+        opened,
+        incoming: incoming.into(),
         acceptor: keys.0,
         leader: watch::Sender::default(),
         heard: parking_lot::Mutex::default(),
         committed: 0.into(),
         is_up_to_date: false.into(),
-        is_serving: watch::Sender::default(),
+        supported: parking_lot::Mutex::default(),
+        may_stand: false.into(),
+        is_isolated: false.into(),
+        serving: watch::Sender::default(),
+        committing: parking_lot::Mutex::default(),
+        is_refusing: false.into(),
+        chosen: watch::Sender::default(),
         is_leaving: watch::Sender::default(),
         changing: tokio::sync::Mutex::default(),
         unfounded: parking_lot::Mutex::default(),
@@ -212,12 +243,21 @@ async fn run(
     lifecycle: Lifecycle,
 ) -> Result<(), ServerError> {
     let Lifecycle { leave, left, stop } = lifecycle;
+    let (mut background, mut watcher) = (JoinSet::new(), JoinSet::new());
+    background.spawn_on(keep_in_touch(Arc::clone(&group)), &thread.runtime);
+    background.spawn_on(stand_when_due(Arc::clone(&group)), &thread.runtime);
+    let watched = Arc::clone(&group);
+    watcher.spawn_on(
+        async move { watched.follow_leader().await },
+        &thread.runtime,
+    );
     let failure = tokio::select! {
         led = lead_until_stopped(&group, left, stop) => led.err().map(|error| error.to_string()),
-        failure = group.follow_leader() => Some(failure),
+        Some(failure) = watcher.join_next() => Some(failure.unwrap_or_else(|error| error.to_string())),
         () = group.follow_room() => None,
         () = maintain(&group, leave) => None,
     };
+    drop((background, watcher));
     let keyspace = group.shards.take(0);
     // The log goes first: Raft may be waiting for a full disk.
     let closed = close_log(Arc::clone(&group.log), keyspace).await;
@@ -268,6 +308,7 @@ async fn maintain(group: &Group, leave: oneshot::Receiver<()>) {
         vet(group),
         group.memory.keep_stored(),
         finish_changes(group),
+        follow_moves(group),
         compact,
         leave
     );

@@ -15,7 +15,7 @@ use super::types::{Types, from_stored, from_vote, log_id, position, to_stored, t
 use crate::server::log::{Entry, Log, Position, Write};
 
 const CACHE_SIZE: usize = 8 << 20;
-/// The bytes of entries in one request to a follower. Its heartbeats must not wait long behind them.
+/// The bytes of entries in one request to a follower, at most.
 pub(super) const READ_SIZE: usize = 1 << 20;
 
 #[derive(Clone, Debug)]
@@ -30,6 +30,7 @@ struct Cache {
     entries: VecDeque<Entry>,
     size: usize,
     last: Option<Position>,
+    is_saving_vote: bool,
 }
 
 impl Cache {
@@ -55,6 +56,10 @@ impl Store {
     /// The position of the last entry, which may not be synced yet.
     pub(super) fn last(&self) -> Option<Position> {
         self.cache.lock().last
+    }
+
+    pub(super) fn is_saving_vote(&self) -> bool {
+        self.cache.lock().is_saving_vote
     }
 
     /// The first entries of the range, up to about `size` bytes.
@@ -137,8 +142,16 @@ impl RaftLogStorage<Types> for Store {
     }
 
     async fn save_vote(&mut self, vote: &VoteOf<Types>) -> io::Result<()> {
-        let vote = to_vote(vote);
-        self.log.update(|state| state.vote = Some(vote)).await
+        let (vote, before) = (to_vote(vote), self.log.state().vote);
+        let saved = self.log.update(|state| state.vote = Some(vote));
+        // That the candidate has won binds this node to nothing more, and is synced before the winner's entries.
+        if before.is_some_and(|it| (it.term, it.node) == (vote.term, vote.node)) {
+            return Ok(());
+        }
+        self.cache.lock().is_saving_vote = true;
+        let saved = saved.await;
+        self.cache.lock().is_saving_vote = false;
+        saved
     }
 
     async fn append<I>(&mut self, entries: I, callback: IOFlushed<Types>) -> io::Result<()>

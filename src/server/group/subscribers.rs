@@ -9,7 +9,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, timeout};
 
 use super::call::Call;
-use super::node::{CONTACT_TIMEOUT, Group};
+use super::node::Group;
 use super::wire::decode;
 use crate::server::keyspace::{Counts, Query};
 
@@ -18,7 +18,7 @@ const SILENCE: Duration = Duration::from_secs(5);
 
 /// A node that does not answer counts as one without subscribers.
 pub(crate) async fn subscribers(group: &Group, query: Query) -> Vec<(Vec<u8>, usize)> {
-    let members = group.metrics().membership_config;
+    let members = group.members();
     let may_skip = matches!(query, Query::Receivers(..));
     let is_silent = |node: &u64| {
         group
@@ -28,15 +28,11 @@ pub(crate) async fn subscribers(group: &Group, query: Query) -> Vec<(Vec<u8>, us
             .get(node)
             .is_some_and(|it| it.elapsed() < SILENCE)
     };
-    let nodes = members.nodes().map(|(node, at)| {
-        // Only leaders and candidates have learnt the addresses.
-        group.links.addresses.lock().insert(*node, at.addr.clone());
-        *node
-    });
+    let nodes = members.nodes().map(|(node, _)| *node);
     let others = nodes.filter(|it| *it != group.node && !(may_skip && is_silent(it)));
     let answers = others.map(async |node| {
         let answer = timeout(
-            CONTACT_TIMEOUT,
+            group.timing.contact(),
             group.links.call(node, Call::Subscribers(query.clone())),
         )
         .await;

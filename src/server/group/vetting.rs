@@ -1,16 +1,16 @@
 //! Asks the other nodes what they remember of this one, and decides whether it stands for election.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::doubt::log_end;
-use super::node::{CONTACT_TIMEOUT, Group};
+use super::node::Group;
+use super::timing::within;
 use super::types::stored_members;
 
-/// After a start, the node takes no part in Raft until all members have answered or failed, but for this time at most.
-const GREETING_TIMEOUT: Duration = Duration::from_secs(1);
 const ASK_INTERVAL: Duration = Duration::from_millis(100);
 const REVIEW_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -23,7 +23,7 @@ pub(super) async fn vet(group: &Group) {
 }
 
 fn note_members(group: &Group) {
-    let (at, members) = stored_members(&group.metrics().membership_config);
+    let (at, members) = stored_members(&group.members());
     group.memory.set_members(log_end(at), members);
 }
 
@@ -35,9 +35,10 @@ async fn ask(group: &Group) {
 async fn keep_asking(group: &Group) {
     if group.memory.is_only_voter() {
         // An old copy may be from before the group has grown. Then the other nodes call within an election.
-        sleep(CONTACT_TIMEOUT).await;
+        sleep(group.timing.contact()).await;
     }
-    let _ = timeout(GREETING_TIMEOUT, ask(group)).await;
+    // The node takes no part in Raft until all members have answered or failed, but for this time at most.
+    within(Instant::now(), || group.timing.answer(), ask(group)).await;
     group.memory.has_greeted.send_replace(true);
     loop {
         sleep(ASK_INTERVAL).await;
@@ -50,7 +51,7 @@ async fn keep_reviewing(group: &Group) {
     loop {
         note_members(group);
         let stands = group.memory.review() && !*leaving.borrow_and_update();
-        group.raft.runtime_config().elect(stands);
+        group.may_stand.store(stands, Ordering::Relaxed);
         let _ = timeout(REVIEW_INTERVAL, leaving.changed()).await;
     }
 }

@@ -4,7 +4,7 @@
 //! answer is a [`Description`] or the reason for a refusal.
 //!
 //! A message may end with an *appendix*, which earlier versions neither send nor read. That of a `Hello` and of its answer is
-//! a [`Greeting`]. That of a heartbeat and of its answer is what the node [remembers](Memory::gossip).
+//! an [`Introduction`]. That of a heartbeat and of its answer is what the node [remembers](Memory::gossip).
 
 use std::io;
 use std::net::IpAddr;
@@ -16,17 +16,17 @@ use serde::{Deserialize, Serialize};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
-use tokio::time::timeout;
+use tokio::time::Instant;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tokio_rustls::{TlsConnector, client};
 
 use super::memory::{Greeting, Memory};
+use super::resolver::Resolver;
+use super::timing::{Timing, within};
 use crate::server::config::Config;
 
 /// A byte with which no request of a client begins, and the version of this protocol.
 pub(crate) const PREAMBLE: [u8; 2] = [0xf7, 2];
-/// For a connection with its handshakes.
-pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
 pub(super) type Stream = client::TlsStream<TcpStream>;
 
@@ -49,11 +49,12 @@ impl Settings {
         }
     }
 
-    pub(super) fn check(&self, other: &Self) -> Result<(), String> {
+    /// With `may_differ`, one of the nodes has optional passwords.
+    pub(super) fn check(&self, other: &Self, may_differ: bool) -> Result<(), String> {
         let differences = [
             (
-                self.has_passwords != other.has_passwords,
-                "whether they require passwords",
+                self.has_passwords != other.has_passwords && !may_differ,
+                "whether they require passwords (password-optional is the step between)",
             ),
             (self.token_suffix != other.token_suffix, "token-suffix"),
             (self.databases != other.databases, "databases"),
@@ -72,9 +73,9 @@ impl Settings {
 pub(super) enum Purpose {
     /// Only for the answer.
     Describe,
-    /// [Calls](super::call::Call) for that node.
+    /// [Calls](super::call::Call) for that node, or the pipes that the introduction asks for.
     Raft(u64),
-    /// The commands of one client, for that node as the leader.
+    /// The commands of one client, for that node as the leader. Only if one of the two has no pipes.
     Forward(u64),
 }
 
@@ -83,6 +84,15 @@ pub(super) struct Hello {
     pub(super) purpose: Purpose,
     pub(super) founder: Option<u64>,
     pub(super) settings: Settings,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Introduction {
+    pub(super) greeting: Greeting,
+    pub(super) version: String,
+    pub(super) is_password_optional: bool,
+    /// Asks for a connection of pipes, with a random number of the caller's process.
+    pub(super) pipes_of: Option<u64>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -120,6 +130,10 @@ pub(super) async fn receive_bytes(stream: &mut (impl AsyncRead + Unpin)) -> io::
     Ok(bytes)
 }
 
+pub(super) fn encode(message: &impl Serialize) -> Vec<u8> {
+    postcard::to_allocvec(message).expect("every message has a known length")
+}
+
 pub(super) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     postcard::from_bytes(bytes).map_err(malformed)
 }
@@ -141,10 +155,24 @@ fn malformed(error: postcard::Error) -> io::Error {
 pub(super) struct Dialer {
     pub(super) tls: TlsConnector,
     pub(super) settings: Settings,
+    pub(super) is_password_optional: bool,
     pub(super) memory: Arc<Memory>,
+    pub(super) timing: Arc<Timing>,
+    pub(super) resolver: Resolver,
+    /// Tells this process from one with a copy of its directory.
+    pub(super) process: u64,
 }
 
 impl Dialer {
+    pub(super) fn introduction(&self, pipes_of: Option<u64>) -> Introduction {
+        Introduction {
+            greeting: self.memory.greeting(),
+            version: env!("CARGO_PKG_VERSION").to_owned(),
+            is_password_optional: self.is_password_optional,
+            pipes_of,
+        }
+    }
+
     pub(super) async fn describe(&self, address: &str) -> io::Result<Description> {
         Ok(self.connect(address, Purpose::Describe).await?.1)
     }
@@ -155,17 +183,30 @@ impl Dialer {
         address: &str,
         purpose: Purpose,
     ) -> io::Result<(Stream, Description)> {
+        let (stream, peer, _) = self.connect_in_time(address, purpose, None).await?;
+        Ok((stream, peer))
+    }
+
+    /// Also returns the node's version. If it tells none, it has no pipes, and the connection takes calls.
+    pub(super) async fn connect_pipes(
+        &self,
+        address: &str,
+        node: u64,
+    ) -> io::Result<(Stream, Option<String>)> {
+        let connected = self.connect_in_time(address, Purpose::Raft(node), Some(self.process));
+        connected
+            .await
+            .map(|(stream, _, version)| (stream, version))
+    }
+
+    async fn connect_in_time(
+        &self,
+        address: &str,
+        purpose: Purpose,
+        pipes_of: Option<u64>,
+    ) -> io::Result<(Stream, Description, Option<String>)> {
         let connect = async {
-            let mut stream = TcpStream::connect(address).await?;
-            stream.set_nodelay(true)?;
-            let keepalive = TcpKeepalive::new()
-                .with_time(Duration::from_secs(10))
-                .with_interval(Duration::from_secs(2));
-            SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
-            stream.write_all(&PREAMBLE).await?;
-            // The key is checked, and no name. The name only finds the ticket that resumes a session.
-            let stream = self.tls.connect(ticket_name(address), stream);
-            let mut stream = stream.await.map_err(explain)?;
+            let mut stream = self.open(address).await?;
             let hello = Hello {
                 purpose,
                 founder: self.memory.founder(),
@@ -174,18 +215,33 @@ impl Dialer {
             if let Purpose::Forward(_) = purpose {
                 send(&mut stream, &hello).await?;
             } else {
-                send(&mut stream, &(hello, self.memory.greeting())).await?;
+                send(&mut stream, &(hello, self.introduction(pipes_of))).await?;
             }
-            let (answer, greeting): (Result<Description, String>, Option<Greeting>) =
+            let (answer, introduction): (Result<Description, String>, Option<Introduction>) =
                 receive(&mut stream).await.map_err(explain)?;
             let peer = answer.map_err(io::Error::other)?;
+            let (greeting, version) = introduction.map(|it| (it.greeting, it.version)).unzip();
             self.memory.meet(peer.founder, greeting).await?;
-            Ok::<_, io::Error>((stream, peer))
+            Ok::<_, io::Error>((stream, peer, version))
         };
-        let connected = timeout(CONNECT_TIMEOUT, Box::pin(connect))
-            .await
-            .unwrap_or_else(|elapsed| Err(elapsed.into()));
+        let connected = within(Instant::now(), || self.timing.connect(), Box::pin(connect)).await;
+        let connected = connected.unwrap_or_else(|| Err(io::ErrorKind::TimedOut.into()));
         connected.map_err(|error| io::Error::new(error.kind(), format!("{address}: {error}")))
+    }
+
+    async fn open(&self, address: &str) -> io::Result<Stream> {
+        let (addresses, start) = (self.resolver.resolve(address).await?, Instant::now());
+        let mut stream = TcpStream::connect(&addresses[..]).await?;
+        self.timing.note_handshake(start.elapsed());
+        stream.set_nodelay(true)?;
+        let keepalive = TcpKeepalive::new()
+            .with_time(Duration::from_secs(10))
+            .with_interval(Duration::from_secs(2));
+        SockRef::from(&stream).set_tcp_keepalive(&keepalive)?;
+        stream.write_all(&PREAMBLE).await?;
+        // The key is checked, and no name. The name only finds the ticket that resumes a session.
+        let stream = self.tls.connect(ticket_name(address), stream);
+        stream.await.map_err(explain)
     }
 }
 

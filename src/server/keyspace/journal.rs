@@ -38,6 +38,8 @@ pub(super) struct Journal {
     /// The last batch with effects that commands can have seen.
     changed: u64,
     committed: u64,
+    /// It rises with each change.
+    pub(super) changes: u64,
     /// The open batch has to be written, even if it has no effects.
     must_write: bool,
     must_confirm: bool,
@@ -68,6 +70,7 @@ impl Journal {
             open: 1,
             changed: 0,
             committed: 0,
+            changes: 0,
             must_write: false,
             must_confirm: false,
             rewrite: copied.is_some().then(Cursor::default),
@@ -79,7 +82,7 @@ impl Journal {
 
     /// The open batch, for a change that replies have to wait for.
     pub(super) fn change(&mut self) -> &mut BatchWriter {
-        self.changed = self.open;
+        (self.changed, self.changes) = (self.open, self.changes + 1);
         self.write_soon();
         &mut self.batch
     }

@@ -15,7 +15,8 @@ use super::waiters::{QueueKey, Waiters};
 use super::watch::Watches;
 use crate::server::stats::Stats;
 use crate::server::table::{
-    BLOCKED, Db, Entry, Header, Kind, MAX_TOKEN, Message, NEVER, Record, SCRIPTS, Table, millis_up,
+    BLOCKED, Db, Entry, Header, Kind, MAX_TOKEN, Message, NEVER, Receipt, Record, SCRIPTS, Table,
+    millis_up,
 };
 
 /// While locks with a TTL are out, the time is committed this often, in milliseconds. Else a server that restarts again
@@ -497,6 +498,17 @@ impl Keyspace {
         if let Some(journal) = &mut self.journal {
             journal.change().publish(message);
         }
+    }
+
+    pub(crate) fn log_receipt(&mut self, receipt: &Receipt<'_>) {
+        if let Some(journal) = &mut self.journal {
+            journal.change().receipt(receipt);
+        }
+    }
+
+    /// It rises with each effect that is logged.
+    pub(crate) fn changes(&self) -> u64 {
+        self.journal.as_ref().map_or(0, |it| it.changes)
     }
 
     /// Tells the watches and the waiters of a name about a change.

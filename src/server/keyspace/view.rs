@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::error::{LockError, WrongType};
 use super::state::Keyspace;
-use super::waiters::{Grant, QueueKey, Served, Wait, Want};
+use super::waiters::{Grant, QueueKey, Recipient, Served, Wait, Want};
 use super::watch::Watch;
 use crate::server::table::{BLOCKED, Cursor, Db, EXPIRY_TOKEN, Entry, Kind, NEVER, Record};
 
@@ -91,10 +91,16 @@ impl Keyspace {
                     .admit_to(db, name, name.len() + value.len(), 1)
                     .map(|()| Grant::Token(self.insert(db, name, &value, kind, deadline))),
             };
-            waiter.answer(|| Served {
-                outcome: outcome.clone(),
-                ticket: self.ticket(),
-            });
+            for recipient in waiter.recipients() {
+                if let Some(receipts) = outcome.as_ref().ok().and_then(|it| recipient.receipts(it))
+                {
+                    self.log_receipt(&receipts.receipt());
+                }
+                let _ = recipient.served.send(Served {
+                    outcome: outcome.clone(),
+                    ticket: self.ticket(),
+                });
+            }
         }
     }
 
@@ -402,7 +408,11 @@ impl<'s> View<'s> {
     /// Queues the client for these names.
     pub(crate) fn wait(&mut self, names: &[&[u8]], want: &Want, ttl: Duration) -> Wait {
         let (sender, served) = oneshot::channel();
-        let (keyspace, sender) = (&mut *self.keyspace, Arc::new(Mutex::new(Some(sender))));
+        let recipient = Recipient {
+            served: sender,
+            remote: None,
+        };
+        let (keyspace, sender) = (&mut *self.keyspace, Arc::new(Mutex::new(Some(recipient))));
         if keyspace.waiters.is_empty() {
             // From now on, expiry has to be prompt.
             keyspace.timer.notify_one();
@@ -415,6 +425,7 @@ impl<'s> View<'s> {
             served,
             places: places.collect(),
             writer: keyspace.writer,
+            sender: Arc::downgrade(&sender),
         }
     }
 

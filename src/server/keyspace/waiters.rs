@@ -5,14 +5,16 @@
 //! never taken back when its client turns out to be gone.
 
 use std::collections::{BTreeMap, HashMap};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::error::LockError;
+use super::receipts::Receipts;
 use super::ticket::Ticket;
+use crate::server::resp::Replies;
 use crate::server::table::{Db, Kind};
 
 /// What a client waits for.
@@ -41,6 +43,16 @@ pub(crate) enum Grant {
     Item { list: Vec<u8>, item: Vec<u8> },
 }
 
+impl Grant {
+    pub(crate) fn write(&self, replies: &mut Replies) {
+        match self {
+            Self::Item { list, item } => replies.bulks([list, item].iter()),
+            Self::Moved(item) => replies.bulk(item),
+            Self::Token(token) => replies.number(token.cast_signed()),
+        }
+    }
+}
+
 /// The end of a wait, for the client.
 #[derive(Debug)]
 pub(crate) struct Served {
@@ -55,13 +67,45 @@ pub(crate) struct Wait {
     /// The keyspace, and the places in its queues.
     pub(super) writer: u64,
     pub(super) places: Vec<(QueueKey, u64)>,
+    pub(super) sender: Weak<Mutex<Option<Recipient>>>,
+}
+
+impl Wait {
+    /// For a client of another node, with the state of its connection: the grant commits with a receipt. Call it before the
+    /// command ends.
+    pub(crate) fn log_grant(&self, receipts: &Receipts, db: u32, is_resp3: bool) {
+        if let Some(sender) = self.sender.upgrade()
+            && let Some(recipient) = &mut *sender.lock()
+        {
+            recipient.remote = Some(Box::new((receipts.clone(), db, is_resp3)));
+        }
+    }
+}
+
+/// The queue's side of a wait.
+#[derive(Debug)]
+pub(super) struct Recipient {
+    pub(super) served: oneshot::Sender<Served>,
+    pub(super) remote: Option<Box<(Receipts, u32, bool)>>,
+}
+
+impl Recipient {
+    fn is_waiting(&self) -> bool {
+        !self.served.is_closed() && self.remote.as_ref().is_none_or(|it| it.0.is_open())
+    }
+
+    /// Those of a client of another node, with the reply for that grant.
+    pub(super) fn receipts(&self, grant: &Grant) -> Option<Receipts> {
+        let (receipts, db, is_resp3) = self.remote.as_deref()?;
+        Some(receipts.with(*db, *is_resp3, |replies| grant.write(replies)))
+    }
 }
 
 /// The database, the name, and whether the queue is that for items.
 pub(super) type QueueKey = (Db, Vec<u8>, bool);
 
 /// A client that waits for several names has the same sender in each queue.
-pub(super) type Sender = Arc<Mutex<Option<oneshot::Sender<Served>>>>;
+pub(super) type Sender = Arc<Mutex<Option<Recipient>>>;
 
 #[derive(Debug)]
 pub(super) struct Waiter {
@@ -74,14 +118,12 @@ impl Waiter {
     /// Drops the clients that are gone or served. False if none is left.
     fn has_clients(&mut self) -> bool {
         self.senders
-            .retain(|it| it.lock().as_ref().is_some_and(|it| !it.is_closed()));
+            .retain(|it| it.lock().as_ref().is_some_and(Recipient::is_waiting));
         !self.senders.is_empty()
     }
 
-    pub(super) fn answer(self, mut served: impl FnMut() -> Served) {
-        for sender in self.senders.iter().filter_map(|it| it.lock().take()) {
-            let _ = sender.send(served());
-        }
+    pub(super) fn recipients(self) -> impl Iterator<Item = Recipient> {
+        self.senders.into_iter().filter_map(|it| it.lock().take())
     }
 }
 

@@ -34,6 +34,8 @@ struct Shared {
     synced: Mutex<Synced>,
     /// When the present write began.
     busy_since: Mutex<Option<Instant>>,
+    /// The times of the last commits.
+    times: Mutex<[Duration; 4]>,
 }
 
 /// The open log. The directory is in use until it is closed or dropped.
@@ -154,6 +156,17 @@ impl Log {
             .map_or(Duration::ZERO, |since| since.elapsed())
     }
 
+    /// How long a write takes: the longest of the last few.
+    pub(crate) fn write_time(&self) -> Duration {
+        self.shared
+            .times
+            .lock()
+            .iter()
+            .copied()
+            .max()
+            .unwrap_or_default()
+    }
+
     /// Finishes the queued writes, and frees the directory. Blocks. The error is the one that has ended the thread.
     pub(crate) fn close(&self) -> io::Result<()> {
         self.gauges.is_closing.store(true, Ordering::Relaxed);
@@ -229,6 +242,9 @@ impl Writer {
         self.while_busy(|disk| disk.commit(writes))?;
         *self.shared.synced.lock() = self.disk.database.synced();
         self.stats.sync_time.record(start.elapsed(), 1);
+        let mut times = self.shared.times.lock();
+        times.rotate_right(1);
+        times[0] = start.elapsed();
         Ok(())
     }
 

@@ -19,7 +19,7 @@ use super::unix::Socket;
 use crate::server::clients::Origin;
 use crate::server::config::Config;
 use crate::server::error::{ErrorKind, ServerError};
-use crate::server::group::{self, PREAMBLE};
+use crate::server::group::{self, Opened, PREAMBLE};
 use crate::server::node::Node;
 use crate::server::refusals::Limit;
 use crate::server::stats::{Stats, Task};
@@ -97,6 +97,8 @@ enum Accepted {
     Tcp(TcpStream, SocketAddr),
     #[cfg(unix)]
     Unix(tokio::net::UnixStream),
+    /// It takes no descriptor, and the other node has counted its client.
+    Pipe(Opened),
 }
 
 impl Listeners {
@@ -135,6 +137,7 @@ impl Listeners {
         loop {
             let accepted = tokio::select! {
                 accepted = self.next() => accepted,
+                Some(pipe) = async { group::next_pipe(node.router.group()?).await } => Ok(Accepted::Pipe(pipe)),
                 Some(_) = connections.join_next() => continue,
             };
             let (node, shutdown) = (Arc::clone(node), shutdown.clone());
@@ -176,6 +179,7 @@ impl Listeners {
                     }
                     None => refuse(&SockRef::from(&stream), &node),
                 },
+                Ok(Accepted::Pipe(pipe)) => _ = connections.spawn(serve_pipe(pipe, node, shutdown)),
                 Err(error) => {
                     // Most likely there are no file descriptors, until some clients disconnect.
                     node.stats
@@ -199,6 +203,17 @@ impl Listeners {
             };
         }
         tcp.await
+    }
+}
+
+async fn serve_pipe(pipe: Opened, node: Arc<Node>, mut shutdown: Shutdown) {
+    let accepted = tokio::select! {
+        accepted = async { pipe.accept(node.router.group()?).await } => accepted,
+        _ = shutdown.wait_for(|it| *it) => None,
+    };
+    if let Some((pipe, remote, receipts)) = accepted {
+        let receipts = Some(Box::new(receipts));
+        serve(pipe, &node, shutdown, Origin::Peer { remote, receipts }).await;
     }
 }
 
@@ -235,7 +250,14 @@ async fn serve_tcp(
                 _ = shutdown.wait_for(|it| *it) => None,
             };
             if let Some((stream, _admission)) = forwarded {
-                Box::pin(serve(stream, &node, shutdown, Origin::Peer)).await;
+                let (remote, receipts) = ("another node".into(), None);
+                Box::pin(serve(
+                    stream,
+                    &node,
+                    shutdown,
+                    Origin::Peer { remote, receipts },
+                ))
+                .await;
             }
             return;
         } else if is_spare {

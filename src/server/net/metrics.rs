@@ -11,6 +11,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use super::connection::Shutdown;
+use crate::server::group;
 use crate::server::node::Node;
 use crate::server::refusals::Limit;
 use crate::server::stats::{Histogram, Task};
@@ -115,11 +116,13 @@ fn text(node: &Node) -> String {
         ("tenure_fsync_seconds", "The time that a write to the data directory takes, with its sync.", &stats.sync_time),
     ];
     let mut text = String::new();
-    let gauges = gauges.into_iter().chain(node.router.group().into_iter().flat_map(|it| it.gauges()));
+    let gauges = gauges.into_iter().chain(node.router.group().into_iter().flat_map(|it| group::gauges(it)));
     for ((name, help, value), kind) in gauges.map(|it| (it, "gauge")).chain(counters.map(|it| (it, "counter"))) {
         describe(&mut text, name, kind, help);
         let _ = writeln!(text, "{name} {value}");
     }
+    describe(&mut text, "tenure_build_info", "gauge", "Always 1. The label has the version.");
+    let _ = writeln!(text, "tenure_build_info{{version=\"{}\"}} 1", env!("CARGO_PKG_VERSION"));
     describe(&mut text, "tenure_failures_total", "counter", "Failures in the background. The log has their causes.");
     for (task, label) in Task::ALL {
         let _ = writeln!(text, "tenure_failures_total{{task=\"{label}\"}} {}", stats.failures(task).get());

@@ -5,6 +5,7 @@ mod input;
 mod listeners;
 mod metrics;
 mod output;
+mod remote;
 mod session;
 mod tls;
 #[cfg(unix)]

@@ -15,13 +15,15 @@ use tokio::time::{Sleep, sleep, sleep_until};
 
 use super::input::{CROWDED_OUT, Input};
 use super::output::Output;
+use super::remote::Remote;
 use crate::server::clients::{Origin, Profile};
 use crate::server::command::{Client, Forward, Next, Task, Waiting, dispatch, forward};
-use crate::server::group::{FRAME_HEAD, Forwarder, WAITED, write_frame_head};
-use crate::server::keyspace::{Grant, LockError, Served, Tickets};
+use crate::server::frames::{FRAME_HEAD, write_frame_head};
+use crate::server::group::Forwarder;
+use crate::server::keyspace::{LockError, Served, Tickets};
 use crate::server::node::{CLOSED, Node};
 use crate::server::refusals::Limit;
-use crate::server::resp::{Malformed, Parsed, Replies, integer, unquote};
+use crate::server::resp::{Malformed, Parsed, Replies, unquote};
 
 /// The requests, and their bytes, that a client may have on their way to the leader.
 const MAX_FORWARDED: (usize, usize) = (256, 1 << 20);
@@ -50,10 +52,7 @@ struct Forwarded {
 pub(super) struct Session<'n> {
     node: &'n Arc<Node>,
     client: Client,
-    /// The client is another node of the group, and gets its replies in frames.
-    is_peer: bool,
-    /// The time for which its next command has waited elsewhere.
-    waited: Duration,
+    remote: Option<Box<Remote>>,
     pub(super) input: Input<'n>,
     pub(super) output: Output<'n>,
     blocked: Option<Blocked>,
@@ -72,7 +71,13 @@ pub(super) struct Session<'n> {
 
 impl<'n> Session<'n> {
     pub(super) fn new(node: &'n Arc<Node>, origin: Origin) -> Self {
-        let is_peer = matches!(origin, Origin::Peer);
+        let remote = match &origin {
+            Origin::Peer { receipts, .. } => {
+                Some(Box::new(Remote::new(receipts.as_deref().cloned())))
+            }
+            Origin::Client { .. } => None,
+        };
+        let is_peer = remote.is_some();
         let profile = Arc::new(Profile::new(node.stats.connections.add(1) + 1, origin));
         if !is_peer {
             node.clients.add(&profile);
@@ -82,8 +87,7 @@ impl<'n> Session<'n> {
         Self {
             node,
             client,
-            is_peer,
-            waited: Duration::ZERO,
+            remote,
             input: Input::new(node),
             output: Output::new(node),
             blocked: None,
@@ -106,7 +110,7 @@ impl<'n> Session<'n> {
 
     /// Whether the idle timeout applies.
     pub(super) fn may_time_out(&self) -> bool {
-        self.is_idle() && !self.is_peer && self.client.subscriptions.is_empty()
+        self.is_idle() && self.remote.is_none() && self.client.subscriptions.is_empty()
     }
 
     fn is_waiting(&self) -> bool {
@@ -135,10 +139,7 @@ impl<'n> Session<'n> {
 
     /// Counts and logs a refusal, with the client's address.
     pub(super) fn report(&self, limit: Limit, why: impl Display) {
-        let from = match &self.client.profile.origin {
-            Origin::Peer => "another node",
-            Origin::Client { remote, .. } => remote,
-        };
+        let from = self.client.profile.addresses()[0];
         self.node
             .stats
             .refusals
@@ -303,14 +304,19 @@ impl<'n> Session<'n> {
 
     /// True if the command has a reply that waits for nothing.
     fn run(&mut self, words: &[&[u8]], since: Instant) -> bool {
-        if let (true, [word, millis]) = (self.is_peer, words)
-            && *word == WAITED.as_bytes()
+        if self
+            .remote
+            .as_mut()
+            .is_some_and(|it| it.take_line(words, &mut self.client))
         {
-            self.waited = Duration::from_millis(integer(millis).unwrap_or(0).unsigned_abs());
             return false;
         }
         self.client.is_forwarding = !self.forwarded.is_empty();
         let access = self.node.shards.access();
+        if self.remote.as_mut().is_some_and(|it| !it.begin(&access)) {
+            self.refuse_remote();
+            return false;
+        }
         // Those that were published before this command come before its reply.
         self.write_messages();
         let at = self.begin_reply();
@@ -321,9 +327,13 @@ impl<'n> Session<'n> {
             words,
             &mut self.output.replies,
         );
+        let has_reply = self.end_reply(at);
+        if let Some(remote) = &mut self.remote {
+            remote.end(&access, &next, self.client.db, self.output.replies.is_resp3);
+        }
         let (tickets, is_congested) = access.finish();
         self.awaits_commit = is_congested;
-        let is_unheld = self.end_reply(at) && !self.output.hold(at, tickets, since);
+        let is_unheld = has_reply && !self.output.hold(at, tickets, since);
         self.proceed(next);
         is_unheld
     }
@@ -338,12 +348,13 @@ impl<'n> Session<'n> {
             }
             Next::Wait(waiting) => {
                 self.node.stats.waiting.add(1);
+                let waited = self.remote.as_ref().map_or(Duration::ZERO, |it| it.waited);
                 let timer = waiting
                     .timeout
-                    .map(|timeout| Box::pin(sleep(timeout.saturating_sub(self.waited))));
+                    .map(|timeout| Box::pin(sleep(timeout.saturating_sub(waited))));
                 self.blocked = Some(Blocked::Wait(waiting, timer));
             }
-            Next::Await(task) => self.blocked = Some(Blocked::Task(task)),
+            Next::Await(task) | Next::Publish(task, _) => self.blocked = Some(Blocked::Task(task)),
             Next::Forward(forward) => self.forward(*forward),
             Next::Retry => self.awaits_answers = true,
             Next::Pause => self.pause = Some(Box::pin(sleep(RETRY_INTERVAL))),
@@ -357,11 +368,8 @@ impl<'n> Session<'n> {
             is_transaction,
         }: Forward,
     ) {
-        let Some(group) = self.node.router.group().filter(|_| !self.is_peer) else {
-            // The empty frame.
-            self.output.replies.bytes.extend([0; FRAME_HEAD]);
-            self.is_closing = true;
-            return;
+        let Some(group) = self.node.router.group().filter(|_| self.remote.is_none()) else {
+            return self.refuse_remote();
         };
         self.forwarded.push_back(Forwarded {
             size: request.bytes.len(),
@@ -370,14 +378,22 @@ impl<'n> Session<'n> {
             since: Instant::now(),
         });
         self.forwarder
-            .get_or_insert_with(|| Forwarder::new(Arc::clone(group)))
+            .get_or_insert_with(|| {
+                Forwarder::new(Arc::clone(group), self.client.profile.addresses()[0])
+            })
             .send(request);
+    }
+
+    /// Ends the session of another node's client with the empty frame.
+    fn refuse_remote(&mut self) {
+        self.output.replies.bytes.extend([0; FRAME_HEAD]);
+        self.is_closing = true;
     }
 
     /// Returns where the reply begins.
     fn begin_reply(&mut self) -> usize {
         let at = self.output.end();
-        if self.is_peer {
+        if self.remote.is_some() {
             self.output.replies.bytes.extend([0; FRAME_HEAD]);
         }
         at
@@ -386,9 +402,9 @@ impl<'n> Session<'n> {
     /// False if nothing was written.
     fn end_reply(&mut self, at: usize) -> bool {
         let replies = &mut self.output.replies;
-        if self.is_peer && replies.bytes.len() == at + FRAME_HEAD {
+        if self.remote.is_some() && replies.bytes.len() == at + FRAME_HEAD {
             replies.bytes.truncate(at);
-        } else if self.is_peer {
+        } else if let Some(remote) = &mut self.remote {
             if u32::try_from(replies.bytes.len() - at).is_err() {
                 replies.bytes.truncate(at + FRAME_HEAD);
                 let error = "OOM the reply is too large to forward: ask the leader";
@@ -396,6 +412,7 @@ impl<'n> Session<'n> {
                 replies.error(error);
             }
             write_frame_head(&mut replies.bytes[at..], self.client.db, replies.is_resp3);
+            remote.note_reply(&replies.bytes[at..]);
         }
         replies.bytes.len() > at
     }
@@ -497,9 +514,7 @@ impl<'n> Session<'n> {
         self.reply(
             served.ticket.into_iter().collect(),
             |replies| match served.outcome {
-                Ok(Grant::Item { list, item }) => replies.bulks([list, item].iter()),
-                Ok(Grant::Moved(item)) => replies.bulk(&item),
-                Ok(Grant::Token(token)) => replies.number(token.cast_signed()),
+                Ok(grant) => grant.write(replies),
                 Err(LockError::Held) if waiting.is_for_item => replies.nil_array(),
                 Err(LockError::Held) => replies.nil(),
                 Err(error) => replies.error(error.reply()),

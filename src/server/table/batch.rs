@@ -12,10 +12,12 @@
 //! | 3 | clear a database | none |
 //! | 4 | delete all records of a name | name |
 //! | 5 | publish; the database is 1 for a shard channel, else 0 | length of the channel (4), channel, message |
+//! | 5 | a receipt; the database is 2 | all bits set (4), session (8), first frame (8), end of the frames (8), frames |
 //!
-//! Numbers are little-endian. Whatever stores a batch adds the checksum.
+//! A receipt has the form of a damaged message, which versions without receipts skip. Numbers are little-endian. Whatever stores a batch adds the checksum.
 
 use std::fmt;
+use std::ops::Range;
 
 use super::record::Record;
 
@@ -28,6 +30,7 @@ const REMOVE: u8 = 2;
 const CLEAR: u8 = 3;
 const DELETE: u8 = 4;
 const PUBLISH: u8 = 5;
+const RECEIPT: (u64, [u8; 4]) = (2, [u8::MAX; 4]);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Header {
@@ -66,24 +69,64 @@ pub(crate) struct Message {
 impl Message {
     /// The messages of a batch, as far as it can be read.
     pub(crate) fn all_of(batch: &[u8]) -> impl Iterator<Item = Self> {
-        let mut effects = batch.get(HEADER..).unwrap_or_default();
-        let effects = std::iter::from_fn(move || frame(&mut effects).ok());
-        effects
-            .filter(|it| it.0 == PUBLISH)
-            .filter_map(|(_, db, mut body)| {
-                let length = u32::from_le_bytes(take(&mut body).ok()?) as usize;
-                let (channel, text) = body.split_at_checked(length)?;
-                Some(Self {
-                    is_sharded: db == 1,
-                    channel: channel.to_vec(),
-                    text: text.to_vec(),
-                })
+        published(batch).filter_map(|(db, mut body)| {
+            let length = u32::from_le_bytes(take(&mut body).ok()?) as usize;
+            let (channel, text) = body.split_at_checked(length)?;
+            Some(Self {
+                is_sharded: db == 1,
+                channel: channel.to_vec(),
+                text: text.to_vec(),
             })
+        })
     }
 
     pub(crate) fn size(&self) -> usize {
         size_of::<Self>() + self.channel.len() + self.text.len()
     }
+}
+
+/// Replies to a client of another node of a group. They commit with the effects of their commands.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Receipt<'b> {
+    pub(crate) session: u64,
+    /// Those of its frames, among all of the session.
+    pub(crate) numbers: Range<u64>,
+    pub(crate) frames: &'b [u8],
+}
+
+impl<'b> Receipt<'b> {
+    /// It says that no command of the session runs any more.
+    pub(crate) fn last(session: u64) -> Self {
+        Self {
+            session,
+            numbers: u64::MAX..u64::MAX,
+            frames: &[],
+        }
+    }
+
+    pub(crate) fn is_last(&self) -> bool {
+        self.numbers.start == u64::MAX
+    }
+
+    /// The receipts of a batch, as far as it can be read.
+    pub(crate) fn all_of(batch: &'b [u8]) -> impl Iterator<Item = Self> {
+        published(batch).filter_map(|(db, mut body)| {
+            ((db, take(&mut body).ok()?) == RECEIPT).then_some(())?;
+            let mut number = || take(&mut body).ok().map(u64::from_le_bytes);
+            Some(Self {
+                session: number()?,
+                numbers: number()?..number()?,
+                frames: body,
+            })
+        })
+    }
+}
+
+/// The database and the body of each effect that changes no table.
+fn published(batch: &[u8]) -> impl Iterator<Item = (u64, &[u8])> {
+    let mut effects = batch.get(HEADER..).unwrap_or_default();
+    let effects = std::iter::from_fn(move || frame(&mut effects).ok());
+    effects.filter_map(|(tag, db, body)| (tag == PUBLISH).then_some((db, body)))
 }
 
 /// The bytes are no batch that this version can read.
@@ -200,6 +243,13 @@ impl BatchWriter {
             message.is_sharded.into(),
             &[&length, &message.channel, &message.text],
         );
+    }
+
+    pub(crate) fn receipt(&mut self, receipt: &Receipt<'_>) {
+        let numbers = [receipt.session, receipt.numbers.start, receipt.numbers.end];
+        let numbers = numbers.map(u64::to_le_bytes);
+        let parts = [&RECEIPT.1, numbers.as_flattened(), receipt.frames];
+        self.effect(PUBLISH, RECEIPT.0, &parts);
     }
 
     /// Drops the effects that were added since it had that [size](Self::size).

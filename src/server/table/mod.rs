@@ -22,7 +22,7 @@ mod entry;
 mod locks;
 mod record;
 
-pub(super) use self::batch::{BatchWriter, Header, Message};
+pub(super) use self::batch::{BatchWriter, Header, Message, Receipt};
 pub(super) use self::copied::Copied;
 pub(super) use self::entry::Entry;
 pub(super) use self::locks::{BLOCKED, Cursor, Database, Db, SCRIPTS, STRIPES, Table, Usage};

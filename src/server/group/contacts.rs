@@ -1,0 +1,109 @@
+//! What this node knows of the others by its lasting connections. A node is *online* while it has one.
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::watch;
+
+use super::doubt::LogEnd;
+use super::pipes::Pipes;
+use super::timing::Delays;
+
+/// A node's answer to a ping.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub(super) struct Report {
+    /// The time that a write to its disk takes.
+    pub(super) sync: Duration,
+    /// It is the leader, and a command would succeed there.
+    pub(super) is_ready: bool,
+    /// The members that it can't connect to.
+    pub(super) offline: BTreeSet<u64>,
+    /// The entry of its committed members, if they lack the node that has asked.
+    pub(super) removal: Option<LogEnd>,
+}
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Contact {
+    /// A node of peer protocol 2 without appendices tells no version, has no pipes, and sends no report.
+    pub(super) version: Option<String>,
+    pub(super) pipes: Option<Arc<Pipes>>,
+    pub(super) report: Option<Report>,
+    /// The last ones. Their median leaves out a pause of either node.
+    round_trips: Vec<Duration>,
+}
+
+impl Contact {
+    fn delays(&self) -> Option<Delays> {
+        let mut sorted = self.round_trips.clone();
+        sorted.sort();
+        Some(Delays {
+            round_trip: *sorted.get(sorted.len().checked_sub(1)? / 2)?,
+            sync: self.report.as_ref().map_or(Duration::ZERO, |it| it.sync),
+        })
+    }
+}
+
+/// Its receivers are told when a node comes or goes.
+#[derive(Debug, Default)]
+pub(super) struct Contacts(watch::Sender<HashMap<u64, Contact>>);
+
+impl Contacts {
+    pub(super) fn add(&self, node: u64, version: Option<String>, pipes: Option<Arc<Pipes>>) {
+        let contact = Contact {
+            version,
+            pipes,
+            ..Contact::default()
+        };
+        self.0.send_modify(|it| _ = it.insert(node, contact));
+    }
+
+    pub(super) fn remove(&self, node: u64) {
+        self.0.send_modify(|it| _ = it.remove(&node));
+    }
+
+    pub(super) fn note_answer(&self, node: u64, round_trip: Duration, report: Option<Report>) {
+        self.0.send_if_modified(|contacts| {
+            if let Some(contact) = contacts.get_mut(&node) {
+                contact.report = report;
+                contact.round_trips.insert(0, round_trip);
+                contact.round_trips.truncate(5);
+            }
+            false
+        });
+    }
+
+    pub(super) fn get(&self, node: u64) -> Option<Contact> {
+        self.0.borrow().get(&node).cloned()
+    }
+
+    pub(super) fn is_online(&self, node: u64) -> bool {
+        self.0.borrow().contains_key(&node)
+    }
+
+    pub(super) async fn wait_until(&self, node: u64, is_online: bool) {
+        let _ = self
+            .0
+            .subscribe()
+            .wait_for(|it| it.contains_key(&node) == is_online)
+            .await;
+    }
+
+    /// The longest of the nodes that are online, if any has answered.
+    pub(super) fn delays(&self) -> Option<Delays> {
+        let contacts = self.0.borrow();
+        let delays = contacts.values().filter_map(Contact::delays);
+        delays.reduce(|one, other| Delays {
+            round_trip: one.round_trip.max(other.round_trip),
+            sync: one.sync.max(other.sync),
+        })
+    }
+
+    /// The latest entry that has removed this node, by the word of the others.
+    pub(super) fn removal(&self) -> Option<LogEnd> {
+        let contacts = self.0.borrow();
+        let reports = contacts.values().filter_map(|it| it.report.as_ref());
+        reports.filter_map(|it| it.removal).max()
+    }
+}

@@ -1,0 +1,133 @@
+//! Decides when this node stands for election. The timer of `openraft` is fixed: on a slow disk or link it would begin the
+//! next election before the votes of the last one have come.
+//!
+//! A follower stands after the [silence](Timing::election) of its leader. The nodes do so one after the other, in the order of
+//! their numbers, since a split vote costs several syncs. Each try begins with a pre-vote, which changes no term. Timing is no
+//! part of Raft's safety.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use openraft::{Instant as _, RaftMetrics, ServerState};
+use tokio::time::{Instant, sleep};
+
+use super::node::Group;
+use super::timing::Timing;
+use super::types::Types;
+use crate::server::keyspace::random;
+use crate::server::log::Vote;
+
+/// Each election without a winner doubles the time for the next one, that many times at most.
+const MAX_DOUBLINGS: u32 = 3;
+
+struct Timer {
+    /// The last sign of a leader, or the start.
+    heard: Instant,
+    /// The last vote for a candidate, and when it was synced.
+    vote: Option<(u64, u64)>,
+    voted: Option<Instant>,
+    /// The elections that this node has voted in since it has heard a leader.
+    elections: u32,
+    /// The last try, and the first pre-vote that was granted to another node after it.
+    tried: Option<Instant>,
+    supported: Option<Instant>,
+    /// From 0 to 1, and new for each try.
+    jitter: f64,
+}
+
+/// Never returns.
+pub(super) async fn stand_when_due(group: Arc<Group>) {
+    let timing = &group.timing;
+    let mut timer = Timer {
+        heard: Instant::now(),
+        vote: group.log.state().vote.map(candidacy),
+        voted: None,
+        elections: 0,
+        tried: None,
+        supported: None,
+        jitter: jitter(),
+    };
+    loop {
+        let (metrics, may_stand) = (group.metrics(), group.may_stand.load(Ordering::Relaxed));
+        let is_leader = metrics.state == ServerState::Leader;
+        // A leader whose hand-over has failed sends no heartbeats. Only the timer of `openraft` ends that state.
+        let is_stuck = metrics
+            .last_quorum_acked
+            .is_some_and(|it| it.elapsed() > timing.hand_over());
+        group
+            .raft
+            .runtime_config()
+            .elect(may_stand && is_leader && is_stuck);
+        timer.observe(&group, is_leader);
+        let rest = timer
+            .due(&group, &metrics)
+            .saturating_duration_since(Instant::now());
+        if may_stand && !is_leader && rest.is_zero() && !group.is_removed() {
+            let _ = group.raft.trigger().elect(true).await;
+            (timer.tried, timer.supported, timer.jitter) = (Some(Instant::now()), None, jitter());
+        }
+        let longest = timing.heartbeat() / 2;
+        sleep(if rest.is_zero() {
+            longest
+        } else {
+            rest.min(longest)
+        })
+        .await;
+    }
+}
+
+fn candidacy(vote: Vote) -> (u64, u64) {
+    (vote.term, vote.node)
+}
+
+fn jitter() -> f64 {
+    f64::from(random() as u16) / f64::from(u16::MAX)
+}
+
+impl Timer {
+    fn observe(&mut self, group: &Group, is_leader: bool) {
+        let (now, vote) = (Instant::now(), group.log.state().vote.map(candidacy));
+        if std::mem::replace(&mut self.vote, vote) != vote {
+            (self.voted, self.elections) = (Some(now), self.elections + 1);
+        } else if group.store.is_saving_vote() {
+            self.voted = Some(now);
+        }
+        self.supported = self.supported.or(group.supported.lock().take());
+        let heard = if is_leader {
+            Some(now)
+        } else {
+            group.heard.lock().map(|it| it.1)
+        };
+        if let Some(heard) = heard.filter(|it| *it > self.heard) {
+            (self.heard, self.elections, self.supported) = (heard, 0, None);
+        }
+    }
+
+    fn due(&self, group: &Group, metrics: &RaftMetrics<Types>) -> Instant {
+        let timing: &Timing = &group.timing;
+        let voters: Vec<_> = metrics.membership_config.voter_ids().collect();
+        let last_leader = metrics.current_leader;
+        let is_before = |node: &&u64| {
+            **node < group.node && Some(**node) != last_leader && group.contacts.is_online(**node)
+        };
+        let turn = timing.heartbeat() * 3 / 2 + timing.of(1, 0);
+        let silence = match voters[..] {
+            [only] if only == group.node => Duration::ZERO,
+            _ => timing.election() + turn * voters.iter().filter(is_before).count() as u32,
+        };
+        let spread = |time: Duration| time.mul_f64(1.0 + self.jitter);
+        let pre_vote = 2 * timing.heartbeat() + timing.of(2, 0);
+        let election = (3 * timing.heartbeat() + timing.of(2, 2))
+            * (1 << self.elections.saturating_sub(1).min(MAX_DOUBLINGS));
+        let later = [
+            self.tried.map(|it| it + spread(pre_vote)),
+            self.supported.map(|it| it + pre_vote + timing.of(0, 2)),
+            self.voted.map(|it| it + spread(election)),
+        ];
+        later
+            .into_iter()
+            .flatten()
+            .fold(self.heard + silence, Instant::max)
+    }
+}

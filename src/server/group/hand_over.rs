@@ -1,0 +1,169 @@
+//! When and to which node the leader hands over.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::Instant as _;
+use tokio::time::{Instant, timeout};
+
+use super::members::catch_up;
+use super::node::Group;
+use super::timing::within;
+use crate::server::stats::Task;
+
+/// A leader hands over if one write to its disk takes this long beyond those of the others, or the disk is nearly full. It
+/// does so only after it has led for the second time, since the other disks may be no better.
+const STUCK_AFTER: Duration = Duration::from_secs(3);
+const SHORTEST_LEAD: Duration = Duration::from_secs(5);
+const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Returns when the leader should hand over.
+pub(super) async fn wait_for_reason(group: &Group) {
+    let (mut leaving, mut chosen) = (group.is_leaving.subscribe(), group.chosen.subscribe());
+    let (since, mut reached) = (Instant::now(), Instant::now());
+    loop {
+        let asked = async {
+            tokio::select! {
+                _ = leaving.wait_for(|it| *it) => {}
+                _ = chosen.wait_for(Option::is_some) => {}
+            }
+        };
+        if timeout(REVIEW_INTERVAL, asked).await.is_ok() {
+            return;
+        }
+        let Some(successor) = successor(group) else {
+            continue;
+        };
+        if is_linked_to_majority(group, group.node) {
+            reached = Instant::now();
+        } else if reached.elapsed() > group.timing.answer()
+            && is_linked_to_majority(group, successor)
+        {
+            return tracing::warn!(
+                "handing the leadership over, since the other nodes can't connect to this one"
+            );
+        }
+        let usual = group.contacts.delays().unwrap_or_default().sync;
+        let is_unfit = group.is_low_on_disk() || group.log.busy_for() > STUCK_AFTER + usual;
+        if is_unfit
+            && since.elapsed() > SHORTEST_LEAD
+            && !group.links.low_on_disk.lock().contains(&successor)
+        {
+            return tracing::warn!("handing the leadership over, since the disk is full or stuck");
+        }
+    }
+}
+
+/// Whether the node and a majority with it can connect to each other: it for its entries, and they for their clients.
+fn is_linked_to_majority(group: &Group, node: u64) -> bool {
+    let reaches = |from: u64, to: u64| match group.contacts.get(from) {
+        _ if from == group.node => group.contacts.is_online(to),
+        Some(contact) => contact.report.is_none_or(|it| !it.offline.contains(&to)),
+        None => false,
+    };
+    let voters: Vec<_> = group.members().voter_ids().collect();
+    let linked = voters
+        .iter()
+        .filter(|it| **it == node || reaches(node, **it) && reaches(**it, node));
+    2 * linked.count() > voters.len()
+}
+
+/// The voter with links, room and the longest log, of those that have answered lately. `None` unless this node is the leader.
+fn successor(group: &Group) -> Option<u64> {
+    let metrics = group.metrics();
+    let (matched, heard) = (metrics.replication?, metrics.heartbeat?);
+    let silence = |node: &u64| {
+        let heard = heard.get(node).copied().flatten();
+        heard.map_or(Duration::MAX, |it| it.elapsed())
+    };
+    let voters = metrics
+        .membership_config
+        .voter_ids()
+        .filter(|it| *it != group.node && silence(it) < group.timing.answer());
+    let (low, chosen) = (
+        group.links.low_on_disk.lock().clone(),
+        *group.chosen.borrow(),
+    );
+    voters.max_by_key(|it| {
+        (
+            Some(*it) == chosen,
+            is_linked_to_majority(group, *it),
+            !low.contains(it),
+            matched.get(it).copied(),
+            Reverse(silence(it)),
+        )
+    })
+}
+
+/// The keyspace has closed.
+pub(super) async fn hand_over(group: &Group) {
+    let successor = successor(group);
+    scopeguard::defer!(group.chosen.send_replace(None););
+    let Some(successor) = successor else {
+        return;
+    };
+    let mut leader = group.leader.subscribe();
+    let handed_over = async {
+        group.raft.trigger().transfer_leader(successor).await.ok()?;
+        let other = leader.wait_for(|it| it.as_ref().is_some_and(|it| it.node != group.node));
+        other.await.ok().map(drop)
+    };
+    if within(Instant::now(), || group.timing.hand_over(), handed_over)
+        .await
+        .flatten()
+        .is_none()
+    {
+        group.shards.stats.fail(
+            Task::HandOver,
+            "no node has taken the leadership over in time: the group will elect one",
+        );
+    }
+}
+
+/// Has this node hand over to the one with that address, or to the fittest.
+pub(crate) async fn transfer(group: Arc<Group>, to: Option<String>) -> Result<(), String> {
+    let node = match &to {
+        None => successor(&group).ok_or("no other voter is online")?,
+        Some(address) => {
+            let members = group.members();
+            let is_there =
+                |node: &u64| members.get_node(node).is_some_and(|it| it.addr == *address);
+            let voter = members.voter_ids().find(is_there);
+            voter.ok_or_else(|| {
+                format!("no voter has the address {address}: TENURE.GROUP STATUS lists them")
+            })?
+        }
+    };
+    if node == group.node {
+        return Ok(());
+    } else if !is_linked_to_majority(&group, node) {
+        return Err(
+            "that node is not connected to a majority: TENURE.GROUP STATUS shows which are online"
+                .to_owned(),
+        );
+    } else if group.links.low_on_disk.lock().contains(&node) {
+        return Err("the disk of that node is nearly full".to_owned());
+    }
+    let is_caught_up = timeout(group.timing.commit(0), catch_up(&group, node)).await;
+    if !matches!(is_caught_up, Ok(Ok(()))) {
+        return Err("that node lacks entries: TENURE.GROUP STATUS shows its lag".to_owned());
+    }
+    tracing::info!("handing the leadership over, as an operator has asked");
+    let (mut leader, term) = (group.leader.subscribe(), group.metrics().current_term);
+    group.chosen.send_replace(Some(node));
+    scopeguard::defer!(group.chosen.send_replace(None););
+    let next = async {
+        let next = leader.wait_for(|it| it.as_ref().is_some_and(|it| it.term > term));
+        Some(next.await.ok()?.as_ref()?.node)
+    };
+    match within(Instant::now(), || 2 * group.timing.leader(), next)
+        .await
+        .flatten()
+    {
+        Some(next) if next == node || to.is_none() && next != group.node => Ok(()),
+        _ => Err(
+            "that node has not taken over: look at TENURE.GROUP STATUS, and repeat it".to_owned(),
+        ),
+    }
+}

@@ -1,0 +1,140 @@
+//! How a node learns the outcomes of forwarded commands when their replies are lost: from its own log.
+//!
+//! 1. A *session* is one client's pipe to the leader of one term. Its commands run in one keyspace of that term, or not at all.
+//! 2. A command that changes anything commits in one batch with a receipt, which has its reply (`keyspace/receipts.rs`).
+//! 3. A session is *settled* once no further receipt of it can commit, and this node has applied all that have:
+//!    - It has applied an entry of a later term, since the terms of a log only rise.
+//!    - Or it has applied the session's [last receipt](Receipt::last). The leader of the same term logs that on request, after the
+//!      session's pipe has closed. A new connection of a node closes the pipes of its old one.
+//! 4. Then a command with a receipt has run, and gets that reply. One without has had no effect, and is sent again.
+//!
+//! A snapshot skips receipts, so the outcomes that were open then stay unknown. `tests/model/clusters/forwarding.pml` fails if
+//! a rule is left out.
+
+use std::collections::HashMap;
+use std::ops::Range;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use bytes::BytesMut;
+use parking_lot::Mutex;
+use tokio::sync::watch;
+
+use crate::server::keyspace::random;
+use crate::server::table::Receipt;
+
+#[derive(Debug)]
+pub(super) struct Outcomes {
+    sessions: Mutex<HashMap<u64, Arc<Mutex<Logged>>>>,
+    /// It begins at random, so no other node or run has the same numbers.
+    next_session: AtomicU64,
+    /// The term of the last entry that was applied. Its receivers are also told of each last receipt.
+    pub(super) term: watch::Sender<u64>,
+}
+
+/// What the log has said of a session.
+#[derive(Debug, Default)]
+struct Logged {
+    /// The frames that have come through the pipe. Their receipts are not kept.
+    received: u64,
+    receipts: Vec<(Range<u64>, BytesMut)>,
+    has_last: bool,
+    has_gap: bool,
+}
+
+impl Outcomes {
+    pub(super) fn new() -> Self {
+        Self {
+            sessions: Mutex::default(),
+            next_session: random().into(),
+            term: watch::Sender::default(),
+        }
+    }
+
+    /// Begins a session with the leader of that term.
+    pub(super) fn expect(self: &Arc<Self>, term: u64) -> Session {
+        let number = self.next_session.fetch_add(1, Ordering::Relaxed);
+        let logged = Arc::default();
+        self.sessions.lock().insert(number, Arc::clone(&logged));
+        Session {
+            outcomes: Arc::clone(self),
+            number,
+            term,
+            logged,
+        }
+    }
+
+    /// A number for a pipe without a session.
+    pub(super) fn draw(&self) -> u64 {
+        self.next_session.fetch_add(1, Ordering::Relaxed)
+    }
+
+    /// Takes note of a committed entry.
+    pub(super) fn apply(&self, term: u64, batch: &[u8]) {
+        let (sessions, mut has_last) = (self.sessions.lock(), false);
+        let batch = if sessions.is_empty() { &[] } else { batch };
+        for receipt in Receipt::all_of(batch) {
+            let Some(mut logged) = sessions.get(&receipt.session).map(|it| it.lock()) else {
+                continue;
+            };
+            if receipt.is_last() {
+                (logged.has_last, has_last) = (true, true);
+            } else if receipt.numbers.end > logged.received {
+                logged
+                    .receipts
+                    .push((receipt.numbers, receipt.frames.into()));
+            }
+        }
+        drop(sessions);
+        self.term
+            .send_if_modified(|it| std::mem::replace(it, term) != term || has_last);
+    }
+
+    /// Takes note of a snapshot that ends in that term.
+    pub(super) fn skip_to(&self, term: u64) {
+        for logged in self.sessions.lock().values() {
+            logged.lock().has_gap = true;
+        }
+        self.term.send_replace(term);
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Session {
+    outcomes: Arc<Outcomes>,
+    pub(super) number: u64,
+    pub(super) term: u64,
+    logged: Arc<Mutex<Logged>>,
+}
+
+impl Session {
+    /// That many frames have come through the pipe.
+    pub(super) fn note_received(&self, received: u64) {
+        let mut logged = self.logged.lock();
+        logged.received = received;
+        logged.receipts.retain(|it| it.0.end > received);
+    }
+
+    /// Comes before a request, if all earlier ones are answered. No earlier snapshot can have skipped its receipt.
+    pub(super) fn begin_anew(&self) {
+        self.logged.lock().has_gap = false;
+    }
+
+    pub(super) async fn settled(&self) {
+        let mut term = self.outcomes.term.subscribe();
+        let is_settled = |term: &u64| *term > self.term || self.logged.lock().has_last;
+        let _ = term.wait_for(is_settled).await;
+    }
+
+    /// Of a session that is settled: the receipts of the frames that are missing, in order. `None` if some may be lost.
+    pub(super) fn receipts(&self) -> Option<Vec<(Range<u64>, BytesMut)>> {
+        let mut logged = self.logged.lock();
+        (!logged.has_gap).then(|| std::mem::take(&mut logged.receipts))
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        self.outcomes.sessions.lock().remove(&self.number);
+    }
+}

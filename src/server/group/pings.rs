@@ -1,0 +1,198 @@
+//! Keeps a connection to each other member, and serves theirs.
+//!
+//! It carries the [pipes](super::pipes) of forwarded clients, so a failover needs no handshake and no DNS. Both sides ping: that
+//! measures the round trip, finds a dead connection, and brings the other node's [`Report`].
+
+use std::collections::HashMap;
+use std::io;
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::async_runtime::WatchReceiver;
+use serde::{Deserialize, Serialize};
+use tokio::io::{AsyncRead, AsyncWrite, duplex};
+use tokio::task::{AbortHandle, JoinSet};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::call::Call;
+use super::contacts::Report;
+use super::doubt::log_end;
+use super::node::Group;
+use super::pipes::{Event, Pipes, WINDOW};
+use super::types::position;
+use super::wire::{Stream, decode, encode, receive_bytes, send};
+use crate::server::keyspace::{Query, Space};
+use crate::server::stats::Task;
+
+/// After a refused connection, which is cheap, and after any other failure.
+const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const SLOW_RETRY_INTERVAL: Duration = Duration::from_millis(300);
+
+/// Each has the time of the ping, by its sender's clock.
+#[derive(Serialize, Deserialize)]
+enum Note {
+    Ping(Duration),
+    Pong(Duration, Report),
+}
+
+/// Follows the members. Never returns.
+pub(super) async fn keep_in_touch(group: Arc<Group>) {
+    let (mut tasks, mut members) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
+    tasks.spawn(loop_back(Arc::clone(&group)));
+    let mut changes = group.raft.server_metrics();
+    loop {
+        let present = group.members();
+        group.links.set_members(&present);
+        members.retain(|node, task| {
+            let is_member = present.get_node(node).is_some();
+            if !is_member {
+                task.abort();
+            }
+            is_member
+        });
+        for (&node, _) in present.nodes().filter(|it| *it.0 != group.node) {
+            members.entry(node).or_insert_with(|| {
+                group.links.prepare(node);
+                tasks.spawn(keep_connected(Arc::clone(&group), node))
+            });
+        }
+        while tasks.try_join_next().is_some() {}
+        // The metrics of Raft's role may come before the others.
+        let _ = timeout(group.timing.heartbeat(), changes.changed()).await;
+    }
+}
+
+/// The commands that this node has forwarded go on in a pipe if it becomes the leader itself.
+async fn loop_back(group: Arc<Group>) {
+    let ((near, far), accepted) = (duplex(WINDOW), Arc::default());
+    let never = || Duration::from_secs(u32::MAX.into());
+    tokio::join!(
+        group.loopback.run(near, never, drop),
+        Pipes::run(&accepted, far, never, |event| {
+            if let Event::Opened(pipe, purpose) = event {
+                let _ = group.opened.send((pipe, purpose));
+            }
+        })
+    );
+}
+
+async fn keep_connected(group: Arc<Group>, node: u64) {
+    loop {
+        let address = group.links.address(node);
+        let error = match group.dialer.connect_pipes(&address, node).await {
+            Ok((stream, version)) => {
+                let error = stay_connected(&group, node, stream, version).await;
+                let cause = format!("the connection to {address} has ended: {error}");
+                group.shards.stats.fail(Task::Peer, cause);
+                sleep(RETRY_INTERVAL).await;
+                continue;
+            }
+            Err(error) => error,
+        };
+        let is_refused = error.kind() == io::ErrorKind::ConnectionRefused;
+        group.links.note_failure(node, &error);
+        sleep(if is_refused {
+            RETRY_INTERVAL
+        } else {
+            SLOW_RETRY_INTERVAL
+        })
+        .await;
+    }
+}
+
+async fn stay_connected(
+    group: &Group,
+    node: u64,
+    stream: Stream,
+    version: Option<String>,
+) -> io::Error {
+    let pipes = version.is_some().then(Arc::<Pipes>::default);
+    group.contacts.add(node, version, pipes.clone());
+    scopeguard::defer!(group.contacts.remove(node));
+    match pipes {
+        Some(pipes) => carry(group, node, &pipes, stream, true).await,
+        None => ping_by_calls(group, node, stream).await,
+    }
+}
+
+/// Runs one side of a connection with that node, until it ends.
+pub(super) async fn carry(
+    group: &Group,
+    node: u64,
+    pipes: &Arc<Pipes>,
+    stream: impl AsyncRead + AsyncWrite,
+    has_dialed: bool,
+) -> io::Error {
+    let (start, note) = (Instant::now(), |note| pipes.note(&encode(&note)));
+    let on_event = |event| match event {
+        Event::Opened(pipe, purpose) => _ = group.opened.send((pipe, purpose)),
+        Event::Note(bytes) => match decode(&bytes) {
+            Ok(Note::Ping(sent)) => note(Note::Pong(sent, report(group, node))),
+            Ok(Note::Pong(sent, report)) if has_dialed => {
+                measure(
+                    group,
+                    node,
+                    start.elapsed().saturating_sub(sent),
+                    Some(report),
+                );
+            }
+            // A later version may have more notes.
+            Ok(Note::Pong(..)) | Err(_) => {}
+        },
+    };
+    let ping = async {
+        loop {
+            note(Note::Ping(start.elapsed()));
+            // The other side only shows that it is there, while pings wait behind large requests.
+            sleep(group.timing.heartbeat() * if has_dialed { 2 } else { 5 }).await;
+        }
+    };
+    tokio::select! {
+        error = pipes.run(stream, || group.timing.contact(), on_event) => error,
+        never = ping => never,
+    }
+}
+
+/// For a node without pipes. It answers this call in any state.
+async fn ping_by_calls(group: &Group, node: u64, mut stream: Stream) -> io::Error {
+    let call = Call::Subscribers(Query::Named(Space::Channels, vec![]));
+    loop {
+        let start = Instant::now();
+        let exchange = async {
+            send(&mut stream, &call).await?;
+            receive_bytes(&mut stream).await
+        };
+        match timeout(group.timing.contact(), exchange).await {
+            Ok(Ok(_)) => measure(group, node, start.elapsed(), None),
+            Ok(Err(error)) => return error,
+            Err(elapsed) => return elapsed.into(),
+        }
+        sleep(2 * group.timing.heartbeat()).await;
+    }
+}
+
+fn measure(group: &Group, node: u64, round_trip: Duration, report: Option<Report>) {
+    group.contacts.note_answer(node, round_trip, report);
+    if let Some(delays) = group.contacts.delays() {
+        group.timing.set(delays);
+    }
+}
+
+fn report(group: &Group, to: u64) -> Report {
+    let committed = Arc::clone(
+        &group
+            .raft
+            .metrics()
+            .borrow_watched()
+            .committed_membership_config,
+    );
+    Report {
+        sync: group.log.write_time(),
+        is_ready: group.is_ready_leader(),
+        offline: group.links.offline().collect(),
+        removal: committed
+            .get_node(&to)
+            .is_none()
+            .then(|| log_end(committed.log_id().map(position))),
+    }
+}

@@ -1,0 +1,84 @@
+//! The leader's side of the pipes that other nodes open for their clients.
+
+use std::sync::Arc;
+
+use bytes::BytesMut;
+use serde::{Deserialize, Serialize};
+use tokio::io::AsyncWriteExt;
+use tokio::time::Instant;
+
+use super::node::Group;
+use super::pipes::Pipe;
+use super::timing::within;
+use super::wire::decode;
+use crate::server::frames::FRAME_HEAD;
+use crate::server::keyspace::Receipts;
+use crate::server::table::Receipt;
+
+pub(super) const NOT_SERVING: &str =
+    "it does not serve: a majority has to be connected and have room on its disks";
+
+/// Why a pipe is opened.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Opening {
+    /// The term whose leader it is for.
+    pub(super) term: u64,
+    pub(super) task: Task,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) enum Task {
+    /// Run the commands of the client with this address.
+    Serve(Box<str>),
+    /// Log the last receipt of this session, whose pipe has closed.
+    Settle(u64),
+}
+
+/// A pipe that another node has opened.
+#[derive(Debug)]
+pub(crate) struct Opened(Pipe, BytesMut);
+
+/// Cancel safe.
+pub(crate) async fn next_pipe(group: &Group) -> Option<Opened> {
+    let (pipe, purpose) = group.incoming.lock().await.recv().await?;
+    Some(Opened(pipe, purpose))
+}
+
+impl Opened {
+    /// Returns the pipe if it has the commands of a client, with the client's address.
+    pub(crate) async fn accept(self, group: &Group) -> Option<(Pipe, Box<str>, Receipts)> {
+        let (mut pipe, Opening { term, task }) = (self.0, decode(&self.1).ok()?);
+        let writer = wait_until_serving(group, Some(term)).await;
+        match (task, writer) {
+            (Task::Serve(client), Some(writer)) => {
+                let receipts = Receipts::new(pipe.number, writer, Arc::clone(&pipe.is_open));
+                return Some((pipe, client, receipts));
+            }
+            // The empty frame.
+            (Task::Serve(_), None) => _ = pipe.write_all(&[0; FRAME_HEAD]).await,
+            (Task::Settle(session), Some(writer)) => {
+                let access = group.shards.access();
+                for mut keyspace in access.inspect().filter(|it| it.writer == writer) {
+                    keyspace.log_receipt(&Receipt::last(session));
+                }
+            }
+            (Task::Settle(_), None) => {}
+        }
+        None
+    }
+}
+
+/// The writer of the keyspace of that term, or of any. It waits while this node begins to serve, or hands over.
+pub(super) async fn wait_until_serving(group: &Group, term: Option<u64>) -> Option<u64> {
+    let (mut leader, mut serving) = (group.leader.subscribe(), group.serving.subscribe());
+    let decided = async {
+        tokio::select! {
+            _ = serving.wait_for(Option::is_some) => {}
+            _ = leader.wait_for(|it| it.as_ref().is_some_and(|it| it.node != group.node && Some(it.term) >= term)) => {}
+        }
+    };
+    within(Instant::now(), || group.timing.hand_over(), decided).await;
+    let serving = (*group.serving.borrow())?;
+    term.is_none_or(|it| it == serving.term)
+        .then_some(serving.writer)
+}

@@ -1,0 +1,124 @@
+//! The timeouts of a node. Each is an option, plus as many round trips and syncs as its work takes.
+
+use std::pin::pin;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::{Instant, timeout};
+
+use super::options::Timeouts;
+use crate::server::log::Log;
+
+/// A disk that takes longer is stuck, not slow.
+const SLOWEST_SYNC: Duration = Duration::from_secs(5);
+/// A limit that is being waited for is computed again at this interval.
+const REVIEW_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Those of the slowest node that is online.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Delays {
+    pub(super) round_trip: Duration,
+    pub(super) sync: Duration,
+}
+
+#[derive(Debug)]
+pub(super) struct Timing {
+    options: Timeouts,
+    log: Arc<Log>,
+    /// `None` until a node has answered a ping.
+    measured: Mutex<Option<Delays>>,
+    /// The time that the last TCP handshake took. It stands in until then.
+    handshake: Mutex<Duration>,
+}
+
+impl Timing {
+    pub(super) fn new(options: Timeouts, log: Arc<Log>) -> Self {
+        Self {
+            options,
+            log,
+            measured: Mutex::default(),
+            handshake: Mutex::default(),
+        }
+    }
+
+    pub(super) fn set(&self, delays: Delays) {
+        *self.measured.lock() = Some(delays);
+    }
+
+    pub(super) fn note_handshake(&self, time: Duration) {
+        *self.handshake.lock() = time;
+    }
+
+    /// With this node's own disk.
+    pub(super) fn delays(&self) -> Delays {
+        let peers = self.measured.lock().unwrap_or_else(|| Delays {
+            round_trip: *self.handshake.lock(),
+            sync: Duration::ZERO,
+        });
+        Delays {
+            round_trip: peers.round_trip.min(2 * self.options.election),
+            sync: peers.sync.max(self.log.write_time()).min(SLOWEST_SYNC),
+        }
+    }
+
+    /// The time for that many round trips and syncs.
+    pub(super) fn of(&self, round_trips: u32, syncs: u32) -> Duration {
+        let delays = self.delays();
+        round_trips * delays.round_trip + syncs * delays.sync
+    }
+
+    pub(super) fn heartbeat(&self) -> Duration {
+        self.options.election / 9
+    }
+
+    /// The silence of the leader after which a follower stands for election. Heartbeats go one at a time.
+    pub(super) fn election(&self) -> Duration {
+        self.options.election.max(self.of(3, 0))
+    }
+
+    /// The silence after which another node counts as offline, and a leader as none.
+    pub(super) fn contact(&self) -> Duration {
+        20 * self.heartbeat() + self.of(2, 0)
+    }
+
+    /// For a connection with its handshakes. A node in no group stores the founder meanwhile.
+    pub(super) fn connect(&self) -> Duration {
+        self.contact().max(Duration::from_secs(2)) + self.of(2, 3)
+    }
+
+    /// For the answer to a call that needs no disk.
+    pub(super) fn answer(&self) -> Duration {
+        10 * self.heartbeat() + self.of(3, 0)
+    }
+
+    /// For each step of a hand-over: the last batches, the election, and the first entry of the successor.
+    pub(super) fn hand_over(&self) -> Duration {
+        10 * self.heartbeat() + self.of(3, 4)
+    }
+
+    /// How long a command waits for a leader: enough for two elections.
+    pub(super) fn leader(&self) -> Duration {
+        self.options.leader.max(3 * self.options.election) + self.of(8, 8)
+    }
+
+    /// For another node to store that many bytes, at half a megabit a second.
+    pub(super) fn commit(&self, size: usize) -> Duration {
+        self.options.commit + self.of(4, 4) + Duration::from_micros(16 * size as u64)
+    }
+}
+
+/// The output of the future, or `None` once the time from `since` is above a limit that may change.
+pub(super) async fn within<T>(
+    since: Instant,
+    mut limit: impl FnMut() -> Duration,
+    future: impl Future<Output = T>,
+) -> Option<T> {
+    let mut future = pin!(future);
+    loop {
+        let rest = limit().checked_sub(since.elapsed())?;
+        if let Ok(output) = timeout(rest.min(REVIEW_INTERVAL), &mut future).await {
+            return Some(output);
+        }
+    }
+}

@@ -1,0 +1,84 @@
+//! What a session has if its client is at another node of the group: replies in frames, and receipts in the log.
+
+use std::time::Duration;
+
+use crate::server::command::{Client, Next};
+use crate::server::group::{NEXT, WAITED};
+use crate::server::keyspace::{Access, Receipts};
+use crate::server::resp::integer;
+
+pub(super) struct Remote {
+    /// `None` for a node without pipes.
+    receipts: Option<Receipts>,
+    /// The time for which the next command has waited elsewhere.
+    pub(super) waited: Duration,
+    /// Those of the keyspace before the present command.
+    changes: u64,
+}
+
+impl Remote {
+    pub(super) fn new(receipts: Option<Receipts>) -> Self {
+        Self {
+            receipts,
+            waited: Duration::ZERO,
+            changes: 0,
+        }
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        self.receipts.as_ref().map_or(0, Receipts::memory)
+    }
+
+    /// Takes note of a line that is no command, and has no reply. False for any other.
+    pub(super) fn take_line(&mut self, words: &[&[u8]], client: &mut Client) -> bool {
+        let number = |word| integer(word).unwrap_or(0).unsigned_abs();
+        match (words, &mut self.receipts) {
+            ([word, millis], _) if *word == WAITED.as_bytes() => {
+                self.waited = Duration::from_millis(number(millis));
+            }
+            ([word, received, is_operator], Some(receipts)) if *word == NEXT.as_bytes() => {
+                receipts.forget_before(number(received));
+                client.is_operator = *is_operator == b"1";
+            }
+            _ => return false,
+        }
+        true
+    }
+
+    /// Comes before a command. False if that must not run, since the session may be settled by now.
+    pub(super) fn begin(&mut self, access: &Access<'_>) -> bool {
+        let Some(receipts) = &self.receipts else {
+            return true;
+        };
+        access.inspect().next().is_some_and(|keyspace| {
+            self.changes = keyspace.changes();
+            receipts.may_run_in(keyspace.writer)
+        })
+    }
+
+    pub(super) fn note_reply(&mut self, frame: &[u8]) {
+        if let Some(receipts) = &mut self.receipts {
+            receipts.add(frame);
+        }
+    }
+
+    /// Comes after a command, in the same access. It has the command's effects commit with its reply.
+    pub(super) fn end(&mut self, access: &Access<'_>, next: &Next, db: u32, is_resp3: bool) {
+        let (Some(receipts), Some(mut keyspace)) = (&mut self.receipts, access.inspect().next())
+        else {
+            return;
+        };
+        match next {
+            Next::Wait(waiting) => waiting.wait.log_grant(receipts, db, is_resp3),
+            Next::Publish(_, count) => {
+                let receipts = receipts.with(db, is_resp3, |replies| replies.count(*count));
+                keyspace.log_receipt(&receipts.receipt());
+            }
+            _ if keyspace.changes() != self.changes => {
+                keyspace.log_receipt(&receipts.receipt());
+                receipts.forget_all();
+            }
+            _ => {}
+        }
+    }
+}
