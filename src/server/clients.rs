@@ -69,6 +69,12 @@ pub(super) struct Labels {
     pub(super) version: String,
 }
 
+impl Labels {
+    pub(super) fn memory(&self) -> usize {
+        self.name.capacity() + self.library.capacity() + self.version.capacity()
+    }
+}
+
 /// The state of the connection after its last commands.
 #[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Activity {
@@ -84,11 +90,11 @@ pub(super) struct Activity {
 }
 
 impl Profile {
-    pub(super) fn new(id: u64, origin: Origin) -> Self {
+    pub(super) fn new(id: u64, origin: Origin, inbox: Inbox) -> Self {
         Self {
             id,
             origin,
-            inbox: Arc::default(),
+            inbox: Arc::new(inbox),
             since: Instant::now(),
             labels: Mutex::default(),
             activity: Mutex::default(),

@@ -43,6 +43,7 @@
 // table/        locks as data, and the effects that change them
 // config, credentials, error, glob, lifecycle, limits, refusals, resp, stats, syntax/, throttle, topology
 
+mod budget;
 mod builder;
 mod clients;
 #[cfg(feature = "cluster")]

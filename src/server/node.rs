@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use parking_lot::Mutex;
 
+use super::budget::Budget;
 use super::clients::Clients;
 use super::config::Config;
 use super::keyspace::{Access, LockError, Shards, max_batch, random};
@@ -26,6 +27,7 @@ pub(super) struct Node {
     /// Taken after the mutex of the shards.
     pub(super) interpreter: Mutex<Interpreter>,
     pub(super) clients: Clients,
+    pub(super) budget: Arc<Budget>,
     pub(super) throttle: Throttle,
     pub(super) run_id: u64,
     pub(super) stats: Arc<Stats>,
@@ -69,6 +71,7 @@ impl Node {
                 memory: config.script_memory,
                 cache: max_batch(config.max_memory).min(lua::Limits::default().cache),
             })),
+            budget: Arc::new(Budget::new(&config, Arc::clone(&shards.stats))),
             config,
             stats: Arc::clone(&shards.stats),
             shards,

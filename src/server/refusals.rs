@@ -2,6 +2,7 @@
 //!
 //! A library may hide such an error from its application, as watchdogs do with a failed renewal. So the operator has to see it
 //! here. Each limit has its own throttle, so that a flood of one kind does not hide the first refusal of another.
+//! Each client that is dropped for its memory gets a line, since the operator needs its address.
 
 use std::fmt::Display;
 use std::time::{Duration, Instant};
@@ -16,6 +17,8 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) enum Limit {
     /// The bytes of one argument.
     Argument,
+    /// The bytes of the buffers of all clients.
+    ClientMemory,
     Clients,
     /// The bytes of the holders or elements of one name.
     Collection,
@@ -25,7 +28,7 @@ pub(super) enum Limit {
     Pattern,
     /// The bytes of a reply, or of the replies and messages that a client has not read.
     Reply,
-    /// The bytes of a request, or of all that have yet to run.
+    /// The bytes of a request, or of those that a client sends while it waits.
     Request,
     /// The time, memory or changes of a script.
     Script,
@@ -35,8 +38,9 @@ pub(super) enum Limit {
 
 impl Limit {
     /// With the labels of the metric.
-    pub(super) const ALL: [(Self, &str); 11] = [
+    pub(super) const ALL: [(Self, &str); 12] = [
         (Self::Argument, "argument"),
+        (Self::ClientMemory, "client_memory"),
         (Self::Clients, "clients"),
         (Self::Collection, "collection"),
         (Self::Disk, "disk"),
@@ -75,7 +79,10 @@ impl Refusals {
     /// Counts and logs a refusal. `why` must not contain a part of the request, which could be a secret.
     #[cold]
     pub(super) fn add(&self, limit: Limit, why: impl Display) {
-        let due = self.0[limit as usize].lock().add(Instant::now());
+        let mut tally = self.0[limit as usize].lock();
+        let due = tally.add(Instant::now());
+        let due = due.or(matches!(limit, Limit::ClientMemory).then_some(tally.count));
+        drop(tally);
         if let Some(total) = due {
             let limit = Limit::ALL[limit as usize].1;
             tracing::warn!(limit, total, "refused at a limit: {why}");

@@ -19,10 +19,8 @@ pub(super) struct Stats {
     pub(super) compactions: Counter,
     /// The estimated bytes of all tables and subscriptions.
     pub(super) memory: Counter,
-    /// The bytes of replies that slow clients have not read.
-    pub(super) backlog: Counter,
-    /// The bytes of large requests that have yet to run.
-    pub(super) input: Counter,
+    /// The bytes of the buffers of all clients. `budget.rs` limits them.
+    pub(super) client_memory: Counter,
     pub(super) refusals: Refusals,
     /// From the execution of a command until its reply may be sent.
     pub(super) request_time: Histogram,

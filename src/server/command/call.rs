@@ -36,9 +36,10 @@ pub(super) const SUBSCRIBER: Flags = 1 << 6;
 /// Its keys are shard channels. They matter only in a cluster.
 pub(super) const CHANNELS: Flags = 1 << 7;
 
-/// `MGET` and `EXEC` stop at a reply of this size.
+/// `MGET` and `EXEC` stop at a reply of this size, however large the budget of clients is.
 pub(super) const MAX_REPLY: usize = 64 << 20;
-pub(super) const REPLY_TOO_LARGE: &str = "OOM the reply takes more than 64 MiB: split the request";
+pub(super) const REPLY_TOO_LARGE: &str =
+    "OOM the reply takes more than 64 MiB, or half of client-memory: split the request";
 
 pub(super) const SCRIPT_TIMEOUT: &str = "ERR the script has searched for too long, and had no effect: use SCAN outside of it, or raise script-time-limit";
 
@@ -211,9 +212,14 @@ impl<'a> Call<'a> {
         self.command.keys(self.args).collect()
     }
 
+    /// The size limit of a reply. It fits into the budget of clients as long as that is not tight.
+    pub(super) fn max_reply(&self) -> usize {
+        MAX_REPLY.min(self.node.budget.limit / 2)
+    }
+
     /// Fails if the reply that begins at `start` has grown too large.
     pub(super) fn check_reply(&self, start: usize) -> CommandResult {
-        if self.replies.bytes.len() - start > MAX_REPLY {
+        if self.replies.bytes.len() - start > self.max_reply() {
             return Err(CommandError::at_limit(
                 self.node,
                 Limit::Reply,
@@ -282,6 +288,7 @@ impl<'a> Call<'a> {
             timeout,
             since: Instant::now(),
             is_for_item: matches!(want, Want::Item(..)),
+            memory: QUEUE_MEMORY * names.len().saturating_sub(1),
             words: words.map(<[u8]>::to_vec).collect(),
         }));
         Ok(())
@@ -324,6 +331,11 @@ impl Client {
         }
     }
 
+    /// The memory of its transaction and its labels. Subscriptions count as locks do.
+    pub(crate) fn memory(&self) -> usize {
+        self.transaction.memory() + self.profile.labels.lock().memory()
+    }
+
     pub(crate) fn may_have_run_lua(&self) -> bool {
         self.last_command.is_some_and(Command::may_run_lua)
     }
@@ -359,7 +371,9 @@ pub(super) struct Transaction {
     pub(super) is_watching_remotely: bool,
     /// A key could not be watched, so it counts as changed.
     pub(super) is_dirty: bool,
-    pub(super) bytes: usize,
+    /// The sizes of the queue and of the watches.
+    pub(super) queued_bytes: usize,
+    pub(super) watched_bytes: usize,
 }
 
 /// Gives a reply, and what that has to wait for.
@@ -392,6 +406,8 @@ pub(crate) struct Waiting {
     pub(crate) timeout: Option<Duration>,
     pub(crate) since: Instant,
     pub(crate) is_for_item: bool,
+    /// That of its queues, without their names. The first is left out, since the waiters for a lock share it.
+    pub(crate) memory: usize,
     /// The command, for the next leader.
     pub(crate) words: Vec<Vec<u8>>,
 }

@@ -12,9 +12,7 @@
 use std::mem::take;
 use std::time::Instant;
 
-use super::call::{
-    Call, Command, CommandResult, MAX_REPLY, NO_QUEUE, Next, REPLY_TOO_LARGE, Transaction,
-};
+use super::call::{Call, Command, CommandResult, NO_QUEUE, Next, REPLY_TOO_LARGE, Transaction};
 use super::error::{CommandError, unserved};
 use super::forward;
 use crate::server::keyspace::{Access, LOG_BEHIND, LockError, View, max_batch};
@@ -40,7 +38,8 @@ impl Transaction {
         node: &Node,
     ) -> Result<(), CommandError> {
         if !self.is_aborted {
-            self.charge(words, node)
+            self.queued_bytes += self
+                .measure(words, node)
                 .map_err(|error| self.reject(command.name.as_bytes(), error))?;
             self.queue
                 .push((command, words.iter().map(|word| word.to_vec()).collect()));
@@ -48,20 +47,25 @@ impl Transaction {
         Ok(())
     }
 
-    /// The queued commands and the watched keys of one connection may take as much as a batch.
-    fn charge(&mut self, words: &[&[u8]], node: &Node) -> Result<(), CommandError> {
-        self.bytes += words
+    /// The keyspace has a second copy of each watched name.
+    pub(super) fn memory(&self) -> usize {
+        self.queued_bytes + 2 * self.watched_bytes
+    }
+
+    /// The size of these words, if they fit: the queued commands and the watched keys may take as much as a batch.
+    fn measure(&self, words: &[&[u8]], node: &Node) -> Result<usize, CommandError> {
+        let bytes = words
             .iter()
             .fold(OVERHEAD, |sum, word| sum + OVERHEAD + word.len());
         let limit = max_batch(node.config.max_memory);
-        if self.bytes > limit {
+        if self.queued_bytes + self.watched_bytes + bytes > limit {
             let text = format!(
                 "OOM the transaction takes more than {} MiB: split it",
                 limit >> 20
             );
             return Err(CommandError::at_limit(node, Limit::Transaction, &text));
         }
-        Ok(())
+        Ok(bytes)
     }
 
     /// Records that a command was rejected before it could run or be queued, and returns the client's error.
@@ -71,7 +75,7 @@ impl Transaction {
             let why = error.0.trim_start_matches("ERR ");
             return CommandError(format!("EXECABORT Transaction discarded because of: {why}"));
         }
-        (self.is_aborted, self.queue) = (self.is_open, vec![]);
+        (self.is_aborted, self.queue, self.queued_bytes) = (self.is_open, vec![], 0);
         error
     }
 }
@@ -109,8 +113,8 @@ pub(super) fn watch(call: &mut Call<'_>) -> CommandResult {
             let key = (call.client.db, name.to_vec());
             let transaction = &mut call.client.transaction;
             if !transaction.watches.contains_key(&key) {
-                transaction
-                    .charge(&[name], call.node)
+                transaction.watched_bytes += transaction
+                    .measure(&[name], call.node)
                     .inspect_err(|_| transaction.is_dirty = true)?;
                 transaction
                     .watches
@@ -124,6 +128,7 @@ pub(super) fn watch(call: &mut Call<'_>) -> CommandResult {
 
 pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
     let (node, access, table) = (call.node, call.access, call.table);
+    let limit = call.replies.bytes.len() + call.max_reply();
     let (client, replies) = (&mut *call.client, &mut *call.replies);
     if !client.transaction.is_open {
         return Err("ERR EXEC without MULTI".into());
@@ -165,7 +170,6 @@ pub(super) fn exec(call: &mut Call<'_>) -> CommandResult {
         );
         return Ok(());
     }
-    let limit = replies.bytes.len() + MAX_REPLY;
     let deadline = Instant::now() + node.config.script_time.saturating_mul(SCRIPT_LIMITS);
     replies.array(transaction.queue.len());
     for (command, words) in &transaction.queue {

@@ -7,8 +7,11 @@
 //! The mutex of the channels is taken after that of the shards, and before that of an inbox. A connection registers its
 //! waker before it reads `has_news` with `Acquire`. A sender stores `has_news` with `Release` before it wakes. So either
 //! the connection sees the news, or it is woken.
+//!
+//! A sender adds what it has allocated to `Stats::client_memory`, where a message counts once for all its subscribers. The
+//! connection takes that out again, and charges its own account with each message that it leaves in the inbox.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Waker;
@@ -18,6 +21,7 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 
 use super::ticket::Tickets;
+use crate::server::budget;
 use crate::server::glob::Budget;
 use crate::server::refusals::Limit;
 use crate::server::table::Message;
@@ -57,6 +61,11 @@ pub(crate) struct Delivery {
 }
 
 impl Delivery {
+    /// The memory that it keeps alive, beside its place in a queue.
+    fn size(&self) -> usize {
+        self.message.size() + self.subscription().1.len()
+    }
+
     /// The subscription that it is for.
     pub(crate) fn subscription(&self) -> (Space, &[u8]) {
         match &self.pattern {
@@ -79,33 +88,82 @@ impl Space {
 /// What other tasks tell a connection.
 #[derive(Debug, Default)]
 pub(crate) struct Inbox {
-    /// With their size.
-    deliveries: Mutex<(Vec<Delivery>, usize)>,
+    queue: Mutex<Queue>,
+    budget: Option<Arc<budget::Budget>>,
     has_news: AtomicBool,
     is_closed: AtomicBool,
     /// The limit at which it was closed, and why. The connection reports it when it ends.
-    pub(crate) refusal: OnceLock<(Limit, &'static str)>,
+    pub(crate) refusal: OnceLock<(Limit, String)>,
     waker: AtomicWaker,
 }
 
+#[derive(Debug, Default)]
+struct Queue {
+    deliveries: VecDeque<Delivery>,
+    /// The sum of their sizes.
+    size: usize,
+    /// The bytes that senders have added to the statistics since the connection has last looked.
+    unseen: usize,
+}
+
+impl Queue {
+    fn memory(&self) -> usize {
+        self.size + self.deliveries.capacity() * size_of::<Delivery>()
+    }
+}
+
 impl Inbox {
-    fn push(&self, delivery: Delivery) {
-        let (deliveries, size) = &mut *self.deliveries.lock();
-        *size += delivery.message.size() + delivery.subscription().1.len() + size_of::<Delivery>();
-        if *size > MAX_INBOX {
-            *deliveries = vec![];
-            return self.refuse(
-                Limit::Reply,
-                "closed a subscriber that does not read its messages",
-            );
+    pub(crate) fn new(budget: Arc<budget::Budget>) -> Self {
+        Self {
+            budget: Some(budget),
+            ..Self::default()
         }
-        deliveries.push(delivery);
-        self.has_news.store(true, Ordering::Release);
-        self.waker.wake();
     }
 
-    fn refuse(&self, limit: Limit, why: &'static str) {
-        let _ = self.refusal.set((limit, why));
+    /// `is_first` if no other inbox has the message. False if this one does not take it.
+    fn push(&self, delivery: Delivery, is_first: bool) -> bool {
+        let queue = &mut *self.queue.lock();
+        if self.is_closed() {
+            return false;
+        }
+        let (size, capacity) = (delivery.size(), queue.deliveries.capacity());
+        queue.size += size;
+        queue.deliveries.push_back(delivery);
+        let places = (queue.deliveries.capacity() - capacity) * size_of::<Delivery>();
+        let unseen = queue.unseen + places + if is_first { size } else { 0 };
+        self.set_unseen(queue, unseen);
+        if queue.memory() > MAX_INBOX {
+            let why = "closed a subscriber that does not read its messages";
+            self.refuse(Limit::Reply, why);
+        } else if let Some(budget) = &self.budget
+            && budget.is_overdrawn()
+            && unseen > budget.fair_share()
+        {
+            // One script can fill all inboxes before any of their connections runs.
+            budget.drop_client(self, queue.memory());
+        } else {
+            self.has_news.store(true, Ordering::Release);
+            self.waker.wake();
+            return true;
+        }
+        self.empty(queue);
+        false
+    }
+
+    fn set_unseen(&self, queue: &mut Queue, bytes: usize) {
+        if let Some(budget) = &self.budget {
+            budget.stats.client_memory.update(&mut queue.unseen, bytes);
+        }
+    }
+
+    fn empty(&self, queue: &mut Queue) -> VecDeque<Delivery> {
+        self.has_news.store(false, Ordering::Relaxed);
+        self.set_unseen(queue, 0);
+        std::mem::take(queue).deliveries
+    }
+
+    pub(crate) fn refuse(&self, limit: Limit, why: impl Into<String>) {
+        let _ = self.refusal.set((limit, why.into()));
         self.close();
     }
 
@@ -123,13 +181,42 @@ impl Inbox {
         self.is_closed.load(Ordering::Acquire)
     }
 
+    /// All messages.
     pub(crate) fn take(&self) -> Vec<Delivery> {
         if !self.has_news.load(Ordering::Acquire) {
             return vec![];
         }
-        let mut deliveries = self.deliveries.lock();
-        self.has_news.store(false, Ordering::Relaxed);
-        std::mem::take(&mut *deliveries).0
+        self.empty(&mut self.queue.lock()).into()
+    }
+
+    /// The oldest message.
+    pub(crate) fn pop(&self) -> Option<Delivery> {
+        if !self.has_news.load(Ordering::Acquire) {
+            return None;
+        }
+        let queue = &mut *self.queue.lock();
+        let delivery = queue.deliveries.pop_front()?;
+        queue.size -= delivery.size();
+        if queue.deliveries.is_empty() {
+            self.empty(queue);
+        }
+        Some(delivery)
+    }
+
+    /// Closes it, and frees its messages. It takes none afterwards.
+    pub(crate) fn discard(&self) {
+        self.is_closed.store(true, Ordering::Release);
+        self.empty(&mut self.queue.lock());
+    }
+
+    /// The memory of its messages. The connection has to charge its account with it.
+    pub(crate) fn take_charge(&self) -> usize {
+        if !self.has_news.load(Ordering::Acquire) {
+            return 0;
+        }
+        let queue = &mut *self.queue.lock();
+        self.set_unseen(queue, 0);
+        queue.memory()
     }
 }
 
@@ -165,12 +252,14 @@ impl Channels {
 
     pub(crate) fn deliver(&self, message: Message, tickets: &Tickets) {
         let (spaces, message) = (self.0.lock(), Arc::new(message));
+        let mut is_stored = false;
         for (pattern, inbox) in receivers(&spaces, Space::of(&message), &message.channel) {
-            inbox.push(Delivery {
+            let delivery = Delivery {
                 message: Arc::clone(&message),
                 pattern: pattern.cloned(),
                 tickets: tickets.clone(),
-            });
+            };
+            is_stored |= inbox.push(delivery, !is_stored);
         }
     }
 

@@ -15,6 +15,7 @@ use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep, timeout};
 
 use super::session::Session;
+use crate::server::budget::trim;
 use crate::server::clients::Origin;
 use crate::server::node::Node;
 use crate::server::refusals::Limit;
@@ -47,6 +48,7 @@ fn poll_read(
             .poll_read(context, &mut buffer)
             .map_ok(|()| {
                 input.extend_from_slice(buffer.filled());
+                trim(input);
                 buffer.filled().len()
             })
     })
@@ -71,9 +73,9 @@ pub(super) async fn serve(
     let served = poll_fn(|context| {
         connection.is_reading =
             connection.is_reading && shutdown.as_mut().poll(context).is_pending();
-        connection.poll(context)
+        connection.take_turn(context)
     });
-    // An error means that the client has disconnected.
+    // An error means that the client has disconnected, or that its replies are given up.
     if served.await.is_ok() {
         drop(connection.session);
         let _ = Box::pin(timeout(LINGER_TIMEOUT, linger(connection.stream))).await;
@@ -104,11 +106,32 @@ struct Connection<'n, S> {
 }
 
 impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
+    fn take_turn(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.session.begin_turn(context);
+        if !self.session.is_dropped() {
+            let polled = self.poll(context);
+            self.session.charge();
+            if polled.is_ready() || !self.session.is_dropped() {
+                return polled;
+            }
+        }
+        // The memory is needed now, so nothing waits for the client.
+        if self.session.explain_drop() {
+            self.session.output.poll_send(&mut self.stream, context)?;
+            if self.session.output.is_empty() {
+                return Poll::Ready(Ok(()));
+            }
+        }
+        Poll::Ready(Err(io::ErrorKind::OutOfMemory.into()))
+    }
+
     fn poll(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         let (session, mut has_read) = (&mut self.session, false);
-        session.must_yield = false;
         loop {
             session.advance(context);
+            if session.is_dropped() {
+                return Poll::Pending;
+            }
             session.check_wait(self.is_reading);
             let was_full = session.output.is_full();
             if session.output.poll_send(&mut self.stream, context)? {
@@ -165,6 +188,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Connection<'_, S> {
                 Limit::Reply,
                 "closed a connection that does not read its replies",
             );
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
         }
         expired.map(Ok)
     }

@@ -1,27 +1,21 @@
 //! The requests of one connection, from their first byte until they run, and the limits of their memory.
 //!
-//! The limits count bytes, never arguments: a library renews any number of locks in one request. Each connection may have a
-//! [small request](SMALL_REQUEST) at any time. Larger ones share a budget.
+//! The limits count bytes, never arguments: a library renews any number of locks in one request.
 
 use std::mem::take;
+use std::ops::Range;
 
-use crate::server::keyspace::max_batch;
+use crate::server::budget::{max_request, trim};
 use crate::server::node::Node;
-use crate::server::resp::{ARGUMENT_OVERHEAD, Limits, Parser};
+use crate::server::resp::{Limits, Parser};
 
-/// A request up to this size is never refused for those of other clients. It is also how far a connection reads ahead.
-const SMALL_REQUEST: usize = 1 << 20;
-/// However little memory the locks may take, a request may have this size.
-const LARGE_REQUEST: usize = 16 << 20;
+/// How far a connection reads ahead, unless the budget is tight.
+const READ_AHEAD: usize = 1 << 20;
 /// Before authentication, an argument has the limit of Redis, and a command has room for `HELLO` with all its options.
 const UNAUTHENTICATED: Limits = Limits {
     argument: 16 << 10,
     command: 64 << 10,
 };
-
-/// The error for a request that [`Input::is_crowded_out`].
-pub(super) const CROWDED_OUT: &str =
-    "OOM the large requests of all clients take too much memory: retry, or raise max-memory";
 
 pub(super) struct Input<'n> {
     node: &'n Node,
@@ -32,22 +26,19 @@ pub(super) struct Input<'n> {
     parser: Parser,
     /// The size limit of a request.
     max_request: usize,
-    /// This connection's part of the input in the statistics.
-    accounted: usize,
+    /// The memory of the bytes and the parser, while they are lent out.
+    lent: usize,
 }
 
 impl<'n> Input<'n> {
     pub(super) fn new(node: &'n Node) -> Self {
-        let for_arguments = node.config.max_argument.saturating_mul(16);
         Self {
             node,
             bytes: vec![],
             needed: 1,
             parser: Parser::default(),
-            max_request: max_batch(node.config.max_memory)
-                .max(LARGE_REQUEST)
-                .max(for_arguments),
-            accounted: 0,
+            max_request: max_request(&node.config),
+            lent: 0,
         }
     }
 
@@ -73,50 +64,37 @@ impl<'n> Input<'n> {
 
     /// Whether the connection should read more.
     pub(super) fn has_room(&self, is_authenticated: bool) -> bool {
-        let ahead = self.limits(is_authenticated).command.min(SMALL_REQUEST);
-        self.bytes.len() < self.needed.max(ahead)
-    }
-
-    /// Whether that many bytes which can't run yet have to be refused, since the shared budget is used up.
-    pub(super) fn is_crowded_out(&self, size: usize) -> bool {
-        let budget = (self.node.config.max_memory / 4).max(self.max_request.saturating_mul(2));
-        size > SMALL_REQUEST && self.node.stats.input.get() > budget as u64
+        let ahead = self.limits(is_authenticated).command.min(READ_AHEAD);
+        !self.may_be_complete() || self.bytes.len() < ahead && !self.node.budget.is_tight()
     }
 
     /// Whether a connection that reads on during a wait has got too much.
     pub(super) fn is_overflowing(&self) -> bool {
-        self.bytes.len() > self.max_request || self.is_crowded_out(self.bytes.len())
+        self.bytes.len() > self.max_request
     }
 
-    /// Updates the shared budget. `forwarded` has the bytes of the requests that are on their way to the leader.
-    pub(super) fn account(&mut self, forwarded: usize) {
-        let size = self.bytes.len() + self.parser.arguments.len() * ARGUMENT_OVERHEAD + forwarded;
-        let large = size.saturating_sub(SMALL_REQUEST);
-        self.node.stats.input.update(&mut self.accounted, large);
+    pub(super) fn memory(&self) -> usize {
+        let arguments = self.parser.arguments.capacity() * size_of::<Range<usize>>();
+        self.bytes.capacity() + arguments + self.lent
     }
 
     /// Lends out the bytes and the parser, for the commands that run.
     pub(super) fn take(&mut self) -> (Vec<u8>, Parser) {
+        self.lent = self.memory();
         (take(&mut self.bytes), take(&mut self.parser))
     }
 
     /// Takes them back, without the first `done` bytes. An idle client holds no buffer.
     pub(super) fn put_back(&mut self, mut bytes: Vec<u8>, done: usize, mut parser: Parser) {
+        self.lent = 0;
         if done == bytes.len() {
             return;
         }
-        bytes.drain(..done);
-        if done > SMALL_REQUEST / ARGUMENT_OVERHEAD {
-            // The budget does not count the capacity that a large request leaves behind.
-            bytes.shrink_to(SMALL_REQUEST);
-            parser.arguments.shrink_to_fit();
+        if done > 0 {
+            bytes.drain(..done);
+            trim(&mut bytes);
+            parser.arguments.shrink_to(8);
         }
         (self.bytes, self.parser) = (bytes, parser);
-    }
-}
-
-impl Drop for Input<'_> {
-    fn drop(&mut self) {
-        self.node.stats.input.update(&mut self.accounted, 0);
     }
 }

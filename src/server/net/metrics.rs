@@ -100,6 +100,8 @@ fn text(node: &Node) -> String {
         ("tenure_shards", "Shards that this node serves; 1 for a single server or a leader.", census.shards as u64),
         ("tenure_memory_bytes", "The estimated memory of the locks.", census.memory),
         ("tenure_memory_limit_bytes", "The memory beyond which new locks are refused.", node.config.max_memory as u64),
+        ("tenure_client_memory_bytes", "The memory of the requests, transactions, replies and messages of all clients.", stats.client_memory.get()),
+        ("tenure_client_memory_limit_bytes", "The memory beyond which the client that takes most is disconnected.", node.budget.limit as u64),
         ("tenure_disk_low", "1 while the disk is nearly full; on a leader, also if the disks of a majority are.", census.is_low_on_disk.into()),
         ("tenure_quiet", "1 while no lock is granted, after a repair.", census.is_recovering.into()),
     ];

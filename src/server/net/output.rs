@@ -8,14 +8,16 @@ use std::time::Instant;
 
 use tokio::io::AsyncWrite;
 
+use crate::server::budget::trim;
 use crate::server::keyspace::{Ticket, Tickets};
 use crate::server::node::Node;
 use crate::server::resp::Replies;
 
-/// A client may leave this many bytes unread. If all clients together leave a quarter of the memory limit, it is the second
-/// number.
+/// A client may leave this many bytes unread. While the budget is tight, it is the second number.
 const MAX_BACKLOG: usize = 64 << 20;
-const SMALL_BACKLOG: usize = 64 << 10;
+const SMALL_BACKLOG: usize = 16 << 10;
+/// A stream that can't be flushed has a buffer of its own. That of TLS takes up to this much.
+const STREAM_BUFFER: usize = 64 << 10;
 
 /// The replies from `at` on wait for a commit.
 struct Hold {
@@ -32,8 +34,10 @@ pub(super) struct Output<'n> {
     sent: usize,
     is_flushed: bool,
     holds: VecDeque<Hold>,
-    /// This connection's part of the backlog in the statistics.
-    backlog: usize,
+    /// Whether the budget was tight at the last look. Other threads must not end `is_full`, since they wake nobody.
+    pub(super) is_tight: bool,
+    /// The capacity of the replies at the last [`has_grown`](Self::has_grown).
+    capacity: usize,
 }
 
 impl<'n> Output<'n> {
@@ -44,7 +48,8 @@ impl<'n> Output<'n> {
             sent: 0,
             is_flushed: true,
             holds: VecDeque::new(),
-            backlog: 0,
+            is_tight: false,
+            capacity: 0,
         }
     }
 
@@ -63,9 +68,23 @@ impl<'n> Output<'n> {
     /// Whether the client has to read before it gets more replies.
     pub(super) fn is_full(&self) -> bool {
         let unsent = self.end() - self.sent;
-        unsent > SMALL_BACKLOG
-            && (unsent > MAX_BACKLOG
-                || self.node.stats.backlog.get() > self.node.config.max_memory as u64 / 4)
+        unsent > MAX_BACKLOG || self.is_tight && unsent > SMALL_BACKLOG
+    }
+
+    pub(super) fn memory(&self) -> usize {
+        let stream = if self.is_flushed { 0 } else { STREAM_BUFFER };
+        self.replies.bytes.capacity() + self.holds.capacity() * size_of::<Hold>() + stream
+    }
+
+    /// Whether the replies take so much more memory since the last call that the budget has to know at once.
+    pub(super) fn has_grown(&mut self) -> bool {
+        let bytes = &mut self.replies.bytes;
+        let has_grown = bytes.capacity() > self.capacity.max(SMALL_BACKLOG);
+        if has_grown {
+            trim(bytes);
+        }
+        self.capacity = bytes.capacity();
+        has_grown
     }
 
     /// Holds back the reply that begins at `at`, and all later ones. False if there is no ticket.
@@ -138,20 +157,14 @@ impl<'n> Output<'n> {
         let has_sent = self.sent > before;
         if self.sent == self.end() && self.holds.is_empty() {
             // An idle client holds no buffer.
-            (self.replies.bytes, self.sent) = (vec![], 0);
+            (self.replies.bytes, self.sent, self.capacity) = (vec![], 0, 0);
+            self.holds.shrink_to(4);
         } else if self.sent > SMALL_BACKLOG && 2 * self.sent > self.end() {
             self.replies.bytes.drain(..self.sent);
             self.holds.iter_mut().for_each(|it| it.at -= self.sent);
-            self.sent = 0;
+            trim(&mut self.replies.bytes);
+            (self.sent, self.capacity) = (0, self.replies.bytes.capacity());
         }
-        let backlog = self.end().saturating_sub(SMALL_BACKLOG);
-        self.node.stats.backlog.update(&mut self.backlog, backlog);
         Ok(has_sent)
-    }
-}
-
-impl Drop for Output<'_> {
-    fn drop(&mut self) {
-        self.node.stats.backlog.update(&mut self.backlog, 0);
     }
 }

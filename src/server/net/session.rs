@@ -13,14 +13,15 @@ use std::time::{Duration, Instant};
 use smallvec::SmallVec;
 use tokio::time::{Sleep, sleep, sleep_until};
 
-use super::input::{CROWDED_OUT, Input};
+use super::input::Input;
 use super::output::Output;
 use super::remote::Remote;
+use crate::server::budget::{Account, trim};
 use crate::server::clients::{Origin, Profile};
 use crate::server::command::{Client, Forward, Next, Task, Waiting, dispatch, forward};
 use crate::server::frames::{FRAME_HEAD, write_frame_head};
 use crate::server::group::Forwarder;
-use crate::server::keyspace::{LockError, Served, Tickets};
+use crate::server::keyspace::{Delivery, Inbox, LockError, Served, Tickets};
 use crate::server::node::{CLOSED, Node};
 use crate::server::refusals::Limit;
 use crate::server::resp::{Malformed, Parsed, Replies, unquote};
@@ -33,6 +34,12 @@ const TIME_SLICE: Duration = Duration::from_millis(5);
 
 /// A command that has met a full batch is tried again after this time.
 const RETRY_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The memory of a blocked command's word: so many copies, and so many bytes beside them.
+const BLOCKED_WORD: (usize, usize) = (3, 64);
+
+/// The last reply to a client that the budget has dropped.
+const DROPPED: &str = "OOM the buffers of all clients take too much memory, and this one's take most: retry, or raise client-memory";
 
 /// A command that the later ones wait for.
 enum Blocked {
@@ -56,17 +63,21 @@ pub(super) struct Session<'n> {
     pub(super) input: Input<'n>,
     pub(super) output: Output<'n>,
     blocked: Option<Blocked>,
+    /// The memory of the words of the blocked command, if there is one.
+    blocked_words: usize,
     forwarder: Option<Forwarder>,
     forwarded: VecDeque<Forwarded>,
     /// The next command has to wait: for the leader's answers, or for the commit of a large batch.
     awaits_answers: bool,
     awaits_commit: bool,
-    /// It has used up its time slice. The connection resets this.
+    /// It has used up its time slice, or the budget is overdrawn. This lasts until its next turn.
     pub(super) must_yield: bool,
     /// Its next command waits for the throttle, or for room in the open batch.
     pause: Option<Pin<Box<Sleep>>>,
     /// No more commands run. The connection closes after the last reply.
     pub(super) is_closing: bool,
+    /// The last field, so that the memory is free before the budget has it back.
+    account: Account<'n>,
 }
 
 impl<'n> Session<'n> {
@@ -78,7 +89,10 @@ impl<'n> Session<'n> {
             Origin::Client { .. } => None,
         };
         let is_peer = remote.is_some();
-        let profile = Arc::new(Profile::new(node.stats.connections.add(1) + 1, origin));
+        let id = node.stats.connections.add(1) + 1;
+        let inbox = Inbox::new(Arc::clone(&node.budget));
+        let profile = Arc::new(Profile::new(id, origin, inbox));
+        let account = Account::new(&node.budget, id, Arc::clone(&profile.inbox));
         if !is_peer {
             node.clients.add(&profile);
         }
@@ -91,6 +105,7 @@ impl<'n> Session<'n> {
             input: Input::new(node),
             output: Output::new(node),
             blocked: None,
+            blocked_words: 0,
             forwarder: None,
             forwarded: VecDeque::new(),
             awaits_answers: false,
@@ -98,7 +113,65 @@ impl<'n> Session<'n> {
             must_yield: false,
             pause: None,
             is_closing: false,
+            account,
         }
+    }
+
+    /// Prepares for one poll of the connection's task.
+    pub(super) fn begin_turn(&mut self, context: &Context<'_>) {
+        self.client.profile.inbox.register(context.waker());
+        (self.output.is_tight, self.must_yield) = (false, false);
+        self.heed_budget();
+    }
+
+    /// Within a turn, back-pressure only rises. Otherwise the turn could end with work left, and nothing to wake it.
+    fn heed_budget(&mut self) {
+        self.output.is_tight |= self.node.budget.is_tight();
+        self.must_yield |= self.node.budget.is_overdrawn() || self.is_dropped();
+    }
+
+    /// Tells the budget of all memory that the client makes this node hold.
+    pub(super) fn charge(&mut self) {
+        let blocked = match &self.blocked {
+            None => 0,
+            Some(Blocked::Wait(waiting, _)) => self.blocked_words + waiting.memory,
+            Some(Blocked::Task(_)) => self.blocked_words,
+        };
+        let buffers = self.input.memory() + self.output.memory();
+        let client = self.client.memory() + self.client.profile.inbox.take_charge();
+        self.account
+            .set(buffers + client + blocked + self.forwarding_memory());
+    }
+
+    /// The memory of the requests that are on their way to the leader, and of their answers.
+    fn forwarding_memory(&self) -> usize {
+        self.forwarded_size() + self.forwarded.capacity() * size_of::<Forwarded>()
+    }
+
+    /// Follows each addition to the output. A few bytes of requests can make any amount of replies within one turn.
+    fn charge_growth(&mut self) {
+        if self.output.has_grown() {
+            self.charge();
+            self.heed_budget();
+        }
+    }
+
+    /// Whether the budget has dropped the client.
+    pub(super) fn is_dropped(&self) -> bool {
+        let refusal = self.client.profile.inbox.refusal.get();
+        matches!(refusal, Some((Limit::ClientMemory, _)))
+    }
+
+    /// Writes an error for a dropped client. False if it would be taken for the reply to a command that may have run.
+    pub(super) fn explain_drop(&mut self) -> bool {
+        let is_answered = self.output.is_empty()
+            && self.blocked.is_none()
+            && self.forwarded.is_empty()
+            && !self.is_closing;
+        if is_answered {
+            self.reject(None, DROPPED);
+        }
+        is_answered
     }
 
     /// Whether all commands that are complete have their replies.
@@ -120,7 +193,7 @@ impl<'n> Session<'n> {
 
     /// Whether more input fits. During a wait it has to, or the client's disconnect would not be seen.
     pub(super) fn has_room(&self) -> bool {
-        self.input.has_room(self.client.authenticated) || self.is_waiting()
+        !self.must_yield && (self.input.has_room(self.client.authenticated) || self.is_waiting())
     }
 
     /// Ends a wait for another client, if this one has gone, or has sent too much meanwhile, or the server shuts down.
@@ -181,13 +254,19 @@ impl<'n> Session<'n> {
 
     /// Does all that can be done without the socket.
     pub(super) fn advance(&mut self, context: &mut Context<'_>) {
-        self.client.profile.inbox.register(context.waker());
         if self.client.profile.inbox.is_closed() {
-            return self.proceed(Next::Abort);
+            if !self.is_dropped() {
+                self.proceed(Next::Abort);
+            }
+            return;
         }
         loop {
-            if !self.is_closing && !self.output.is_full() {
-                self.write_messages();
+            while !self.is_closing
+                && !self.output.is_full()
+                && let Some(delivery) = self.client.profile.inbox.pop()
+            {
+                self.write_message(delivery);
+                self.charge_growth();
             }
             if !self.output.poll_commits(context) {
                 self.close();
@@ -196,7 +275,6 @@ impl<'n> Session<'n> {
                 .take_if(|it| it.as_mut().poll(context).is_ready());
             let has_answers = self.poll_blocked(context) | self.poll_forwarded(context);
             let has_run = self.execute();
-            self.input.account(self.forwarded_size());
             if !has_run && !has_answers {
                 return;
             }
@@ -205,15 +283,12 @@ impl<'n> Session<'n> {
         }
     }
 
-    /// Adds the messages that have been published to the output.
-    fn write_messages(&mut self) {
-        for delivery in self.client.profile.inbox.take() {
-            let at = self.output.end();
-            self.client
-                .subscriptions
-                .write(&delivery, &mut self.output.replies);
-            self.output.hold_message(at, delivery.tickets);
-        }
+    fn write_message(&mut self, delivery: Delivery) {
+        let at = self.output.end();
+        self.client
+            .subscriptions
+            .write(&delivery, &mut self.output.replies);
+        self.output.hold_message(at, delivery.tickets);
     }
 
     fn may_execute(&mut self) -> bool {
@@ -252,12 +327,6 @@ impl<'n> Session<'n> {
         self.output.replies.bytes.reserve(256);
         while input.len() - done >= self.input.needed && self.may_execute() {
             match parser.parse(&input[done..], self.input.limits(self.client.authenticated)) {
-                Ok(Parsed::Incomplete(_)) if self.input.is_crowded_out(input.len() - done) => {
-                    self.awaits_answers = !self.forwarded.is_empty();
-                    if !self.awaits_answers {
-                        self.reject(Some(Limit::Request), CROWDED_OUT);
-                    }
-                }
                 Ok(Parsed::Incomplete(needed)) => self.input.needed = needed,
                 Ok(Parsed::Command(length)) => {
                     self.input.needed = 1;
@@ -273,6 +342,7 @@ impl<'n> Session<'n> {
                     let words: SmallVec<[&[u8]; 8]> =
                         ranges.map(|it| &command[it.clone()]).collect();
                     unheld += u64::from(self.run(&words, since));
+                    self.charge_growth();
                     if !self.awaits_answers && self.pause.is_none() {
                         done += length;
                         parser.reset();
@@ -286,17 +356,17 @@ impl<'n> Session<'n> {
         if unheld > 0 {
             self.node.stats.request_time.record(since.elapsed(), unheld);
         }
-        if !self.is_closing {
-            self.input.put_back(input, done, parser);
-        }
+        let used = if self.is_closing { input.len() } else { done };
+        self.input.put_back(input, used, parser);
         done > 0 || self.pause.is_some()
     }
 
     /// Ends the time slice that has begun at `since`, if it is used up.
     fn check_time(&mut self, since: Instant) {
         let now = Instant::now();
-        self.must_yield = now - since > TIME_SLICE;
-        if self.must_yield && self.client.may_have_run_lua() {
+        let is_used_up = now - since > TIME_SLICE;
+        self.must_yield |= is_used_up;
+        if is_used_up && self.client.may_have_run_lua() {
             let turn = self.node.throttle.charge(since, now);
             self.pause = turn.map(|it| Box::pin(sleep_until(it.into())));
         }
@@ -318,7 +388,9 @@ impl<'n> Session<'n> {
             return false;
         }
         // Those that were published before this command come before its reply.
-        self.write_messages();
+        for delivery in self.client.profile.inbox.take() {
+            self.write_message(delivery);
+        }
         let at = self.begin_reply();
         let next = dispatch(
             self.node,
@@ -335,6 +407,10 @@ impl<'n> Session<'n> {
         self.awaits_commit = is_congested;
         let is_unheld = has_reply && !self.output.hold(at, tickets, since);
         self.proceed(next);
+        if self.blocked.is_some() {
+            let (copies, overhead) = BLOCKED_WORD;
+            self.blocked_words = words.iter().map(|it| copies * it.len() + overhead).sum();
+        }
         is_unheld
     }
 
@@ -364,15 +440,16 @@ impl<'n> Session<'n> {
     fn forward(
         &mut self,
         Forward {
-            request,
+            mut request,
             is_transaction,
         }: Forward,
     ) {
         let Some(group) = self.node.router.group().filter(|_| self.remote.is_none()) else {
             return self.refuse_remote();
         };
+        trim(&mut request.bytes);
         self.forwarded.push_back(Forwarded {
-            size: request.bytes.len(),
+            size: request.bytes.capacity(),
             may_wait: request.waits_since.is_some(),
             is_transaction,
             since: Instant::now(),
@@ -424,10 +501,13 @@ impl<'n> Session<'n> {
         self.output.hold(at, tickets, Instant::now());
     }
 
-    /// True if an answer has come.
+    /// True if an answer has come. While the output is full, the answers stay with the leader.
     fn poll_forwarded(&mut self, context: &mut Context<'_>) -> bool {
         let before = self.forwarded.len();
-        while let (Some(forwarder), Some(first)) = (&mut self.forwarder, self.forwarded.front()) {
+        while !self.output.is_full()
+            && !self.must_yield
+            && let (Some(forwarder), Some(first)) = (&mut self.forwarder, self.forwarded.front())
+        {
             match forwarder.poll(context) {
                 Poll::Pending => break,
                 Poll::Ready(None) => self.close(),
@@ -441,8 +521,12 @@ impl<'n> Session<'n> {
                     self.forwarded.pop_front();
                     self.output.replies.bytes.extend_from_slice(&answer.reply);
                     (self.client.db, self.output.replies.is_resp3) = (answer.db, answer.is_resp3);
+                    self.charge_growth();
                 }
             }
+        }
+        if self.forwarded.is_empty() {
+            self.forwarded.shrink_to(4);
         }
         self.forwarded.len() < before
     }
@@ -539,8 +623,9 @@ impl<'n> Session<'n> {
 impl Drop for Session<'_> {
     fn drop(&mut self) {
         self.node.clients.remove(self.client.profile.id);
-        if let Some(&(limit, why)) = self.client.profile.inbox.refusal.get() {
-            self.report(limit, why);
+        self.client.profile.inbox.discard();
+        if let Some((limit, why)) = self.client.profile.inbox.refusal.get() {
+            self.report(*limit, why);
         }
         self.close();
     }

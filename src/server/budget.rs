@@ -1,0 +1,175 @@
+//! One budget for the memory that clients make a node hold: requests, transactions, waits, replies and messages.
+//!
+//! Each connection measures its buffers and tells its [`Account`]: when its turn on a thread ends, and when its replies have
+//! grown. Only the task of a connection changes its account, or frees its buffers.
+//!
+//! | the sum is beyond | effect |
+//! |---|---|
+//! | half of the budget: *tight* | connections stop reading ahead, and run a command only when their replies are nearly sent |
+//! | the budget | the largest connections are dropped, until the rest fits |
+//! | five quarters of it: *overdrawn* | connections yield, and neither read nor run commands |
+//!
+//! | an account is | in the ledger | in `Stats::client_memory` | next |
+//! |---|---|---|---|
+//! | small: below one [`UNIT`] | no | no | charged |
+//! | charged | yes | yes | small; dropped, by any connection |
+//! | dropped: its inbox is closed | no | yes | small, when its task has freed the buffers |
+//!
+//! The ledger decides on drops, so memory that is about to be freed costs no second client its connection. The statistic
+//! decides on back-pressure, so that memory is not given out twice. It also has the messages that a subscriber's task has
+//! not seen yet. Both kinds belong to tasks that have been woken, so an overdraft ends without any help from a client.
+//!
+//! An account is dropped under the mutex of the ledger, and its task checks for that under the same mutex. So it never
+//! returns to the ledger. No other mutex is taken under this one. The statistic is read without it: a stale value allows one
+//! more step on each thread.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+
+use super::config::Config;
+use super::keyspace::{Inbox, max_batch};
+use super::refusals::Limit;
+use super::stats::Stats;
+
+/// Accounts are rounded down to this. So a usual command writes nothing that is shared, even while its reply is held.
+const UNIT: usize = 1 << 10;
+/// However little memory the locks may take, a request may have this size.
+const LARGE_REQUEST: usize = 16 << 20;
+/// A buffer keeps this much spare capacity, however short it is.
+const SPARE: usize = 2 << 10;
+
+/// The size limit of a request.
+pub(super) fn max_request(config: &Config) -> usize {
+    max_batch(config.max_memory)
+        .max(LARGE_REQUEST)
+        .max(config.max_argument.saturating_mul(16))
+}
+
+/// Frees most of a buffer's spare capacity, which counts as memory. What is left still lets it grow in linear time.
+pub(super) fn trim(buffer: &mut Vec<u8>) {
+    let length = buffer.len();
+    if buffer.capacity() > length + length / 4 + SPARE {
+        buffer.shrink_to(length + length / 8);
+    }
+}
+
+#[derive(Debug)]
+pub(super) struct Budget {
+    /// In bytes.
+    pub(super) limit: usize,
+    pub(super) stats: Arc<Stats>,
+    ledger: Mutex<Ledger>,
+}
+
+#[derive(Debug, Default)]
+struct Ledger {
+    /// By their bytes and their client IDs.
+    accounts: BTreeMap<(usize, u64), Arc<Inbox>>,
+    sum: usize,
+}
+
+impl Ledger {
+    fn remove(&mut self, key: (usize, u64)) -> Option<Arc<Inbox>> {
+        self.accounts.remove(&key).inspect(|_| self.sum -= key.0)
+    }
+}
+
+impl Budget {
+    /// By default, the largest request fits with its copies on the way to a leader.
+    pub(super) fn new(config: &Config, stats: Arc<Stats>) -> Self {
+        let limit = match config.client_memory {
+            0 => (config.max_memory / 4).max(max_request(config).saturating_mul(3)),
+            limit => limit,
+        };
+        Self {
+            limit,
+            stats,
+            ledger: Mutex::default(),
+        }
+    }
+
+    fn used(&self) -> usize {
+        self.stats.client_memory.get() as usize
+    }
+
+    pub(super) fn is_tight(&self) -> bool {
+        self.used() > self.limit / 2
+    }
+
+    pub(super) fn is_overdrawn(&self) -> bool {
+        self.used() > self.limit.saturating_add(self.limit / 4)
+    }
+
+    /// The bytes that each client could have at the same time.
+    pub(super) fn fair_share(&self) -> usize {
+        self.limit / self.stats.clients.get().max(1) as usize
+    }
+
+    /// Has the connection of that inbox closed for taking so many bytes.
+    pub(super) fn drop_client(&self, inbox: &Inbox, bytes: usize) {
+        let why = format!(
+            "closed a connection whose buffers took {bytes} bytes, since client-memory allows {} for all",
+            self.limit
+        );
+        inbox.refuse(Limit::ClientMemory, why);
+    }
+}
+
+/// The part of the budget that one connection takes.
+#[derive(Debug)]
+pub(super) struct Account<'b> {
+    budget: &'b Budget,
+    client: u64,
+    inbox: Arc<Inbox>,
+    bytes: usize,
+}
+
+impl<'b> Account<'b> {
+    pub(super) fn new(budget: &'b Budget, client: u64, inbox: Arc<Inbox>) -> Self {
+        Self {
+            budget,
+            client,
+            inbox,
+            bytes: 0,
+        }
+    }
+
+    /// Records the memory of the connection. This may drop it, or others.
+    #[inline]
+    pub(super) fn set(&mut self, bytes: usize) {
+        let bytes = bytes / UNIT * UNIT;
+        if bytes != self.bytes {
+            self.set_slow(bytes);
+        }
+    }
+
+    #[cold]
+    fn set_slow(&mut self, bytes: usize) {
+        let (budget, own) = (self.budget, (bytes, self.client));
+        let mut ledger = budget.ledger.lock();
+        ledger.remove((self.bytes, self.client));
+        budget.stats.client_memory.update(&mut self.bytes, bytes);
+        if bytes > 0 && !self.inbox.is_closed() {
+            ledger.accounts.insert(own, Arc::clone(&self.inbox));
+            ledger.sum += bytes;
+        }
+        while ledger.sum > budget.limit
+            && let Some((&largest, _)) = ledger.accounts.last_key_value()
+        {
+            // Among equals, this one frees its memory soonest.
+            let is_own = largest.0 == bytes && ledger.accounts.contains_key(&own);
+            let key = if is_own { own } else { largest };
+            if let Some(inbox) = ledger.remove(key) {
+                budget.drop_client(&inbox, key.0);
+            }
+        }
+    }
+}
+
+impl Drop for Account<'_> {
+    fn drop(&mut self) {
+        self.set(0);
+    }
+}
