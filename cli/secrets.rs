@@ -7,8 +7,9 @@ use clap::error::{ContextKind, ContextValue, ErrorKind};
 pub(crate) use tenure::redact::{HIDDEN, redact};
 
 /// The flags whose values may contain a password.
-const FLAGS: [&str; 8] = [
+const FLAGS: [&str; 9] = [
     "--group-secret",
+    "--operator-password",
     "--password",
     "--postgres",
     "--server",

@@ -90,6 +90,18 @@ pub(crate) struct Options {
     #[arg(long, value_name = "HOST:PORT,…", env = "TENURE_PEERS")]
     #[serde(default, deserialize_with = "group::peers")]
     peers: Vec<String>,
+    /// The time without a heartbeat after which a follower stands for election. It grows on slow disks and links [default: 900ms]
+    #[arg(long, value_name = "DURATION", env = "TENURE_ELECTION_TIMEOUT", value_parser = values::parse_duration)]
+    #[serde(default, deserialize_with = "values::duration")]
+    election_timeout: Option<Duration>,
+    /// The time for which a command waits for the group to have a leader [default: 3s]
+    #[arg(long, value_name = "DURATION", env = "TENURE_LEADER_TIMEOUT", value_parser = values::parse_duration)]
+    #[serde(default, deserialize_with = "values::duration")]
+    leader_timeout: Option<Duration>,
+    /// The time for which the leader waits for a majority to store a change, before it stops serving [default: 5s]
+    #[arg(long, value_name = "DURATION", env = "TENURE_COMMIT_TIMEOUT", value_parser = values::parse_duration)]
+    #[serde(default, deserialize_with = "values::duration")]
+    commit_timeout: Option<Duration>,
     /// Share the locks with other servers, as a node of the cluster of that name
     #[cfg(feature = "cluster")]
     #[arg(long, value_name = "NAME", env = "TENURE_CLUSTER")]
@@ -180,6 +192,15 @@ pub(crate) struct Options {
     )]
     #[serde(default, deserialize_with = "credentials::users")]
     users: Option<Vec<User>>,
+    /// Also serve clients that send no password: the step between no passwords and required ones
+    #[arg(long, value_name = "BOOLEAN", env = "TENURE_PASSWORD_OPTIONAL", action = clap::ArgAction::Set,
+          num_args = 0..=1, default_value = "false", default_missing_value = "true")]
+    #[serde(deserialize_with = "values::boolean")]
+    password_optional: bool,
+    /// The password of the user `operator`. Other clients then can't flush locks, kill clients or change the group
+    #[arg(long, value_name = "PASSWORD", env = "TENURE_OPERATOR_PASSWORD")]
+    #[serde(default, deserialize_with = "values::parsed")]
+    pub(super) operator_password: Option<Password>,
     /// Threads that serve clients. One takes the least CPU time for each request
     #[arg(
         long,
@@ -220,6 +241,11 @@ pub(crate) struct Options {
     #[arg(long, value_name = "SIZE", env = "TENURE_MAX_MEMORY")]
     #[serde(default, deserialize_with = "values::optional_size")]
     max_memory: Option<usize>,
+    /// The limit of the memory for the requests and replies of all clients. Beyond it, the client that takes most is
+    /// disconnected [default: follows --max-memory]
+    #[arg(long, value_name = "SIZE", env = "TENURE_CLIENT_MEMORY")]
+    #[serde(default, deserialize_with = "values::optional_size")]
+    client_memory: Option<usize>,
     /// The longest name, value or script: bytes, or a number with k (1024), m or g
     #[arg(
         long,
@@ -311,8 +337,15 @@ impl Options {
             ("--group", self.group.is_some()),
             ("--group-secret", self.group_secret.is_some()),
         )?;
-        if self.group.is_none() && !self.peers.is_empty() {
-            return Err(Error::invalid("--peers", "--group is required with it"));
+        for (option, is_set) in [
+            ("--peers", !self.peers.is_empty()),
+            ("--election-timeout", self.election_timeout.is_some()),
+            ("--leader-timeout", self.leader_timeout.is_some()),
+            ("--commit-timeout", self.commit_timeout.is_some()),
+        ] {
+            if is_set && self.group.is_none() {
+                return Err(Error::invalid(option, "--group is required with it"));
+            }
         }
         if self.group.is_some() && (self.in_memory || self.is_node() || self.repair.is_some()) {
             return Err(Error::invalid(
@@ -370,10 +403,17 @@ impl Options {
             return Storage::cluster(cluster);
         }
         if let (Some(name), Some(secret)) = (&self.group, &self.group_secret) {
-            Storage::group(
-                &self.data,
-                GroupOptions::new(name, secret.reveal()).peers(&self.peers),
-            )
+            let mut group = GroupOptions::new(name, secret.reveal()).peers(&self.peers);
+            if let Some(timeout) = self.election_timeout {
+                group = group.election_timeout(timeout);
+            }
+            if let Some(timeout) = self.leader_timeout {
+                group = group.leader_timeout(timeout);
+            }
+            if let Some(timeout) = self.commit_timeout {
+                group = group.commit_timeout(timeout);
+            }
+            Storage::group(&self.data, group)
         } else if self.in_memory {
             Storage::in_memory()
         } else {
@@ -389,6 +429,8 @@ impl Options {
             .databases(self.databases)
             .max_clients(usize::try_from(self.max_clients).unwrap_or(usize::MAX))
             .max_memory(self.max_memory.unwrap_or(0))
+            .client_memory(self.client_memory.unwrap_or(0))
+            .password_optional(self.password_optional)
             .max_waiting(self.max_waiting)
             .max_argument(self.max_argument)
             .script_time_limit(self.script_time_limit.unwrap_or_default())
@@ -407,6 +449,9 @@ impl Options {
         }
         if let Some(password) = &self.password {
             server = server.password(password.reveal());
+        }
+        if let Some(password) = &self.operator_password {
+            server = server.operator_password(password.reveal());
         }
         if let Some(users) = &self.users {
             server = server.users(users.iter().map(User::reveal));

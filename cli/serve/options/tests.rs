@@ -30,6 +30,9 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("group", "007", r#"group: Some("007")"#, "two"),
     ("group-secret", "0070070070070070", "admits 007: true", "7007007007007007"),
     ("peers", "one:1,two", r#"peers: ["one:1", "two:7379"]"#, "three:3"),
+    ("election-timeout", "700ms", "election_timeout: Some(700ms)", "8"),
+    ("leader-timeout", "7", "leader_timeout: Some(7s)", "8"),
+    ("commit-timeout", "7", "commit_timeout: Some(7s)", "8"),
     #[cfg(feature = "cluster")] ("cluster", "007", r#"cluster: Some("007")"#, "two"),
     #[cfg(feature = "cluster")] ("store", "etcd://one:1", "store: Some(etcd://one:1)", "etcd://two:2"),
     #[cfg(feature = "cluster")] ("store-user", "007", r#"store_user: Some("007")"#, "two"),
@@ -46,11 +49,14 @@ const CASES: &[(&str, &str, &str, &str)] = &[
     ("log", "json", "log: Json", "text"),
     ("password", "007", "admits 007: true", "7"),
     ("user", "ann:one", r#"users: Some([User { name: "ann", password: *** }])"#, "bob:two"),
+    ("password-optional", "true", "password_optional: true", "false"),
+    ("operator-password", "007", "admits 007: true", "7"),
     ("threads", "7", "threads: 7", "8"),
     ("databases", "7", "databases: 7", "8"),
     ("max-clients", "7", "max_clients: 7", "8"),
     ("max-waiting", "7", "max_waiting: 7", "8"),
     ("max-memory", "7m", "max_memory: Some(7340032)", "8m"),
+    ("client-memory", "7m", "client_memory: Some(7340032)", "8m"),
     ("max-argument", "7", "max_argument: 7", "8"),
     ("script-time-limit", "7ms", "script_time_limit: Some(7ms)", "8ms"),
     ("script-memory", "7m", "script_memory: 7340032", "8m"),
@@ -76,7 +82,9 @@ fn parse(given: &[(Way, &str, &str)]) -> Result<Options, String> {
     let required = match given.first().map(|it| it.1) {
         Some("group") => Some("--group-secret=0123456789abcdef"),
         Some("group-secret") => Some("--group=name"),
-        Some("peers") => Some("--group=name --group-secret=0123456789abcdef"),
+        Some("peers" | "election-timeout" | "leader-timeout" | "commit-timeout") => {
+            Some("--group=name --group-secret=0123456789abcdef")
+        }
         Some("tls-cert") => Some("--tls-key=key"),
         Some("tls-key") => Some("--tls-cert=cert"),
         Some("cluster") => Some("--store=etcd://store"),
@@ -112,10 +120,10 @@ fn parse(given: &[(Way, &str, &str)]) -> Result<Options, String> {
 /// Whether the options have this field.
 fn gives(given: &[(Way, &str, &str)], field: &str) -> bool {
     let options = parse(given).unwrap_or_else(|error| panic!("{error}"));
-    let admits = options
-        .password
-        .as_ref()
-        .is_some_and(|it| it.reveal() == "007")
+    let admits = [&options.password, &options.operator_password]
+        .into_iter()
+        .flatten()
+        .any(|it| it.reveal() == "007")
         || options
             .group_secret
             .as_ref()
@@ -337,6 +345,7 @@ fn debug_prints_no_password() {
         #[cfg(feature = "cluster")]
         (Way::Flag, "store-password", "hunter2"),
         (Way::Flag, "password", "hunter2"),
+        (Way::Flag, "operator-password", "hunter2"),
         (Way::Flag, "user", "ann:hunter2"),
     ]);
     assert!(!format!("{:?}", options.expect("valid")).contains("hunter2"));
