@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use super::check::check;
 use super::config::Config;
 use super::error::{ErrorKind, ServerError};
 use super::handle::Server;
@@ -22,7 +23,7 @@ impl Server {
 
 /// The options of a [`Server`]. Their names and defaults are those of `tenure serve`.
 ///
-/// [`start`](Self::start) checks all values.
+/// [`start`](Self::start) checks all values, and [`check`](Self::check) does so without a start.
 #[derive(Clone, Debug)]
 #[must_use = "no server runs until `start` is awaited"]
 pub struct ServerBuilder {
@@ -47,6 +48,9 @@ impl ServerBuilder {
     }
 
     /// Requires TLS, with the certificate chain and the private key of these PEM files.
+    ///
+    /// The files are read every second. New connections get a new pair once it has stayed the same for two readings. A pair
+    /// that can't be used is logged, and the former one stays.
     pub fn tls(mut self, certificates: impl Into<PathBuf>, key: impl Into<PathBuf>) -> Self {
         self.config.tls = Some((certificates.into(), key.into()));
         self
@@ -177,6 +181,27 @@ impl ServerBuilder {
     pub fn token_suffix(mut self, suffix: impl Into<String>) -> Self {
         self.config.token_suffix = suffix.into();
         self
+    }
+
+    /// Checks the options, the certificates and keys, and the permission to write the data directory and the Unix socket.
+    ///
+    /// It binds, writes and connects to nothing, so a server with these options may be running. It needs no runtime, and
+    /// blocks while it reads the files.
+    ///
+    /// ```
+    /// use tenure::server::{Server, Storage};
+    ///
+    /// let builder = Server::builder(Storage::in_memory()).password("${PASSWORD}");
+    /// assert_eq!(builder.check().unwrap_err().option(), Some("password"));
+    /// ```
+    ///
+    /// # Errors
+    ///
+    /// Those of [`start`](Self::start), except where they depend on an address being available, on the contents of the
+    /// data directory, or on a cluster's store.
+    pub fn check(&self) -> Result<(), ServerError> {
+        self.config.check()?;
+        check(&self.config, &self.storage.clone().check()?)
     }
 
     /// Binds the addresses, opens the storage, and serves clients in tasks of the current Tokio runtime.

@@ -114,8 +114,13 @@ impl Config {
     pub(super) fn exposure(&self) -> Option<String> {
         let is_public = |address: &SocketAddr| !address.ip().to_canonical().is_loopback();
         if !self.credentials.are_required() && is_public(&self.listen) {
+            let advice = if self.credentials.are_optional {
+                "turn password-optional off once all clients send one"
+            } else {
+                "set a password or users"
+            };
             return Some(format!(
-                "other machines can take and delete locks at {} without a password: set a password or users",
+                "other machines can take and delete locks at {} without a password: {advice}",
                 self.listen
             ));
         }

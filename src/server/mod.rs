@@ -26,6 +26,7 @@
 // Each module uses only those below it, and the crate's public API. `.ci/layers` checks that there is no cycle.
 //
 // builder       the options of the public API, and their checks
+// check         the errors of a start, without one
 // handle        `Server`: start and graceful shutdown
 // storage       `Storage`: opens a single server, a group's node or a cluster's node
 // net/          listeners, TLS, connections, metrics and probes
@@ -45,6 +46,7 @@
 
 mod budget;
 mod builder;
+mod check;
 mod clients;
 #[cfg(feature = "cluster")]
 mod cluster;

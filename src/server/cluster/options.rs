@@ -149,7 +149,7 @@ pub(crate) struct ClusterConfig {
 
 impl ClusterConfig {
     /// The address that clients are redirected to, for a node that has bound `listen`.
-    pub(super) fn announced(&self, mut listen: SocketAddr) -> Result<String, ServerError> {
+    pub(crate) fn announced(&self, mut listen: SocketAddr) -> Result<String, ServerError> {
         let announce = self.announce.as_ref();
         listen.set_port(announce.and_then(|it| it.port).unwrap_or(listen.port()));
         match announce.map(|it| &it.host) {

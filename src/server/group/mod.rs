@@ -21,6 +21,7 @@
 
 mod call;
 mod contacts;
+mod check;
 mod doubt;
 mod elections;
 mod forward;

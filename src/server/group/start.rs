@@ -43,8 +43,8 @@ const CONCURRENT_DIALS: usize = 8;
 const PURGE_INTERVAL: Duration = Duration::from_millis(20);
 
 /// Manuals of earlier versions have it in their sample configuration.
-const SAMPLE_SECRET: &str = "16 or more random characters";
-const PUBLIC_SECRET: &str =
+pub(super) const SAMPLE_SECRET: &str = "16 or more random characters";
+pub(super) const PUBLIC_SECRET: &str =
     "the secret is the manual's sample, which is public: `openssl rand -hex 16` makes one";
 
 /// A follower supports no candidate for the longest election timeout after a heartbeat. That ends before any node stands.

@@ -13,3 +13,4 @@ mod unix;
 
 pub(super) use self::listeners::{Listeners, bind};
 pub(super) use self::metrics::serve_metrics;
+pub(super) use self::tls::check_tls;
