@@ -35,6 +35,10 @@ pub(crate) struct Args {
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
     ttl: Duration,
 
+    /// Keep the lock for at least this long after the grant. If the command ends earlier, the server keeps it for the rest
+    #[arg(long, value_name = "DURATION", default_value = "0", value_parser = parse_duration)]
+    pub(super) min_hold: Duration,
+
     /// Wait at most this long for the lock [default: no limit]
     #[arg(long, short, value_name = "DURATION", value_parser = parse_duration)]
     wait: Option<Duration>,

@@ -1,6 +1,8 @@
 //! Acquires, renews and releases the lock.
 //!
 //! The lock's value is unique to this process. So each request can be repeated after a lost reply, on any node.
+//!
+//! No grant or renewal has a TTL below the rest of the minimum hold. So that holds even if this machine fails.
 
 use std::cell::{Cell, RefCell};
 use std::convert::Infallible;
@@ -36,12 +38,20 @@ pub(super) struct Lock<'a> {
 /// A granted lock, and the results of its renewals.
 pub(super) struct Lease {
     pub(super) token: u64,
+    /// The end of the minimum hold. It counts from the reply, which is later than the grant.
+    held_until: Duration,
     /// When the last successful request was sent.
     pub(super) confirmed: Cell<Duration>,
     /// The server has replied that this process no longer holds the lock.
     pub(super) is_gone: Cell<bool>,
     /// The cause of the last failure, if no renewal has succeeded since.
     pub(super) failure: RefCell<Option<String>>,
+}
+
+impl Lease {
+    fn rest_of_hold(&self) -> Duration {
+        self.held_until.saturating_sub(now())
+    }
 }
 
 pub(super) enum Refusal {
@@ -109,6 +119,7 @@ impl<'a> Lock<'a> {
                 Ok(token) if wait.is_none() && now() < sent + self.schedule.renewal_timeout() => {
                     return Ok(Lease {
                         token,
+                        held_until: now() + self.args.min_hold,
                         confirmed: Cell::new(sent),
                         is_gone: Cell::new(false),
                         failure: RefCell::new(None),
@@ -158,7 +169,9 @@ impl<'a> Lock<'a> {
 
     /// Sends one `TENURE.LOCK`, and returns the token. The error is `None` if the lock is busy.
     async fn request(&mut self, wait: Option<Duration>) -> Result<u64, Option<Failure>> {
-        let ttl = millis(self.schedule.ttl);
+        // A grant after a wait is always confirmed by another request.
+        let hold = wait.map_or(self.args.min_hold, |_| Duration::ZERO);
+        let ttl = millis(self.schedule.ttl.max(hold));
         let permits = self.args.permits.map(|it| it.to_string());
         let holder = self.holder.as_bytes();
         let mut request: Vec<&[u8]> = vec![b"TENURE.LOCK", self.name, holder, b"PX", &ttl];
@@ -197,17 +210,6 @@ impl<'a> Lock<'a> {
 
     /// Renews the lease until the future is dropped. It retries after any failure: the caller watches the deadline.
     pub(super) async fn keep(&mut self, lease: &Lease) -> Infallible {
-        let (ttl, token) = (millis(self.schedule.ttl), lease.token.to_string());
-        let (holder, token) = (self.holder.as_bytes(), token.as_bytes());
-        let request = [
-            b"TENURE.RENEW",
-            self.name,
-            holder,
-            b"PX",
-            &ttl,
-            b"TOKEN",
-            token,
-        ];
         let (interval, limit) = (
             self.schedule.renewal_interval(),
             self.schedule.renewal_timeout(),
@@ -215,7 +217,8 @@ impl<'a> Lock<'a> {
         while !lease.is_gone.get() {
             sleep((lease.confirmed.get() + interval).saturating_sub(now())).await;
             let sent = now();
-            match self.client.call(&request, limit).await {
+            let ttl = self.schedule.ttl.max(lease.rest_of_hold());
+            match self.renew(lease, ttl, limit).await {
                 Ok(Frame::Integer(1)) => {
                     lease.confirmed.set(sent);
                     lease.failure.take();
@@ -230,16 +233,45 @@ impl<'a> Lock<'a> {
         std::future::pending().await
     }
 
+    /// Sends one `TENURE.RENEW`.
+    async fn renew(
+        &mut self,
+        lease: &Lease,
+        ttl: Duration,
+        limit: Duration,
+    ) -> Result<Frame, Failure> {
+        let (ttl, token) = (millis(ttl), lease.token.to_string());
+        let (holder, token) = (self.holder.as_bytes(), token.as_bytes());
+        let request = [
+            b"TENURE.RENEW",
+            self.name,
+            holder,
+            b"PX",
+            &ttl,
+            b"TOKEN",
+            token,
+        ];
+        self.client.call(&request, limit).await
+    }
+
     /// Releases the lock if this process may hold it. It gives up after `limit`.
-    pub(super) async fn release(&mut self, limit: Duration) -> Release {
+    ///
+    /// `used` is the lease under which the command has run. That is left to expire at the end of its minimum hold.
+    pub(super) async fn release(&mut self, used: Option<&Lease>, limit: Duration) -> Release {
         if !self.client.has_connected() {
             return Release::Done;
         }
-        let request = [b"TENURE.UNLOCK", self.name, self.holder.as_bytes()];
         let mut failed = None;
         let retries = async {
             loop {
-                match self.client.call(&request, limit / 2).await {
+                let rest = used.map(|lease| (lease, lease.rest_of_hold()));
+                let reply = if let Some((lease, rest)) = rest.filter(|it| !it.1.is_zero()) {
+                    self.renew(lease, rest, limit / 2).await
+                } else {
+                    let request = [b"TENURE.UNLOCK", self.name, self.holder.as_bytes()];
+                    self.client.call(&request, limit / 2).await
+                };
+                match reply {
                     // A request that has failed may have released it.
                     Ok(Frame::Integer(0)) if failed.is_none() => return Release::Gone,
                     Ok(_) => return Release::Done,

@@ -69,7 +69,7 @@ async fn acquire(args: &Args, lock: &mut Lock<'_>, events: &mut Events) -> Resul
             }
         }
     };
-    lock.release(QUICK_RELEASE).await;
+    lock.release(None, QUICK_RELEASE).await;
     Err(code)
 }
 
@@ -89,7 +89,7 @@ async fn hold(args: &Args, lock: &mut Lock<'_>, lease: &Lease, events: &mut Even
     let job = match Job::start(&args.command, lock.variables(lease)) {
         Ok(job) => job,
         Err(error) => {
-            lock.release(QUICK_RELEASE).await;
+            lock.release(None, QUICK_RELEASE).await;
             return report::not_started(&args.command[0], &error);
         }
     };
@@ -117,12 +117,12 @@ async fn hold(args: &Args, lock: &mut Lock<'_>, lease: &Lease, events: &mut Even
         return LOST;
     };
     if let Some(cause) = watch.loss {
-        lock.release(QUICK_RELEASE).await;
+        lock.release(Some(lease), QUICK_RELEASE).await;
         report::print(&format!("lost {name}, and stopped the command: {cause}"));
         return LOST;
     }
     let limit = watch.schedule.ttl.clamp(QUICK_RELEASE, FAILOVER_PERIOD);
-    match lock.release(limit).await {
+    match lock.release(Some(lease), limit).await {
         Release::Gone if now() < lease.confirmed.get() + watch.schedule.ttl => {
             report::print(&format!("lost {name} before the command ended: {GONE}"));
             return LOST;
