@@ -1,4 +1,4 @@
-//! Keeps passwords out of error messages.
+//! Reads passwords from files, and keeps them out of error messages.
 
 use std::ffi::OsString;
 
@@ -63,6 +63,30 @@ fn follows_a_secret_flag(unknown: &str, arguments: &[OsString]) -> bool {
             FLAGS.iter().any(|secret| flag.starts_with(secret))
         }
     })
+}
+
+/// The text of a file with secrets, without a byte order mark. No error has its name, which may be the secret by mistake.
+#[cfg(feature = "serve")]
+pub(crate) fn read(path: &std::path::Path) -> std::io::Result<String> {
+    use std::io::{Error, Read};
+
+    /// A device such as `/dev/urandom` has no end.
+    const MAX_BYTES: u64 = 16 << 20;
+    let mut bytes = vec![];
+    let file = std::fs::File::open(path);
+    let read = file.and_then(|it| it.take(MAX_BYTES).read_to_end(&mut bytes));
+    match read.map_err(|error| Error::other(format!("can't read the file: {error}")))? as u64 {
+        MAX_BYTES => Err(Error::other(
+            "the file is too large: name that of the secret",
+        )),
+        // UTF-16 without a byte order mark passes for UTF-8 with zeros.
+        _ => match str::from_utf8(&bytes) {
+            Ok(text) if !text.contains('\0') => Ok(text.trim_start_matches('\u{feff}').to_owned()),
+            _ => Err(Error::other(
+                "the file is not text in UTF-8: save it in that encoding",
+            )),
+        },
+    }
 }
 
 /// Parses a URL or a connection string of PostgreSQL.

@@ -12,26 +12,47 @@ use tracing_subscriber::prelude::*;
 pub(crate) use self::options::{Flags, parse_duration};
 use self::options::{Log, Options};
 
-/// Serves until a signal asks for a graceful shutdown; then `Ok(true)`. Invalid options end the process with exit code
-/// 2.
+/// The options whose values only the server checks. Its errors about them are invalid arguments too.
+const CHECKED_BY_SERVER: [&str; 6] = [
+    "client-memory",
+    "commit-timeout",
+    "election-timeout",
+    "leader-timeout",
+    "operator-password",
+    "password-optional",
+];
+
+/// Serves until a signal asks for a graceful shutdown, or only checks or repairs; then `Ok(true)`. Invalid options end the
+/// process with exit code 2.
 ///
 /// # Errors
 ///
-/// The file of options can't be read, an address can't be listened on, or the directory can't be read or written.
+/// A file of options or secrets can't be read, an address can't be listened on, or the directory can't be read or written.
 pub(crate) fn run(flags: &Flags, out: &mut impl Write) -> io::Result<bool> {
     let options = match options::read(flags, std::env::vars_os()) {
         Ok(options) => options,
-        Err(error @ options::Error::File { .. }) => return Err(io::Error::other(error)),
-        Err(error) => clap::Error::raw(
-            clap::error::ErrorKind::ValueValidation,
-            format!("{error}\n"),
-        )
-        .exit(),
+        Err(error @ options::Error::Invalid { .. }) => exit_as_invalid(&error.to_string()),
+        Err(error) => return Err(io::Error::other(error)),
     };
     start_log(options.log);
     raise_descriptor_limit();
     for warning in &options.warnings {
         tracing::warn!("{warning}");
+    }
+    let explain = |error: ServerError| {
+        let text = options.explain(&error);
+        if error
+            .option()
+            .is_some_and(|it| CHECKED_BY_SERVER.contains(&it))
+        {
+            exit_as_invalid(&text);
+        }
+        io::Error::other(text)
+    };
+    if options.check {
+        options.server().check().map_err(explain)?;
+        writeln!(out, "the configuration is valid")?;
+        return Ok(true);
     }
     // The scheduler for several threads runs the task first that was woken last. One thread would then answer two clients
     // in the reverse order of their requests.
@@ -48,7 +69,6 @@ pub(crate) fn run(flags: &Flags, out: &mut impl Write) -> io::Result<bool> {
         let _runtime = runtime.enter();
         signals::listen()?
     };
-    let explain = |error| io::Error::other(options.explain(&error));
     if let Some(longest_ttl) = options.repair {
         let report = server::repair(options.data(), longest_ttl, options.tokens_above);
         writeln!(out, "{}", report.map_err(explain)?)?;
@@ -58,6 +78,10 @@ pub(crate) fn run(flags: &Flags, out: &mut impl Write) -> io::Result<bool> {
             .map_err(explain)?;
     }
     Ok(true)
+}
+
+fn exit_as_invalid(text: &str) -> ! {
+    clap::Error::raw(clap::error::ErrorKind::ValueValidation, format!("{text}\n")).exit()
 }
 
 fn start_log(form: Log) {

@@ -14,6 +14,7 @@
 //! cluster.rs       the values of a cluster node
 //! group.rs         the values of a group's node
 //! credentials.rs   users and passwords
+//! secret_files.rs  secrets from files
 //! storage.rs       mistakes by which a server would forget its tokens and locks
 //! ```
 
@@ -26,6 +27,7 @@ mod file;
 mod flags;
 mod group;
 mod layer;
+mod secret_files;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -52,11 +54,15 @@ pub(super) fn read(
     let environment: Vec<_> = environment.into_iter().collect();
     let variables = variables::layer(&declared, &environment, &mut warnings)?;
     let mut layers = vec![Layer::defaults(&declared)?, variables, flags];
+    secret_files::choose(&declared, &mut layers)?;
     let mut options: Options = layer::merge(&declared, &layers)?;
     if let Some(path) = &options.config {
         layers.insert(1, file::layer(&declared, path, &mut warnings)?);
+        secret_files::choose(&declared, &mut layers)?;
         options = layer::merge(&declared, &layers)?;
     }
+    layers.push(secret_files::layer(&declared, &options, &layers)?);
+    options = layer::merge(&declared, &layers)?;
     options.check()?;
     warnings.extend(storage::check(&options, &layers, &environment)?);
     options.warnings = warnings;

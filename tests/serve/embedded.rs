@@ -456,3 +456,17 @@ fn a_node_hands_its_locks_to_another_one_in_the_same_process() {
     assert_eq!(ask(&mut client(&second), "GET lock"), text("mine"));
     runtime.block_on(second.shutdown()).expect("it leaves");
 }
+
+#[test]
+fn a_check_needs_no_runtime_and_leaves_a_running_server_alone() {
+    let (runtime, directory) = (runtime(), tempfile::tempdir().expect("a directory"));
+    let server = start(&runtime, directory.path()).expect("it starts");
+    let same = builder(Storage::directory(directory.path())).listen(server.local_addr());
+    same.check().expect("it is valid");
+    let error = same.tls("missing", "missing").check().expect_err("no file");
+    assert_eq!(
+        (error.kind(), error.option()),
+        (ErrorKind::Tls, Some("tls-cert"))
+    );
+    assert_eq!(client(&server).ask("SET lock a"), text("OK"));
+}

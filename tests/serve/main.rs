@@ -1,5 +1,6 @@
 //! `tenure serve` as its clients see it: over the network, and over its end.
 
+mod certificates;
 #[cfg(feature = "cluster")]
 mod cluster;
 #[cfg(target_os = "linux")]

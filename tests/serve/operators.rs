@@ -1,8 +1,10 @@
-//! What operators see: names, holders, waiters and clients. Real time.
+//! What operators see: names, holders, waiters and clients. And what only they may do. Real time.
 
 use std::collections::BTreeSet;
 
-use super::{Array, Client, Number, Reply, Text, eventually, is_error, text, with_server};
+use super::options::flags;
+use super::scripts::load;
+use super::{Array, Client, Nil, Number, Reply, Text, eventually, is_error, text, with_server};
 
 /// The cursor and the entries of a page.
 pub(super) fn page(client: &mut Client, command: &str) -> (String, Vec<Reply>) {
@@ -148,5 +150,92 @@ fn a_subscriber_has_no_idle_timeout_but_is_disconnected_if_it_does_not_read() {
             .take_while(|_| publisher.ask(&command) == Number(1))
             .count();
         assert!((1000..5000).contains(&heard), "{heard}");
+    });
+}
+
+#[test]
+fn an_application_can_neither_flush_nor_kill_if_there_is_an_operator() {
+    for passwords in [&[][..], &["--password", "app"]] {
+        let mut launch = flags(&["--operator-password", "hunter2"]).flags(passwords);
+        let server = launch.start();
+        let mut client = server.client();
+        assert_eq!(client.ask("AUTH default app"), text("OK"));
+        assert_eq!(client.ask("SET job mine"), text("OK"));
+        assert!(is_error(&client.ask("AUTH operator app"), "WRONGPASS"));
+        let script = load(&mut client, "return redis.call(ARGV[1])");
+        for command in [
+            "FLUSHDB",
+            "FLUSHALL",
+            "CLIENT KILL TYPE normal",
+            "TENURE.GROUP FOUND",
+        ] {
+            assert!(is_error(&client.ask(command), "NOPERM"), "{command}");
+        }
+        for command in ["FLUSHDB", "FLUSHALL"] {
+            let reply = client.ask(&format!("EVALSHA {script} 0 {command}"));
+            assert!(is_error(&reply, ""), "{reply:?}");
+            let replies = client.pipeline(["MULTI", command, "EXEC"].into_iter().map(String::from));
+            assert!(format!("{replies:?}").contains("NOPERM"), "{replies:?}");
+        }
+        assert_eq!(client.ask("GET job"), text("mine"));
+        let log = launch.log();
+        assert!(
+            log.contains("denied") && !log.contains("frees locks"),
+            "{log}"
+        );
+    }
+}
+
+#[test]
+fn the_operator_flushes_with_a_line_in_the_log_until_it_logs_in_as_another() {
+    let mut launch = flags(&["--operator-password", "hunter2", "--password", "app"]);
+    let server = launch.start();
+    let mut client = server.client();
+    assert!(is_error(&client.ask("AUTH hunter2"), "WRONGPASS"));
+    assert_eq!(client.ask("AUTH operator hunter2"), text("OK"));
+    for commands in [&["FLUSHDB"][..], &["MULTI", "FLUSHALL", "EXEC"]] {
+        assert_eq!(client.ask("SET job mine NX"), text("OK"));
+        client.pipeline(commands.iter().copied().map(String::from));
+        assert_eq!(client.ask("GET job"), Nil);
+    }
+    let (log, from) = (launch.log(), client.replies.get_ref().local_addr());
+    let from = from.expect("it is connected").to_string();
+    for command in ["FLUSHDB frees locks", "FLUSHALL frees locks"] {
+        let is_logged = |line: &str| line.contains(command) && line.contains(&from);
+        assert!(
+            log.lines().any(is_logged) && !log.contains("hunter2"),
+            "{log}"
+        );
+    }
+    for login in [
+        &["AUTH app"][..],
+        &["RESET", "AUTH app"],
+        &["HELLO 2 AUTH default app"],
+    ] {
+        assert_eq!(client.ask("AUTH operator hunter2"), text("OK"));
+        client.pipeline(login.iter().copied().map(String::from));
+        assert!(is_error(&client.ask("FLUSHALL"), "NOPERM"), "{login:?}");
+    }
+}
+
+/// Without passwords for applications, no `AUTH` follows the `RESET`.
+#[test]
+fn a_reset_ends_the_rights_of_the_operator() {
+    with_server(&["--in-memory", "--operator-password", "boss"], |server| {
+        let mut client = server.client();
+        assert_eq!(client.ask("AUTH operator boss"), text("OK"));
+        assert_eq!(client.ask("RESET"), text("RESET"));
+        assert!(is_error(&client.ask("FLUSHALL"), "NOPERM"));
+    });
+}
+
+#[test]
+fn an_optional_password_is_checked_only_if_a_client_sends_one() {
+    with_server(&["--password", "app", "--password-optional"], |server| {
+        assert_eq!(server.client().ask("SET job mine"), text("OK"));
+        let mut client = server.client();
+        assert!(is_error(&client.ask("AUTH other"), "WRONGPASS"));
+        assert_eq!(client.ask("AUTH app"), text("OK"));
+        assert_eq!(client.ask("GET job"), text("mine"));
     });
 }

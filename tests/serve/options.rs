@@ -12,6 +12,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::thread;
 
+use super::certificates::issue;
 use super::{Error, Server, eventually, text};
 
 const SECRET: &str = "hunter2";
@@ -55,8 +56,13 @@ impl Launch {
     }
 
     fn file(self, content: impl AsRef<[u8]>) -> Self {
-        fs::write(self.path("tenure.toml"), content).expect("written");
-        self.flags(&["--config", "tenure.toml"])
+        self.with("tenure.toml", content)
+            .flags(&["--config", "tenure.toml"])
+    }
+
+    fn with(self, name: &str, content: impl AsRef<[u8]>) -> Self {
+        fs::write(self.path(name), content).expect("written");
+        self
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
@@ -228,7 +234,7 @@ fn a_second_file_of_options_is_not_ignored() {
 
 #[test]
 fn a_misspelt_variable_for_credentials_stops_the_start() {
-    let names = "TENURE_PASWORD TENURE_PASS TENURE_PASSWORD_FILE TENURE_REQUIREPASS tenure_password TENUR_PASSWORD \
+    let names = "TENURE_PASWORD TENURE_PASS TENURE_PASSWORD_PATH TENURE_REQUIREPASS tenure_password TENUR_PASSWORD \
         TENURE__PASSWORD TENURE_USERNAME TENURE_UESR TENURE_AUTH TENURE_TLS TENURE_TSL_CERT TENURE_SSL_KEY \
         TENURE_CONFIG_FILE TENURE_CLUSTR TENURE_REDISPASSWORD TENURE_DATA_DIR TENURE_CLUSTER_NAME TENURE_STORE_URL";
     for name in names.split(' ') {
@@ -542,4 +548,169 @@ fn released_flags_and_variables_keep_their_meaning() {
         launch.start().end();
         assert!(launch.path("").join(name).exists());
     }
+}
+
+#[test]
+fn passwords_are_read_from_files_as_editors_and_shells_write_them() {
+    for content in [&b"pw"[..], b"pw\n", b"pw\r\n\r\n", b"\xef\xbb\xbfpw\r\n"] {
+        let launch = variable("TENURE_PASSWORD_FILE", "secret");
+        launch.with("secret", content).admits(&["pw"], &["other"]);
+    }
+    file("users-file = 'users'\noperator-password-file = 'operator'")
+        .with("users", "\u{feff}a:1\r\n\r\nb:x,y\r\n")
+        .with("operator", "boss\n")
+        .admits(&["a 1", "b x,y", "operator boss"], &["b x", "boss"]);
+    Launch::after("mkfifo pipe; echo pw >pipe &")
+        .file("threads = 1")
+        .flags(&["--password-file", "pipe"])
+        .admits(&["pw"], &["other"]);
+}
+
+#[test]
+fn a_doubt_about_a_file_of_secrets_stops_the_start_and_shows_no_secret() {
+    let options = ["password", "users", "operator-password", "group-secret"];
+    for flag in options.map(|it| format!("--{it}-file")) {
+        for (content, code, expected) in [
+            (&b""[..], 2, "the file is empty"),
+            (b"\xef\xbb\xbf \r\n", 2, "the file is empty"),
+            (b"hunter2\xff", 1, "the file is not text in UTF-8"),
+            (b"p\0w\0", 1, "the file is not text in UTF-8"),
+        ] {
+            let launch = flags(&[&flag, "secret"]).with("secret", content);
+            launch.exits(code, &format!("{flag}: {expected}"));
+        }
+        flags(&[&flag, SECRET]).exits(1, &format!("{flag}: can't read the file"));
+        flags(&[&flag, "$hunter2"]).exits(2, "plain path");
+    }
+    for (flag, content, expected) in [
+        ("--password-file", "hunter2\nhunter2", "several lines"),
+        ("--password-file", "${hunter2}\n", "placeholder"),
+        ("--users-file", "a:1\nhunter2", "user 2 of 2"),
+        ("--users-file", "a:1,b:hunter2", "one on each line"),
+        ("--group-secret-file", "hunter2", "16 characters"),
+        #[cfg(feature = "cluster")]
+        ("--store-file", "hunter2", "--store-file"),
+    ] {
+        let launch = flags(&[flag, "secret"]).with("secret", content);
+        launch.exits(2, expected);
+    }
+    flags(&["--password-file", "/dev/zero"]).exits(1, "too large");
+}
+
+const GROUP: [&str; 4] = ["--group", "name", "--group-secret", "0123456789abcdef"];
+
+#[test]
+fn a_check_binds_and_writes_nothing_and_works_beside_the_server() {
+    let address = super::own_address();
+    let mut launch = flags(&GROUP[..2])
+        .flags(&["--group-secret-file", "secrets", "--listen", &address])
+        .flags(&["--tls-cert", "tls/cert.pem", "--tls-key", "tls/key.pem"])
+        .flags(&["--data", "new/data", "--unix-socket", "socket"])
+        .with("secrets", "0123456789abcdef\nfedcba9876543210\n");
+    issue(&launch.path("tls"));
+    let mut check = Command::new("/bin/sh");
+    check.args(launch.command.get_args()).arg("--check");
+    check.env_clear().current_dir(launch.path(""));
+    let mut passes = || {
+        let output = check.output().expect("a shell");
+        assert_eq!(output.stdout, b"the configuration is valid\n", "{output:?}");
+        assert!(output.status.success());
+    };
+    passes();
+    assert!(!launch.path("new").exists() && !launch.path("socket").exists());
+    let _server = launch.start();
+    passes();
+    assert!(launch.path("new").exists() && launch.path("socket").exists());
+}
+
+#[test]
+fn a_check_fails_as_a_start_does() {
+    let (address, long) = (super::own_address(), "s".repeat(200));
+    let (group, sample) = (GROUP.join("|"), "16 or more random characters");
+    let pairs = tempfile::tempdir().expect("a directory");
+    let [one, other] = ["one", "other"].map(|it| pairs.path().join(it));
+    issue(&one);
+    issue(&other);
+    let (one, other) = (one.display(), other.display());
+    for (line, code, expected) in [
+        ("--threads|0", 2, "--threads"),
+        ("--config|missing", 1, "--config missing"),
+        ("--password-file|missing", 1, "--password-file"),
+        ("--password-optional", 2, "no password"),
+        (
+            "--password|hunter2|--operator-password|hunter2",
+            2,
+            "same password",
+        ),
+        (
+            "--user|operator:a|--operator-password|hunter2",
+            2,
+            "rename it",
+        ),
+        ("--leader-timeout|1s", 2, "--group is required"),
+        (
+            &format!("{group}|--election-timeout|900"),
+            2,
+            "--election-timeout: 900s",
+        ),
+        (
+            &format!("{group}|--leader-timeout|0"),
+            2,
+            "--leader-timeout: 0ns",
+        ),
+        (
+            &format!("{group}|--commit-timeout|1h"),
+            2,
+            "--commit-timeout: 3600s",
+        ),
+        (&format!("{group}|--group-secret|{sample}"), 1, "sample"),
+        (
+            "--tls-cert|missing|--tls-key|missing",
+            1,
+            "--tls-cert missing",
+        ),
+        (
+            &format!("--tls-cert|{one}/cert.pem|--tls-key|{other}/key.pem"),
+            1,
+            "with the key",
+        ),
+        (
+            &format!("--listen|{address}|--metrics|{address}"),
+            1,
+            "--metrics: can't listen",
+        ),
+        ("--data|log/data", 1, "a directory"),
+        ("--unix-socket|log", 1, "--unix-socket: can't listen"),
+        (
+            "--unix-socket|missing/socket",
+            1,
+            "--unix-socket: can't listen",
+        ),
+        (
+            &format!("--unix-socket|{long}"),
+            1,
+            "--unix-socket: can't listen",
+        ),
+    ] {
+        let words: Vec<_> = line.split('|').collect();
+        flags(&words).exits(code, expected);
+        flags(&words).flags(&["--check"]).exits(code, expected);
+    }
+    flags(&["--check", "--repair", "1h"]).exits(2, "--repair");
+    flags(&["--check", "--listen", ":0"]).exits(0, "set a password");
+    flags(&[
+        "--check",
+        "--listen=:0",
+        "--password=a",
+        "--password-optional",
+    ])
+    .exits(0, "optional off");
+    #[cfg(feature = "cluster")]
+    flags(&[
+        "--check",
+        "--listen=:0",
+        "--cluster=name",
+        "--store=etcd://127.0.0.1:1",
+    ])
+    .exits(1, "--announce");
 }

@@ -574,6 +574,94 @@ fn passwords_tls_and_unix_sockets_work() {
     });
 }
 
+#[test]
+fn a_variable_names_the_file_of_the_password_unless_another_way_gives_one() {
+    let directory = tempfile::tempdir().expect("a directory");
+    for (name, content) in [
+        ("right", "\u{feff}hunter2\r\n"),
+        ("wrong", "other"),
+        ("empty", "\n"),
+    ] {
+        fs::write(directory.path().join(name), content).expect("written");
+    }
+    with_server(&["--in-memory", "--password", "hunter2"], |server| {
+        for (file, options, code, expected) in [
+            ("right", "", 0, ""),
+            ("wrong", "--password hunter2", 0, ""),
+            ("wrong", "--password-file right", 0, ""),
+            ("wrong", "", UNAVAILABLE, "WRONGPASS"),
+            ("empty", "", UNAVAILABLE, "not empty"),
+            (
+                "hunter2",
+                "",
+                UNAVAILABLE,
+                "TENURE_PASSWORD_FILE: can't read",
+            ),
+        ] {
+            let mut run = script(&server.address, options, "true");
+            let (_, error) = expect(
+                run.env("TENURE_PASSWORD_FILE", file)
+                    .current_dir(&directory),
+                code,
+            );
+            assert!(
+                error.contains(expected) && !error.contains("hunter2"),
+                "{error}"
+            );
+        }
+    });
+}
+
+/// The runs don't linger: each would take an hour.
+#[test]
+fn a_short_job_runs_once_within_its_minimum_hold_even_if_it_fails() {
+    for code in [0, 7] {
+        in_memory(|server, client| {
+            let (options, job) = ("-n --min-hold 1h", format!("echo ran; exit {code}"));
+            let mut first = Job::start(&mut script(&server.address, options, &job));
+            assert_eq!((first.code(), &*first.line()), (code, "ran"));
+            assert_eq!(
+                expect(&mut script(&server.address, options, &job), BUSY).0,
+                ""
+            );
+            assert!((3_000_000..=3_600_000).contains(&client.token("PTTL job")));
+        });
+    }
+}
+
+#[test]
+fn a_minimum_hold_counts_from_the_grant_and_replaces_the_ttl_at_the_end() {
+    in_memory(|server, client| {
+        let at = &server.address;
+        expect(&mut script(at, "--ttl 1h --min-hold 50ms", "sleep 0.1"), 0);
+        assert_eq!(client.ask("EXISTS job"), Number(0));
+        client.token("TENURE.LOCK job other PX 600000");
+        let mut job = Job::start(&mut script(at, "--ttl 1h --min-hold 10m", "sleep 1"));
+        wait_for_waiters(client, 1);
+        client.ask("DEL job");
+        assert_eq!(job.code(), 0);
+        assert!((300_000..=599_500).contains(&client.token("PTTL job")));
+    });
+}
+
+/// If the machine failed at any of these moments, the lock would still last.
+#[test]
+fn no_grant_or_renewal_is_shorter_than_the_minimum_hold() {
+    in_memory(|server, client| {
+        let mut job = Job::start(&mut script(&server.address, "--min-hold 1h", HOLD));
+        job.number();
+        let commands = |client: &mut Client| {
+            assert!(client.token("PTTL job") > 3_000_000);
+            format!("{:?}", client.ask("CLIENT LIST"))
+        };
+        eventually(|| commands(client).contains("cmd=tenure.renew").then_some(()));
+        commands(client);
+        client.ask("DEL job");
+        assert_eq!(job.code(), LOST);
+        assert_eq!(client.ask("EXISTS job"), Number(0));
+    });
+}
+
 fn list(server: &impl ToString, pattern: &str) -> Value {
     let (out, _) = expect(&mut tenure(server, &format!("locks --json {pattern}")), 0);
     serde_json::from_str(&out).expect("valid JSON")

@@ -27,6 +27,11 @@ pub(crate) struct Options {
     #[arg(long, value_name = "FILE", env = "TENURE_CONFIG", action = clap::ArgAction::Append)]
     #[serde(default, deserialize_with = "values::path")]
     pub(super) config: Option<PathBuf>,
+    /// Check the options, secrets and certificates, and exit. Nothing is bound or written, so the server may be running
+    #[arg(long, value_name = "BOOLEAN", action = clap::ArgAction::Set,
+          num_args = 0..=1, default_value = "false", default_missing_value = "true")]
+    #[serde(deserialize_with = "values::boolean")]
+    pub(crate) check: bool,
     /// Where clients connect: HOST:PORT, or :PORT for all interfaces. Other machines can't, unless this says so
     #[arg(
         long,
@@ -86,6 +91,10 @@ pub(crate) struct Options {
     #[arg(long, value_name = "PASSWORD", env = "TENURE_GROUP_SECRET")]
     #[serde(default, deserialize_with = "values::parsed")]
     pub(super) group_secret: Option<Secret>,
+    /// Read --group-secret from this file
+    #[arg(long, value_name = "FILE", env = "TENURE_GROUP_SECRET_FILE")]
+    #[serde(default, deserialize_with = "values::path")]
+    group_secret_file: Option<PathBuf>,
     /// The nodes of a new group, this one included, with commas between them. A node without them waits to be added
     #[arg(long, value_name = "HOST:PORT,…", env = "TENURE_PEERS")]
     #[serde(default, deserialize_with = "group::peers")]
@@ -112,16 +121,31 @@ pub(crate) struct Options {
     #[arg(long, value_name = "URL", env = "TENURE_STORE")]
     #[serde(default, deserialize_with = "values::parsed")]
     store: Option<StoreUrl>,
+    /// Read --store from this file
+    #[cfg(feature = "cluster")]
+    #[arg(long, value_name = "FILE", env = "TENURE_STORE_FILE")]
+    #[serde(default, deserialize_with = "values::path")]
+    store_file: Option<PathBuf>,
     /// The user as which this node logs in to the store
     #[cfg(feature = "cluster")]
     #[arg(long, value_name = "NAME", env = "TENURE_STORE_USER")]
     #[serde(default)]
     store_user: Option<String>,
+    /// Read --store-user from this file
+    #[cfg(feature = "cluster")]
+    #[arg(long, value_name = "FILE", env = "TENURE_STORE_USER_FILE")]
+    #[serde(default, deserialize_with = "values::path")]
+    store_user_file: Option<PathBuf>,
     /// The password of that user
     #[cfg(feature = "cluster")]
     #[arg(long, value_name = "PASSWORD", env = "TENURE_STORE_PASSWORD")]
     #[serde(default, deserialize_with = "values::parsed")]
     pub(super) store_password: Option<Password>,
+    /// Read --store-password from this file
+    #[cfg(feature = "cluster")]
+    #[arg(long, value_name = "FILE", env = "TENURE_STORE_PASSWORD_FILE")]
+    #[serde(default, deserialize_with = "values::path")]
+    store_password_file: Option<PathBuf>,
     /// Connect to the store over TLS only, and trust the certificate authorities of this file, in PEM
     #[cfg(feature = "cluster")]
     #[arg(long, value_name = "FILE", env = "TENURE_STORE_CA")]
@@ -162,7 +186,7 @@ pub(crate) struct Options {
     )]
     #[serde(deserialize_with = "values::seconds::<_, 2, 3600>")]
     term: u64,
-    /// Serve clients with TLS, with the certificates of this file, in PEM
+    /// Serve clients with TLS, with the certificates of this file, in PEM. It is reloaded when it changes
     #[arg(long, value_name = "FILE", env = "TENURE_TLS_CERT")]
     #[serde(default, deserialize_with = "values::path")]
     tls_cert: Option<PathBuf>,
@@ -182,6 +206,10 @@ pub(crate) struct Options {
     #[arg(long, value_name = "PASSWORD", env = "TENURE_PASSWORD")]
     #[serde(default, deserialize_with = "values::parsed")]
     pub(super) password: Option<Password>,
+    /// Read --password from this file
+    #[arg(long, value_name = "FILE", env = "TENURE_PASSWORD_FILE")]
+    #[serde(default, deserialize_with = "values::path")]
+    password_file: Option<PathBuf>,
     /// A user and its password; may be repeated, or be a list with commas, as `TENURE_USERS` is. In the file, a comma is
     /// part of the password
     #[arg(
@@ -192,6 +220,15 @@ pub(crate) struct Options {
     )]
     #[serde(default, deserialize_with = "credentials::users")]
     users: Option<Vec<User>>,
+    /// Read the users from this file: one NAME:PASSWORD on each line
+    #[arg(
+        long,
+        alias = "user-file",
+        value_name = "FILE",
+        env = "TENURE_USERS_FILE"
+    )]
+    #[serde(default, deserialize_with = "values::path")]
+    users_file: Option<PathBuf>,
     /// Also serve clients that send no password: the step between no passwords and required ones
     #[arg(long, value_name = "BOOLEAN", env = "TENURE_PASSWORD_OPTIONAL", action = clap::ArgAction::Set,
           num_args = 0..=1, default_value = "false", default_missing_value = "true")]
@@ -201,6 +238,10 @@ pub(crate) struct Options {
     #[arg(long, value_name = "PASSWORD", env = "TENURE_OPERATOR_PASSWORD")]
     #[serde(default, deserialize_with = "values::parsed")]
     pub(super) operator_password: Option<Password>,
+    /// Read --operator-password from this file
+    #[arg(long, value_name = "FILE", env = "TENURE_OPERATOR_PASSWORD_FILE")]
+    #[serde(default, deserialize_with = "values::path")]
+    operator_password_file: Option<PathBuf>,
     /// Threads that serve clients. One takes the least CPU time for each request
     #[arg(
         long,
@@ -365,7 +406,30 @@ impl Options {
                 "with --in-memory or --cluster there is no data directory",
             ));
         }
+        if self.check && self.repair.is_some() {
+            return Err(Error::invalid(
+                "--check",
+                "it can't be combined with --repair",
+            ));
+        }
         credentials::check(self.password.as_ref(), self.users.as_deref())
+    }
+
+    /// The file that has the value of that field.
+    pub(super) fn secret_file(&self, field: &str) -> Option<&Path> {
+        match field {
+            "password" => self.password_file.as_deref(),
+            "users" => self.users_file.as_deref(),
+            "operator_password" => self.operator_password_file.as_deref(),
+            "group_secret" => self.group_secret_file.as_deref(),
+            #[cfg(feature = "cluster")]
+            "store" => self.store_file.as_deref(),
+            #[cfg(feature = "cluster")]
+            "store_user" => self.store_user_file.as_deref(),
+            #[cfg(feature = "cluster")]
+            "store_password" => self.store_password_file.as_deref(),
+            _ => None,
+        }
     }
 
     /// Whether the server is a node of a cluster.

@@ -10,6 +10,8 @@ use crate::secrets::HIDDEN;
 pub(crate) enum Error {
     /// The file can't be read, or is not TOML.
     File { path: PathBuf, cause: String },
+    /// The file of a secret can't be read.
+    SecretFile { origin: String, cause: String },
     /// An option is unknown, has an invalid value, or contradicts another one.
     Invalid { origin: String, cause: String },
 }
@@ -21,6 +23,14 @@ impl Error {
             cause: cause.into(),
         }
     }
+
+    /// One source sets an option under two names.
+    pub(super) fn repeated(origin: &str, other: &str) -> Self {
+        Self::invalid(
+            origin,
+            format!("{other} sets the same option: keep one of them"),
+        )
+    }
 }
 
 impl fmt::Display for Error {
@@ -31,7 +41,9 @@ impl fmt::Display for Error {
                 Some((start, _)) => write!(f, "--config {start}={HIDDEN}: {cause}"),
                 None => write!(f, "--config {}: {cause}", path.display()),
             },
-            Self::Invalid { origin, cause } => write!(f, "{origin}: {cause}"),
+            Self::SecretFile { origin, cause } | Self::Invalid { origin, cause } => {
+                write!(f, "{origin}: {cause}")
+            }
         }
     }
 }

@@ -9,6 +9,9 @@ use super::declaration::Options;
 use super::error::Error;
 use crate::secrets::redact;
 
+/// The field of a secret and this ending are the field of the secret's file.
+pub(super) const FILE_SUFFIX: &str = "_file";
+
 /// Texts under the names of the fields of [`Options`]. Each has its origin: a flag, a variable or a line.
 #[derive(Clone, Default)]
 pub(super) struct Layer(Map<String, Value>);
@@ -55,14 +58,12 @@ impl Layer {
         let value = Value::new(Some(&origin), value);
         match self.0.insert(option.get_id().to_string(), value) {
             None => Ok(()),
-            Some(other) => {
-                let other = other.origin().unwrap_or_default();
-                Err(Error::invalid(
-                    origin,
-                    format!("{other} sets the same option: keep one of them"),
-                ))
-            }
+            Some(other) => Err(Error::repeated(&origin, other.origin().unwrap_or_default())),
         }
+    }
+
+    pub(super) fn unset(&mut self, field: &str) {
+        self.0.remove(field);
     }
 }
 
@@ -94,10 +95,10 @@ pub(super) fn merge(declared: &[Arg], layers: &[Layer]) -> Result<Options, Error
             && let Some(option) = declared.iter().find(|option| option.get_id() == key)
             && let Some(value) = layers.iter().rev().find_map(|layer| layer.0.get(key))
         {
+            let file = format!("{}{FILE_SUFFIX}", key.trim_end_matches(FILE_SUFFIX));
+            let is_hidden = is_secret(option) || layers.iter().any(|it| it.origin(&file).is_some());
             let cause = match &value.kind {
-                ValueKind::String(text)
-                    if !is_secret(option) && !super::values::is_content(text) =>
-                {
+                ValueKind::String(text) if !is_hidden && !super::values::is_content(text) => {
                     format!("invalid value {:?}: {error}", redact(text))
                 }
                 _ => error.to_string(),

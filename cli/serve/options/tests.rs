@@ -79,7 +79,7 @@ fn parse(given: &[(Way, &str, &str)]) -> Result<Options, String> {
             Way::File => lines.push(format!("{name} = {value:?}")),
         }
     }
-    let required = match given.first().map(|it| it.1) {
+    let required = match given.first().map(|it| it.1.trim_end_matches("-file")) {
         Some("group") => Some("--group-secret=0123456789abcdef"),
         Some("group-secret") => Some("--group=name"),
         Some("peers" | "election-timeout" | "leader-timeout" | "commit-timeout") => {
@@ -138,13 +138,15 @@ fn gives(given: &[(Way, &str, &str)], field: &str) -> bool {
 fn every_option_has_a_case_and_a_variable_of_its_name() {
     let declared = declaration::declared();
     let names: BTreeSet<_> = declared.iter().filter_map(clap::Arg::get_long).collect();
-    let tested_below = ["config", "repair", "tokens-above"];
+    let tested_below = ["check", "config", "repair", "tokens-above"];
+    let files: Vec<_> = secrets().map(|case| file_of(case.0)).collect();
     assert_eq!(
         names,
         CASES
             .iter()
             .map(|case| case.0)
             .chain(tested_below)
+            .chain(files.iter().map(String::as_str))
             .collect()
     );
     for option in &declared {
@@ -197,6 +199,50 @@ fn a_flag_comes_before_a_variable_and_a_variable_before_the_file() {
     ));
 }
 
+/// The cases of the options that can be read from a file.
+fn secrets()
+-> impl Iterator<Item = &'static (&'static str, &'static str, &'static str, &'static str)> {
+    let is_secret = |name: &str| {
+        name == "store"
+            || ["password", "secret", "user"]
+                .iter()
+                .any(|it| name.ends_with(it))
+    };
+    CASES.iter().filter(move |case| is_secret(case.0))
+}
+
+fn file_of(name: &str) -> String {
+    format!("{}-file", if name == "user" { "users" } else { name })
+}
+
+#[test]
+fn each_secret_can_be_a_file_in_the_same_order_of_sources() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let path = file.path().to_str().expect("text");
+    for &(name, value, field, other) in secrets() {
+        let option = &*file_of(name);
+        for (way, (start, end)) in
+            WAYS.into_iter()
+                .zip([("", ""), ("", "\n\n"), ("\u{feff}", "\r\n")])
+        {
+            fs::write(path, format!("{start}{value}{end}")).expect("written");
+            assert!(gives(&[(way, option, path)], field), "{option}: {way:?}");
+            let both = parse(&[(way, option, path), (way, name, value)]);
+            assert!(both.expect_err(name).contains("the same option"));
+        }
+        for (first, second) in [(Way::Flag, Way::Variable), (Way::Variable, Way::File)] {
+            assert!(gives(
+                &[(first, option, path), (second, name, other)],
+                field
+            ));
+            assert!(gives(
+                &[(first, name, value), (second, option, "missing")],
+                field
+            ));
+        }
+    }
+}
+
 #[test]
 fn the_file_of_the_flag_replaces_that_of_the_variable() {
     let file = tempfile::NamedTempFile::new().expect("a file");
@@ -209,7 +255,7 @@ fn the_file_of_the_flag_replaces_that_of_the_variable() {
 }
 
 #[test]
-fn a_repair_is_asked_for_by_flags_only() {
+fn a_check_or_a_repair_is_asked_for_by_flags_only() {
     let (repair, above) = (
         (Way::Flag, "repair", "1h"),
         (Way::Flag, "tokens-above", "9"),
@@ -222,7 +268,7 @@ fn a_repair_is_asked_for_by_flags_only() {
     assert!(in_memory.expect_err("no directory").contains("--in-memory"));
     assert!(parse(&[above]).expect_err("alone").contains("--repair"));
     for way in [Way::Variable, Way::File] {
-        for name in ["repair", "tokens-above"] {
+        for name in ["check", "repair", "tokens-above"] {
             let error = parse(&[(way, name, "9")]).expect_err(name);
             assert!(error.contains(&format!("the flag --{name}")), "{error}");
         }

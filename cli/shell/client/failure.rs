@@ -44,7 +44,7 @@ impl Failure {
     /// An error reply.
     pub(super) fn reply(error: &str) -> Self {
         let text = if error.starts_with("NOAUTH") {
-            "the server needs a password: set TENURE_PASSWORD, or give --password-file".to_owned()
+            "the server needs a password: set TENURE_PASSWORD, or give a --password-file that is not empty".to_owned()
         } else if error.starts_with("ERR unknown command") {
             // The rest of the reply repeats the arguments, which may be a password.
             "the server lacks a command: it is not `tenure serve`, or an older version".to_owned()

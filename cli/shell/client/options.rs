@@ -1,12 +1,16 @@
 //! The options that say where the server is, and how to log in.
 
 use std::fmt::{self, Display, Formatter};
-use std::path::PathBuf;
-use std::{fs, io};
+use std::path::{Path, PathBuf};
+use std::{env, io};
 
 use tenure::server::syntax::{Address, Host};
 
+use crate::secrets;
+
 const DEFAULT_PORT: u16 = 7379;
+/// Not a variable of clap, since it comes after all other ways to give a password, and its flag before them.
+const PASSWORD_FILE: &str = "TENURE_PASSWORD_FILE";
 
 // `tenure serve` refuses unknown variables that look like credentials or TLS. So these are its own, or look like neither.
 #[derive(Debug, clap::Args)]
@@ -32,7 +36,8 @@ pub(crate) struct Options {
     #[arg(long, env = "TENURE_PASSWORD", hide_env_values = true)]
     password: Option<String>,
 
-    /// A file whose first line is the password. It overrides the other ways to give one
+    /// A file whose first line is the password. It overrides the other ways to give one. Without any of them,
+    /// `TENURE_PASSWORD_FILE` names the file
     #[arg(long, value_name = "FILE")]
     password_file: Option<PathBuf>,
 
@@ -70,25 +75,29 @@ impl Options {
                 .map_or((user, None), |(user, password)| (user, Some(password))),
             None => ("default", None),
         };
-        let from_file = self.password_file.as_ref().map(fs::read_to_string);
-        // Without the name of the file, which may be the password by mistake.
-        let from_file = from_file
-            .transpose()
-            .map_err(|error| io::Error::other(format!("--password-file: {error}")))?;
-        let password = from_file
-            .as_deref()
-            .map(|text| text.trim_start_matches('\u{feff}').lines().next())
-            .map(Option::unwrap_or_default)
-            .or(attached)
-            .or(self.password.as_deref().filter(|it| !it.is_empty()));
+        let direct = attached.or(self.password.as_deref().filter(|it| !it.is_empty()));
+        let variable = env::var_os(PASSWORD_FILE).filter(|it| !it.is_empty());
+        let password = match (&self.password_file, direct, variable) {
+            (Some(path), ..) => first_line("--password-file", path)?,
+            (None, None, Some(path)) => first_line(PASSWORD_FILE, path.as_ref())?,
+            (None, direct, _) => direct.map(str::to_owned),
+        };
         match password {
-            Some(password) => Ok(Some((user.to_owned(), password.to_owned()))),
+            Some(password) => Ok(Some((user.to_owned(), password))),
             None if given.is_none() => Ok(None),
             None => Err(io::Error::other(
-                "the user needs a password: set TENURE_PASSWORD, or give --password-file",
+                "the user needs a password: set TENURE_PASSWORD, or give a --password-file that is not empty",
             )),
         }
     }
+}
+
+/// The password in a file. An empty one is none, as in a variable.
+fn first_line(origin: &str, path: &Path) -> io::Result<Option<String>> {
+    let text =
+        secrets::read(path).map_err(|error| io::Error::other(format!("{origin}: {error}")))?;
+    let line = text.lines().next().filter(|it| !it.is_empty());
+    Ok(line.map(str::to_owned))
 }
 
 /// The address of a node.

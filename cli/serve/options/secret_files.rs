@@ -1,0 +1,68 @@
+//! Secrets from files, as Docker and Kubernetes mount them.
+//!
+//! `--password-file` is another way to set `--password`, so the two have one place in the order of the sources. No error
+//! names the file: its name may be the secret in the wrong place.
+
+use clap::Arg;
+
+use super::credentials::reads_as_list;
+use super::declaration::Options;
+use super::error::Error;
+use super::layer::{FILE_SUFFIX, Layer};
+use crate::secrets;
+
+/// Leaves each secret to the last layer that sets it in either way.
+pub(super) fn choose(declared: &[Arg], layers: &mut [Layer]) -> Result<(), Error> {
+    for file in declared.iter().map(|it| it.get_id().as_str()) {
+        let Some(field) = file.strip_suffix(FILE_SUFFIX) else {
+            continue;
+        };
+        let mut is_set = false;
+        for layer in layers.iter_mut().rev() {
+            if is_set {
+                layer.unset(field);
+                layer.unset(file);
+            }
+            match (layer.origin(field), layer.origin(file)) {
+                (None, None) => {}
+                (Some(other), Some(origin)) => return Err(Error::repeated(origin, other)),
+                _ => is_set = true,
+            }
+        }
+    }
+    Ok(())
+}
+
+/// The secrets in the files that the options name. Each is read once, since it may be a pipe.
+pub(super) fn layer(declared: &[Arg], options: &Options, layers: &[Layer]) -> Result<Layer, Error> {
+    let mut layer = Layer::default();
+    for option in declared {
+        let field = option.get_id().as_str();
+        let file = format!("{field}{FILE_SUFFIX}");
+        let origin = layers.iter().find_map(|it| it.origin(&file));
+        let (Some(origin), Some(path)) = (origin, options.secret_file(field)) else {
+            continue;
+        };
+        let text = secrets::read(path).map_err(|error| Error::SecretFile {
+            origin: origin.to_owned(),
+            cause: error.to_string(),
+        })?;
+        let texts = texts(field, &text).map_err(|cause| Error::invalid(origin, cause))?;
+        layer.set(option, origin.to_owned(), &texts)?;
+    }
+    Ok(layer)
+}
+
+/// The content of a file as flags would give it.
+fn texts(field: &str, text: &str) -> Result<Vec<String>, &'static str> {
+    let lines: Vec<_> = text.lines().filter(|it| !it.trim().is_empty()).collect();
+    match (field, &lines[..]) {
+        (_, []) => Err("the file is empty: fill it, or leave the option out"),
+        ("users", _) if lines.iter().any(|it| reads_as_list(it)) => Err(
+            "a line may be one user or several: write one on each line, and one with such a password in --config",
+        ),
+        ("users", _) | (_, [_]) => Ok(lines.into_iter().map(str::to_owned).collect()),
+        ("group_secret", _) => Ok(vec![lines.join(",")]),
+        _ => Err("the file has several lines: keep only that of the secret"),
+    }
+}

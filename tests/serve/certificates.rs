@@ -1,0 +1,114 @@
+//! Certificates that are replaced while the server runs. Real time.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::process::Command;
+use std::thread;
+use std::time::Duration;
+
+use super::options::{Launch, flags};
+use super::{PROGRAM, Server, eventually};
+
+const TLS: [&str; 4] = ["--tls-cert", "live/cert.pem", "--tls-key", "live/key.pem"];
+const REFUSED: &str = "the former certificate stays in use";
+
+/// Creates that directory with `cert.pem` and `key.pem`.
+pub(super) fn issue(directory: &Path) {
+    let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -days 2 -subj /CN=test \
+                   -addext subjectAltName=IP:127.0.0.1 -keyout key.pem -out cert.pem";
+    fs::create_dir(directory).expect("a directory");
+    let mut openssl = Command::new("openssl");
+    let made = openssl.args(request.split(' ')).current_dir(directory);
+    assert!(made.output().expect("it is installed").status.success());
+}
+
+/// It has the pairs `old` and `new`.
+fn launch() -> Launch {
+    let launch = flags(&TLS).flags(&["--in-memory"]);
+    issue(&launch.path("old"));
+    issue(&launch.path("new"));
+    launch
+}
+
+/// Whether a client that trusts only the certificate of that pair is served.
+fn presents(launch: &Launch, server: &Server, pair: &str) -> bool {
+    let mut client = Command::new(PROGRAM);
+    client.args([
+        "locks",
+        "--server",
+        &server.address.to_string(),
+        "--ca-file",
+    ]);
+    let output = client.arg(launch.path(pair).join("cert.pem")).output();
+    output.expect("it starts").status.success()
+}
+
+/// As Kubernetes updates a secret: the files stay links into a directory, and the link to that is replaced.
+#[test]
+fn a_swap_of_a_symbolic_link_is_followed() {
+    let mut launch = launch();
+    fs::create_dir(launch.path("live")).expect("a directory");
+    for (target, link) in [
+        ("../old", "live/..data"),
+        ("../new", "live/..next"),
+        ("..data/cert.pem", "live/cert.pem"),
+        ("..data/key.pem", "live/key.pem"),
+    ] {
+        symlink(target, launch.path(link)).expect("a link");
+    }
+    let server = launch.start();
+    assert!(presents(&launch, &server, "old"));
+    fs::rename(launch.path("live/..next"), launch.path("live/..data")).expect("renamed");
+    eventually(|| presents(&launch, &server, "new").then_some(()));
+    assert!(!presents(&launch, &server, "old"));
+    server.end();
+    assert_eq!(launch.log().matches("reloaded").count(), 1);
+    assert!(!launch.log().contains(REFUSED));
+}
+
+#[test]
+fn a_bad_pair_is_logged_once_and_the_former_one_serves_until_it_is_mended() {
+    let mut launch = launch();
+    let root = launch.path("");
+    let install = |pair: &str, file: &str| {
+        fs::copy(root.join(pair).join(file), root.join("live").join(file)).expect("copied");
+    };
+    fs::create_dir(root.join("live")).expect("a directory");
+    install("old", "cert.pem");
+    install("old", "key.pem");
+    let server = launch.start();
+    let stays_after = |cause: &str| {
+        eventually(|| launch.log().contains(cause).then_some(()));
+        assert!(presents(&launch, &server, "old"));
+    };
+    install("new", "cert.pem");
+    stays_after("can't be used with the key");
+    // Time for the warning to be repeated.
+    thread::sleep(Duration::from_secs(3));
+    fs::remove_file(root.join("live/key.pem")).expect("removed");
+    stays_after("key.pem: No such file");
+    let mangled = "-----BEGIN PRIVATE KEY----- hunter2 -----END PRIVATE KEY-----";
+    fs::write(root.join("live/key.pem"), mangled).expect("written");
+    stays_after("not valid PEM");
+    install("new", "key.pem");
+    eventually(|| presents(&launch, &server, "new").then_some(()));
+    let log = launch.log();
+    assert_eq!(log.matches(REFUSED).count(), 3, "{log}");
+    assert!(!log.contains("hunter2"), "{log}");
+}
+
+/// A second reading would block for ever, and the shutdown with it.
+#[test]
+fn a_key_from_a_pipe_is_read_once() {
+    let prelude =
+        "mkdir live; cp old/cert.pem live; mkfifo live/key.pem; cat old/key.pem >live/key.pem &";
+    let mut launch = Launch::after(prelude).flags(&TLS);
+    issue(&launch.path("old"));
+    let mut server = launch.start();
+    // Time for a second reading.
+    thread::sleep(Duration::from_secs(2));
+    assert!(presents(&launch, &server, "old"));
+    server.signal(rustix::process::Signal::TERM);
+    assert!(eventually(|| server.process.try_wait().expect("it is a child")).success());
+}
