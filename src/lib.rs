@@ -95,6 +95,7 @@ pub mod manual {
     page!(groups, "../docs/groups.md");
     page!(guarantees, "../docs/guarantees.md");
     page!(guide, "../docs/guide.md");
+    page!(kubernetes, "../docs/kubernetes.md");
     page!(performance, "../docs/performance.md");
     page!(redis, "../docs/redis.md");
     page!(replication, "../docs/replication.md");

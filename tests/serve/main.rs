@@ -10,6 +10,7 @@ mod embedded;
 mod failover;
 mod group;
 mod killed;
+mod kubernetes;
 mod large_requests;
 mod like_redis;
 mod limits;
