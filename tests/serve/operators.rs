@@ -173,7 +173,7 @@ fn an_application_can_neither_flush_nor_kill_if_there_is_an_operator() {
         }
         for command in ["FLUSHDB", "FLUSHALL"] {
             let reply = client.ask(&format!("EVALSHA {script} 0 {command}"));
-            assert!(is_error(&reply, ""), "{reply:?}");
+            assert!(is_error(&reply, "NOPERM"), "{reply:?}");
             let replies = client.pipeline(["MULTI", command, "EXEC"].into_iter().map(String::from));
             assert!(format!("{replies:?}").contains("NOPERM"), "{replies:?}");
         }
@@ -193,7 +193,9 @@ fn the_operator_flushes_with_a_line_in_the_log_until_it_logs_in_as_another() {
     let mut client = server.client();
     assert!(is_error(&client.ask("AUTH hunter2"), "WRONGPASS"));
     assert_eq!(client.ask("AUTH operator hunter2"), text("OK"));
-    for commands in [&["FLUSHDB"][..], &["MULTI", "FLUSHALL", "EXEC"]] {
+    let script = load(&mut client, "return redis.call('flushall')");
+    let script = format!("EVALSHA {script} 0");
+    for commands in [&["FLUSHDB"][..], &["MULTI", "FLUSHALL", "EXEC"], &[&script]] {
         assert_eq!(client.ask("SET job mine NX"), text("OK"));
         client.pipeline(commands.iter().copied().map(String::from));
         assert_eq!(client.ask("GET job"), Nil);
