@@ -8,7 +8,9 @@ mod disks;
 mod embedded;
 #[cfg(feature = "cluster")]
 mod failover;
+mod forwarding;
 mod group;
+mod group_tools;
 mod killed;
 mod kubernetes;
 mod large_requests;

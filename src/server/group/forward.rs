@@ -19,6 +19,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 use std::{fmt, io};
 
+use futures_util::FutureExt;
 use tokio::io::AsyncReadExt;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, sleep, timeout};
@@ -152,6 +153,10 @@ impl Relay {
                 self.queue.push_back(request);
             }
             let since = self.attempts.failed.map_or_else(Instant::now, |it| it.1);
+            if since.elapsed() > group.timing.leader() {
+                self.refuse_all();
+                continue;
+            }
             // In boxes, so that a client does not have room for the rare steps.
             let route = within(since, || group.timing.leader(), Box::pin(self.connect())).await;
             let Some(route) = route else {
@@ -231,8 +236,8 @@ impl Relay {
         let session = route.session.as_ref().map(|it| &it.0);
         let ((mut reader, mut writer), mut upstream) =
             (tokio::io::split(route.stream), Upstream::new(session));
-        let mut replaced = Box::pin(replaced(&group, leader, session));
-        let mut is_flushed = true;
+        let mut replaced = replaced(&group, leader, session).boxed();
+        let (mut is_flushed, mut has_waited) = (true, false);
         let ended = loop {
             if self
                 .leader
@@ -259,7 +264,14 @@ impl Relay {
                 // After an error, the answers that have arrived are still read.
                 _ = flush(&mut writer, &mut upstream.output), if !is_flushed => is_flushed = true,
                 _ = self.leader.changed() => {}
-                is_settled = &mut replaced => break (!is_settled).then(|| io::Error::other(NO_LEADER)),
+                is_settled = &mut replaced => {
+                    let has_receipts = self.queue.iter().take(upstream.unanswered()).all(|it| it.has_receipt);
+                    if !is_settled || has_receipts || std::mem::replace(&mut has_waited, true) {
+                        break (!is_settled).then(|| io::Error::other(NO_LEADER));
+                    }
+                    // A leader that was told to hand over, or to remove itself, replies afterwards.
+                    replaced = sleep(group.timing.contact()).map(|()| true).boxed();
+                }
             }
         };
         drop((reader, writer));

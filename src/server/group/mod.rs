@@ -20,8 +20,8 @@
 //! None of this depends on a clock. `tests/model/clusters/leader.pml` fails if one of the first four is left out.
 
 mod call;
-mod contacts;
 mod check;
+mod contacts;
 mod doubt;
 mod elections;
 mod forward;
@@ -62,6 +62,7 @@ pub(super) use self::members::{Change, change};
 pub(super) use self::node::Group;
 pub(super) use self::options::GroupConfig;
 pub use self::options::GroupOptions;
+pub(super) use self::pipes::WINDOW;
 pub(super) use self::sessions::{Opened, next_pipe};
 pub(super) use self::start::open;
 pub(super) use self::status::{gauges, status};

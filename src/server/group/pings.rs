@@ -37,24 +37,28 @@ enum Note {
 
 /// Follows the members. Never returns.
 pub(super) async fn keep_in_touch(group: Arc<Group>) {
-    let (mut tasks, mut members) = (JoinSet::new(), HashMap::<u64, AbortHandle>::new());
+    let (mut tasks, mut members) = (
+        JoinSet::new(),
+        HashMap::<u64, (AbortHandle, Instant)>::new(),
+    );
     tasks.spawn(loop_back(Arc::clone(&group)));
     let mut changes = group.raft.server_metrics();
     loop {
         let present = group.members();
         group.links.set_members(&present);
-        members.retain(|node, task| {
-            let is_member = present.get_node(node).is_some();
-            if !is_member {
-                task.abort();
-            }
-            is_member
-        });
         for (&node, _) in present.nodes().filter(|it| *it.0 != group.node) {
-            members.entry(node).or_insert_with(|| {
-                group.links.prepare(node);
-                tasks.spawn(keep_connected(Arc::clone(&group), node))
-            });
+            group.links.prepare(node);
+            let start = || {
+                (
+                    tasks.spawn(keep_connected(Arc::clone(&group), node)),
+                    Instant::now(),
+                )
+            };
+            members.entry(node).or_insert_with(start).1 = Instant::now();
+        }
+        // A leader that was removed still has replies.
+        for (_, (task, _)) in members.extract_if(|_, it| it.1.elapsed() > group.timing.leader()) {
+            task.abort();
         }
         while tasks.try_join_next().is_some() {}
         // The metrics of Raft's role may come before the others.
@@ -79,6 +83,10 @@ async fn loop_back(group: Arc<Group>) {
 async fn keep_connected(group: Arc<Group>, node: u64) {
     loop {
         let address = group.links.address(node);
+        if address.is_empty() {
+            sleep(SLOW_RETRY_INTERVAL).await;
+            continue;
+        }
         let error = match group.dialer.connect_pipes(&address, node).await {
             Ok((stream, version)) => {
                 let error = stay_connected(&group, node, stream, version).await;

@@ -21,7 +21,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep};
 
-pub(super) const WINDOW: usize = 128 << 10;
+pub(crate) const WINDOW: usize = 128 << 10;
 /// Pipes wait while the connection has more to send.
 const MAX_OUTPUT: usize = 256 << 10;
 const READ_SIZE: usize = 64 << 10;

@@ -116,9 +116,11 @@ pub(super) async fn within<T>(
 ) -> Option<T> {
     let mut future = pin!(future);
     loop {
-        let rest = limit().checked_sub(since.elapsed())?;
+        let rest = limit().saturating_sub(since.elapsed());
         if let Ok(output) = timeout(rest.min(REVIEW_INTERVAL), &mut future).await {
             return Some(output);
+        } else if rest.is_zero() {
+            return None;
         }
     }
 }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use crate::server::command::{Client, Next};
-use crate::server::group::{NEXT, WAITED};
+use crate::server::group::{NEXT, WAITED, WINDOW};
 use crate::server::keyspace::{Access, Receipts};
 use crate::server::resp::integer;
 
@@ -25,8 +25,10 @@ impl Remote {
         }
     }
 
-    pub(super) fn memory(&self) -> usize {
-        self.receipts.as_ref().map_or(0, Receipts::memory)
+    /// A pipe that is not read may fill up.
+    pub(super) fn memory(&self, is_read: bool) -> usize {
+        let unread = if is_read { 0 } else { WINDOW };
+        self.receipts.as_ref().map_or(0, |it| it.memory() + unread)
     }
 
     /// Takes note of a line that is no command, and has no reply. False for any other.

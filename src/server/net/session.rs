@@ -143,9 +143,18 @@ impl<'n> Session<'n> {
             .set(buffers + client + blocked + self.forwarding_memory());
     }
 
-    /// The memory of the requests that are on their way to the leader, and of their answers.
+    /// The memory of the requests that are on their way to the leader, and of their answers, at either node.
     fn forwarding_memory(&self) -> usize {
-        self.forwarded_size() + self.forwarded.capacity() * size_of::<Forwarded>()
+        let is_polled = self.forwarded.is_empty() || !self.output.is_full();
+        let forwarder = self.forwarder.as_ref().map_or(0, |it| it.memory(is_polled));
+        let remote = self
+            .remote
+            .as_ref()
+            .map_or(0, |it| it.memory(self.has_room()));
+        self.forwarded_size()
+            + self.forwarded.capacity() * size_of::<Forwarded>()
+            + forwarder
+            + remote
     }
 
     /// Follows each addition to the output. A few bytes of requests can make any amount of replies within one turn.
