@@ -1,6 +1,7 @@
 #!/usr/bin/env bash
 # Verifies the protocols of clusters and their servers: quorum*.pml are those of recipes::Quorum, hand_over.pml that of a
-# shard that moves between servers, shard_move.pml that of node::cluster, leader.pml and restore.pml those of a group.
+# shard that moves between servers, shard_move.pml that of node::cluster, leader.pml, restore.pml and forwarding.pml those of
+# a group.
 # Then breaks one step at a time: each of those has to fail. One PASS or FAIL line for each; exits nonzero on any surprise.
 # Needs spin and gcc. With FULL=1, also the runs that take minutes. ONLY=regex selects by name. JOBS=n runs so
 # many at once, each with up to 2.5 GB; the default is 2.
@@ -62,6 +63,14 @@ if [ -n "${FULL:-}" ]; then
     check holds resource -DCL=2 -DACQ=2 -DK=5 -DTOKS=6 -DINIT=1 -DSYM -DRES
     check holds two_acquisitions_each -DCL=2 -DACQ=2 -DK=6 -DINIT=2 -DSYM -DFAST
 fi
+
+model=forwarding
+check holds forwarding
+check fails M_forwarded_write_without_a_receipt -DNO_RECEIPT
+check fails M_receipt_without_the_read_before -DNO_READS
+check fails M_session_runs_in_a_later_term -DANY_TERM
+check fails M_old_pipes_stay_open -DSTAYS_OPEN
+check fails M_sent_again_before_the_log_tells -DNO_WAIT
 
 model=quorum_renewal
 check holds renewal

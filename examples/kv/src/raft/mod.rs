@@ -86,7 +86,7 @@ impl Raft {
             snapshot_policy: SnapshotPolicy::LogsSinceLast(options.snapshot_interval),
             max_in_snapshot_log_to_keep: options.snapshot_interval / 10,
             enable_pre_vote: Some(true),
-            backoff: "10ms 20ms ...40ms".to_owned(),
+            backoff: Some("10ms 20ms ...40ms".to_owned()),
             // A node that has restarted needs a new term: its epoch must not be used twice.
             enable_leader_restore: Some(false),
             ..Config::default()

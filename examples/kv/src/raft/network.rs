@@ -8,9 +8,9 @@ use bytes::Bytes;
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::RPCOption;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, VoteRequest, VoteResponse,
 };
-use openraft::type_config::alias::{SnapshotOf, VoteOf};
+use openraft::type_config::alias::{LogIdOf, SnapshotOf, VoteOf};
 use openraft::{RaftNetworkFactory, RaftNetworkV2, Snapshot};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -41,6 +41,13 @@ pub(crate) enum RaftCall {
     Vote(VoteRequest<Types>),
     PreVote(VoteRequest<Types>),
     Snapshot(VoteOf<Types>, Saved),
+}
+
+/// An [`AppendError`] on the wire, without its hint.
+#[derive(Serialize, Deserialize)]
+enum Rejection {
+    Conflict(LogIdOf<Types>),
+    HigherVote(VoteOf<Types>),
 }
 
 pub(crate) struct Connection(BufReader<TcpStream>);
@@ -105,7 +112,14 @@ impl Raft {
     /// Answers a call of another replica.
     pub(crate) async fn answer(&self, call: RaftCall, caller: &mut Connection) -> Result<()> {
         match call {
-            RaftCall::Append(request) => caller.send(&self.0.append_entries(request).await?).await,
+            RaftCall::Append(request) => {
+                let answer = self.0.append_entries(request).await?;
+                let answer = answer.map_err(|error| match error {
+                    AppendError::Conflict { log_id, .. } => Rejection::Conflict(log_id),
+                    AppendError::HigherVote(vote) => Rejection::HigherVote(vote),
+                });
+                caller.send(&answer).await
+            }
             RaftCall::Vote(request) => caller.send(&self.0.vote(request).await?).await,
             RaftCall::PreVote(request) => caller.send(&self.0.pre_vote(request).await?).await,
             RaftCall::Snapshot(vote, (meta, snapshot)) => {
@@ -163,8 +177,12 @@ impl RaftNetworkV2<Types> for Peer {
         &mut self,
         request: AppendEntriesRequest<Types>,
         _: RPCOption,
-    ) -> Result<AppendEntriesResponse<Types>, RPCError<Types>> {
-        Ok(self.call(RaftCall::Append(request)).await?)
+    ) -> Result<AppendResult<Types>, RPCError<Types>> {
+        let answer: Result<_, Rejection> = self.call(RaftCall::Append(request)).await?;
+        Ok(answer.map_err(|rejection| match rejection {
+            Rejection::Conflict(log_id) => AppendError::Conflict { log_id, hint: None },
+            Rejection::HigherVote(vote) => AppendError::HigherVote(vote),
+        }))
     }
 
     async fn vote(
