@@ -116,15 +116,15 @@ fn a_waiter_waits_on_when_its_node_has_lost_the_connection_to_the_leader() {
     let [leader, follower, _] = group.roles();
     let mut waiter = group.client(follower);
     waiter.send("BLPOP queue 0");
-    let wait_for = |count| {
+    let wait_for = |is_waiting| {
         eventually(|| {
-            (metric(&group.metrics[leader], "tenure_waiting") as u8 == count).then_some(())
-        })
+            ((metric(&group.metrics[leader], "tenure_waiting") > 0.0) == is_waiting).then_some(())
+        });
     };
-    wait_for(1);
+    wait_for(true);
     let paused = group.nodes[follower].as_ref().expect("it runs");
     paused.signal(Signal::STOP);
-    wait_for(0);
+    wait_for(false);
     assert_eq!(group.ask(leader, "RPUSH queue a b"), Number(2));
     paused.signal(Signal::CONT);
     assert_eq!(waiter.read(), Array(vec![text("queue"), text("a")]));

@@ -257,7 +257,10 @@ impl Relay {
                 read = reader.read_buf(&mut upstream.input) => match read {
                     Ok(0) => break Some(io::ErrorKind::UnexpectedEof.into()),
                     Ok(_) if upstream.take_answers(|it| self.answer(it)) => {}
-                    Ok(_) => return Ok(self.attempts.cause = Some(io::Error::other(NOT_SERVING))),
+                    Ok(_) => {
+                        self.attempts.cause = Some(io::Error::other(NOT_SERVING));
+                        return Ok(());
+                    }
                     Err(error) => break Some(error),
                 },
                 Some(request) = self.incoming.recv() => self.queue.push_back(request),
@@ -290,7 +293,7 @@ impl Relay {
                     return Err(unknown(&"it closes the client's session"));
                 }
                 let settled = Box::pin(settle(&group, leader, session));
-                let settled = within(Instant::now(), || 2 * group.timing.leader(), settled).await;
+                let settled = within(Instant::now(), || 2 * group.timing.failover(), settled).await;
                 settled.ok_or_else(|| unknown(&NO_LEADER))?;
             }
             (Some(error), _) => return Err(unknown(&error)),
@@ -341,7 +344,7 @@ async fn open(group: &Group, leader: Leader, client: &str) -> io::Result<Route> 
 async fn replaced(group: &Group, leader: &Leader, session: Option<&Session>) -> bool {
     let mut view = group.leader.subscribe();
     let is_same = |it: &Option<Leader>| it.as_ref().is_some_and(|it| it.is(leader));
-    let limit = || session.map_or(LAST_ANSWERS, |_| 2 * group.timing.leader());
+    let limit = || session.map_or(LAST_ANSWERS, |_| 2 * group.timing.failover());
     let away = async {
         while view.wait_for(|it| !is_same(it)).await.is_ok() {
             let back = async { view.wait_for(is_same).await.is_ok() };

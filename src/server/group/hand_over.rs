@@ -157,7 +157,7 @@ pub(crate) async fn transfer(group: Arc<Group>, to: Option<String>) -> Result<()
         let next = leader.wait_for(|it| it.as_ref().is_some_and(|it| it.term > term));
         Some(next.await.ok()?.as_ref()?.node)
     };
-    match within(Instant::now(), || 2 * group.timing.leader(), next)
+    match within(Instant::now(), || 2 * group.timing.failover(), next)
         .await
         .flatten()
     {

@@ -129,7 +129,7 @@ async fn lead(group: &Group, term: u64, has_led: bool) -> bool {
         } else {
             // `openraft` begins a term with an entry. Once that is applied, so are all earlier ones.
             let mut applied = group.outcomes.term.subscribe();
-            let _ = applied.wait_for(|it| *it >= term).await;
+            let _ = applied.wait_for(|it| *it == term).await;
         }
         let policy = Policy {
             confirms_reads: true,

@@ -198,14 +198,14 @@ async fn check_storage(group: &Group, voters: &BTreeSet<u64>) -> Result<(), Stri
     low.extend(group.is_low_on_disk().then_some(group.node));
     let has_room = |node: &u64| !low.contains(node);
     // If most disks are nearly full already, a change is the way to larger ones.
-    let had_room = is_majority(&group.members().voter_ids().collect(), &has_room);
+    let was_roomy = is_majority(&group.members().voter_ids().collect(), &has_room);
     let stored = async {
         let entry = group.raft.client_write(Batch::default()).await.ok()?.log_id;
         loop {
             let matched = group.metrics().replication?;
             let has_stored = |node: &u64| matched.get(node).is_some_and(|it| *it >= Some(entry));
             if is_majority(voters, &|node| {
-                has_stored(node) && (has_room(node) || !had_room)
+                has_stored(node) && (has_room(node) || !was_roomy)
             }) {
                 return Some(());
             }

@@ -225,7 +225,7 @@ impl Group {
             if leader.is_some() {
                 led = Instant::now();
             }
-            let is_isolated = led.elapsed() > self.timing.leader();
+            let is_isolated = led.elapsed() > self.timing.failover();
             self.is_isolated.store(is_isolated, Ordering::Relaxed);
             if is_isolated {
                 // They would wait in vain for messages, which their clients can have at another node.

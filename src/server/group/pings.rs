@@ -57,7 +57,7 @@ pub(super) async fn keep_in_touch(group: Arc<Group>) {
             members.entry(node).or_insert_with(start).1 = Instant::now();
         }
         // A leader that was removed still has replies.
-        for (_, (task, _)) in members.extract_if(|_, it| it.1.elapsed() > group.timing.leader()) {
+        for (_, (task, _)) in members.extract_if(|_, it| it.1.elapsed() > group.timing.failover()) {
             task.abort();
         }
         while tasks.try_join_next().is_some() {}
@@ -131,11 +131,11 @@ pub(super) async fn carry(
     stream: impl AsyncRead + AsyncWrite,
     has_dialed: bool,
 ) -> io::Error {
-    let (start, note) = (Instant::now(), |note| pipes.note(&encode(&note)));
+    let (start, tell) = (Instant::now(), |note| pipes.note(&encode(&note)));
     let on_event = |event| match event {
         Event::Opened(pipe, purpose) => _ = group.opened.send((pipe, purpose)),
         Event::Note(bytes) => match decode(&bytes) {
-            Ok(Note::Ping(sent)) => note(Note::Pong(sent, report(group, node))),
+            Ok(Note::Ping(sent)) => tell(Note::Pong(sent, report(group, node))),
             Ok(Note::Pong(sent, report)) if has_dialed => {
                 measure(
                     group,
@@ -150,7 +150,7 @@ pub(super) async fn carry(
     };
     let ping = async {
         loop {
-            note(Note::Ping(start.elapsed()));
+            tell(Note::Ping(start.elapsed()));
             // The other side only shows that it is there, while pings wait behind large requests.
             sleep(group.timing.heartbeat() * if has_dialed { 2 } else { 5 }).await;
         }

@@ -224,14 +224,14 @@ impl Pipes {
             match (kind, state.ends.get_mut(&number)) {
                 (NOTE, _) => events.push(Event::Note(body.into())),
                 (OPEN, None) => {
-                    events.push(Event::Opened(self.add(&mut state, number), body.into()))
+                    events.push(Event::Opened(self.add(&mut state, number), body.into()));
                 }
                 // This side has closed the pipe.
                 (DATA | CREDIT | CLOSE, None) => {}
                 (_, Some(end)) => {
                     match kind {
                         DATA if end.input.len() + length <= WINDOW => {
-                            end.input.extend_from_slice(body)
+                            end.input.extend_from_slice(body);
                         }
                         CREDIT if length == 4 => {
                             end.credit =

@@ -246,9 +246,9 @@ async fn run(
     let (mut background, mut watcher) = (JoinSet::new(), JoinSet::new());
     background.spawn_on(keep_in_touch(Arc::clone(&group)), &thread.runtime);
     background.spawn_on(stand_when_due(Arc::clone(&group)), &thread.runtime);
-    let watched = Arc::clone(&group);
+    let shared = Arc::clone(&group);
     watcher.spawn_on(
-        async move { watched.follow_leader().await },
+        async move { shared.follow_leader().await },
         &thread.runtime,
     );
     let failure = tokio::select! {

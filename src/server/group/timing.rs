@@ -97,8 +97,13 @@ impl Timing {
         10 * self.heartbeat() + self.of(3, 4)
     }
 
-    /// How long a command waits for a leader: enough for two elections.
+    /// How long a command waits for a leader.
     pub(super) fn leader(&self) -> Duration {
+        self.options.leader + self.of(8, 8)
+    }
+
+    /// The same, and enough for two elections. Clients are not disconnected earlier.
+    pub(super) fn failover(&self) -> Duration {
         self.options.leader.max(3 * self.options.election) + self.of(8, 8)
     }
 
