@@ -4,6 +4,7 @@ import (
 	"time"
 
 	"tenure/tests/cluster/lab"
+	"tenure/tests/cluster/load"
 )
 
 // membership replaces every node of a group: by ADD and REMOVE of the leader, by REPLACE of a dead node, and by REPLACE
@@ -54,6 +55,23 @@ func membershipUnderPartition(r *run) {
 	r.dismiss(leader)
 	lab.Kill(r.Leader())
 	r.serve(time.Second)
+}
+
+// removeBesideFullDisk asks to remove the only follower that can store entries. The rest could commit nothing.
+func removeBesideFullDisk(r *run) {
+	leader := r.Leader()
+	full, healthy := r.Except(leader)[0], r.Except(leader)[1]
+	full.FillDisk(0)
+	// The follower's files may have room for a while.
+	stop := load.Churn(r.Addresses, 1000, 10*time.Millisecond)
+	r.serve(4 * time.Second)
+	stop()
+	if reply := leader.TryChange(lab.Timeout/3, "REMOVE", healthy.Address); reply.Code() != "ERR" {
+		lab.Failf("REMOVE of %s was not refused, although the disk of %s is full: %v", healthy.Name, full.Name, reply)
+	}
+	r.serve(2 * time.Second)
+	r.awaitService(leader, healthy)
+	full.FreeDisk()
 }
 
 // wipedDisk restarts a node with an empty disk. If it could vote, it would elect a node that lacks acknowledged locks.

@@ -77,6 +77,41 @@ func (r *run) inBothDirections(pick func() *lab.Node, drop func(at *lab.Host, fr
 	r.heal()
 }
 
+// unreachableLeader blocks the connections towards the leader. Its own work, so its heartbeats prevent an election.
+func unreachableLeader(r *run) {
+	const patience = 6 * time.Second
+	r.watchReadiness(patience)
+	leader := r.Leader()
+	followers := r.Except(leader)
+	leader.DropConnectionsFrom(followers...)
+	began := lab.Now()
+	r.Await("a hand-over", func() bool { return followers[0].Role() == "leader" || followers[1].Role() == "leader" })
+	r.awaitService(followers...)
+	r.note("followers serve after %.1f s", (lab.Now() - began).Seconds())
+	// Long enough for the old leader to be caught, if it stays ready and fails.
+	r.serve(patience + time.Second)
+	r.awaitReady(followers...)
+	r.heal()
+}
+
+// dnsDown ends the resolution of the peers' names. The nodes have to go on with the addresses that they know.
+func dnsDown(r *run) {
+	r.UseNames()
+	r.begin()
+	r.ResolveNames(false)
+	r.Settle()
+	first := r.Leader()
+	lab.Kill(first)
+	r.awaitService(r.Except(first)...)
+	// The restarted node can resolve no name. Once the others have reached it, it makes a majority with the leader.
+	first.Start()
+	r.Await(first.Name+" to follow", func() bool { return first.Role() == "follower" })
+	second := r.Leader()
+	lab.Kill(r.Except(first, second)[0])
+	r.awaitService(second)
+	r.ResolveNames(true)
+}
+
 func packetLoss(r *run) {
 	for _, node := range r.Hosts() {
 		node.LosePackets(5)
@@ -86,7 +121,7 @@ func packetLoss(r *run) {
 }
 
 func delay(r *run) {
-	undo := r.Leader().DelayPackets()
+	r.DelayAllOf(90*time.Millisecond, r.Leader())
 	r.serve(6 * time.Second)
-	undo()
+	r.EndDelays()
 }

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"time"
 
 	"tenure/tests/cluster/history"
@@ -16,6 +17,7 @@ type run struct {
 	probe      *load.Probe // nil once stopped
 	report     report
 	maxOverrun time.Duration // 0 if the scenario sets no limit
+	checks     []func()      // run at the end, also after a failure
 }
 
 // execute runs a scenario in this sandbox: load, the fault, proof of progress, the audit, and the checks of the history.
@@ -23,14 +25,10 @@ func execute(s scenario, directory string) report {
 	r := &run{report: report{Violations: map[history.Violation]int{}}}
 	r.try(func() {
 		lab.Enter()
-		r.Deployment = lab.Deploy(lab.NewBridge(), directory, s.mode, s.disk())
-		r.workload = load.Start(r.Deployment)
-		if s.mode.IsSharded() {
-			r.probe = load.StartProbe(r.Addresses, 16, 200*time.Millisecond)
-		} else {
-			r.probe = load.StartProbe(r.Addresses, 1, 20*time.Millisecond)
+		r.Deployment = lab.Plan(lab.NewBridge(), directory, s.mode, s.disk())
+		if !slices.Contains(beforeStart, s.name) {
+			r.begin()
 		}
-		r.serve(time.Second)
 		s.inject(r)
 		r.finish()
 		if r.report.Survivors = r.workload.Audit(); r.report.Survivors == 0 {
@@ -38,6 +36,9 @@ func execute(s scenario, directory string) report {
 		}
 		r.Settle()
 	})
+	for _, check := range r.checks {
+		r.try(check)
+	}
 	if r.Deployment != nil {
 		r.try(r.CheckLogs)
 	}
@@ -53,11 +54,28 @@ func execute(s scenario, directory string) report {
 	return r.report
 }
 
+// begin starts the nodes and the load.
+func (r *run) begin() {
+	r.Launch()
+	r.workload = load.Start(r.Deployment)
+	if r.Mode.IsSharded() {
+		r.probe = load.StartProbe(r.Addresses, 16, 200*time.Millisecond)
+	} else {
+		r.probe = load.StartProbe(r.Addresses, 1, 20*time.Millisecond)
+	}
+	r.serve(time.Second)
+}
+
 func (r *run) try(steps func()) {
 	if failure := lab.Try(steps); failure != "" {
-		lab.Logf("%s", failure)
-		r.report.Problems = append(r.report.Problems, string(failure))
+		r.complain("%s", failure)
 	}
+}
+
+// complain fails the scenario, and lets it go on.
+func (r *run) complain(format string, arguments ...any) {
+	lab.Logf(format, arguments...)
+	r.report.Problems = append(r.report.Problems, fmt.Sprintf(format, arguments...))
 }
 
 // serve lets the load run for at least that long, and proves that new locks are granted in all shards.
@@ -69,6 +87,32 @@ func (r *run) serve(duration time.Duration) {
 	})
 	lab.Logf("new locks are granted")
 	time.Sleep(began + duration - lab.Now())
+}
+
+// awaitService waits until each of these nodes grants a lock to a new client.
+func (r *run) awaitService(nodes ...*lab.Node) {
+	for _, node := range nodes {
+		r.Await(node.Name+" to grant a lock", node.Grants)
+	}
+}
+
+// awaitReady waits until each of these nodes says that it is ready.
+func (r *run) awaitReady(nodes ...*lab.Node) {
+	for _, node := range nodes {
+		r.Await(node.Name+" to be ready", node.IsReady)
+	}
+}
+
+// watchReadiness fails the scenario if, from now on, a node says for that long that it is ready, and grants nothing.
+func (r *run) watchReadiness(patience time.Duration) {
+	for _, node := range r.Nodes {
+		stop := load.WatchReadiness(node)
+		r.checks = append(r.checks, func() {
+			if longest := stop(); longest > patience {
+				lab.Failf("%s was ready for %.1f s in which it granted nothing", node.Name, longest.Seconds())
+			}
+		})
+	}
 }
 
 // outlast lets a fault last that long. If the nodes that it spares can serve without the others, it proves that they do.

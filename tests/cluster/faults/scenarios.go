@@ -3,6 +3,7 @@ package main
 import (
 	"slices"
 	"strings"
+	"time"
 
 	"tenure/tests/cluster/lab"
 )
@@ -24,6 +25,7 @@ var faults = []fault{
 	{"pause", pauseLeader, "server group cluster"},
 	{"pause-follower", pauseFollower, "group"},
 	{"clock", stepClocks, "server group cluster"},
+	{"endless-script", endlessScript, "group"},
 	{"expiry", expiry, "server group cluster"},
 
 	{"partition", partitionLeader, "group group5 cluster postgres"},
@@ -33,16 +35,30 @@ var faults = []fault{
 	{"partition-kill", partitionAndKill, "group cluster"},
 	{"one-way", oneWay, "group cluster"},
 	{"one-way-connections", oneWayConnections, "group"},
+	{"unreachable-leader", unreachableLeader, "group"},
+	{"dns-down", dnsDown, "group"},
 	{"packet-loss", packetLoss, "server group cluster"},
 	{"delay", delay, "group cluster"},
+	{"round-trips-120ms", longLinks(120 * time.Millisecond), "group"},
+	{"round-trips-300ms", longLinks(300 * time.Millisecond), "group"},
+	{"thin-link", thinLink, "group"},
+	{"thin-link-snapshot", thinLinkSnapshot, "group"},
+
+	{"at-most-once", atMostOnce, "group"},
+	{"resets", resets, "group"},
+	{"crowded-hand-over", crowdedHandOver, "group"},
+	{"isolated-subscriber", isolatedSubscriber, "group"},
 
 	{"slow-disk", slowDisk, "server group postgres"},
+	{"syncs-350ms", slowSyncs(350 * time.Millisecond), "group"},
+	{"syncs-1s", slowSyncs(time.Second), "group"},
 	{"full-disk", fullDisk, "server group"},
 	{"power-loss", powerLoss, "server group group5"},
 	{"compaction", compaction, "server group"},
 
 	{"membership", membership, "group"},
 	{"membership-partition", membershipUnderPartition, "group"},
+	{"membership-full-disk", removeBesideFullDisk, "group"},
 	{"wiped-disk", wipedDisk, "group"},
 	{"scale", scale, "cluster"},
 
@@ -53,6 +69,9 @@ var faults = []fault{
 
 	{"failover", redisFailover, "redis"},
 }
+
+// beforeStart are the faults that are there before the nodes start. They call `begin` themselves.
+var beforeStart = []string{"dns-down", "round-trips-120ms", "round-trips-300ms", "syncs-350ms", "syncs-1s"}
 
 // quick is the part that CI runs, with the longest first.
 var quick = []string{
@@ -78,7 +97,7 @@ func (s scenario) disk() lab.Disk {
 	switch {
 	case s.mode == lab.Redis:
 		return lab.PlainDisk
-	case s.name == "full-disk":
+	case strings.HasSuffix(s.name, "full-disk"):
 		return lab.SmallDisk
 	}
 	return lab.VolatileDisk

@@ -2,7 +2,7 @@ package lab
 
 import (
 	"fmt"
-	"math/rand/v2"
+	"net"
 	"os"
 	"slices"
 	"strings"
@@ -39,10 +39,19 @@ type Deployment struct {
 	peers     string // the first members of a group
 	all       []*Node
 	addresses atomic.Pointer[[]string]
+
+	nameServer net.PacketConn // of UseNames
 }
 
 // Deploy starts the program that TENURE_BIN names, and waits until all nodes serve.
 func Deploy(network *Network, directory string, mode Mode, disk Disk) *Deployment {
+	d := Plan(network, directory, mode, disk)
+	d.Launch()
+	return d
+}
+
+// Plan is the first half of Deploy. The nodes have their hosts and disks, and do not run yet.
+func Plan(network *Network, directory string, mode Mode, disk Disk) *Deployment {
 	d := &Deployment{Network: network, Mode: mode, directory: directory, disk: disk}
 	switch mode {
 	case Cluster:
@@ -54,11 +63,15 @@ func Deploy(network *Network, directory string, mode Mode, disk Disk) *Deploymen
 		d.newNode()
 	}
 	d.peers = strings.Join(d.Addresses(), ",")
+	return d
+}
+
+// Launch is the second half of Deploy.
+func (d *Deployment) Launch() {
 	for _, node := range d.Nodes {
 		d.launch(node)
 	}
 	d.Settle()
-	return d
 }
 
 // AddNode starts one more node, and tells the clients. It does not change the membership of a group.
@@ -79,6 +92,7 @@ func (d *Deployment) Retire(node *Node) {
 
 func (d *Deployment) newNode() *Node {
 	node := d.addNode(d.directory, fmt.Sprint("n", len(d.all)+1))
+	node.attach(d.disk)
 	d.all = append(d.all, node)
 	d.setNodes(append(d.Nodes, node))
 	return node
@@ -100,7 +114,7 @@ func (d *Deployment) launch(node *Node) {
 		node.words = append(serve, "--data", node.data())
 	case Group, Group5:
 		node.words = append(serve, "--data", node.data(), "--group", "test", "--peers", d.peers)
-		node.variables = []string{"TENURE_GROUP_SECRET=the secret of a test group"}
+		node.variables = append(node.variables, "TENURE_GROUP_SECRET=the secret of a test group")
 	case Cluster:
 		node.words = append(serve, "--cluster", "test", "--store", "etcd://"+d.Store.Address)
 	case Postgres:
@@ -114,7 +128,6 @@ func (d *Deployment) launch(node *Node) {
 			node.words = append(node.words, "--replicaof", primary.IP, fmt.Sprint(port))
 		}
 	}
-	node.attach(d.disk)
 	node.Start()
 }
 
@@ -153,13 +166,11 @@ func (d *Deployment) Settle() {
 }
 
 func (d *Deployment) isInService(node *Node) bool {
-	const timeout = 5 * time.Second
 	if !d.Mode.IsSharded() {
-		isGranted := node.Ask(timeout, "SET", fmt.Sprint("settle:", rand.Uint64()), "x", "NX", "PX", "1000").IsOK()
-		return isGranted && (!d.Mode.IsGroup() || node.isVoterOf(len(d.Nodes)))
+		return node.Grants() && (!d.Mode.IsGroup() || node.isVoterOf(len(d.Nodes)))
 	}
 	slots, owners := int64(0), map[string]bool{}
-	for _, served := range node.Ask(timeout, "CLUSTER", "SLOTS").Items {
+	for _, served := range node.Ask(5*time.Second, "CLUSTER", "SLOTS").Items {
 		slots += served.Items[1].Integer - served.Items[0].Integer + 1
 		owners[served.Items[2].Items[0].Text] = true
 	}

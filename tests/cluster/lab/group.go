@@ -13,6 +13,15 @@ func (n *Node) status() string { return n.Ask(time.Second, "TENURE.GROUP", "STAT
 // Role is the node's role in its group; empty if it does not answer.
 func (n *Node) Role() string { return field(n.status(), "role:") }
 
+// Term is the node's Raft term.
+func (n *Node) Term() string {
+	term := field(n.Ask(Timeout, "TENURE.GROUP", "STATUS").Text, "term:")
+	if term == "" {
+		Failf("%s tells no term", n.Name)
+	}
+	return term
+}
+
 // isVoterOf reports whether the node is the leader or a follower, in a group with that many voters.
 func (n *Node) isVoterOf(voters int) bool {
 	status := n.status()

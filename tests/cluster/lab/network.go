@@ -2,15 +2,15 @@ package lab
 
 import (
 	"fmt"
-	"path/filepath"
+	"os"
 	"strings"
-	"time"
 )
 
 // Network gives out hosts. Clients run in the sandbox's own namespace, and reach them all.
 type Network struct {
 	hosts    []*Host
 	loopback bool
+	tunnels  []*os.File // of the delayed links
 }
 
 // Host is a network namespace on the bridge, or a loopback address.
@@ -33,6 +33,16 @@ func NewBridge() *Network {
 	// A bridge without an address of its own changes it as ports come and go.
 	ip("link set hub address 02:00:00:00:00:fe up")
 	return &Network{}
+}
+
+// Close removes a bridge and its hosts, so that the sandbox can have another.
+func (n *Network) Close() {
+	n.EndDelays()
+	for _, host := range n.hosts {
+		ip("link delete to-%s", host.namespace)
+		ip("netns delete %s", host.namespace)
+	}
+	ip("link delete hub")
 }
 
 // NewLoopback makes a network without faults, which takes less CPU time.
@@ -114,25 +124,19 @@ func (n *Network) Heal() {
 	Logf("the network is healed")
 }
 
-// DelayPackets delays the node's packets by 40 to 50 ms each way, until the returned function is called. They pass two
-// tap devices and `wirefilter`, because not every kernel has netem.
-func (n *Node) DelayPackets() (undo func()) {
-	Logf("%s has a slow link", n.Name)
-	ip("link add name detour up type bridge")
-	for device, bridge := range map[string]string{"near": "detour", "far": "hub"} {
-		ip("tuntap add %s mode tap", device)
-		ip("link set %s master %s up", device, bridge)
+// Connections counts the TCP connections between this host and these nodes.
+func (h *Host) Connections(nodes ...*Node) (count int) {
+	for _, node := range nodes {
+		count += strings.Count(Run(h.command("ss", "-Htn", "state", "established", "dst", node.IP)...), "\n")
 	}
-	socket, log := filepath.Join(n.directory, "switch"), filepath.Join(n.directory, "wire.log")
-	// Both programs end when their standard input does.
-	startProcess(log, nil, "sh", "-c", `sleep infinity | vde_switch --hub --tap near --sock "$0"`, socket)
-	Await("vde_switch", func() bool { return exists(filepath.Join(socket, "ctl")) })
-	startProcess(log, nil, "sh", "-c", `sleep infinity | wirefilter -v "$0:tap://far" -d 45+5`, socket)
-	time.Sleep(300 * time.Millisecond)
-	ip("link set to-%s master detour", n.namespace)
-	return func() {
-		ip("link set to-%s master hub", n.namespace)
-		ip("link set far nomaster")
-		Logf("%s has a fast link", n.Name)
+	return count
+}
+
+// ResetConnections aborts the TCP connections between this host and a node.
+func (h *Host) ResetConnections(node *Node) {
+	closed := strings.Count(Run(h.command("ss", "--kill", "-Htn", "state", "established", "dst", node.IP)...), node.IP+":")
+	if closed == 0 {
+		Failf("%s reset no connection with %s: does the kernel have CONFIG_INET_DIAG_DESTROY?", h.namespace, node.Name)
 	}
+	Logf("%s has reset %d connections with %s", h.namespace, closed, node.Name)
 }

@@ -3,6 +3,7 @@ package lab
 import (
 	"fmt"
 	"io"
+	"math/rand/v2"
 	"net/http"
 	"os"
 	"path/filepath"
@@ -102,6 +103,27 @@ func (n *Node) Pause() { n.signalHost(syscall.SIGSTOP) }
 // Resume ends a pause.
 func (n *Node) Resume() { n.signalHost(syscall.SIGCONT) }
 
+// Throttle lets the server run for only so many milliseconds in each 100, until the returned function is called. That is
+// like a container's CPU quota, and needs no cgroup.
+func (n *Node) Throttle(percent int) (undo func()) {
+	Logf("%s runs %d %% of the time", n.Name, percent)
+	process, stop := n.process.command.Process, make(chan struct{})
+	go func() {
+		for {
+			// CheckRunning reports a server that has exited.
+			_ = process.Signal(syscall.SIGSTOP)
+			time.Sleep(time.Duration(100-percent) * time.Millisecond)
+			_ = process.Signal(syscall.SIGCONT)
+			select {
+			case <-stop:
+				return
+			case <-time.After(time.Duration(percent) * time.Millisecond):
+			}
+		}
+	}()
+	return func() { stop <- struct{}{} }
+}
+
 func (n *Node) signalHost(signal syscall.Signal) {
 	for _, pid := range strings.Fields(Run("ip", "netns", "pids", n.namespace)) {
 		_ = syscall.Kill(Must(strconv.Atoi(pid)), signal) // A backend of PostgreSQL may have exited since.
@@ -116,6 +138,17 @@ func (n *Node) Ask(timeout time.Duration, words ...string) resp.Reply {
 		return resp.Reply{Kind: resp.Error, Text: "NOREPLY " + err.Error()}
 	}
 	return reply
+}
+
+// Grants reports whether a new client of the lock server gets a lock.
+func (n *Node) Grants() bool {
+	return n.Ask(8*time.Second, "SET", fmt.Sprint("settle:", rand.Uint64()), "x", "NX", "PX", "1000").IsOK()
+}
+
+// IsReady reports whether the lock server's /readyz says 200.
+func (n *Node) IsReady() bool {
+	_, err := n.request("GET", metricsPort, "/readyz", "")
+	return err == nil
 }
 
 // field finds the rest of the line that starts with the prefix.

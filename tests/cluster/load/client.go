@@ -11,10 +11,12 @@ import (
 )
 
 const (
-	dialTimeout  = time.Second
-	replyTimeout = 3 * time.Second
-	maxAttempts  = 5
+	dialTimeout = time.Second
+	maxAttempts = 5
 )
+
+// ReplyTimeout is how long a client waits for a reply. A scenario with slow commits raises it before any client starts.
+var ReplyTimeout = 3 * time.Second
 
 // The codes of errors that this package makes up.
 const (
@@ -95,7 +97,7 @@ func (c *client) send(node string, commands [][]string) resp.Reply {
 		}
 		c.connections[node] = connection
 	}
-	replies, err := connection.Pipeline(replyTimeout, commands)
+	replies, err := connection.Pipeline(ReplyTimeout, commands)
 	if err != nil {
 		connection.Close()
 		return resp.Reply{Kind: resp.Error, Text: noReply + " " + err.Error()}

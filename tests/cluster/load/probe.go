@@ -92,6 +92,13 @@ func (p *Probe) IsServedSince(since time.Duration) bool {
 	return !slices.ContainsFunc(p.tags, func(tag probedTag) bool { return tag.sent < since })
 }
 
+// lastGrant is the time of the first tag's latest grant.
+func (p *Probe) lastGrant() time.Duration {
+	p.mutex.Lock()
+	defer p.mutex.Unlock()
+	return p.tags[0].answered
+}
+
 // Stop returns the longest time in which some tag had no grant. It includes up to one interval.
 func (p *Probe) Stop() time.Duration {
 	close(p.stop)

@@ -124,6 +124,14 @@ func (c *Conn) Pipeline(timeout time.Duration, commands [][]string) ([]Reply, er
 	return c.readMany(len(commands))
 }
 
+// Receive reads a message of a subscription.
+func (c *Conn) Receive(timeout time.Duration) (Reply, error) {
+	if err := c.socket.SetDeadline(time.Now().Add(timeout)); err != nil {
+		return Reply{}, err
+	}
+	return c.read()
+}
+
 func appendHeader(buffer []byte, marker byte, length int) []byte {
 	return append(strconv.AppendInt(append(buffer, marker), int64(length), 10), "\r\n"...)
 }
