@@ -163,11 +163,11 @@ fn empty_arguments_count_against_the_size_of_a_request() {
 }
 
 #[test]
-fn unfinished_requests_share_a_budget_and_small_ones_need_none() {
+fn unfinished_requests_share_a_budget_and_small_ones_go_on() {
     with_server(&["--in-memory", "--max-memory", "64m"], |server| {
         let word = format!("$60000\r\n{}\r\n", "a".repeat(60_000));
         let large = format!("*252\r\n$6\r\nEXISTS\r\n{}", word.repeat(250));
-        let mut clients: Vec<_> = (0..4).map(|_| server.client()).collect();
+        let mut clients: Vec<_> = (0..5).map(|_| server.client()).collect();
         for client in &mut clients {
             write(client, &large);
         }
@@ -183,10 +183,10 @@ fn unfinished_requests_share_a_budget_and_small_ones_need_none() {
             write(client, &word);
             match client.read() {
                 Number(0) => served += 1,
-                other => assert!(is_error(&other, "OOM the large requests"), "{other:?}"),
+                other => assert!(is_error(&other, "OOM the buffers of all"), "{other:?}"),
             }
         }
-        assert!(served <= 2, "the budget is 32 MiB");
+        assert!((2..=3).contains(&served), "the budget is 48 MiB");
         write(&mut other, &(large + &word));
         assert_eq!(other.read(), Number(0), "the budget is free again");
     });

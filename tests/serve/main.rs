@@ -1,5 +1,7 @@
 //! `tenure serve` as its clients see it: over the network, and over its end.
 
+#[cfg(target_os = "linux")]
+mod buffers;
 mod certificates;
 #[cfg(feature = "cluster")]
 mod cluster;

@@ -253,7 +253,8 @@ impl Channels {
     pub(crate) fn deliver(&self, message: Message, tickets: &Tickets) {
         let (spaces, message) = (self.0.lock(), Arc::new(message));
         let mut is_stored = false;
-        for (pattern, inbox) in receivers(&spaces, Space::of(&message), &message.channel) {
+        let receivers = receivers(&spaces, Space::of(&message), &message.channel);
+        for (pattern, inbox) in receivers.filter(|it| !it.1.is_closed()) {
             let delivery = Delivery {
                 message: Arc::clone(&message),
                 pattern: pattern.cloned(),

@@ -1,0 +1,346 @@
+//! Clients whose buffers would take more memory than the server's process may have. Real time.
+//!
+//! Each server has 512 MiB of address space, and the limits that it derives from that.
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+use std::thread;
+use std::time::Duration;
+
+use rustix::process::{Resource, getrlimit, setrlimit};
+use tokio_rustls::rustls::pki_types::CertificateDer;
+use tokio_rustls::rustls::pki_types::pem::PemObject;
+use tokio_rustls::rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned, crypto};
+
+use super::group::Group;
+use super::options::Launch;
+use super::scripts::eval;
+use super::{
+    Array, Client, Number, PROGRAM, Server, eventually, is_error, metric, own_address, text,
+};
+
+const CAP: &str = "ulimit -v 524288";
+const DROPS: &str = "tenure_refusals_total{limit=\"client_memory\"}";
+const MEMORY: &str = "tenure_client_memory_bytes";
+
+struct Capped {
+    launch: Launch,
+    server: Server,
+    metrics: String,
+}
+
+impl Capped {
+    fn start(options: &[&str]) -> Self {
+        let mut files = getrlimit(Resource::Nofile);
+        files.current = files.maximum;
+        setrlimit(Resource::Nofile, files).expect("up to the hard limit");
+        let metrics = own_address();
+        // Each thread reserves address space.
+        let mut launch = Launch::after(CAP)
+            .flags(&["--in-memory", "--threads", "2", "--max-clients", "10100"])
+            .flags(&["--metrics", &metrics])
+            .flags(options);
+        Self {
+            server: launch.start(),
+            launch,
+            metrics,
+        }
+    }
+
+    /// So many clients, each of which has sent these bytes, or was disconnected meanwhile.
+    fn crowd(&self, count: usize, bytes: &str) -> Vec<Client> {
+        crowd(&self.server, count, bytes)
+    }
+
+    /// The offenders are dropped while a holder renews its lock, and all their memory comes back.
+    fn withstands<T: Send>(&self, offend: impl FnOnce() -> T + Send) {
+        beside_a_holder(self.server.client(), || {
+            let offenders = offend();
+            self.wait_for_a_drop();
+            drop(offenders);
+            wait_until_free(&self.metrics);
+        });
+    }
+
+    fn wait_for_a_drop(&self) {
+        eventually(|| (metric(&self.metrics, DROPS) > 0.0).then_some(()));
+    }
+}
+
+fn crowd(server: &Server, count: usize, bytes: &str) -> Vec<Client> {
+    let connect = |_| {
+        let mut client = server.client();
+        let _ = client.replies.get_mut().write_all(bytes.as_bytes());
+        client
+    };
+    (0..count).map(connect).collect()
+}
+
+fn wait_until_free(metrics: &str) {
+    eventually(|| (metric(metrics, MEMORY) < 1.0).then_some(()));
+}
+
+/// The holder also stores a value of 60 kB, as `large`. Each of its renewals has to succeed.
+fn beside_a_holder(mut holder: Client, work: impl FnOnce() + Send) {
+    // It fails on a server without passwords.
+    holder.ask("AUTH secret");
+    assert_eq!(holder.ask(&format!("SET large {}", value())), text("OK"));
+    holder.token("TENURE.LOCK job me PX 600000");
+    thread::scope(|scope| {
+        let (work, mut is_done) = (scope.spawn(work), false);
+        while !is_done {
+            is_done = work.is_finished();
+            assert_eq!(holder.ask("TENURE.RENEW job me PX 600000"), Number(1));
+            thread::sleep(Duration::from_millis(10));
+        }
+    });
+}
+
+fn value() -> String {
+    "v".repeat(60_000)
+}
+
+/// A debug build takes long to parse a large inline command.
+fn encoded(command: &str) -> String {
+    let words = command
+        .split(' ')
+        .map(|it| format!("${}\r\n{it}\r\n", it.len()));
+    let words: Vec<_> = words.collect();
+    format!("*{}\r\n{}", words.len(), words.concat())
+}
+
+/// A command with that many arguments of that length, which lacks one more.
+fn unfinished(count: usize, length: usize) -> String {
+    let word = format!("${length}\r\n{}\r\n", "a".repeat(length));
+    format!("*{}\r\n$6\r\nEXISTS\r\n{}", count + 2, word.repeat(count))
+}
+
+#[test]
+fn the_largest_client_is_dropped_with_an_error_and_a_line_in_the_log() {
+    let capped = Capped::start(&[]);
+    let memory = || metric(&capped.metrics, MEMORY);
+    let limit = metric(&capped.metrics, "tenure_client_memory_limit_bytes");
+    assert_eq!(limit.to_string(), (48 << 20).to_string());
+    let mut largest = capped.crowd(1, &unfinished(250, 60_000)).remove(0);
+    eventually(|| (memory() > 15e6).then_some(()));
+    // They fit into the budget, but not beside the largest one.
+    let others = capped.crowd(6, &unfinished(100, 60_000));
+    assert!(is_error(&largest.read(), "OOM the buffers of all clients"));
+    assert!(largest.is_closed());
+    for mut other in others {
+        let end = other.replies.get_mut().write_all(b"$0\r\n\r\n");
+        end.expect("it is connected");
+        assert_eq!(other.read(), Number(0));
+    }
+    let address = largest.replies.get_ref().local_addr().expect("connected");
+    let log = capped.launch.log();
+    let line = log.lines().find(|it| it.contains(&format!("{address})")));
+    let bytes = line.and_then(|it| it.split("took ").nth(1)?.split(' ').next()?.parse().ok());
+    assert!(matches!(bytes, Some(15_000_000..19_000_000)), "{log}");
+    assert_eq!(metric(&capped.metrics, DROPS).to_string(), "1");
+    wait_until_free(&capped.metrics);
+}
+
+#[test]
+fn six_hundred_unfinished_commands_share_the_budget() {
+    let capped = Capped::start(&[]);
+    capped.withstands(|| capped.crowd(600, &unfinished(17, 60_000)));
+}
+
+#[test]
+fn the_arguments_of_unfinished_commands_count() {
+    let capped = Capped::start(&[]);
+    // Their bytes alone would fit.
+    capped.withstands(|| capped.crowd(16, &unfinished(300_000, 0)));
+}
+
+#[test]
+fn ten_thousand_clients_without_a_password_share_the_budget() {
+    let capped = Capped::start(&["--password", "secret"]);
+    capped.withstands(|| capped.crowd(10_000, &unfinished(4, 16_000)));
+}
+
+#[test]
+fn ten_thousand_names_of_clients_share_the_budget() {
+    let capped = Capped::start(&[]);
+    capped.withstands(|| capped.crowd(10_000, &encoded(&format!("CLIENT SETNAME {}", value()))));
+}
+
+#[test]
+fn open_transactions_share_the_budget() {
+    let capped = Capped::start(&[]);
+    let queue = encoded(&format!("SET name {}", value())).repeat(120);
+    capped.withstands(|| capped.crowd(80, &format!("MULTI\r\n{queue}")));
+}
+
+#[test]
+fn watches_share_the_budget() {
+    let capped = Capped::start(&[]);
+    let watches = (0..120).map(|it| encoded(&format!("WATCH {it}{}", value())));
+    let watches: String = watches.collect();
+    capped.withstands(|| capped.crowd(80, &watches));
+}
+
+#[test]
+fn waiting_commands_share_the_budget() {
+    let capped = Capped::start(&[]);
+    let wait = encoded(&format!("TENURE.LOCK job {} PX 1000 WAIT 600000", value()));
+    capped.withstands(|| capped.crowd(10_000, &wait));
+}
+
+#[test]
+fn a_reply_of_60_mb_is_refused() {
+    let capped = Capped::start(&[]);
+    beside_a_holder(capped.server.client(), || {
+        for mut client in capped.crowd(12, &format!("MGET{}\r\n", " large".repeat(1000))) {
+            assert!(is_error(&client.read(), "OOM the reply"));
+            assert_eq!(client.ask("EXISTS large"), Number(1));
+        }
+    });
+}
+
+#[test]
+fn unread_replies_share_the_budget() {
+    let capped = Capped::start(&[]);
+    capped.withstands(|| capped.crowd(24, &format!("MGET{}\r\n", " large".repeat(350))));
+}
+
+#[test]
+fn unread_replies_of_scripts_share_the_budget() {
+    let capped = Capped::start(&["--script-time-limit", "60s"]);
+    let script = "local all, it = {}, redis.call('get', 'large') for i = 1, 1000 do all[i] = it end return all";
+    let request = |_| {
+        let mut client = capped.server.client();
+        client.send(&eval(script, "0"));
+        client
+    };
+    capped.withstands(|| (0..12).map(request).collect::<Vec<_>>());
+}
+
+/// Together, their replies take twelve times the budget.
+#[test]
+fn clients_that_read_their_long_pipelines_are_slowed_down_and_not_dropped() {
+    let capped = Capped::start(&[]);
+    beside_a_holder(capped.server.client(), || {
+        let (clients, value) = (capped.crowd(20, &"GET large\r\n".repeat(500)), value());
+        thread::scope(|scope| {
+            for mut client in clients {
+                let expected = text(&value);
+                scope.spawn(move || assert!((0..500).all(|_| client.read() == expected)));
+            }
+        });
+    });
+}
+
+#[test]
+fn subscribers_that_read_nothing_share_the_budget() {
+    let capped = Capped::start(&[]);
+    capped.withstands(|| {
+        let mut publisher = capped.server.client();
+        let flood = |channel| {
+            let mut subscriber = capped.server.client();
+            subscriber.ask(&format!("SUBSCRIBE {channel}"));
+            let publish = format!("PUBLISH {channel} {}", value());
+            (0..300).for_each(|_| drop(publisher.ask(&publish)));
+            subscriber
+        };
+        (0..30).map(flood).collect::<Vec<_>>()
+    });
+}
+
+/// Their copies of it would take more than the budget.
+#[test]
+fn one_large_message_reaches_two_thousand_subscribers() {
+    let capped = Capped::start(&[]);
+    let mut subscribers = capped.crowd(2000, "SUBSCRIBE news\r\n");
+    subscribers.iter_mut().for_each(|it| drop(it.read()));
+    let publish = format!("PUBLISH news {}", value());
+    assert_eq!(capped.server.client().ask(&publish), Number(2000));
+    let message = Array(["message", "news", &value()].map(text).into());
+    assert!(subscribers.iter_mut().all(|it| it.read() == message));
+}
+
+#[test]
+fn one_script_can_not_fill_the_inboxes_of_all_subscribers() {
+    let capped = Capped::start(&["--script-time-limit", "60s"]);
+    capped.withstands(|| {
+        let mut subscribers = capped.crowd(600, "SUBSCRIBE news\r\n");
+        subscribers.iter_mut().for_each(|it| drop(it.read()));
+        let script = "for i = 1, 8500 do redis.call('publish', 'news', '') end return 1";
+        assert_eq!(capped.server.client().ask(&eval(script, "0")), Number(1));
+        subscribers
+    });
+}
+
+#[test]
+fn clients_with_tls_share_the_budget() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let path = |name: &str| directory.path().join(name).display().to_string();
+    let (certificate, key) = (path("cert.pem"), path("key.pem"));
+    let made = Command::new("openssl")
+        .args("req -x509 -newkey rsa:2048 -nodes -days 2 -subj /CN=localhost".split(' '))
+        .args(["-addext", "subjectAltName=DNS:localhost"])
+        .args(["-addext", "basicConstraints=critical,CA:FALSE"])
+        .args(["-keyout", &key, "-out", &certificate])
+        .stderr(Stdio::null())
+        .status();
+    assert!(made.expect("openssl is installed").success());
+    let mut roots = RootCertStore::empty();
+    let root = CertificateDer::from_pem_slice(&fs::read(&certificate).expect("a file"));
+    roots.add(root.expect("PEM")).expect("a certificate");
+    #[expect(deprecated, reason = "the server has this provider")]
+    let config = ClientConfig::builder_with_provider(Arc::new(crypto::ring::default_provider()))
+        .with_safe_default_protocol_versions()
+        .expect("it has them")
+        .with_root_certificates(roots)
+        .with_no_client_auth();
+    let config = Arc::new(config);
+
+    let capped = Capped::start(&["--tls-cert", &certificate, "--tls-key", &key]);
+    let connect = |bytes: &str| {
+        let name = "localhost".try_into().expect("a name");
+        let mut stream = StreamOwned::new(
+            ClientConnection::new(Arc::clone(&config), name).expect("a configuration"),
+            TcpStream::connect(capped.server.address).expect("it listens"),
+        );
+        let _ = stream.write_all(bytes.as_bytes());
+        stream
+    };
+    let (mut holder, mut reply) = (connect(&format!("SET large {}\r\n", value())), [0; 5]);
+    holder.read_exact(&mut reply).expect("a reply");
+    let requests = format!("MGET{}\r\n", " large".repeat(350));
+    let offenders: Vec<_> = (0..24).map(|_| connect(&requests)).collect();
+    capped.wait_for_a_drop();
+    drop(offenders);
+    wait_until_free(&capped.metrics);
+    holder.write_all(b"DEL large\r\n").expect("it is connected");
+    holder.read_exact(&mut reply[..4]).expect("a reply");
+    assert_eq!(&reply[..4], b":1\r\n");
+}
+
+#[test]
+fn forty_clients_of_a_follower_that_read_nothing_stop_no_node() {
+    let mut group = Group::new();
+    let shell = ["sh", "-c", &format!("{CAP}; exec \"$@\""), "sh", PROGRAM];
+    for node in 0..3 {
+        group.programs[node] = shell.map(str::to_owned).into();
+        group.start(node, &["--threads", "2"]);
+    }
+    let [leader, follower, _] = group.roles();
+    group.wait_until_ready(follower);
+    beside_a_holder(group.client(follower), || {
+        let server = group.nodes[follower].as_ref().expect("it runs");
+        let offenders = crowd(server, 40, &"GET large\r\n".repeat(2000));
+        for client in &offenders {
+            let stream = client.replies.get_ref();
+            // It reads nothing, so only a write shows the end of its connection.
+            eventually(|| (&*stream).write_all(b"\r\n").err());
+        }
+        for node in [leader, follower] {
+            wait_until_free(&group.metrics[node]);
+        }
+    });
+}
