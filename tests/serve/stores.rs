@@ -1,5 +1,7 @@
 //! A cluster on stores as they are run: with servers that are down, with standbys and roles, and with lost data.
 
+use std::io::{Read, Write};
+use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
@@ -8,7 +10,7 @@ use tokio::runtime::Runtime;
 use super::cluster::{ask, check, postgres_url, take};
 use super::options::{Launch, flags};
 use super::servers::{Control, Etcd, Postgres};
-use super::{Number, eventually, http_get, is_error, own_address};
+use super::{Nil, Number, Server, eventually, http_get, is_error, own_address, text};
 
 fn node(store: &str) -> Launch {
     flags(&[
@@ -155,6 +157,88 @@ fn a_node_starts_behind_a_standby_and_without_create_and_needs_three_connections
     take(&server);
     let connections = "SELECT count(*) FROM pg_stat_activity WHERE usename = 'locks'";
     eventually(|| (sql(&primary, connections).as_deref() == Some("3")).then_some(()));
+}
+
+/// A node with that many shards, when it serves them all.
+fn serving(store: &str, shards: &str) -> (Launch, Server) {
+    let mut launch = flags(&["--cluster", "test", "--store", store, "--shards", shards]);
+    let server = launch.start();
+    let mut client = server.client();
+    eventually(|| (client.field("CLUSTER INFO", "cluster_state") == "ok").then_some(()));
+    (launch, server)
+}
+
+/// 384 clients take locks that have to be written. None is refused, and the next node has them all.
+fn many_shards_commit_at_once(store: &str, shards: &str) {
+    let (launch, server) = serving(store, shards);
+    let lock = |client: usize, round: usize| format!("SET lock-{client}-{round} a NX PX 3600000");
+    let mut clients: Vec<_> = (0..384).map(|_| server.client()).collect();
+    for round in 0..8 {
+        for (number, client) in clients.iter_mut().enumerate() {
+            client.send(&lock(number, round));
+        }
+        for client in &mut clients {
+            assert_eq!(client.read(), text("OK"), "{}", launch.log());
+        }
+    }
+    assert!(!launch.log().contains("can't be"), "{}", launch.log());
+    server.end();
+    let (_launch, server) = serving(store, shards);
+    let mut client = server.client();
+    let again = (0..384 * 8).map(|it| lock(it / 8, it % 8));
+    for (reply, again) in client.pipeline(again.clone()).into_iter().zip(again) {
+        // Its shard may still be moving.
+        assert!(
+            reply == Nil || matches!(reply, super::Error(_)) && ask(&mut client, &again) == Nil,
+            "I1"
+        );
+    }
+}
+
+#[test]
+fn slow_commits_of_postgres_fail_no_lock_of_many_shards() {
+    for shards in ["128", "1024"] {
+        let server = Postgres::start();
+        server.psql(&[
+            "CREATE TABLE tenure_cluster (name text PRIMARY KEY, value bytea NOT NULL)",
+            "CREATE FUNCTION slow() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(0.025); RETURN NULL; END'",
+            "CREATE TRIGGER slow AFTER UPDATE OR DELETE ON tenure_cluster FOR EACH STATEMENT EXECUTE FUNCTION slow()",
+        ]);
+        many_shards_commit_at_once(&postgres_url(&server), shards);
+    }
+}
+
+/// The address of a proxy that delays all answers of a server by 25 ms or more.
+fn delayed(server: &str) -> String {
+    let (address, server) = (own_address(), server.to_owned());
+    let listener = TcpListener::bind(&address).expect("it is free");
+    let copy = |from: &TcpStream, to: &TcpStream, delay| {
+        let [mut from, mut to] = [from, to].map(|it| it.try_clone().expect("a descriptor"));
+        to.set_nodelay(true).expect("it is TCP");
+        thread::spawn(move || {
+            let mut buffer = vec![0; 1 << 20];
+            while let Ok(count @ 1..) = from.read(&mut buffer) {
+                thread::sleep(delay);
+                let _ = to.write_all(&buffer[..count]);
+            }
+            let _ = to.shutdown(Shutdown::Both);
+        });
+    };
+    thread::spawn(move || {
+        for client in listener.incoming().flatten() {
+            let server = TcpStream::connect(&server).expect("it runs");
+            copy(&client, &server, Duration::ZERO);
+            copy(&server, &client, Duration::from_millis(25));
+        }
+    });
+    address
+}
+
+#[test]
+fn slow_answers_of_etcd_fail_no_lock_of_many_shards() {
+    let etcd = Etcd::start();
+    let store = format!("etcd://{}", delayed(&etcd.endpoint()[7..]));
+    many_shards_commit_at_once(&store, "128");
 }
 
 #[test]

@@ -3,7 +3,7 @@
 //! A request takes a handle of the connection under a lock, and uses it without the lock. Connections are numbered. A request
 //! that fails notes the number, and the next one replaces that connection. So many failures at once skip only one server.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 use std::ops::Range;
 use std::pin::Pin;
@@ -30,17 +30,21 @@ pub(super) const MOST_TIMEOUTS: u32 = 1 + (MOST_NAMES / NAMES_PER_TIMEOUT) as u3
 pub(super) type Values = BTreeMap<String, Vec<u8>>;
 pub(super) type Attempt<'a, T> = Pin<Box<dyn Future<Output = Result<T, Fault>> + Send + 'a>>;
 
+/// The arguments of [`Registry::swap`].
+#[derive(Clone, Copy)]
+pub(crate) struct Swap<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) old: Option<&'a [u8]>,
+    pub(crate) new: &'a [u8],
+    pub(crate) other: Option<(&'a str, &'a [u8])>,
+}
+
 #[derive(Clone, Copy)]
 pub(super) enum Request<'a> {
     Get(&'a [String]),
     List(&'a str),
-    /// The answer has the name if it was swapped.
-    Swap {
-        name: &'a str,
-        old: Option<&'a [u8]>,
-        new: &'a [u8],
-        other: Option<(&'a str, &'a [u8])>,
-    },
+    /// The answer has the names that were swapped.
+    Swap(&'a [Swap<'a>]),
     Remove {
         first: &'a str,
         end: &'a str,
@@ -155,18 +159,32 @@ impl Registry {
         new: &[u8],
         other: Option<(&str, &[u8])>,
     ) -> Result<bool, StoreError> {
-        if other.is_some_and(|(other, _)| other == name) {
-            return Err(StoreError::refused(format!(
-                "a swap has {name} twice: give another name"
-            )));
-        }
-        let swap = Request::Swap {
+        let swap = Swap {
             name,
             old,
             new,
             other,
         };
-        Ok(!self.request(swap, 1).await?.is_empty())
+        Ok(!self.swap_all(&[swap]).await?.is_empty())
+    }
+
+    /// Makes independent swaps in the time of one commit, and returns the names that were swapped. After an error, any of them
+    /// may take effect.
+    pub(crate) async fn swap_all(
+        &self,
+        swaps: &[Swap<'_>],
+    ) -> Result<BTreeSet<String>, StoreError> {
+        let mut names = BTreeSet::new();
+        for swap in swaps {
+            let mut own = swap.other.map(|it| it.0).into_iter().chain([swap.name]);
+            if let Some(name) = own.find(|it| !names.insert(*it)) {
+                return Err(StoreError::refused(format!(
+                    "a swap has {name} twice: give another name"
+                )));
+            }
+        }
+        let swapped = self.request(Request::Swap(swaps), 1).await?;
+        Ok(swapped.into_keys().collect())
     }
 
     /// Removes the names in that range, by the order of their bytes. It may take four timeouts, and a failover may undo it.

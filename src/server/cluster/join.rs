@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::committer::Committer;
 use super::journal::{Journal, JournalError};
 use super::member::{Member, ROLLED_BACK};
 use super::options::ClusterConfig;
@@ -261,9 +262,11 @@ struct Openings<'m> {
 
 impl<'m> Openings<'m> {
     fn new(member: &'m Arc<Member>) -> Self {
+        let concurrency = member.config.store.concurrency();
+        let committer = Arc::new(Committer::new(Arc::clone(&member.registry), concurrency));
         let journal = |shard| {
             Some(Journal::new(
-                Arc::clone(&member.registry),
+                Arc::clone(&committer),
                 &member.config.name,
                 shard,
             ))

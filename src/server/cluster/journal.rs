@@ -15,7 +15,8 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use crate::node::cluster::{Registry, StoreError};
+use super::committer::{Committer, Write};
+use crate::node::cluster::StoreError;
 use crate::server::table::{Header, Table};
 
 /// The bytes of one part: etcd takes 1.5 MB.
@@ -57,7 +58,7 @@ impl From<StoreError> for JournalError {
 }
 
 pub(super) struct Journal {
-    registry: Arc<Registry>,
+    committer: Arc<Committer>,
     prefix: String,
     /// As it was last read or written. `None` if the store had none.
     pub(super) head: Option<Head>,
@@ -82,9 +83,9 @@ fn damaged(name: &str) -> io::Error {
 }
 
 impl Journal {
-    pub(super) fn new(registry: Arc<Registry>, cluster: &str, shard: usize) -> Self {
+    pub(super) fn new(committer: Arc<Committer>, cluster: &str, shard: usize) -> Self {
         Self {
-            registry,
+            committer,
             prefix: format!("{cluster}/journal/{shard}/"),
             head: None,
             committed: None,
@@ -98,7 +99,7 @@ impl Journal {
 
     async fn stored_head(&self) -> Result<Option<Head>, JournalError> {
         let name = format!("{}head", self.prefix);
-        let bytes = self.registry.get(&name).await?;
+        let bytes = self.committer.registry.get(&name).await?;
         let head: Option<Head> = bytes
             .map(|it| postcard::from_bytes(&it).map_err(|_| damaged(&name)))
             .transpose()?;
@@ -139,13 +140,15 @@ impl Journal {
         &mut self,
         old: Option<Head>,
         new: Head,
-        part: Option<(&str, &[u8])>,
-    ) -> Result<bool, StoreError> {
-        let (name, old) = (format!("{}head", self.prefix), old.map(encode));
-        let is_swapped = self
-            .registry
-            .swap(&name, old.as_deref(), &encode(new), part)
-            .await?;
+        part: Option<(String, Vec<u8>)>,
+    ) -> io::Result<bool> {
+        let write = Write {
+            name: format!("{}head", self.prefix),
+            old: old.map(encode),
+            new: encode(new),
+            part,
+        };
+        let is_swapped = self.committer.swap(write).await?;
         if is_swapped {
             (self.head, self.committed) = (Some(new), Some(new.next));
         }
@@ -181,6 +184,7 @@ impl Journal {
                 .map(|number| self.name(number))
                 .collect();
             let mut parts = self
+                .committer
                 .registry
                 .get_all(&names)
                 .await
@@ -228,7 +232,7 @@ impl Journal {
             let sum = crc32fast::hash(&part[4..]).to_le_bytes();
             part[..4].copy_from_slice(&sum);
             let (head, name) = (if continues { old } else { new }, self.name(number));
-            if !self.try_swap(self.head, head, Some((&name, &part))).await? {
+            if !self.try_swap(self.head, head, Some((name, part))).await? {
                 return self.confirm(new).await;
             }
         }
@@ -237,10 +241,10 @@ impl Journal {
 
     /// Removes the parts before the base. That is safe at any later time.
     pub(super) fn remove_garbage(&self) -> impl Future<Output = Result<(), StoreError>> + use<> {
-        let (registry, range) = (
-            Arc::clone(&self.registry),
+        let (committer, range) = (
+            Arc::clone(&self.committer),
             [0, self.head.and_then(|it| it.base).unwrap_or(0)].map(|it| self.name(it)),
         );
-        async move { registry.remove(&range[0]..&range[1]).await }
+        async move { committer.remove(&range[0]..&range[1]).await }
     }
 }

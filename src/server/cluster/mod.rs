@@ -10,6 +10,7 @@
 //! | is being opened, or handed over | `TRYAGAIN` |
 //! | has no node, or this node has lost the store | `CLUSTERDOWN` |
 
+mod committer;
 mod join;
 mod journal;
 mod member;

@@ -105,6 +105,14 @@ impl StoreConfig {
         }
     }
 
+    /// The number of writes that are sent at once. `PostgreSQL` runs them in turn, so a second one only saves a round trip.
+    pub(super) fn concurrency(&self) -> usize {
+        match &self.url {
+            StoreUrl::Etcd { .. } => 8,
+            StoreUrl::Postgres(_) => 2,
+        }
+    }
+
     fn endpoints(&self, servers: &[String]) -> Vec<String> {
         let scheme = if self.tls.is_some() { "https" } else { "http" };
         servers

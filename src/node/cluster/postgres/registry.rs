@@ -4,7 +4,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio_postgres::Client;
-use tokio_postgres::types::Type;
+use tokio_postgres::types::{ToSql, Type};
 
 use crate::node::cluster::registry::{self, Attempt, Handle, MOST_TIMEOUTS, Request, Values};
 use crate::reservation::remote::postgres::commit::DURABLE;
@@ -19,15 +19,20 @@ const GET: &str = "SELECT name, value FROM tenure_cluster WHERE name = ANY ($1)"
 
 const LIST: &str = "SELECT name, value FROM tenure_cluster WHERE starts_with(name, $1)";
 
-/// `$1` the name, `$2` its old value or NULL, `$3` its new one; `$4` and `$5` another name or NULL, and its value.
+/// Each array has an element for each swap: `$1` the name, `$2` its old value or NULL, `$3` its new one; `$4` and `$5` another
+/// name or NULL, and its value.
 const SWAP: &str = "
-    WITH inserted AS (
-        INSERT INTO tenure_cluster SELECT $1, $3 WHERE $2 IS NULL ON CONFLICT DO NOTHING RETURNING name),
-    updated AS (UPDATE tenure_cluster SET value = $3 WHERE name = $1 AND value = $2 RETURNING name),
+    WITH swaps (name, old_value, new_value, other_name, other_value) AS (SELECT * FROM unnest($1, $2, $3, $4, $5)),
+    inserted AS (
+        INSERT INTO tenure_cluster SELECT name, new_value FROM swaps WHERE old_value IS NULL
+        ON CONFLICT DO NOTHING RETURNING name),
+    updated AS (
+        UPDATE tenure_cluster AS stored SET value = new_value FROM swaps
+        WHERE stored.name = ANY ($1) AND stored.name = swaps.name AND value = old_value RETURNING stored.name),
     swapped AS (TABLE inserted UNION ALL TABLE updated),
     other AS (
-        INSERT INTO tenure_cluster SELECT $4, $5 FROM swapped WHERE $4 IS NOT NULL
-        ON CONFLICT (name) DO UPDATE SET value = $5)
+        INSERT INTO tenure_cluster SELECT other_name, other_value FROM swaps JOIN swapped USING (name)
+        WHERE other_name IS NOT NULL ON CONFLICT (name) DO UPDATE SET value = excluded.value)
     SELECT name, ''::bytea FROM swapped";
 
 const REMOVE: &str =
@@ -83,19 +88,18 @@ impl Handle for Arc<Client> {
             let rows = match request {
                 Request::Get(names) => self.query_typed(GET, &[(&names, Type::TEXT_ARRAY)]).await,
                 Request::List(prefix) => self.query_typed(LIST, &[text(&prefix)]).await,
-                Request::Swap {
-                    name,
-                    old,
-                    new,
-                    other,
-                } => {
-                    let (other_name, other_value) = other.unzip();
-                    let parameters = [
-                        text(&name),
-                        (&old, Type::BYTEA),
-                        (&new, Type::BYTEA),
-                        text(&other_name),
-                        (&other_value, Type::BYTEA),
+                Request::Swap(swaps) => {
+                    let names: Vec<_> = swaps.iter().map(|it| it.name).collect();
+                    let (old, new): (Vec<_>, Vec<_>) =
+                        swaps.iter().map(|it| (it.old, it.new)).unzip();
+                    let (other_names, other_values): (Vec<_>, Vec<_>) =
+                        swaps.iter().map(|it| it.other.unzip()).unzip();
+                    let parameters: [(&(dyn ToSql + Sync), _); 5] = [
+                        (&names, Type::TEXT_ARRAY),
+                        (&old, Type::BYTEA_ARRAY),
+                        (&new, Type::BYTEA_ARRAY),
+                        (&other_names, Type::TEXT_ARRAY),
+                        (&other_values, Type::BYTEA_ARRAY),
                     ];
                     self.query_typed(&format!("{SWAP} WHERE {DURABLE}"), &parameters)
                         .await
