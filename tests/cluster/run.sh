@@ -7,7 +7,10 @@
 #   bash tests/cluster/run.sh quick               the part that CI runs
 #   bash tests/cluster/run.sh kills [MODE...]     many kills under load, of one server and of a group
 #   bash tests/cluster/run.sh early               a build that replies before its commit, which the checks must catch
-#   bash tests/cluster/run.sh bench [PART...]     speed beside Redis and etcd: server, scripts, group, failover, million
+#   bash tests/cluster/run.sh bench [PART...]     speed beside Redis and etcd: server, scripts, group, failover, million;
+#                                                 or one row of failover: failover/healthy, failover/syncs-350ms,
+#                                                 failover/syncs-1s, failover/round-trips-120ms, failover/round-trips-300ms,
+#                                                 failover/hand-over, failover/crowded-hand-over
 #
 #   TENURE_BIN             the program; without it, a release build
 #   TENURE_EARLY_BIN       the program of `early`; without it, a build with reply-before-commit.patch
@@ -60,7 +63,7 @@ bench)
     shift
     ;;
 quick | kills) ;;
-*) tools+=(postgres vde_switch wirefilter) ;;
+*) tools+=(postgres) ;;
 esac
 bash .ci/need "${tools[@]}"
 if [ -z "${TENURE_BIN:-}" ]; then

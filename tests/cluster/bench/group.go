@@ -30,7 +30,7 @@ func group() {
 		atLeader := placement == "at the leader"
 		inTurns(func() { measureGroup(&ours, atLeader) }, func() { measureEtcd(&theirs, atLeader) })
 		what := fmt.Sprintf("group of three, %d clients %s: ", groupClients, placement)
-		compare(what+"locks a second", 0, ours.rates, theirs.rates, "≥ 5 ×")
+		compare(what+"locks a second", 0, ours.rates, theirs.rates, "≥ 6 ×")
 		compare(what+"p99, ms", 1, ours.p99s, theirs.p99s, "< 1 ×")
 	}
 }

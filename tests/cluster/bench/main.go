@@ -6,14 +6,49 @@ package main
 import (
 	"fmt"
 	"os"
+	"path"
 	"slices"
+	"strconv"
 	"strings"
 	"syscall"
+	"time"
 
 	"tenure/tests/cluster/lab"
 )
 
-var parts = map[string]func(){"server": server, "scripts": scripts, "group": group, "failover": failover, "million": million}
+// part is a measurement with a sandbox of its own.
+type part struct {
+	name    string
+	measure func()
+}
+
+var parts = []part{
+	{"server", server},
+	{"scripts", scripts},
+	{"group", group},
+	{"failover/healthy", failover("healthy", 0, 0)},
+	{"failover/syncs-350ms", failover("syncs of 0.35 s", 350*time.Millisecond, 0)},
+	{"failover/syncs-1s", failover("syncs of 1 s", time.Second, 0)},
+	{"failover/round-trips-120ms", failover("round trips of 120 ms", 0, 120*time.Millisecond)},
+	{"failover/round-trips-300ms", failover("round trips of 300 ms", 0, 300*time.Millisecond)},
+	{"failover/hand-over", handOver},
+	{"failover/crowded-hand-over", crowdedHandOver},
+	{"million", million},
+}
+
+// choose returns the parts with that name, or with that name before the slash.
+func choose(name string) (chosen []part) {
+	var names []string
+	for _, p := range parts {
+		if names = append(names, p.name); p.name == name || path.Dir(p.name) == name {
+			chosen = append(chosen, p)
+		}
+	}
+	if chosen == nil {
+		lab.Failf("there is no part %q: the parts are %s", name, strings.Join(names, ", "))
+	}
+	return chosen
+}
 
 // root has the directories of all runs.
 var root string
@@ -29,29 +64,28 @@ func dispatch(names []string) {
 	if len(names) == 3 && names[0] == "sandbox" {
 		lab.Enter()
 		root = names[2]
-		parts[names[1]]()
+		choose(names[1])[0].measure()
 		return
 	}
-	if len(names) == 0 {
-		names = []string{"server", "scripts", "group", "failover", "million"}
-	}
+	var chosen []part
 	for _, name := range names {
-		if parts[name] == nil {
-			lab.Failf("there is no part %q: the parts are server, scripts, group, failover and million", name)
-		}
+		chosen = append(chosen, choose(name)...)
+	}
+	if chosen == nil {
+		chosen = parts
 	}
 	root = lab.Must(os.MkdirTemp("", "tenure-bench-"))
 	etcd, _, _ := strings.Cut(lab.Run("etcd", "--version"), "\n")
 	fmt.Printf("Redis %s; %s; medians of %d rounds, with their range\n\n", strings.Fields(lab.Run("redis-server", "--version"))[2], etcd, rounds())
 	row("", "tenure", "Redis or etcd", "ratio", "target")
 	row("---", "---:", "---:", "---:", "---")
-	for _, name := range names {
-		command := lab.Sandbox("sandbox", name, root)
+	for _, p := range chosen {
+		command := lab.Sandbox("sandbox", p.name, root)
 		command.Stdout = os.Stdout
-		log := lab.Must(os.Create(root + "/" + name + ".log"))
+		log := lab.Must(os.Create(root + "/" + path.Base(p.name) + ".log"))
 		command.Stderr = log
 		if err := command.Run(); err != nil {
-			lab.Failf("%s: %v: see %s", name, err, log.Name())
+			lab.Failf("%s: %v: see %s", p.name, err, log.Name())
 		}
 	}
 	lab.Check(os.RemoveAll(root))
@@ -108,10 +142,28 @@ func (s samples) format(decimals int) string {
 
 func row(cells ...string) { fmt.Println("| " + strings.Join(cells, " | ") + " |") }
 
+// compare prints a row. A target that ends in × is for the ratio, and any other for our figure.
 func compare(what string, decimals int, ours, theirs samples, target string) {
-	row(what, ours.format(decimals), theirs.format(decimals), fmt.Sprintf("%.2f ×", ours.median()/theirs.median()), target)
+	ratio, judged := ours.median()/theirs.median(), ours.median()
+	if strings.HasSuffix(target, "×") {
+		judged = ratio
+	}
+	row(what, ours.format(decimals), theirs.format(decimals), fmt.Sprintf("%.2f ×", ratio), verdict(judged, target))
 }
 
 func state(what string, decimals int, ours samples, target string) {
-	row(what, ours.format(decimals), "", "", target)
+	row(what, ours.format(decimals), "", "", verdict(ours.median(), target))
+}
+
+// verdict adds to a target, such as "≤ 2", whether the figure meets it.
+func verdict(figure float64, target string) string {
+	if target == "" {
+		return ""
+	}
+	words := strings.Fields(target)
+	bound := lab.Must(strconv.ParseFloat(words[1], 64))
+	if map[string]bool{"<": figure < bound, "≤": figure <= bound, "≥": figure >= bound}[words[0]] {
+		return target + ": met"
+	}
+	return target + ": missed"
 }
