@@ -75,9 +75,10 @@ var beforeStart = []string{"dns-down", "round-trips-120ms", "round-trips-300ms",
 
 // quick is the part that CI runs, with the longest first.
 var quick = []string{
-	"cluster/partition-kill", "cluster/pause", "cluster/store-restart", "group/membership", "group/power-loss",
-	"group/partition", "group/kill", "group/pause", "group/restart", "server/full-disk", "server/power-loss",
-	"server/clock", "server/kill", "redis/failover",
+	"group/at-most-once", "cluster/partition-kill", "cluster/pause", "cluster/store-restart", "group/membership",
+	"group/power-loss", "group/unreachable-leader", "group/round-trips-300ms", "group/partition", "group/kill",
+	"group/pause", "group/restart", "server/full-disk", "server/power-loss", "server/clock", "server/kill",
+	"redis/failover",
 }
 
 // early are the scenarios that must expose a server that replies before its commit.

@@ -97,9 +97,11 @@ func endlessScript(r *run) {
 	took := lab.Now() - began
 	undo()
 	r.note("the script ran for %.1f s", took.Seconds())
-	r.restore()
-	if now := r.Leader().Term(); now != term {
-		lab.Failf("there was an election: the term went from %s to %s", term, now)
+	r.serve(time.Second)
+	for _, node := range r.Nodes {
+		if now := node.Term(); now != term {
+			lab.Failf("there was an election: the term of %s went from %s to %s", node.Name, term, now)
+		}
 	}
 	if reply.Code() != "ERR" || !strings.Contains(reply.Text, "time") || took < time.Second {
 		lab.Failf("the script was to reach its time limit after seconds, but replied: %v", reply)

@@ -87,7 +87,7 @@ func (t *teller) send(commands ...[]string) []resp.Reply {
 	sent := lab.Now()
 	replies, err := t.connection.Pipeline(lab.Timeout, commands)
 	if err != nil {
-		lab.Failf("no reply to %v: %v", commands, err)
+		lab.Failf("no reply to %d commands from %v on: %v", len(commands), commands[0], err)
 	}
 	t.mutex.Lock()
 	defer t.mutex.Unlock()
