@@ -14,6 +14,7 @@ use super::keyspace::Shards;
 use super::lifecycle::{Steps, lifecycle};
 use super::net::{self, Listeners};
 use super::node::Node;
+use super::sentinel::Announcer;
 use super::storage::Backend;
 
 /// How long clients have to read their last replies at a shutdown.
@@ -165,12 +166,17 @@ impl Supervisor {
             drop(leave);
             let _ = left.await;
         };
+        let mut announcer = Announcer::new(node.router.group(), &node.shards);
         let failed = tokio::select! {
+            never = announcer.run() => match never {},
             never = self.listeners.accept(&node, self.shutdown.subscribe(), &mut connections) => match never {},
             ended = &mut self.storage => Some(ended),
             () = handed_over => None,
         };
         drop(self.listeners);
+        // Subscribers hear of the successor before they are disconnected.
+        announcer.announce();
+        drop(announcer);
 
         // Each connection finishes the commands that it has read, and closes.
         self.shutdown.send_replace(true);

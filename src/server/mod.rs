@@ -33,6 +33,7 @@
 // command/      the command table, dispatch, and the handlers
 // node          the state that all connections share
 // cluster/      shards from `node::cluster`, and their logs in its store
+// sentinel      a group as Sentinel's clients see it, and its events
 // router        finds the shard of a command's keys
 // group/        Raft: leadership, members, forwarding
 // standalone    a single server
@@ -73,6 +74,7 @@ mod recovery;
 mod refusals;
 mod resp;
 mod router;
+mod sentinel;
 mod standalone;
 mod stats;
 mod storage;

@@ -53,6 +53,11 @@ pub(super) fn host_and_port(address: &str) -> (&str, u16) {
     (host.trim_matches(['[', ']']), port.parse().unwrap_or(0))
 }
 
+/// The ID of the node at an address. Clients expect 40 characters.
+pub(super) fn node_id(address: &str) -> String {
+    sha1_smol::Sha1::from(address).digest().to_string()
+}
+
 /// The slot of a name, as all clients compute it. Of a name with `{…}`, only that part counts.
 pub(super) fn slot(name: &[u8]) -> usize {
     let part = name.iter().position(|&byte| byte == b'{').and_then(|open| {

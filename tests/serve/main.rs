@@ -34,6 +34,7 @@ mod scripts;
 mod secured;
 #[cfg(feature = "cluster")]
 mod secured_stores;
+mod sentinel;
 #[cfg(feature = "cluster")]
 #[path = "../common/servers.rs"]
 mod servers;

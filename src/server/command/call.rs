@@ -103,7 +103,14 @@ impl Command {
     pub(super) fn named(table: &'static [Self], name: &[u8]) -> Option<&'static Self> {
         // Its key would be that of a shorter word.
         let key = (!name.ends_with(&[0])).then(|| upper(name).key())?;
-        table.iter().find(|row| row.key == key)
+        // All long words have the key 0.
+        let is_spelled = |row: &Self| {
+            let last = row.name.rsplit('|').next().unwrap_or_default();
+            name.eq_ignore_ascii_case(last.as_bytes())
+        };
+        table
+            .iter()
+            .find(|row| row.key == key && (key != 0 || is_spelled(row)))
     }
 
     /// The row of a command or its subcommand, if it is known and has the right number of words.

@@ -3,7 +3,7 @@
 use super::call::{Call, CommandResult};
 use super::error::CommandError;
 use crate::server::resp::Replies;
-use crate::server::topology::{Member, SLOTS, Topology, host_and_port, slot};
+use crate::server::topology::{Member, SLOTS, Topology, host_and_port, node_id, slot};
 
 fn topology(call: &Call<'_>) -> Result<Topology, CommandError> {
     call.node.router.topology().ok_or_else(|| DISABLED.into())
@@ -35,7 +35,8 @@ pub(super) fn keyslot(call: &mut Call<'_>) -> CommandResult {
 pub(super) fn myid(call: &mut Call<'_>) -> CommandResult {
     let topology = topology(call)?;
     let myself = topology.members.iter().find(|it| it.is_myself);
-    call.replies.text(&id(myself.map_or("", |it| &it.address)));
+    call.replies
+        .text(&node_id(myself.map_or("", |it| &it.address)));
     Ok(())
 }
 
@@ -55,11 +56,6 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
         members.len()
     ));
     Ok(())
-}
-
-/// The ID of a node. Clients expect 40 characters.
-fn id(address: &str) -> String {
-    sha1_smol::Sha1::from(address).digest().to_string()
 }
 
 /// Those that are online.
@@ -85,7 +81,7 @@ pub(super) fn slots(call: &mut Call<'_>) -> CommandResult {
             replies.array(3);
             replies.text(host);
             replies.number(port.into());
-            replies.text(&id(address));
+            replies.text(&node_id(address));
         }
     }
     Ok(())
@@ -126,7 +122,7 @@ fn describe(address: &str, role: &str, replies: &mut Replies) {
     let (host, port) = host_and_port(address);
     replies.map(7);
     replies.text("id");
-    replies.text(&id(address));
+    replies.text(&node_id(address));
     replies.text("port");
     replies.number(port.into());
     for (name, value) in [
@@ -147,7 +143,7 @@ pub(super) fn nodes(call: &mut Call<'_>) -> CommandResult {
     let ranges = topology.ranges();
     let leader = ranges
         .first()
-        .map_or("-".to_owned(), |(address, _)| id(address));
+        .map_or("-".to_owned(), |(address, _)| node_id(address));
     let line = |(index, member): (usize, &Member)| {
         let address = &member.address;
         let (host, port) = host_and_port(address);
@@ -168,7 +164,7 @@ pub(super) fn nodes(call: &mut Call<'_>) -> CommandResult {
             .collect();
         format!(
             "{} {host}:{port}@{port} {myself}{role}{fail} {master} 0 0 {index} {link}{}\n",
-            id(address),
+            node_id(address),
             own.concat()
         )
     };

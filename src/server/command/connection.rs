@@ -6,7 +6,7 @@ use super::arguments::{integer, upper};
 use super::call::{Call, Client, CommandResult, Next};
 use super::clients::name_of;
 use super::error::{CommandError, SYNTAX};
-use super::info::mode;
+use super::info::{Replication, mode};
 use crate::server::credentials::DEFAULT_USER;
 use crate::server::resp::REDIS_VERSION;
 
@@ -122,6 +122,10 @@ pub(super) fn hello(call: &mut Call<'_>) -> CommandResult {
     if let Some(name) = name {
         call.client.profile.labels.lock().name = name;
     }
+    let role = match Replication::of(call.node) {
+        Replication::Master(_) => "master",
+        Replication::Replica(_) => "replica",
+    };
     let replies = &mut *call.replies;
     replies.is_resp3 = is_resp3;
     replies.map(7);
@@ -133,7 +137,7 @@ pub(super) fn hello(call: &mut Call<'_>) -> CommandResult {
     replies.number(if is_resp3 { 3 } else { 2 });
     replies.text("id");
     replies.number(call.client.profile.id.cast_signed());
-    for (name, value) in [("mode", mode(call.node)), ("role", "master")] {
+    for (name, value) in [("mode", mode(call.node)), ("role", role)] {
         replies.text(name);
         replies.text(value);
     }

@@ -9,12 +9,71 @@ use crate::server::glob;
 use crate::server::keyspace::Space;
 use crate::server::node::Node;
 use crate::server::resp::REDIS_VERSION;
+use crate::server::sentinel::Roles;
+use crate::server::topology::host_and_port;
 
 pub(super) fn mode(node: &Node) -> &'static str {
     if node.router.is_cluster() {
         "cluster"
     } else {
         "standalone"
+    }
+}
+
+/// The role of a server in the terms of Redis. Only a group has replicas. All offsets are given as 0.
+pub(super) enum Replication {
+    /// With the addresses of its replicas that are online.
+    Master(Vec<String>),
+    /// With the address of the leader, if it is in contact with one.
+    Replica(Option<String>),
+}
+
+/// The host and the port of a master that is not known.
+const UNKNOWN: (&str, u16) = ("?", 0);
+
+impl Replication {
+    pub(super) fn of(node: &Node) -> Self {
+        let Some(roles) = node.router.group().map(|it| Roles::of(it)) else {
+            return Self::Master(vec![]);
+        };
+        if !roles.is_leader() {
+            return Self::Replica(roles.leader);
+        }
+        // While a group of one grows, `WAIT` replies 0. Redisson would fail each lock if it saw a replica then.
+        let online = roles.replicas().filter(|it| it.1 && roles.quorum > 1);
+        Self::Master(online.map(|it| it.0.to_owned()).collect())
+    }
+
+    fn add_to(&self, sections: &mut Sections<'_>) {
+        match self {
+            Self::Master(replicas) => {
+                let fields: [(_, &dyn Display); 2] =
+                    [("role", &"master"), ("connected_slaves", &replicas.len())];
+                if sections.add("Replication", &fields) {
+                    for (number, address) in replicas.iter().enumerate() {
+                        let (host, port) = host_and_port(address);
+                        let _ = write!(
+                            sections.text,
+                            "slave{number}:ip={host},port={port},state=online,offset=0\r\n"
+                        );
+                    }
+                }
+            }
+            Self::Replica(leader) => {
+                let (host, port) = leader.as_deref().map_or(UNKNOWN, host_and_port);
+                let link = if leader.is_some() { "up" } else { "down" };
+                let fields: [(_, &dyn Display); 6] = [
+                    ("role", &"slave"),
+                    ("master_host", &host),
+                    ("master_port", &port),
+                    ("master_link_status", &link),
+                    // It forwards writes.
+                    ("slave_read_only", &0),
+                    ("connected_slaves", &0),
+                ];
+                sections.add("Replication", &fields);
+            }
+        }
     }
 }
 
@@ -95,7 +154,7 @@ pub(super) fn info(call: &mut Call<'_>) -> CommandResult {
         ("tenure_quiet", &u8::from(census.is_recovering)),
         ("tenure_unconfirmed", &census.blocked),
     ]);
-    sections.add("Replication", &[("role", &"master"), ("connected_slaves", &0)]);
+    Replication::of(node).add_to(&mut sections);
     sections.add("Cluster", &[("cluster_enabled", &u8::from(node.router.is_cluster() || node.router.group().is_some()))]);
     if sections.add("Keyspace", &[("tenure_locks", &census.held)]) {
         for (db, (names, expiring)) in census.databases {
@@ -150,12 +209,32 @@ pub(super) fn time(call: &mut Call<'_>) -> CommandResult {
     Ok(())
 }
 
-/// Every node takes writes.
 pub(super) fn role(call: &mut Call<'_>) -> CommandResult {
-    call.replies.array(3);
-    call.replies.text("master");
-    call.replies.number(0);
-    call.replies.array(0);
+    let replies = &mut *call.replies;
+    match Replication::of(call.node) {
+        Replication::Master(replicas) => {
+            replies.array(3);
+            replies.text("master");
+            replies.number(0);
+            replies.array(replicas.len());
+            for address in &replicas {
+                let (host, port) = host_and_port(address);
+                replies.bulks([host, &port.to_string(), "0"].iter());
+            }
+        }
+        Replication::Replica(leader) => {
+            let (host, port) = leader.as_deref().map_or(UNKNOWN, host_and_port);
+            let (state, offset) = leader
+                .as_ref()
+                .map_or(("connect", -1), |_| ("connected", 0));
+            replies.array(5);
+            replies.text("slave");
+            replies.text(host);
+            replies.number(port.into());
+            replies.text(state);
+            replies.number(offset);
+        }
+    }
     Ok(())
 }
 

@@ -28,6 +28,7 @@ mod lock;
 mod pubsub;
 mod scan;
 mod script;
+mod sentinel;
 mod set;
 mod sorted_sets;
 mod strings;

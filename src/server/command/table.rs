@@ -7,7 +7,7 @@ use super::call::{
 };
 use super::{
     clients, cluster, collections, connection, expiry, group, hashes, info, introspection, keys,
-    lists, lock, pubsub, scan, script, set, sorted_sets, strings, transaction,
+    lists, lock, pubsub, scan, script, sentinel, set, sorted_sets, strings, transaction,
 };
 
 /// It runs at once in every state of a connection.
@@ -200,6 +200,17 @@ pub(super) static COMMANDS: &[Command] = &[
         row("TENURE.GROUP|ADD",      3, Keys::None,            USES_LOCKS | NO_SCRIPT,  group::add),
         row("TENURE.GROUP|REMOVE",   3, Keys::None,            USES_LOCKS | NO_SCRIPT,  group::remove),
         row("TENURE.GROUP|REPLACE", -3, Keys::None,            USES_LOCKS | NO_SCRIPT,  group::replace),
+    ]),
+    row("SENTINEL",                 -2, Keys::None,            NO_SCRIPT,               introspection::help).with(&[
+        row("SENTINEL|GET-MASTER-ADDR-BY-NAME", 3, Keys::None,            NO_SCRIPT,               sentinel::master_address),
+        row("SENTINEL|MASTER",       3, Keys::None,            NO_SCRIPT,               sentinel::master),
+        row("SENTINEL|MASTERS",      2, Keys::None,            NO_SCRIPT,               sentinel::masters),
+        row("SENTINEL|REPLICAS",     3, Keys::None,            NO_SCRIPT,               sentinel::replicas),
+        row("SENTINEL|SLAVES",       3, Keys::None,            NO_SCRIPT,               sentinel::replicas),
+        row("SENTINEL|SENTINELS",    3, Keys::None,            NO_SCRIPT,               sentinel::sentinels),
+        row("SENTINEL|MYID",         2, Keys::None,            NO_SCRIPT,               sentinel::myid),
+        row("SENTINEL|CKQUORUM",     3, Keys::None,            NO_SCRIPT,               sentinel::check_quorum),
+        row("SENTINEL|FAILOVER",     3, Keys::None,            USES_LOCKS | NO_SCRIPT,  sentinel::failover),
     ]),
     row("ASKING",                    1, Keys::None,            0,                       cluster::acknowledge),
     row("READONLY",                  1, Keys::None,            0,                       cluster::acknowledge),

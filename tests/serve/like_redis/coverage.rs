@@ -4,11 +4,12 @@ use std::collections::BTreeSet;
 
 use super::{Servers, blocking, cases, grammar, random, scripts, subscribers, words};
 
-/// Redis 7.0 does not have these. A name stands for its subcommands, too.
+/// Redis 7.0 does not have these, or only as a sentinel. A name stands for its subcommands, too.
 const NOT_IN_REDIS: &[&str] = &[
     "client|setinfo",
     "delex",
     "delifeq",
+    "sentinel",
     "tenure.group",
     "tenure.lock",
     "tenure.locks",

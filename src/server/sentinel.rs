@@ -1,0 +1,184 @@
+//! A group as the clients of Redis Sentinel see it. The leader is the master, the other nodes are its replicas, and each
+//! node is a sentinel too.
+//!
+//! A node tells only what it knows itself, and announces changes to its own subscribers. No lock depends on that: a client
+//! that takes another node for the master has its commands forwarded.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::timeout;
+
+use super::group::Group;
+use super::keyspace::{Shards, Tickets};
+use super::table::Message;
+use super::topology::{host_and_port, node_id};
+
+/// A new leader is announced at once. Other changes are looked for at this interval.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The members of a group, as one node sees them.
+#[derive(Debug, Default)]
+pub(super) struct Roles {
+    /// `None` while this node is in contact with no leader, or leads without a majority.
+    pub(super) leader: Option<String>,
+    /// `None` if this node is not a member.
+    pub(super) myself: Option<String>,
+    /// Whether the node at each address is online. A node and its replacement may have one address.
+    pub(super) members: BTreeMap<String, bool>,
+    /// The number of nodes in a majority.
+    pub(super) quorum: usize,
+}
+
+impl Roles {
+    pub(super) fn of(group: &Group) -> Self {
+        let mut roles = Self {
+            quorum: group.voters() / 2 + 1,
+            ..Self::default()
+        };
+        for member in group.topology().members {
+            if !member.is_replica {
+                roles.leader = Some(member.address.clone());
+            }
+            if member.is_myself {
+                roles.myself = Some(member.address.clone());
+            }
+            *roles.members.entry(member.address).or_default() |= !member.is_offline;
+        }
+        roles
+    }
+
+    pub(super) fn is_leader(&self) -> bool {
+        self.leader.is_some() && self.leader == self.myself
+    }
+
+    pub(super) fn online(&self) -> usize {
+        self.members.values().filter(|it| **it).count()
+    }
+
+    /// The leader, if a majority is online. A leader that was just cut off sees all others as down. If it said so, clients
+    /// would forget those sentinels, and never find the next leader.
+    pub(super) fn master(&self) -> Option<&str> {
+        let has_majority = self.online() >= self.quorum;
+        self.leader.as_deref().filter(|_| has_majority)
+    }
+
+    /// The address of each node but the leader, and whether it is online.
+    pub(super) fn replicas(&self) -> impl Iterator<Item = (&str, bool)> {
+        self.all_but(self.leader.as_ref())
+    }
+
+    /// The same for each node but this one.
+    pub(super) fn sentinels(&self) -> impl Iterator<Item = (&str, bool)> {
+        self.all_but(self.myself.as_ref())
+    }
+
+    fn all_but(&self, excluded: Option<&String>) -> impl Iterator<Item = (&str, bool)> {
+        let others = self.members.iter().filter(move |it| Some(it.0) != excluded);
+        others.map(|(address, is_online)| (&**address, *is_online))
+    }
+}
+
+/// Publishes the events of Sentinel at this node. They are not logged, and so reach no other node.
+pub(super) struct Announcer {
+    /// A server without one announces nothing.
+    group: Option<Arc<Group>>,
+    shards: Arc<Shards>,
+    /// The last roles that had a master.
+    known: Roles,
+    /// That master was announced as down.
+    is_down: bool,
+}
+
+impl Announcer {
+    pub(super) fn new(group: Option<&Arc<Group>>, shards: &Arc<Shards>) -> Self {
+        Self {
+            group: group.cloned(),
+            shards: Arc::clone(shards),
+            known: Roles::default(),
+            is_down: false,
+        }
+    }
+
+    pub(super) async fn run(&mut self) -> Infallible {
+        let Some(mut leader) = self.group.as_ref().map(|it| it.leader.subscribe()) else {
+            return pending().await;
+        };
+        loop {
+            self.announce();
+            let _ = timeout(POLL_INTERVAL, leader.changed()).await;
+        }
+    }
+
+    /// Publishes what has changed since the last call.
+    pub(super) fn announce(&mut self) {
+        let Some(group) = &self.group else { return };
+        let (name, roles) = (&group.name, Roles::of(group));
+        let old = self.known.leader.as_deref().map(words);
+        let Some(new) = roles.master().map(words) else {
+            if let Some(old) = old.filter(|_| !self.is_down) {
+                self.publish("+sdown", format!("master {name} {old}"));
+                self.is_down = true;
+            }
+            return;
+        };
+        if old.as_ref() != Some(&new) {
+            // A node that has just started knows no earlier leader, but its subscribers may.
+            let old = old.as_ref().unwrap_or(&new);
+            self.publish("+switch-master", format!("{name} {old} {new}"));
+        } else if self.is_down {
+            self.publish("-sdown", format!("master {name} {new}"));
+        }
+        let master = format!("{name} {new}");
+        self.compare("slave", self.known.replicas(), roles.replicas(), &master);
+        let (before, now) = (self.known.sentinels(), roles.sentinels());
+        self.compare("sentinel", before, now, &master);
+        (self.known, self.is_down) = (roles, false);
+    }
+
+    /// Announces the replicas or sentinels that are new, have failed, or are back.
+    fn compare<'r>(
+        &self,
+        kind: &str,
+        before: impl Iterator<Item = (&'r str, bool)>,
+        now: impl Iterator<Item = (&'r str, bool)>,
+        master: &str,
+    ) {
+        let publish = |channel: &str, address: &str| {
+            let name = match kind {
+                "slave" => address.to_owned(),
+                _ => node_id(address),
+            };
+            let text = format!("{kind} {name} {} @ {master}", words(address));
+            self.publish(channel, text);
+        };
+        let before: BTreeMap<_, _> = before.collect();
+        for (address, is_online) in now {
+            let was_online = before.get(address).copied().unwrap_or_else(|| {
+                publish(&format!("+{kind}"), address);
+                true
+            });
+            if is_online != was_online {
+                publish(if is_online { "-sdown" } else { "+sdown" }, address);
+            }
+        }
+    }
+
+    fn publish(&self, channel: &str, text: String) {
+        let message = Message {
+            is_sharded: false,
+            channel: channel.into(),
+            text: text.into(),
+        };
+        self.shards.channels.deliver(message, &Tickets::new());
+    }
+}
+
+/// An address as events have it.
+fn words(address: &str) -> String {
+    let (host, port) = host_and_port(address);
+    format!("{host} {port}")
+}

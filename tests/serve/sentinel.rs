@@ -1,0 +1,303 @@
+//! A group as the clients of Redis Sentinel see it, and the roles of its nodes. Real time. `tests/clients` has real clients.
+
+use std::collections::BTreeMap;
+use std::io::{Read, Write};
+use std::net::SocketAddr;
+
+use tenure::server::{GroupOptions, Server, Storage};
+
+use super::group::{Group, SECRET};
+use super::{
+    Array, Client, Nil, Number, Reply, Text, eventually, is_error, own_address, text, with_server,
+};
+
+const ADDRESS: &str = "SENTINEL get-master-addr-by-name test";
+
+type Fields = BTreeMap<String, String>;
+
+fn items(reply: Reply) -> Vec<Reply> {
+    match reply {
+        Array(items) => items,
+        other => panic!("{other:?}"),
+    }
+}
+
+fn fields(reply: Reply) -> Fields {
+    let pair = |pair: &[Reply]| match pair {
+        [Text(name), Text(value)] => (name.clone(), value.clone()),
+        other => panic!("{other:?}"),
+    };
+    items(reply).chunks(2).map(pair).collect()
+}
+
+fn host_and_port(group: &Group, node: usize) -> (&str, &str) {
+    group.addresses[node].rsplit_once(':').expect("a port")
+}
+
+fn address(group: &Group, node: usize) -> Reply {
+    let (host, port) = host_and_port(group, node);
+    Array(vec![text(host), text(port)])
+}
+
+/// The address as events have it.
+fn words(group: &Group, node: usize) -> String {
+    group.addresses[node].replace(':', " ")
+}
+
+/// The replicas or sentinels that a node lists, by their numbers in the group.
+fn listed(group: &Group, node: usize, kind: &str) -> BTreeMap<usize, Fields> {
+    let numbered = |fields: Fields| {
+        let address = format!("{}:{}", fields["ip"], fields["port"]);
+        let number = group.addresses.iter().position(|it| *it == address);
+        (number.expect("a member"), fields)
+    };
+    let list = items(group.ask(node, &format!("SENTINEL {kind} test")));
+    list.into_iter().map(fields).map(numbered).collect()
+}
+
+/// The leader and the followers, once each node sees all as online.
+fn settled(group: &Group) -> [usize; 3] {
+    for node in 0..3 {
+        eventually(|| {
+            let reply = group.client(node).ask("SENTINEL CKQUORUM test");
+            matches!(reply, Text(it) if it.starts_with("OK 3 usable")).then_some(())
+        });
+    }
+    group.roles()
+}
+
+fn subscriber(group: &Group, node: usize, channel: &str) -> Client {
+    let mut client = group.client(node);
+    client.ask(&format!("SUBSCRIBE {channel}"));
+    client
+}
+
+/// Skips other events: on a busy machine, nodes may count as down for a moment.
+fn expect_event(subscriber: &mut Client, channel: &str, event: &str) {
+    let expected = Array(vec![text("message"), text(channel), text(event)]);
+    while subscriber.read() != expected {}
+}
+
+fn role_in_hello(client: &mut Client) -> Reply {
+    let hello = items(client.ask("HELLO 2"));
+    let role = hello.chunks(2).find(|it| it[0] == text("role"));
+    role.expect("a role")[1].clone()
+}
+
+#[test]
+fn each_node_names_the_leader_the_replicas_and_the_other_sentinels() {
+    let group = Group::founded();
+    let [leader, one, other] = settled(&group);
+    let (host, port) = host_and_port(&group, leader);
+    for node in 0..3 {
+        let mut client = group.client(node);
+        assert_eq!(client.ask(ADDRESS), address(&group, leader));
+        let master = client.ask("SENTINEL MASTER test");
+        assert_eq!(items(client.ask("SENTINEL MASTERS")), [master.clone()]);
+        let master = fields(master);
+        let names = ["name", "ip", "port", "flags", "quorum"];
+        assert_eq!(
+            names.map(|it| &*master[it]),
+            ["test", host, port, "master", "2"]
+        );
+        assert_eq!(master["num-other-sentinels"], "2");
+        assert_eq!(master["config-epoch"], group.status(node, "term"));
+
+        let replicas = listed(&group, node, "REPLICAS");
+        assert_eq!(replicas, listed(&group, node, "SLAVES"));
+        assert!(replicas.keys().eq(&[one.min(other), one.max(other)]));
+        let names = ["flags", "master-link-status", "master-host", "master-port"];
+        for replica in replicas.values() {
+            assert_eq!(names.map(|it| &*replica[it]), ["slave", "ok", host, port]);
+        }
+        let sentinels = listed(&group, node, "SENTINELS");
+        assert!(
+            sentinels
+                .keys()
+                .copied()
+                .eq((0..3).filter(|it| *it != node))
+        );
+        for (peer, sentinel) in sentinels {
+            assert_eq!(sentinel["flags"], "sentinel");
+            assert_eq!(group.ask(peer, "SENTINEL MYID"), text(&sentinel["runid"]));
+        }
+    }
+
+    let mut stream = group.client(one).replies.into_inner();
+    write!(
+        stream,
+        "HELLO 3\r\nSENTINEL MASTERS\r\n{ADDRESS}s\r\nQUIT\r\n"
+    )
+    .expect("it is connected");
+    let mut replies = String::new();
+    stream.read_to_string(&mut replies).expect("text");
+    assert!(replies.contains("*1\r\n%10\r\n$4\r\nname\r\n"), "{replies}");
+    assert!(replies.ends_with("\r\n_\r\n+OK\r\n"), "{replies}");
+}
+
+#[test]
+fn other_names_and_other_servers_are_refused() {
+    let group = Group::founded();
+    let mut client = group.client(group.roles()[1]);
+    assert_eq!(client.ask("SENTINEL GET-MASTER-ADDR-BY-NAME TEST"), Nil);
+    for question in ["MASTER", "REPLICAS", "SENTINELS", "CKQUORUM", "FAILOVER"] {
+        let reply = client.ask(&format!("SENTINEL {question} other"));
+        assert!(is_error(&reply, "ERR No such master"), "{reply:?}");
+    }
+    for word in ["GET-MASTER-ADDR-", "GET-MASTER-ADDR-BY-NAMES", ""] {
+        let reply = client.ask(&format!("SENTINEL {word} test"));
+        assert!(is_error(&reply, "ERR unknown subcommand"), "{reply:?}");
+    }
+    assert!(items(client.ask("SENTINEL HELP")).contains(&text("SENTINEL MASTERS")));
+
+    with_server(&["--in-memory"], |server| {
+        for command in [ADDRESS, "SENTINEL MASTERS", "SENTINEL FAILOVER test"] {
+            let reply = server.client().ask(command);
+            assert!(is_error(&reply, "ERR unknown command"), "{reply:?}");
+        }
+    });
+}
+
+#[test]
+fn only_a_leader_with_a_majority_says_that_it_is_the_master() {
+    let mut group = Group::founded();
+    let [leader, one, other] = settled(&group);
+    let (mut master, mut replica) = (group.client(leader), group.client(one));
+    let replication = |client: &mut Client| {
+        ["role", "master_host", "master_port", "master_link_status"]
+            .map(|it| client.field("INFO replication", it))
+    };
+    let (host, port) = host_and_port(&group, leader);
+    assert_eq!(replica.ask("SET lock mine NX"), text("OK"));
+    assert_eq!(replication(&mut replica), ["slave", host, port, "up"]);
+    let port = Number(port.parse().expect("a number"));
+    assert_eq!(
+        items(replica.ask("ROLE"))[..4],
+        [text("slave"), text(host), port, text("connected")]
+    );
+    assert_eq!(role_in_hello(&mut replica), text("replica"));
+    assert_eq!(replication(&mut master), ["master", "", "", ""]);
+    assert_eq!(master.field("INFO", "connected_slaves"), "2");
+    assert_eq!(role_in_hello(&mut master), text("master"));
+
+    group.take(other).kill();
+    eventually(|| (master.field("INFO", "connected_slaves") == "1").then_some(()));
+    let (host, port) = host_and_port(&group, one);
+    let line = master.field("INFO", "slave0");
+    assert!(line.starts_with(&format!("ip={host},port={port},state=online")));
+    let replicas = Array(vec![Array(vec![text(host), text(port), text("0")])]);
+    assert_eq!(
+        items(master.ask("ROLE")),
+        [text("master"), Number(0), replicas]
+    );
+
+    let mut events = subscriber(&group, leader, "+sdown");
+    group.take(one).kill();
+    let event = format!("master test {}", words(&group, leader));
+    expect_event(&mut events, "+sdown", &event);
+    // From then on, it tells no client that the other sentinels are down.
+    for command in ["SENTINEL SENTINELS test", "SENTINEL MASTER test", ADDRESS] {
+        assert!(is_error(&master.ask(command), "CLUSTERDOWN"), "{command}");
+    }
+    eventually(|| (replication(&mut master) == ["slave", "?", "0", "down"]).then_some(()));
+    assert_eq!(items(master.ask("ROLE"))[3], text("connect"));
+    assert_eq!(role_in_hello(&mut master), text("replica"));
+    assert_eq!(master.ask("SENTINEL MASTERS"), Array(vec![]));
+    assert!(is_error(&master.ask("SENTINEL CKQUORUM test"), "NOQUORUM"));
+}
+
+#[test]
+fn the_survivors_announce_a_new_leader_and_the_return_of_the_old_one() {
+    let mut group = Group::founded();
+    let [old, one, other] = settled(&group);
+    let mut subscribers =
+        [one, other].map(|it| subscriber(&group, it, "+switch-master +sdown -sdown"));
+    group.take(old).kill();
+    let new = group.leader();
+    let (from, to) = (words(&group, old), words(&group, new));
+    let replica = format!("slave {} {from} @ test {to}", group.addresses[old]);
+    for (node, events) in [one, other].into_iter().zip(&mut subscribers) {
+        expect_event(events, "+switch-master", &format!("test {from} {to}"));
+        assert_eq!(group.ask(node, ADDRESS), address(&group, new));
+        expect_event(events, "+sdown", &replica);
+        for kind in ["REPLICAS", "SENTINELS"] {
+            assert!(listed(&group, node, kind)[&old]["flags"].contains("s_down"));
+        }
+    }
+    group.start(old, &[]);
+    for events in &mut subscribers {
+        expect_event(events, "-sdown", &replica);
+    }
+}
+
+#[test]
+fn a_leader_that_shuts_down_announces_its_successor() {
+    let mut group = Group::founded();
+    let [old, ..] = settled(&group);
+    let mut events = subscriber(&group, old, "+switch-master");
+    group.take(old).end();
+    let (from, to) = (words(&group, old), words(&group, group.leader()));
+    expect_event(&mut events, "+switch-master", &format!("test {from} {to}"));
+}
+
+#[test]
+fn a_new_member_is_announced_by_its_host_name() {
+    let mut group = Group::founded();
+    let [leader, follower, _] = settled(&group);
+    let mut events = subscriber(&group, follower, "+slave +sentinel");
+    let port = own_address().rsplit_once(':').expect("a port").1.to_owned();
+    group.addresses[3] = format!("127.0.0.1:{port}");
+    group.start(3, &[]);
+    group.addresses[3] = format!("localhost:{port}");
+    let added = group.ask(leader, &format!("TENURE.GROUP ADD localhost:{port}"));
+    assert_eq!(added, text("OK"));
+    let rest = format!("localhost {port} @ test {}", words(&group, leader));
+    let replica = format!("slave localhost:{port} {rest}");
+    expect_event(&mut events, "+slave", &replica);
+    let id = &listed(&group, follower, "SENTINELS")[&3]["runid"];
+    expect_event(&mut events, "+sentinel", &format!("sentinel {id} {rest}"));
+}
+
+#[test]
+fn a_failover_at_a_follower_moves_the_leadership_with_its_locks() {
+    let group = Group::founded();
+    let [old, follower, _] = settled(&group);
+    let mut client = group.client(old);
+    assert_eq!(client.ask("SET lock mine NX"), text("OK"));
+    assert_eq!(group.ask(follower, "SENTINEL FAILOVER test"), text("OK"));
+    let new = eventually(|| Some(group.leader()).filter(|it| *it != old));
+    eventually(|| (client.ask(ADDRESS) == address(&group, new)).then_some(()));
+    assert_eq!(client.field("INFO", "role"), "slave");
+    assert_eq!(client.ask("GET lock"), text("mine"));
+}
+
+#[test]
+fn sentinels_need_the_password_and_a_failover_needs_the_operator() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let runtime = tokio::runtime::Runtime::new().expect("a runtime");
+    let addresses = [own_address(), own_address(), own_address()];
+    let nodes = [0, 1, 2].map(|node| {
+        let options = GroupOptions::new("test", SECRET).peers(&addresses);
+        let storage = Storage::group(directory.path().join(node.to_string()), options);
+        let builder = Server::builder(storage)
+            .listen(addresses[node].parse::<SocketAddr>().expect("an address"))
+            .password("for-clients")
+            .operator_password("for-operators");
+        runtime.block_on(builder.start()).expect("it starts")
+    });
+    for node in &nodes {
+        let mut client = Client::connect(node.local_addr());
+        assert!(is_error(&client.ask(ADDRESS), "NOAUTH"));
+        client.ask("AUTH for-clients");
+        eventually(|| matches!(client.ask(ADDRESS), Array(_)).then_some(()));
+        let reply = client.ask("SENTINEL FAILOVER test");
+        assert!(is_error(&reply, "NOPERM"), "{reply:?}");
+    }
+    eventually(|| {
+        let mut operators = nodes.iter().map(|it| Client::connect(it.local_addr()));
+        operators.find_map(|mut operator| {
+            operator.ask("AUTH operator for-operators");
+            (operator.ask("SENTINEL FAILOVER test") == text("OK")).then_some(())
+        })
+    });
+}
