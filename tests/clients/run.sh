@@ -8,6 +8,7 @@
 #   node-redis           the usual recipe
 #   manual               the recipes for clients in the manual, as they are written
 #   large                Redisson with thousands of readers and values, on one server and through a follower
+#   failovers            Redisson keeps its master in a healthy group, and no lock is stuck after five kills of the leader
 #   histories            clients of two libraries compete, and their answers are checked
 #
 # TENURE_BIN is the program, with the feature `cluster`; without it, a debug build. TENURE_CLIENTS=latest takes the libraries' latest versions.
@@ -87,6 +88,7 @@ suite redlock-py redlock-py '[0-9]+ passed' env PYTHONPATH=. "$python" -m pytest
 suite node-redis programs '[0-9]+ passed' node node-redis.js
 suite manual . '[0-9]+ passed' python3 -B "$PWD/tests/clients/manual/run.py" "$work"
 suite large . '[0-9]+ passed' python3 -B "$PWD/tests/clients/libraries/large.py" "$work" server group
+suite failovers . '[0-9]+ passed' python3 -B "$PWD/tests/clients/libraries/failovers.py" "$work"
 suite histories programs 'operations' bash history/run.sh "$python" 5
 # Most of their time is spent asleep.
 suite redis-lock redis-lock '[0-9]+ passed' env PYTHONPATH=src:tests "PATH=$work/redis-lock/bin:$PATH" \

@@ -17,8 +17,8 @@ class Case:
     polls: bool = False
     # Each grant has a fencing token.
     fenced: bool = False
-    # The library is given all nodes of a group, as a Redis Cluster.
-    cluster: bool = False
+    # "plain": the library is given one node. "cluster", "sentinel", "replicated": it is given all nodes of a group.
+    client: str = "plain"
 
     @property
     def rival_kind(self):
@@ -35,26 +35,29 @@ class Case:
 CASES = [
     *(
         case
-        for cluster in (False, True)
+        for client in ("plain", "cluster", "sentinel", "replicated")
         for case in (
-            Case("java", "redisson", "lock", "watchdog", cluster=cluster),
-            Case("java", "redisson", "fenced", "watchdog", cluster=cluster, fenced=True),
-            Case("java", "redisson", "fair", "watchdog", cluster=cluster),
-            Case("java", "redisson", "read", "watchdog", cluster=cluster),
-            Case("java", "redisson", "write", "watchdog", cluster=cluster),
-            Case("java", "redisson", "semaphore", "none", cluster=cluster),
-            Case("java", "redisson", "expirable-semaphore", cluster=cluster),
+            Case("java", "redisson", "lock", "watchdog", client=client),
+            Case("java", "redisson", "fenced", "watchdog", client=client, fenced=True),
+            Case("java", "redisson", "fair", "watchdog", client=client),
+            Case("java", "redisson", "read", "watchdog", client=client),
+            Case("java", "redisson", "write", "watchdog", client=client),
+            Case("java", "redisson", "semaphore", "none", client=client),
+            Case("java", "redisson", "expirable-semaphore", client=client),
         )
     ),
     Case("java", "shedlock-provider-redis-spring", polls=True),
     Case("java", "spring-integration-redis", "spin"),
     Case("java", "spring-integration-redis", "pub-sub"),
     Case("go", "redsync"),
-    Case("go", "redsync", cluster=True),
+    Case("go", "redsync", client="cluster"),
+    Case("go", "redsync", client="sentinel"),
     Case("go", "redislock"),
+    Case("go", "redislock", client="sentinel"),
     Case("go", "rueidis", renewal="watchdog"),
     Case("python", "redis"),
-    Case("python", "redis", cluster=True),
+    Case("python", "redis", client="cluster"),
+    Case("python", "redis", client="sentinel"),
     Case("python", "django-redis"),
     Case("python", "tooz", renewal="watchdog"),
     Case("python", "portalocker", renewal="none", fenced=True),
@@ -64,7 +67,9 @@ CASES = [
     Case("python", "aioredlock"),
     Case("node", "redis-semaphore", "lock", "watchdog"),
     Case("node", "redis-semaphore", "semaphore", "watchdog"),
+    Case("node", "redis-semaphore", "lock", "watchdog", client="sentinel"),
     Case("node", "@sesamecare-oss/redlock"),
+    Case("node", "@sesamecare-oss/redlock", client="sentinel"),
     Case("node", "redlock"),
     Case("node", "@verrou/core"),
     Case("php", "symfony-lock", "read"),

@@ -11,6 +11,7 @@ import sys
 from asyncio.subprocess import PIPE, STDOUT
 from pathlib import Path
 
+from programs import JAVA
 from servers import running
 
 # The readers of each lock, and the values of the multi-lock.
@@ -19,9 +20,9 @@ SIZES = "38 5000"
 
 async def passes(work, mode):
     async with running(mode, work) as servers:
-        options = ["-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", f"{work}/java/lib/*"]
+        options = ["-cp", f"{work}/java/lib/*"]
         arguments = [work / "programs/Large.java", servers.sides[0], *os.environ.get("TENURE_LARGE", SIZES).split()]
-        process = await asyncio.create_subprocess_exec("java", *options, *arguments, stdout=PIPE, stderr=STDOUT)
+        process = await asyncio.create_subprocess_exec(*JAVA, *options, *arguments, stdout=PIPE, stderr=STDOUT)
         output, _ = await process.communicate()
     (work / f"large-{mode}.log").write_bytes(output)
     results = [line for line in output.decode().splitlines() if line.startswith(("PASS", "FAIL", "Exception"))]

@@ -3,14 +3,14 @@
 A program prints the port at which it listens, and exits at the end of its standard input. Each connection to that port
 is one client of one lock, on a thread of its own. Requests and replies are lines:
 
-| request                                             | reply                              |
-|-----------------------------------------------------|------------------------------------|
-| `LIBRARY KIND NAME TTL_MS PERMITS SIDE ADDRESS,...` | `yes VERSION`; the first line only |
-| `try`, `wait`                                       | `yes`, `yes TOKEN` or `no`         |
-| `renew`, `release`                                  | `yes` or `no`                      |
+| request                                                    | reply                              |
+|------------------------------------------------------------|------------------------------------|
+| `LIBRARY KIND NAME TTL_MS PERMITS SIDE ADDRESS,... CLIENT` | `yes VERSION`; the first line only |
+| `try`, `wait`                                              | `yes`, `yes TOKEN` or `no`         |
+| `renew`, `release`                                         | `yes` or `no`                      |
 
-An exception of the library is `error TEXT`. Several addresses ask for a Redis Cluster client. Clients with the same
-side may share connections, like the threads of one application.
+An exception of the library is `error TEXT`. CLIENT is `plain`, `cluster`, `sentinel` or `replicated`; the name of the master
+is `clients`. Clients with the same side may share connections, like the threads of one application.
 """
 
 import asyncio
@@ -21,10 +21,12 @@ from cases import PERMITS
 
 REPLY_TIMEOUT = 60
 
+# Without the optimising compiler, which would compete with the servers for the CPU.
+JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC"]
+
 COMMANDS = {
     "go": ["./adapters"],
-    # Without the optimising compiler, which would compete with the servers for the CPU.
-    "java": ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-cp", ".:lib/*", "Adapters"],
+    "java": [*JAVA, "-cp", ".:lib/*", "Adapters"],
     "node": ["node", "adapters.mjs"],
     "php": ["php", "adapters.php"],
     "python": ["venv/bin/python", "adapters.py"],
@@ -62,9 +64,9 @@ class Client:
     def __init__(self, role, kind):
         self.role, self.kind = role, kind
 
-    async def open(self, port, library, name, ttl, side, addresses):
+    async def open(self, port, library, name, ttl, side, addresses, client):
         self.reader, self.writer = await asyncio.open_connection("127.0.0.1", port)
-        await self.ask(f"{library} {self.kind} {name} {ttl * 1000} {PERMITS} {side} {','.join(addresses)}")
+        await self.ask(f"{library} {self.kind} {name} {ttl * 1000} {PERMITS} {side} {','.join(addresses)} {client}")
         self.version = self.detail
 
     async def ask(self, request):

@@ -53,9 +53,9 @@ class Scenario:
     async def client(self, role, kind, side, suffix=""):
         case, servers = self.case, self.servers
         name = f"lock-{CASES.index(case)}{suffix}"
-        addresses = servers.addresses if case.cluster else [servers.sides[side % 2]]
+        addresses = [servers.sides[side % 2]] if case.client == "plain" else servers.addresses
         client = Client(role, kind)
-        await client.open(self.port, case.library, name, TTL, side, addresses)
+        await client.open(self.port, case.library, name, TTL, side, addresses, case.client)
         self.version = client.version
         return client
 
@@ -178,13 +178,14 @@ class Scenario:
 
 def title(mode, case, version=""):
     watchdog = ", watchdog" if case.renewal == "watchdog" else ""
-    cluster = ", cluster client" if case.cluster else ""
-    return f"{mode}: {case.program} {case.library} {version} ({case.kind}{watchdog}{cluster})"
+    client = "" if case.client == "plain" else f", {case.client} client"
+    return f"{mode}: {case.program} {case.library} {version} ({case.kind}{watchdog}{client})"
 
 
 def cases_of(mode):
     pattern = os.environ.get("TENURE_LIBRARIES", "")
-    return [case for case in CASES if (mode == "group" or not case.cluster) and re.search(pattern, title(mode, case))]
+    cases = [case for case in CASES if mode == "group" or case.client == "plain"]
+    return [case for case in cases if re.search(pattern, title(mode, case))]
 
 
 async def run_mode(mode, work, ports):

@@ -33,6 +33,12 @@ async def ask(address, command):
         return ""
 
 
+async def status(address, field):
+    """Returns a field of a node's `TENURE.GROUP STATUS`."""
+    lines = (await ask(address, "TENURE.GROUP STATUS")).split()
+    return next((line.removeprefix(f"{field}:") for line in lines if line.startswith(f"{field}:")), None)
+
+
 class Servers:
     def __init__(self, mode, work, data):
         self.mode, self.work, self.data = mode, work, data
@@ -71,8 +77,7 @@ class Servers:
             return None
         if self.mode != "group":
             return address
-        status = (await ask(address, "TENURE.GROUP STATUS")).split()
-        return next((line.removeprefix("leader:") for line in status if line.startswith("leader:")), None)
+        return await status(address, "leader")
 
     async def choose_sides(self):
         """Chooses the nodes of the holders and of their rivals: in a group, the two that will survive."""

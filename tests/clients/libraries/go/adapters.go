@@ -31,12 +31,22 @@ var (
 // An adapter has a function for each request.
 type adapter map[string]func() error
 
-func connect(addresses []string) redis.UniversalClient {
-	if len(addresses) == 1 {
-		return redis.NewClient(&redis.Options{Addr: addresses[0]})
+// The addresses, and the kind of client for them.
+type servers struct {
+	addresses []string
+	client    string
+}
+
+func connect(to servers) redis.UniversalClient {
+	switch to.client {
+	case "cluster":
+		// By default it may keep a dead master for 60 s.
+		return redis.NewClusterClient(&redis.ClusterOptions{Addrs: to.addresses, ClusterStateReloadInterval: time.Second})
+	case "sentinel":
+		return redis.NewFailoverClient(&redis.FailoverOptions{MasterName: "clients", SentinelAddrs: to.addresses})
+	default:
+		return redis.NewClient(&redis.Options{Addr: to.addresses[0]})
 	}
-	// By default it may keep a dead master for 60 s.
-	return redis.NewClusterClient(&redis.ClusterOptions{Addrs: addresses, ClusterStateReloadInterval: time.Second})
 }
 
 func refusedIf(refused bool, err error) error {
@@ -46,8 +56,8 @@ func refusedIf(refused bool, err error) error {
 	return err
 }
 
-func openRedsync(name string, ttl time.Duration, addresses []string) (adapter, error) {
-	pool := goredis.NewPool(connect(addresses))
+func openRedsync(name string, ttl time.Duration, to servers) (adapter, error) {
+	pool := goredis.NewPool(connect(to))
 	// The default timeout of a call, 5% of the TTL, is too short for a busy machine.
 	mutex := redsync.New(pool).NewMutex(name,
 		redsync.WithExpiry(ttl), redsync.WithTries(math.MaxInt), redsync.WithTimeoutFactor(0.2))
@@ -64,8 +74,8 @@ func openRedsync(name string, ttl time.Duration, addresses []string) (adapter, e
 	}, nil
 }
 
-func openRedislock(name string, ttl time.Duration, addresses []string) (adapter, error) {
-	client := redislock.New(connect(addresses))
+func openRedislock(name string, ttl time.Duration, to servers) (adapter, error) {
+	client := redislock.New(connect(to))
 	var lock *redislock.Lock
 	obtain := func(retry redislock.RetryStrategy) (err error) {
 		// Without a deadline, it waits for one TTL.
@@ -82,10 +92,10 @@ func openRedislock(name string, ttl time.Duration, addresses []string) (adapter,
 	}, nil
 }
 
-func openRueidislock(name string, ttl time.Duration, addresses []string) (adapter, error) {
+func openRueidislock(name string, ttl time.Duration, to servers) (adapter, error) {
 	locker, err := rueidislock.NewLocker(rueidislock.LockerOption{
 		// The server has no client tracking.
-		ClientOption: rueidis.ClientOption{InitAddress: addresses, DisableCache: true},
+		ClientOption: rueidis.ClientOption{InitAddress: to.addresses, DisableCache: true},
 		KeyMajority:  1,
 		KeyValidity:  ttl,
 		// The timeout of an attempt, and the pause after it. The default of 20 ms is too short for a busy machine.
@@ -109,7 +119,7 @@ func openRueidislock(name string, ttl time.Duration, addresses []string) (adapte
 	}, err
 }
 
-var libraries = map[string]func(string, time.Duration, []string) (adapter, error){
+var libraries = map[string]func(string, time.Duration, servers) (adapter, error){
 	"redislock": openRedislock,
 	"redsync":   openRedsync,
 	"rueidis":   openRueidislock,
@@ -143,7 +153,7 @@ func serve(connection net.Conn) {
 	words := strings.Fields(requests.Text())
 	library, name, addresses := words[0], words[2], strings.Split(words[6], ",")
 	ttl, _ := time.ParseDuration(words[3] + "ms")
-	lock, err := libraries[library](name, ttl, addresses)
+	lock, err := libraries[library](name, ttl, servers{addresses, words[7]})
 	reply(err, version(library))
 	for requests.Scan() {
 		reply(lock[requests.Text()](), "")

@@ -30,9 +30,9 @@ import org.springframework.integration.redis.util.RedisLockRegistry;
 
 /** The Java libraries. {@code programs.py} describes the protocol. */
 public class Adapters {
-    record Target(String kind, String name, long ttl, int permits, String side, List<String> addresses) {
+    record Target(String kind, String name, long ttl, int permits, String side, List<String> addresses, String client) {
         String application() {
-            return side + addresses;
+            return side + addresses + client;
         }
     }
 
@@ -60,10 +60,11 @@ public class Adapters {
     static RedissonClient connectRedisson(Target target) {
         var config = new Config();
         var urls = target.addresses.stream().map(address -> "redis://" + address).toArray(String[]::new);
-        if (urls.length > 1) {
-            config.useClusterServers().addNodeAddress(urls);
-        } else {
-            config.useSingleServer().setAddress(urls[0]);
+        switch (target.client) {
+            case "cluster" -> config.useClusterServers().addNodeAddress(urls);
+            case "sentinel" -> config.useSentinelServers().setMasterName("clients").addSentinelAddress(urls);
+            case "replicated" -> config.useReplicatedServers().addNodeAddress(urls);
+            default -> config.useSingleServer().setAddress(urls[0]);
         }
         return Redisson.create(config);
     }
@@ -150,8 +151,8 @@ public class Adapters {
 
         String open(String[] words) {
             var addresses = List.of(words[6].split(","));
-            var target = new Target(
-                    words[1], words[2], Long.parseLong(words[3]), Integer.parseInt(words[4]), words[5], addresses);
+            long ttl = Long.parseLong(words[3]);
+            var target = new Target(words[1], words[2], ttl, Integer.parseInt(words[4]), words[5], addresses, words[7]);
             lock = switch (words[0]) {
                 case "redisson" -> openRedisson(target);
                 case "shedlock-provider-redis-spring" -> openShedLock(target);

@@ -12,7 +12,13 @@ import Redis5 from "ioredis-5";
 import { Mutex, Semaphore } from "redis-semaphore";
 import * as redlock from "redlock";
 
-function openRedisSemaphore({ kind, name, ttl, permits, url }) {
+function connect({ url, addresses, client }) {
+  if (client !== "sentinel") return new Redis(url);
+  const sentinels = addresses.map((address) => address.split(":")).map(([host, port]) => ({ host, port: Number(port) }));
+  return new Redis({ name: "clients", sentinels });
+}
+
+function openRedisSemaphore({ kind, name, ttl, permits, ...servers }) {
   let loss;
   const create = (options) => {
     // The default renews at 80% of the TTL, by the client's clock, and polls every 10 ms.
@@ -20,7 +26,7 @@ function openRedisSemaphore({ kind, name, ttl, permits, url }) {
     options = { ...options, ...times, onLockLost: (error) => (loss = error) };
     return kind === "semaphore" ? new Semaphore(redis, name, permits, options) : new Mutex(redis, name, options);
   };
-  const redis = new Redis(url);
+  const redis = connect(servers);
   let lock;
   return {
     acquire(wait) {
@@ -62,7 +68,7 @@ function openVerrou({ name, ttl, url }) {
 }
 
 const LIBRARIES = {
-  "@sesamecare-oss/redlock": (target) => openRedlock(sesamecare, new Redis(target.url), target),
+  "@sesamecare-oss/redlock": (target) => openRedlock(sesamecare, connect(target), target),
   "@verrou/core": openVerrou,
   "redis-semaphore": openRedisSemaphore,
   redlock: (target) => openRedlock({ ...redlock, Redlock: redlock.default }, new Redis5(target.url), target),
@@ -72,8 +78,10 @@ async function serve(socket) {
   let lock;
   async function answer(request) {
     if (!lock) {
-      const [library, kind, name, ttl, permits, , address] = request.split(" ");
-      lock = LIBRARIES[library]({ kind, name, ttl: Number(ttl), permits: Number(permits), url: `redis://${address}` });
+      const [library, kind, name, ttl, permits, , list, client] = request.split(" ");
+      const addresses = list.split(",");
+      const servers = { url: `redis://${addresses[0]}`, addresses, client };
+      lock = LIBRARIES[library]({ kind, name, ttl: Number(ttl), permits: Number(permits), ...servers });
       return `yes ${JSON.parse(readFileSync(`node_modules/${library}/package.json`)).version.replace(/^v/, "")}`;
     }
     const result = await (lock[request] ? lock[request]() : lock.acquire(request === "wait"));

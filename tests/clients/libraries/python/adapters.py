@@ -24,9 +24,11 @@ from django_redis.cache import RedisCache
 WAIT_TIMEOUT = 600
 
 
-def connect(addresses, **options):
+def connect(addresses, client="plain", **options):
     nodes = [(host, int(port)) for host, port in (address.split(":") for address in addresses)]
-    if len(nodes) > 1:
+    if client == "sentinel":
+        return redis.Sentinel(nodes).master_for("clients", **options)
+    if client == "cluster":
         return redis.RedisCluster(startup_nodes=[redis.cluster.ClusterNode(*node) for node in nodes], **options)
     return redis.Redis(*nodes[0], **options)
 
@@ -35,8 +37,8 @@ def adapt_redis_py(lock):
     return Adapter(acquire=lambda wait: lock.acquire(blocking=wait), renew=lock.reacquire, release=lock.release)
 
 
-def open_redis_py(name, ttl, addresses):
-    return adapt_redis_py(connect(addresses).lock(name, timeout=ttl))
+def open_redis_py(name, ttl, addresses, client="plain"):
+    return adapt_redis_py(connect(addresses, client).lock(name, timeout=ttl))
 
 
 def open_django_redis(name, ttl, addresses):
@@ -126,8 +128,9 @@ class Client(socketserver.StreamRequestHandler):
 
     def answer(self, request):
         match request:
-            case [library, _kind, name, ttl, _permits, _side, addresses]:
-                self.lock = LIBRARIES[library](name, int(ttl) // 1000, addresses.split(","))
+            case [library, _kind, name, ttl, _permits, _side, addresses, client]:
+                options = {} if client == "plain" else {"client": client}
+                self.lock = LIBRARIES[library](name, int(ttl) // 1000, addresses.split(","), **options)
                 return f"yes {version(library)}"
             case ["renew"]:
                 result = self.lock.renew()
