@@ -2,7 +2,8 @@
 import Redis from "ioredis";
 import Redlock, { ExecutionError } from "redlock";
 
-const observer = new Redis(Number(process.argv[3]));
+const password = process.env.TENURE_PASSWORD;
+const observer = new Redis(Number(process.argv[3]), { password });
 
 async function writeReport() {
   console.log("held", await observer.exists("report"));
@@ -23,6 +24,10 @@ const recipes = {
     } catch (error) {
       console.log(error instanceof ExecutionError ? "no quorum" : error);
     }
+  },
+  async sentinel() {
+    RECIPE(sentinel)
+    await new Redlock([locks]).using(["report"], 30000, writeReport);
   },
   async cluster() {
     RECIPE(cluster)

@@ -6,6 +6,7 @@ A preamble has the imports and the names that a recipe takes for granted. Its li
 manual. A recipe that no test uses is a failure. The servers listen at the ports that the manual names.
 """
 
+import os
 import re
 import socket
 import subprocess
@@ -14,6 +15,7 @@ import textwrap
 import traceback
 from contextlib import contextmanager
 from pathlib import Path
+from unittest.mock import patch
 
 from console import Shell, ask, eventually, wait_for
 from pages import Manual
@@ -27,6 +29,10 @@ TOKEN = ("docs/server.md", "Use the token")
 MIGRATION = ("docs/server.md", "Migrate from Redis")
 CLUSTER = ("docs/clusters.md", "Cluster")
 REDLOCK = ("docs/clusters.md", "Quorum (Redlock)")
+ANY_NODE = ("docs/groups.md", "Any node")
+SENTINEL = ("docs/groups.md", "Sentinel")
+REPLICATED = ("docs/groups.md", "Replicated servers")
+AS_CLUSTER = ("docs/groups.md", "As a cluster")
 
 
 def program(preamble, language, path, command, **sections):
@@ -36,7 +42,8 @@ def program(preamble, language, path, command, **sections):
         return textwrap.indent(MANUAL.find(*sections[marker[2]], language), marker[1])
 
     text = (Path(__file__).parent / preamble).read_text()
-    (WORK / path).write_text(re.sub(r"^( *)RECIPE\((\w+)\);?\n", recipe, text, flags=re.M))
+    (WORK / path).parent.mkdir(exist_ok=True)
+    (WORK / path).write_text(re.sub(r"^([ \t]*)RECIPE\((\w+)\);?\n", recipe, text, flags=re.M))
 
     def run(*arguments):
         words = [*command.split(), *map(str, arguments)]
@@ -56,8 +63,20 @@ python = program(
     token=TOKEN,
     cluster=CLUSTER,
     copy=MIGRATION,
+    any_node=ANY_NODE,
+    sentinel=SENTINEL,
+    as_cluster=AS_CLUSTER,
 )
-node = program("preamble.mjs", "js", "node/recipes.mjs", "node recipes.mjs", point=POINT, group=REDLOCK, cluster=CLUSTER)
+node = program(
+    "preamble.mjs",
+    "js",
+    "node/recipes.mjs",
+    "node recipes.mjs",
+    point=POINT,
+    group=REDLOCK,
+    cluster=CLUSTER,
+    sentinel=SENTINEL,
+)
 java = program(
     "Preamble.java",
     "java",
@@ -66,7 +85,10 @@ java = program(
     point=POINT,
     token=TOKEN,
     both=MIGRATION,
+    sentinel=SENTINEL,
+    replicated=REPLICATED,
 )
+go = program("preamble.go", "go", "go/recipes/main.go", "go run -buildvcs=false ./recipes", sentinel=SENTINEL)
 ruby = program("preamble.rb", "ruby", "programs/recipes.rb", "ruby recipes.rb", point=POINT)
 php = program("preamble.php", "php", "php/recipes.php", "php recipes.php", point=POINT)
 rust = program("preamble.rs", "text", "rslock/src/main.rs", "cargo run --quiet --offline --target-dir .", point=POINT)
@@ -127,6 +149,17 @@ def a_group_fails_over_and_serves_cluster_clients_and_redlock():
         expect(node("eachNode", NODES[0]), ["no quorum"])
 
 
+def each_way_to_connect_to_a_group_works_with_a_password():
+    password = "a-password-of-the-test"
+    with patch.dict(os.environ, TENURE_PASSWORD=password, REDISCLI_AUTH=password), Shell(WORK) as shell:
+        session = MANUAL.find("docs/groups.md", "Start", "console")
+        shell.type(session[: session.index("$ redis-cli")], [])
+        wait_for(*NODES)
+        held = python("group") + java("sentinel", "replicated") + go() + node("sentinel", NODES[0])
+        expect(held, ["held 1"] * 7)
+        expect(ask(NODES[0], "EXISTS", "report"), "0")
+
+
 def a_cluster_serves_its_clients():
     def is_settled():
         """All nodes agree that each has its share of the slots."""
@@ -179,6 +212,7 @@ TESTS = [
     each_language_holds_its_lock_and_releases_it,
     a_holder_gets_its_own_token_and_never_that_of_the_next,
     a_group_fails_over_and_serves_cluster_clients_and_redlock,
+    each_way_to_connect_to_a_group_works_with_a_password,
     a_cluster_serves_its_clients,
     tokens_rise_through_a_migration_with_downtime,
     tokens_rise_through_a_migration_without_downtime,
