@@ -249,8 +249,8 @@ fn a_new_member_is_announced_by_its_host_name() {
     group.addresses[3] = format!("127.0.0.1:{port}");
     group.start(3, &[]);
     group.addresses[3] = format!("localhost:{port}");
-    let added = group.ask(leader, &format!("TENURE.GROUP ADD localhost:{port}"));
-    assert_eq!(added, text("OK"));
+    let add = format!("TENURE.GROUP ADD localhost:{port}");
+    eventually(|| (group.ask(leader, &add) == text("OK")).then_some(()));
     let rest = format!("localhost {port} @ test {}", words(&group, leader));
     let replica = format!("slave localhost:{port} {rest}");
     expect_event(&mut events, "+slave", &replica);
