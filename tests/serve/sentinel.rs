@@ -93,7 +93,7 @@ fn each_node_names_the_leader_the_replicas_and_the_other_sentinels() {
         let mut client = group.client(node);
         assert_eq!(client.ask(ADDRESS), address(&group, leader));
         let master = client.ask("SENTINEL MASTER test");
-        assert_eq!(items(client.ask("SENTINEL MASTERS")), [master.clone()]);
+        assert_eq!(client.ask("SENTINEL MASTERS"), Array(vec![master.clone()]));
         let master = fields(master);
         let names = ["name", "ip", "port", "flags", "quorum"];
         assert_eq!(
