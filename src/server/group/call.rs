@@ -47,11 +47,18 @@ impl From<VoteRequest<Types>> for Ballot {
 
 impl Ballot {
     /// For a node with that vote. A term has one leader, so the term tells whether this node's leader has handed over.
-    pub(super) fn request(self, own: Option<VoteOf<Types>>) -> VoteRequest<Types> {
+    /// A node that misses its leader need not wait for the end of the leader's lease either: no read relies on that.
+    pub(super) fn request(
+        self,
+        own: Option<VoteOf<Types>>,
+        misses_leader: bool,
+    ) -> VoteRequest<Types> {
         let term = self.vote.leader_id.term;
         VoteRequest {
-            leadership_transfer_from: own
-                .filter(|it| self.is_transfer && term.checked_sub(1) == Some(it.leader_id.term)),
+            leadership_transfer_from: own.filter(|it| {
+                (self.is_transfer || misses_leader)
+                    && term.checked_sub(1) == Some(it.leader_id.term)
+            }),
             ..VoteRequest::new(self.vote, self.last_log_id)
         }
     }

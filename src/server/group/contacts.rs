@@ -18,6 +18,9 @@ pub(super) struct Report {
     pub(super) sync: Duration,
     /// It is the leader, and a command would succeed there.
     pub(super) is_ready: bool,
+    pub(super) last: LogEnd,
+    /// Its term, if it misses the heartbeats of a leader and has a vote.
+    pub(super) leaderless: Option<u64>,
     /// The members that it can't connect to.
     pub(super) offline: BTreeSet<u64>,
     /// The entry of its committed members, if they lack the node that has asked.

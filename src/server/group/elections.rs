@@ -1,9 +1,9 @@
 //! Decides when this node stands for election. The timer of `openraft` is fixed: on a slow disk or link it would begin the
 //! next election before the votes of the last one have come.
 //!
-//! A follower stands after the [silence](Timing::election) of its leader. The nodes do so one after the other, in the order of
-//! their numbers, since a split vote costs several syncs. Each try begins with a pre-vote, which changes no term. Timing is no
-//! part of Raft's safety.
+//! A follower stands after the [silence](Timing::election) of its leader. The nodes do so one after the other, the longest log
+//! first, since a split vote costs several syncs. A try begins with a pre-vote, which changes no term. The first try needs none if
+//! the reports of a majority say the same. Timing is no part of Raft's safety.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,6 +12,7 @@ use std::time::Duration;
 use openraft::{Instant as _, RaftMetrics, ServerState};
 use tokio::time::{Instant, sleep};
 
+use super::doubt::log_end;
 use super::node::Group;
 use super::timing::Timing;
 use super::types::Types;
@@ -64,7 +65,9 @@ pub(super) async fn stand_when_due(group: Arc<Group>) {
             .due(&group, &metrics)
             .saturating_duration_since(Instant::now());
         if may_stand && !is_leader && rest.is_zero() && !group.is_removed() {
-            let _ = group.raft.trigger().elect(true).await;
+            let is_first = timer.elections == 0 && timer.tried.is_none_or(|it| it < timer.heard);
+            let needs_pre_vote = !is_first || !would_win(&group, &metrics);
+            let _ = group.raft.trigger().elect(needs_pre_vote).await;
             (timer.tried, timer.supported, timer.jitter) = (Some(Instant::now()), None, jitter());
         }
         let longest = timing.heartbeat() / 2;
@@ -75,6 +78,20 @@ pub(super) async fn stand_when_due(group: Arc<Group>) {
         })
         .await;
     }
+}
+
+/// Whether a majority of each set of voters misses the leader of this node's term, and has no longer log.
+fn would_win(group: &Group, metrics: &RaftMetrics<Types>) -> bool {
+    let last = log_end(group.store.last());
+    let would_vote = |node: &&u64| {
+        let report = group.contacts.get(**node).and_then(|it| it.report);
+        **node == group.node
+            || report
+                .is_some_and(|it| it.leaderless == Some(metrics.current_term) && it.last <= last)
+    };
+    let sets = metrics.membership_config.get_joint_config();
+    sets.iter()
+        .all(|set| 2 * set.iter().filter(would_vote).count() > set.len())
 }
 
 fn candidacy(vote: Vote) -> (u64, u64) {
@@ -107,9 +124,15 @@ impl Timer {
     fn due(&self, group: &Group, metrics: &RaftMetrics<Types>) -> Instant {
         let timing: &Timing = &group.timing;
         let voters: Vec<_> = metrics.membership_config.voter_ids().collect();
-        let last_leader = metrics.current_leader;
+        let (last_leader, last) = (metrics.current_leader, log_end(group.store.last()));
         let is_before = |node: &&u64| {
-            **node < group.node && Some(**node) != last_leader && group.contacts.is_online(**node)
+            let contact = group
+                .contacts
+                .get(**node)
+                .filter(|_| Some(**node) != last_leader);
+            contact.is_some_and(|it| {
+                (it.report.map_or(last, |it| it.last), group.node) > (last, **node)
+            })
         };
         let turn = timing.heartbeat() * 3 / 2 + timing.of(1, 0);
         let silence = match voters[..] {

@@ -216,11 +216,12 @@ async fn answer(
             reply(stream, answer.map(|it| ((it, is_low), gossip))).await
         }
         Call::Vote(ballot) => {
-            let request = ballot.request(group.log.state().vote.map(from_vote));
+            let request =
+                ballot.request(group.log.state().vote.map(from_vote), group.misses_leader());
             reply(stream, raft.vote(request).await).await
         }
         Call::PreVote(ballot) => {
-            let answer = raft.pre_vote(ballot.request(None)).await;
+            let answer = raft.pre_vote(ballot.request(None, false)).await;
             if answer.as_ref().is_ok_and(|it| it.vote_granted) {
                 *group.supported.lock() = Some(Instant::now());
             }

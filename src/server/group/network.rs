@@ -3,8 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::{Stream, StreamExt, stream};
+use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::RPCOption;
+use openraft::network::{RPCOption, stream_append_sequential};
 use openraft::raft::{
     AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderRequest,
     TransferLeaderResponse, VoteRequest, VoteResponse,
@@ -12,7 +14,7 @@ use openraft::raft::{
 use openraft::type_config::alias::{SnapshotOf, VoteOf};
 use openraft::{BasicNode, RaftNetworkFactory, RaftNetworkV2};
 use serde::de::DeserializeOwned;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::call::{Appended, Call};
 use super::link::Links;
@@ -112,6 +114,30 @@ impl Peer {
     }
 }
 
+/// Leaves out a request that only tells of a commit, if one with entries follows in that time. Calls go one at a time, so the
+/// entries would wait for a round trip behind it.
+fn merge_commits(
+    requests: impl Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin,
+    time: Duration,
+) -> impl Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin {
+    let merged = stream::unfold(
+        Box::pin(requests.peekable()),
+        move |mut requests| async move {
+            let request = requests.next().await?;
+            let next = requests
+                .as_mut()
+                .next_if(|it| it.prev_log_id == request.prev_log_id);
+            let next = if request.entries.is_empty() {
+                timeout(time, next).await.ok().flatten()
+            } else {
+                None
+            };
+            Some((next.unwrap_or(request), requests))
+        },
+    );
+    Box::pin(merged)
+}
+
 impl RaftNetworkV2<Types> for Peer {
     type SnapshotData = ();
 
@@ -138,6 +164,21 @@ impl RaftNetworkV2<Types> for Peer {
             (Appended::Conflict, None) => Ok(None),
             (Appended::HigherVote(vote), _) => Err(AppendError::HigherVote(vote)),
         })
+    }
+
+    fn stream_append<'s, S>(
+        &'s mut self,
+        requests: S,
+        option: RPCOption,
+    ) -> BoxFuture<
+        's,
+        Result<BoxStream<'s, Result<AppendResult<Types>, RPCError<Types>>>, RPCError<Types>>,
+    >
+    where
+        S: Stream<Item = AppendEntriesRequest<Types>> + Send + Unpin + 'static,
+    {
+        let time = self.links.shared.dialer.timing.of(1, 0) / 8;
+        stream_append_sequential(self, merge_commits(requests, time), option)
     }
 
     async fn vote(

@@ -144,6 +144,13 @@ impl Group {
         *heard = (*heard).max(Some((request.vote.leader_id.term, Instant::now())));
     }
 
+    /// Whether a leader has called this node, and its next heartbeats are overdue.
+    pub(super) fn misses_leader(&self) -> bool {
+        let heard = *self.heard.lock();
+        let limit = 2 * self.timing.heartbeat() + self.timing.of(1, 0);
+        heard.is_some_and(|it| it.1.elapsed() > limit) && self.serving.borrow().is_none()
+    }
+
     /// The room of this node's disk. It is low also if no majority has plenty.
     pub(super) fn room(&self) -> Room {
         let (own, low) = (

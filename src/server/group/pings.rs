@@ -197,6 +197,13 @@ fn report(group: &Group, to: u64) -> Report {
     Report {
         sync: group.log.write_time(),
         is_ready: group.is_ready_leader(),
+        last: log_end(group.store.last()),
+        leaderless: group
+            .log
+            .state()
+            .vote
+            .filter(|_| group.misses_leader() && group.memory.obstacle().is_none())
+            .map(|it| it.term),
         offline: group.links.offline().collect(),
         removal: committed
             .get_node(&to)

@@ -247,10 +247,7 @@ async fn run(
     background.spawn_on(keep_in_touch(Arc::clone(&group)), &thread.runtime);
     background.spawn_on(stand_when_due(Arc::clone(&group)), &thread.runtime);
     let shared = Arc::clone(&group);
-    watcher.spawn_on(
-        async move { shared.follow_leader().await },
-        &thread.runtime,
-    );
+    watcher.spawn_on(async move { shared.follow_leader().await }, &thread.runtime);
     let failure = tokio::select! {
         led = lead_until_stopped(&group, left, stop) => led.err().map(|error| error.to_string()),
         Some(failure) = watcher.join_next() => Some(failure.unwrap_or_else(|error| error.to_string())),
