@@ -117,7 +117,10 @@ func Count(operations []Operation) (findings []Finding) {
 
 func (l *lock) secondHolder(locks []*lock) *Operation {
 	for _, other := range locks {
-		if at := other.first.Return; other != l && l.first.Return <= at && at < l.until() {
+		at := other.first.Return
+		// A grant whose reply comes after its own deadline may have expired before this lock began.
+		mayBeOver := other.sent < l.first.Return && other.deadline <= l.first.Return
+		if other != l && l.first.Return <= at && at < l.until() && !mayBeOver {
 			return other.first
 		}
 	}
