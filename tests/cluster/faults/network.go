@@ -97,6 +97,7 @@ func unreachableLeader(r *run) {
 // dnsDown ends the resolution of the peers' names. The nodes have to go on with the addresses that they know.
 func dnsDown(r *run) {
 	r.UseNames()
+	r.Launch()
 	r.begin()
 	r.ResolveNames(false)
 	r.Settle()

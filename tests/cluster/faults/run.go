@@ -27,6 +27,7 @@ func execute(s scenario, directory string) report {
 		lab.Enter()
 		r.Deployment = lab.Plan(lab.NewBridge(), directory, s.mode, s.disk())
 		if !slices.Contains(beforeStart, s.name) {
+			r.Launch()
 			r.begin()
 		}
 		s.inject(r)
@@ -54,9 +55,9 @@ func execute(s scenario, directory string) report {
 	return r.report
 }
 
-// begin starts the nodes and the load.
+// begin starts the load, once the nodes serve.
 func (r *run) begin() {
-	r.Launch()
+	r.Settle()
 	r.workload = load.Start(r.Deployment)
 	if r.Mode.IsSharded() {
 		r.probe = load.StartProbe(r.Addresses, 16, 200*time.Millisecond)

@@ -70,7 +70,7 @@ var faults = []fault{
 	{"failover", redisFailover, "redis"},
 }
 
-// beforeStart are the faults that are there before the nodes start. They call `begin` themselves.
+// beforeStart are the faults that have steps before the nodes start. They call Launch and begin themselves.
 var beforeStart = []string{"dns-down", "round-trips-120ms", "round-trips-300ms", "syncs-350ms", "syncs-1s"}
 
 // quick is the part that CI runs, with the longest first.

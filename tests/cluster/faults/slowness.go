@@ -31,7 +31,16 @@ func (r *run) delaySyncs(delay time.Duration) {
 func (r *run) failOverSlowly(delay time.Duration, slowDown func(time.Duration), undo func()) {
 	// A command may wait for the commit before its own, and each commit for two syncs or round trips.
 	load.ReplyTimeout += 4 * delay
+	// A new directory takes dozens of syncs. So the delay begins when the nodes run, but before they have met.
+	for _, node := range r.Nodes {
+		node.DropFrom(r.Except(node)...)
+	}
+	r.Launch()
+	for _, node := range r.Nodes {
+		r.Await(node.Name+" to answer", func() bool { return node.Role() != "" })
+	}
 	slowDown(delay)
+	r.Heal()
 	r.watchReadiness(2 * load.ReplyTimeout)
 	r.begin()
 	r.awaitReady(r.Nodes...)

@@ -47,10 +47,11 @@ type Deployment struct {
 func Deploy(network *Network, directory string, mode Mode, disk Disk) *Deployment {
 	d := Plan(network, directory, mode, disk)
 	d.Launch()
+	d.Settle()
 	return d
 }
 
-// Plan is the first half of Deploy. The nodes have their hosts and disks, and do not run yet.
+// Plan gives the nodes their hosts and disks, and does not start them.
 func Plan(network *Network, directory string, mode Mode, disk Disk) *Deployment {
 	d := &Deployment{Network: network, Mode: mode, directory: directory, disk: disk}
 	switch mode {
@@ -66,12 +67,11 @@ func Plan(network *Network, directory string, mode Mode, disk Disk) *Deployment 
 	return d
 }
 
-// Launch is the second half of Deploy.
+// Launch starts the planned nodes, and does not wait for them.
 func (d *Deployment) Launch() {
 	for _, node := range d.Nodes {
 		d.launch(node)
 	}
-	d.Settle()
 }
 
 // AddNode starts one more node, and tells the clients. It does not change the membership of a group.

@@ -141,6 +141,12 @@ ssize_t pwritev(int fd, const struct iovec *parts, int count, off_t offset) {
 ssize_t pwrite64(int, const void *, size_t, off64_t) __attribute__((alias("pwrite")));
 ssize_t pwritev64(int, const struct iovec *, int, off64_t) __attribute__((alias("pwritev")));
 
+static int64_t microseconds(void) {
+    struct timespec now;
+    clock_gettime(CLOCK_MONOTONIC, &now);
+    return now.tv_sec * 1000000 + now.tv_nsec / 1000;
+}
+
 static int sync_file(long call, int fd) {
     struct stat status;
     int tracked = is_tracked(fd, &status);
@@ -151,7 +157,7 @@ static int sync_file(long call, int fd) {
         pthread_mutex_unlock(&mutex);
     }
     // In steps, so that a stalled sync goes on as soon as the fault ends.
-    for (int64_t waited = 0; waited < control->sync_delay_microseconds; waited += 1000) {
+    for (int64_t began = microseconds(); microseconds() - began < control->sync_delay_microseconds;) {
         usleep(1000);
     }
     int result = syscall(call, fd);
