@@ -24,27 +24,25 @@
 //! more step on each thread.
 
 use std::collections::BTreeMap;
+use std::fmt::Debug;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 
-use super::config::Config;
-use super::keyspace::{Inbox, max_batch};
 use super::refusals::Limit;
 use super::stats::Stats;
 
 /// Accounts are rounded down to this. So a usual command writes nothing that is shared, even while its reply is held.
 const UNIT: usize = 1 << 10;
-/// However little memory the locks may take, a request may have this size.
-const LARGE_REQUEST: usize = 16 << 20;
 /// A buffer keeps this much spare capacity, however short it is.
 const SPARE: usize = 2 << 10;
 
-/// The size limit of a request.
-pub(super) fn max_request(config: &Config) -> usize {
-    max_batch(config.max_memory)
-        .max(LARGE_REQUEST)
-        .max(config.max_argument.saturating_mul(16))
+/// A connection, as other tasks can close it: its inbox.
+pub(super) trait Closable: Debug + Send + Sync {
+    fn is_closed(&self) -> bool;
+
+    /// Has it closed at once. The connection reports the cause when it ends.
+    fn refuse(&self, limit: Limit, why: String);
 }
 
 /// Frees most of a buffer's spare capacity, which counts as memory. What is left still lets it grow in linear time.
@@ -66,23 +64,18 @@ pub(super) struct Budget {
 #[derive(Debug, Default)]
 struct Ledger {
     /// By their bytes and their client IDs.
-    accounts: BTreeMap<(usize, u64), Arc<Inbox>>,
+    accounts: BTreeMap<(usize, u64), Arc<dyn Closable>>,
     sum: usize,
 }
 
 impl Ledger {
-    fn remove(&mut self, key: (usize, u64)) -> Option<Arc<Inbox>> {
+    fn remove(&mut self, key: (usize, u64)) -> Option<Arc<dyn Closable>> {
         self.accounts.remove(&key).inspect(|_| self.sum -= key.0)
     }
 }
 
 impl Budget {
-    /// By default, the largest request fits with its copies on the way to a leader.
-    pub(super) fn new(config: &Config, stats: Arc<Stats>) -> Self {
-        let limit = match config.client_memory {
-            0 => (config.max_memory / 4).max(max_request(config).saturating_mul(3)),
-            limit => limit,
-        };
+    pub(super) fn new(limit: usize, stats: Arc<Stats>) -> Self {
         Self {
             limit,
             stats,
@@ -108,7 +101,7 @@ impl Budget {
     }
 
     /// Has the connection of that inbox closed for taking so many bytes.
-    pub(super) fn drop_client(&self, inbox: &Inbox, bytes: usize) {
+    pub(super) fn drop_client(&self, inbox: &dyn Closable, bytes: usize) {
         let why = format!(
             "closed a connection whose buffers took {bytes} bytes, since client-memory allows {} for all",
             self.limit
@@ -122,12 +115,12 @@ impl Budget {
 pub(super) struct Account<'b> {
     budget: &'b Budget,
     client: u64,
-    inbox: Arc<Inbox>,
+    inbox: Arc<dyn Closable>,
     bytes: usize,
 }
 
 impl<'b> Account<'b> {
-    pub(super) fn new(budget: &'b Budget, client: u64, inbox: Arc<Inbox>) -> Self {
+    pub(super) fn new(budget: &'b Budget, client: u64, inbox: Arc<dyn Closable>) -> Self {
         Self {
             budget,
             client,
@@ -162,7 +155,7 @@ impl<'b> Account<'b> {
             let is_own = largest.0 == bytes && ledger.accounts.contains_key(&own);
             let key = if is_own { own } else { largest };
             if let Some(inbox) = ledger.remove(key) {
-                budget.drop_client(&inbox, key.0);
+                budget.drop_client(&*inbox, key.0);
             }
         }
     }

@@ -19,6 +19,16 @@ use super::throttle::Throttle;
 /// The error for a command of a single server whose keyspace has closed.
 pub(super) const CLOSED: &str = "TRYAGAIN the shard is moving, or the server is shutting down";
 
+/// However little memory the locks may take, a request may have this size.
+const LARGE_REQUEST: usize = 16 << 20;
+
+/// The size limit of a request.
+pub(super) fn max_request(config: &Config) -> usize {
+    max_batch(config.max_memory)
+        .max(LARGE_REQUEST)
+        .max(config.max_argument.saturating_mul(16))
+}
+
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) config: Config,
@@ -60,6 +70,11 @@ impl Census {
 
 impl Node {
     pub(super) fn new(config: Config, placement: Placement, shards: Arc<Shards>) -> Self {
+        // By default, the largest request fits with its copies on the way to a leader.
+        let client_memory = match config.client_memory {
+            0 => (config.max_memory / 4).max(max_request(&config).saturating_mul(3)),
+            limit => limit,
+        };
         let router = Router::new(placement, &config.token_suffix);
         // The scripts of a cluster's node delay the renewal of its term, and the other nodes would take over.
         let max_extension = if router.is_cluster() { 5 } else { 25 };
@@ -71,7 +86,7 @@ impl Node {
                 memory: config.script_memory,
                 cache: max_batch(config.max_memory).min(lua::Limits::default().cache),
             })),
-            budget: Arc::new(Budget::new(&config, Arc::clone(&shards.stats))),
+            budget: Arc::new(Budget::new(client_memory, Arc::clone(&shards.stats))),
             config,
             stats: Arc::clone(&shards.stats),
             shards,

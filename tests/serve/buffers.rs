@@ -256,7 +256,9 @@ fn subscribers_that_read_nothing_share_the_budget() {
 fn one_large_message_reaches_two_thousand_subscribers() {
     let capped = Capped::start(&[]);
     let mut subscribers = capped.crowd(2000, "SUBSCRIBE news\r\n");
-    subscribers.iter_mut().for_each(|it| drop(it.read()));
+    for subscriber in &mut subscribers {
+        subscriber.read();
+    }
     let publish = format!("PUBLISH news {}", value());
     assert_eq!(capped.server.client().ask(&publish), Number(2000));
     let message = Array(["message", "news", &value()].map(text).into());
@@ -265,14 +267,21 @@ fn one_large_message_reaches_two_thousand_subscribers() {
 
 #[test]
 fn one_script_can_not_fill_the_inboxes_of_all_subscribers() {
-    let capped = Capped::start(&["--script-time-limit", "60s"]);
-    capped.withstands(|| {
-        let mut subscribers = capped.crowd(600, "SUBSCRIBE news\r\n");
-        subscribers.iter_mut().for_each(|it| drop(it.read()));
-        let script = "for i = 1, 8500 do redis.call('publish', 'news', '') end return 1";
-        assert_eq!(capped.server.client().ask(&eval(script, "0")), Number(1));
-        subscribers
-    });
+    let capped = Capped::start(&["--script-time-limit", "300s"]);
+    let mut subscribers = capped.crowd(600, "SUBSCRIBE news\r\n");
+    for subscriber in &mut subscribers {
+        subscriber.read();
+    }
+    let script = "for i = 1, 8500 do redis.call('publish', 'news', '') end return 1";
+    let mut publisher = capped.server.client();
+    // A debug build takes long for five million deliveries.
+    let patience = Some(Duration::from_secs(300));
+    let stream = publisher.replies.get_ref();
+    stream.set_read_timeout(patience).expect("not zero");
+    assert_eq!(publisher.ask(&eval(script, "0")), Number(1));
+    capped.wait_for_a_drop();
+    drop(subscribers);
+    wait_until_free(&capped.metrics);
 }
 
 #[test]
@@ -316,6 +325,18 @@ fn clients_with_tls_share_the_budget() {
     capped.wait_for_a_drop();
     drop(offenders);
     wait_until_free(&capped.metrics);
+    // Three records of a `ClientHello` that needs a fourth.
+    let mut record = [&[22, 3, 1, 0x40, 0, 1, 0, 0xff, 0][..], &[0; 0x3ffc]].concat();
+    record = record.repeat(3);
+    let (drops, mut stalled) = (metric(&capped.metrics, DROPS), vec![]);
+    eventually(|| {
+        for _ in 0..1200 {
+            let mut stream = TcpStream::connect(capped.server.address).expect("it listens");
+            let _ = stream.write_all(&record);
+            stalled.push(stream);
+        }
+        (metric(&capped.metrics, DROPS) > drops).then_some(())
+    });
     holder.write_all(b"DEL large\r\n").expect("it is connected");
     holder.read_exact(&mut reply[..4]).expect("a reply");
     assert_eq!(&reply[..4], b":1\r\n");

@@ -159,9 +159,10 @@ fn a_node_starts_behind_a_standby_and_without_create_and_needs_three_connections
     eventually(|| (sql(&primary, connections).as_deref() == Some("3")).then_some(()));
 }
 
-/// A node with that many shards, when it serves them all.
+/// A node with that many shards, when all of them are served. Its term outlasts the pauses of a busy machine.
 fn serving(store: &str, shards: &str) -> (Launch, Server) {
-    let mut launch = flags(&["--cluster", "test", "--store", store, "--shards", shards]);
+    let mut launch = flags(&["--cluster", "test", "--store", store, "--shards", shards])
+        .flags(&["--term", "30"]);
     let server = launch.start();
     let mut client = server.client();
     eventually(|| (client.field("CLUSTER INFO", "cluster_state") == "ok").then_some(()));
@@ -182,9 +183,9 @@ fn many_shards_commit_at_once(store: &str, shards: &str) {
         }
     }
     assert!(!launch.log().contains("can't be"), "{}", launch.log());
+    let (_launch, next) = serving(store, shards);
     server.end();
-    let (_launch, server) = serving(store, shards);
-    let mut client = server.client();
+    let mut client = next.client();
     let again = (0..384 * 8).map(|it| lock(it / 8, it % 8));
     for (reply, again) in client.pipeline(again.clone()).into_iter().zip(again) {
         // Its shard may still be moving.

@@ -99,9 +99,7 @@ use self::pending::{Reply, channel};
 #[cfg(feature = "postgres")]
 pub use self::postgres::Postgres;
 #[cfg(any(feature = "etcd", feature = "postgres"))]
-pub use self::registry::Registry;
-#[cfg(feature = "cluster")]
-pub(crate) use self::registry::Swap;
+pub use self::registry::{Registry, Swap};
 use self::request::{Goal, Halves, Move, Request};
 pub use self::routes::{Member, Route, Routes};
 use self::shared::{Shared, State};

@@ -30,13 +30,17 @@ pub(super) const MOST_TIMEOUTS: u32 = 1 + (MOST_NAMES / NAMES_PER_TIMEOUT) as u3
 pub(super) type Values = BTreeMap<String, Vec<u8>>;
 pub(super) type Attempt<'a, T> = Pin<Box<dyn Future<Output = Result<T, Fault>> + Send + 'a>>;
 
-/// The arguments of [`Registry::swap`].
-#[derive(Clone, Copy)]
-pub(crate) struct Swap<'a> {
-    pub(crate) name: &'a str,
-    pub(crate) old: Option<&'a [u8]>,
-    pub(crate) new: &'a [u8],
-    pub(crate) other: Option<(&'a str, &'a [u8])>,
+/// The arguments of [`Registry::swap`], for [`Registry::swap_all`].
+#[derive(Clone, Copy, Debug)]
+pub struct Swap<'a> {
+    /// The name whose value is replaced.
+    pub name: &'a str,
+    /// The value that it has to have, or `None` if it must not exist.
+    pub old: Option<&'a [u8]>,
+    /// The value that it gets.
+    pub new: &'a [u8],
+    /// Another name, and the value that it gets with that.
+    pub other: Option<(&'a str, &'a [u8])>,
 }
 
 #[derive(Clone, Copy)]
@@ -168,12 +172,14 @@ impl Registry {
         Ok(!self.swap_all(&[swap]).await?.is_empty())
     }
 
-    /// Makes independent swaps in the time of one commit, and returns the names that were swapped. After an error, any of them
-    /// may take effect.
-    pub(crate) async fn swap_all(
-        &self,
-        swaps: &[Swap<'_>],
-    ) -> Result<BTreeSet<String>, StoreError> {
+    /// Makes independent swaps in the time of one commit, and returns the names that were swapped.
+    ///
+    /// etcd limits a transaction to 128 operations by default, and a swap takes up to two.
+    ///
+    /// # Errors
+    ///
+    /// As for [`swap`](Self::swap), also if two of them have a name in common. After an error, any of them may take effect.
+    pub async fn swap_all(&self, swaps: &[Swap<'_>]) -> Result<BTreeSet<String>, StoreError> {
         let mut names = BTreeSet::new();
         for swap in swaps {
             let mut own = swap.other.map(|it| it.0).into_iter().chain([swap.name]);

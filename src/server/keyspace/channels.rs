@@ -220,6 +220,16 @@ impl Inbox {
     }
 }
 
+impl budget::Closable for Inbox {
+    fn is_closed(&self) -> bool {
+        self.is_closed()
+    }
+
+    fn refuse(&self, limit: Limit, why: String) {
+        self.refuse(limit, why);
+    }
+}
+
 /// The subscribers of each name, by their client IDs.
 type Names = HashMap<Arc<[u8]>, BTreeMap<u64, Arc<Inbox>>>;
 

@@ -21,16 +21,28 @@ impl Watch {
 }
 
 #[derive(Debug, Default)]
-pub(super) struct Watches(HashMap<(Db, Vec<u8>), Watch>);
+pub(super) struct Watches {
+    names: HashMap<(Db, Vec<u8>), Watch>,
+    /// The bytes of names that may be added before the next sweep.
+    allowance: usize,
+}
+
+/// The memory of a watch beside its name, and the least that is worth a sweep.
+const OVERHEAD: usize = 80;
+const SLACK: usize = 64 << 10;
 
 impl Watches {
     pub(super) fn watch(&mut self, db: Db, name: &[u8]) -> Watch {
-        // Before the map grows, drop the watches that no client has any more. It grows anyway if that frees little.
-        if self.0.len() == self.0.capacity() {
-            self.0.retain(|_, watch| Arc::strong_count(&watch.0) > 1);
-            self.0.reserve(self.0.len());
+        // Drop the watches that no client has any more, before they take more than the others.
+        if self.allowance < name.len() + OVERHEAD {
+            self.names
+                .retain(|_, watch| Arc::strong_count(&watch.0) > 1);
+            self.names.shrink_to(2 * self.names.len());
+            let sizes = self.names.keys().map(|it| it.1.len() + OVERHEAD);
+            self.allowance = SLACK + sizes.sum::<usize>();
         }
-        let watch = self.0.entry((db, name.to_vec())).or_default();
+        self.allowance = self.allowance.saturating_sub(name.len() + OVERHEAD);
+        let watch = self.names.entry((db, name.to_vec())).or_default();
         if watch.has_changed() {
             *watch = Watch::default();
         }
@@ -38,15 +50,15 @@ impl Watches {
     }
 
     pub(super) fn get(&self, db: Db, name: &[u8]) -> Option<Watch> {
-        if self.0.is_empty() {
+        if self.names.is_empty() {
             return None;
         }
-        self.0.get(&(db, name.to_vec())).cloned()
+        self.names.get(&(db, name.to_vec())).cloned()
     }
 
     pub(super) fn touch(&mut self, db: Db, name: &[u8]) {
-        if !self.0.is_empty()
-            && let Some(watch) = self.0.remove(&(db, name.to_vec()))
+        if !self.names.is_empty()
+            && let Some(watch) = self.names.remove(&(db, name.to_vec()))
         {
             watch.set();
         }
@@ -57,7 +69,7 @@ impl Watches {
         is_changed: impl Fn(Db, &[u8]) -> bool,
     ) -> impl Iterator<Item = Watch> {
         let changed = self
-            .0
+            .names
             .iter()
             .filter(move |((db, name), _)| is_changed(*db, name));
         changed.map(|(_, watch)| watch.clone())
@@ -66,6 +78,6 @@ impl Watches {
 
 impl Drop for Watches {
     fn drop(&mut self) {
-        self.0.values().for_each(Watch::set);
+        self.names.values().for_each(Watch::set);
     }
 }

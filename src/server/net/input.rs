@@ -5,8 +5,8 @@
 use std::mem::take;
 use std::ops::Range;
 
-use crate::server::budget::{max_request, trim};
-use crate::server::node::Node;
+use crate::server::budget::trim;
+use crate::server::node::{Node, max_request};
 use crate::server::resp::{Limits, Parser};
 
 /// How far a connection reads ahead, unless the budget is tight.

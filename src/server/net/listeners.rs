@@ -13,6 +13,7 @@ use tokio::time::{sleep, timeout};
 use tokio_rustls::TlsAcceptor;
 
 use super::connection::{Shutdown, serve};
+use super::handshake::handshake;
 use super::tls;
 #[cfg(unix)]
 use super::unix::Socket;
@@ -276,7 +277,7 @@ async fn serve_tcp(
     };
     // In a box, so that a connection without TLS does not have room for it.
     Box::pin(async {
-        match timeout(HANDSHAKE_TIMEOUT, tls.accept(stream)).await {
+        match timeout(HANDSHAKE_TIMEOUT, handshake(&tls, stream, &node, peer)).await {
             Ok(Ok(stream)) => serve(stream, &node, shutdown, origin).await,
             Ok(Err(error)) => tracing::info!(from = %peer, %error, "TLS handshake failed"),
             Err(_) => {}

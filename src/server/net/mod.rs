@@ -1,6 +1,7 @@
 //! Listeners and connections.
 
 mod connection;
+mod handshake;
 mod input;
 mod listeners;
 mod metrics;

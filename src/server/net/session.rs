@@ -92,7 +92,7 @@ impl<'n> Session<'n> {
         let id = node.stats.connections.add(1) + 1;
         let inbox = Inbox::new(Arc::clone(&node.budget));
         let profile = Arc::new(Profile::new(id, origin, inbox));
-        let account = Account::new(&node.budget, id, Arc::clone(&profile.inbox));
+        let account = Account::new(&node.budget, id, Arc::<Inbox>::clone(&profile.inbox));
         if !is_peer {
             node.clients.add(&profile);
         }

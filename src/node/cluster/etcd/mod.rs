@@ -21,11 +21,11 @@ use crate::reservation::remote::etcd::{Connection, Servers};
 ///
 /// A member has two connections, one lease and one watch, however many shards there are. At rest it only reads and renews
 /// its lease, which makes no revision. The leases of moving shards, and later the calls of their guards, pass through etcd
-/// and stay in its history. So let etcd compact it: `--auto-compaction-retention=1h`.
+/// and stay in its history. So let etcd compact it: `--auto-compaction-retention=1m`.
 ///
 /// A journal takes a third connection. **Each record is a revision, and stays in the history after its removal.** So the
 /// database holds what the journals write in up to twice the retention time, and etcd takes no writes once it reaches its
-/// quota (2 GiB by default). With a journal, use `--auto-compaction-retention=1m`. The store never compacts by itself, since
+/// quota (2 GiB by default). The same holds for each swap of a registry. The store never compacts by itself, since
 /// that would cut the history of all other users of the etcd. Keep `--max-request-bytes` at 1.5 MiB, its default, or above.
 ///
 /// # Requirements
