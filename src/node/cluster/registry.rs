@@ -174,8 +174,6 @@ impl Registry {
 
     /// Makes independent swaps in the time of one commit, and returns the names that were swapped.
     ///
-    /// etcd limits a transaction to 128 operations by default, and a swap takes up to two.
-    ///
     /// # Errors
     ///
     /// As for [`swap`](Self::swap), also if two of them have a name in common. After an error, any of them may take effect.
