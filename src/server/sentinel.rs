@@ -46,7 +46,8 @@ impl Roles {
             if member.is_myself {
                 roles.myself = Some(member.address.clone());
             }
-            *roles.members.entry(member.address).or_default() |= !member.is_offline;
+            let is_online = !member.is_offline && (member.is_replica || group.reaches_leader());
+            *roles.members.entry(member.address).or_default() |= is_online;
         }
         roles
     }

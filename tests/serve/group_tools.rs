@@ -62,7 +62,7 @@ fn only_the_operator_flushes_or_changes_the_group_also_through_a_follower() {
         assert!(says(&client.ask(command), "no permissions"), "{command}");
     }
     assert!(matches!(transact(&mut client, &["FLUSHDB"]), Array(it) if is_error(&it[0], "NOPERM")));
-    assert!(says(&client.ask("NEXT 0 1"), "unknown command"));
+    assert!(says(&client.ask("NEXT 0 1 0"), "unknown command"));
     assert_eq!(client.ask("DBSIZE"), Number(1));
 
     assert_eq!(client.ask("AUTH operator secret"), text("OK"));
@@ -80,6 +80,17 @@ fn only_the_operator_flushes_or_changes_the_group_also_through_a_follower() {
     );
     client.ask("RESET");
     assert!(is_error(&client.ask("FLUSHDB"), "NOPERM"));
+}
+
+#[test]
+fn a_follower_with_the_operators_password_protects_a_leader_without_it() {
+    let mut group = Group::founded();
+    let [_, follower, _] = group.roles();
+    group.take(follower).end();
+    group.start(follower, &["--operator-password", "secret"]);
+    for command in ["FLUSHALL", &eval("redis.call('flushall')", "0")] {
+        assert!(says(&group.ask(follower, command), "no permissions"));
+    }
 }
 
 #[test]

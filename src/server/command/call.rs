@@ -238,7 +238,7 @@ impl<'a> Call<'a> {
 
     /// Fails for an application, if the server has an operator's password.
     pub(super) fn check_operator(&self) -> CommandResult {
-        if self.client.is_operator || self.node.config.credentials.operator.is_none() {
+        if self.client.is_operator || !self.client.needs_operator {
             return Ok(());
         }
         let (command, client) = (self.command.name.to_lowercase(), self.client.profile.id);
@@ -311,6 +311,7 @@ impl<'a> Call<'a> {
 
 /// The state of a connection.
 #[derive(Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(crate) struct Client {
     pub(crate) profile: Arc<Profile>,
     pub(crate) subscriptions: Subscriptions,
@@ -318,6 +319,8 @@ pub(crate) struct Client {
     pub(crate) authenticated: bool,
     /// It has sent the operator's password, here or to the node that forwards its commands.
     pub(crate) is_operator: bool,
+    /// This node has an operator's password, or the one that forwards its commands has.
+    pub(crate) needs_operator: bool,
     /// Another node has commands of this client that are not answered yet. No command may run here before they are.
     pub(crate) is_forwarding: bool,
     pub(super) last_command: Option<&'static Command>,
@@ -332,6 +335,7 @@ impl Client {
             db: 0,
             authenticated: !node.config.credentials.are_required(),
             is_operator: false,
+            needs_operator: node.config.credentials.operator.is_some(),
             is_forwarding: false,
             last_command: None,
             transaction: Transaction::default(),

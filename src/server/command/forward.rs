@@ -23,6 +23,7 @@ fn request(
         is_resp3,
         watching,
         is_operator: client.is_operator,
+        needs_operator: client.needs_operator,
         waits_since: None,
         has_receipt: true,
         is_in_doubt: false,

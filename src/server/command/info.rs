@@ -37,7 +37,7 @@ impl Replication {
             return Self::Master(vec![]);
         };
         if !roles.is_leader() {
-            return Self::Replica(roles.leader);
+            return Self::Replica(roles.leader.filter(|it| roles.members[it]));
         }
         // While a group of one grows, `WAIT` replies 0. Redisson would fail each lock if it saw a replica then.
         let online = roles.replicas().filter(|it| it.1 && roles.quorum > 1);

@@ -4,8 +4,10 @@ use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::doubt::LogEnd;
 use super::pipes::Pipes;
@@ -33,6 +35,7 @@ pub(super) struct Contact {
     pub(super) version: Option<String>,
     pub(super) pipes: Option<Arc<Pipes>>,
     pub(super) report: Option<Report>,
+    pub(super) answered: Option<Instant>,
     /// The last ones. Their median leaves out a pause of either node.
     round_trips: Vec<Duration>,
 }
@@ -48,9 +51,13 @@ impl Contact {
     }
 }
 
-/// Its receivers are told when a node comes or goes.
 #[derive(Debug, Default)]
-pub(super) struct Contacts(watch::Sender<HashMap<u64, Contact>>);
+pub(super) struct Contacts {
+    /// Its receivers are told when a node comes or goes.
+    online: watch::Sender<HashMap<u64, Contact>>,
+    /// When each of the others was last online, or was first asked about.
+    lost: Mutex<HashMap<u64, Instant>>,
+}
 
 impl Contacts {
     pub(super) fn add(&self, node: u64, version: Option<String>, pipes: Option<Arc<Pipes>>) {
@@ -59,17 +66,29 @@ impl Contacts {
             pipes,
             ..Contact::default()
         };
-        self.0.send_modify(|it| _ = it.insert(node, contact));
+        self.online.send_modify(|it| _ = it.insert(node, contact));
     }
 
     pub(super) fn remove(&self, node: u64) {
-        self.0.send_modify(|it| _ = it.remove(&node));
+        self.lost.lock().insert(node, Instant::now());
+        self.online.send_modify(|it| _ = it.remove(&node));
+    }
+
+    pub(super) fn offline_for(&self, node: u64) -> Duration {
+        if self.is_online(node) {
+            return Duration::ZERO;
+        }
+        self.lost
+            .lock()
+            .entry(node)
+            .or_insert_with(Instant::now)
+            .elapsed()
     }
 
     pub(super) fn note_answer(&self, node: u64, round_trip: Duration, report: Option<Report>) {
-        self.0.send_if_modified(|contacts| {
+        self.online.send_if_modified(|contacts| {
             if let Some(contact) = contacts.get_mut(&node) {
-                contact.report = report;
+                (contact.report, contact.answered) = (report, Some(Instant::now()));
                 contact.round_trips.insert(0, round_trip);
                 contact.round_trips.truncate(5);
             }
@@ -78,16 +97,16 @@ impl Contacts {
     }
 
     pub(super) fn get(&self, node: u64) -> Option<Contact> {
-        self.0.borrow().get(&node).cloned()
+        self.online.borrow().get(&node).cloned()
     }
 
     pub(super) fn is_online(&self, node: u64) -> bool {
-        self.0.borrow().contains_key(&node)
+        self.online.borrow().contains_key(&node)
     }
 
     pub(super) async fn wait_until(&self, node: u64, is_online: bool) {
         let _ = self
-            .0
+            .online
             .subscribe()
             .wait_for(|it| it.contains_key(&node) == is_online)
             .await;
@@ -95,7 +114,7 @@ impl Contacts {
 
     /// The longest of the nodes that are online, if any has answered.
     pub(super) fn delays(&self) -> Option<Delays> {
-        let contacts = self.0.borrow();
+        let contacts = self.online.borrow();
         let delays = contacts.values().filter_map(Contact::delays);
         delays.reduce(|one, other| Delays {
             round_trip: one.round_trip.max(other.round_trip),
@@ -105,7 +124,7 @@ impl Contacts {
 
     /// The latest entry that has removed this node, by the word of the others.
     pub(super) fn removal(&self) -> Option<LogEnd> {
-        let contacts = self.0.borrow();
+        let contacts = self.online.borrow();
         let reports = contacts.values().filter_map(|it| it.report.as_ref());
         reports.filter_map(|it| it.removal).max()
     }

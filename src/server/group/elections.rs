@@ -61,6 +61,8 @@ pub(super) async fn stand_when_due(group: Arc<Group>) {
             .runtime_config()
             .elect(may_stand && is_leader && is_stuck);
         timer.observe(&group, is_leader);
+        let is_in_the_way = is_leader && timer.holds_a_minority(timing, &metrics);
+        group.raft.runtime_config().heartbeat(!is_in_the_way);
         let rest = timer
             .due(&group, &metrics)
             .saturating_duration_since(Instant::now());
@@ -119,6 +121,22 @@ impl Timer {
         if let Some(heard) = heard.filter(|it| *it > self.heard) {
             (self.heard, self.elections, self.supported) = (heard, 0, None);
         }
+    }
+
+    /// Whether only a minority follows this leader. One of them may reach a majority, so the leader keeps silent for a while.
+    fn holds_a_minority(&self, timing: &Timing, metrics: &RaftMetrics<Types>) -> bool {
+        let acked = metrics.last_quorum_acked.map(|it| it.elapsed());
+        let silence = acked.or(self.voted.map(|it| it.elapsed()));
+        let is_voter = |node: &u64| {
+            *node != metrics.id && metrics.membership_config.voter_ids().any(|it| it == *node)
+        };
+        let mut followers = metrics
+            .heartbeat
+            .iter()
+            .flatten()
+            .filter(|it| is_voter(it.0));
+        silence.is_some_and(|it| it > timing.contact() + timing.of(0, 3))
+            && followers.any(|(_, heard)| heard.is_some_and(|it| it.elapsed() < timing.contact()))
     }
 
     fn due(&self, group: &Group, metrics: &RaftMetrics<Types>) -> Instant {

@@ -218,8 +218,12 @@ impl Relay {
         loop {
             let leader = self.leader.borrow_and_update().clone();
             if let Some(leader) = leader.filter(|it| it.term >= *group.outcomes.term.borrow()) {
+                let open = async {
+                    let _ = timeout(RETRY_INTERVAL, group.wait_for_pipes(&leader)).await;
+                    open(&group, leader, &self.client).await
+                };
                 tokio::select! {
-                    route = open(&group, leader, &self.client) => match route {
+                    route = open => match route {
                         Ok(route) => return route,
                         Err(error) => self.attempts.cause = Some(error),
                     },
@@ -295,6 +299,8 @@ impl Relay {
                 let settled = Box::pin(settle(&group, leader, session));
                 let settled = within(Instant::now(), || 2 * group.timing.failover(), settled).await;
                 settled.ok_or_else(|| unknown(&NO_LEADER))?;
+                // A leader has just committed, so the wait for one begins anew.
+                self.attempts.failed = None;
             }
             (Some(error), _) => return Err(unknown(&error)),
         }
@@ -372,10 +378,11 @@ async fn settle(group: &Group, leader: &Leader, session: &Session) {
     let opening = encode(&Opening { term, task });
     let ask = async {
         loop {
+            group.wait_for_pipes(leader).await;
             if let Ok(Some(pipes)) = group.pipes_to(leader) {
                 // The leader closes it when it has done the work, or can't.
                 let _ = pipes.open(group.outcomes.draw(), &opening).read_u8().await;
-                sleep(group.timing.heartbeat() + group.timing.of(2, 2)).await;
+                sleep(group.timing.of(2, 2)).await;
             }
             sleep(RETRY_INTERVAL).await;
         }

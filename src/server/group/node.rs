@@ -127,6 +127,12 @@ impl Group {
         members.get_node(&self.node).is_some() && self.contacts.removal().is_some_and(|it| it > own)
     }
 
+    pub(super) async fn wait_for_pipes(&self, leader: &Leader) {
+        if leader.node != self.node {
+            self.contacts.wait_until(leader.node, true).await;
+        }
+    }
+
     /// `None` for a leader without pipes.
     pub(super) fn pipes_to(&self, leader: &Leader) -> io::Result<Option<Arc<Pipes>>> {
         if leader.node == self.node {
@@ -248,7 +254,7 @@ impl Group {
 
     /// Whether this node is the leader, and a command would succeed.
     pub(super) fn is_ready_leader(&self) -> bool {
-        let limit = self.timing.contact() + self.timing.of(0, 3);
+        let limit = self.timing.ready();
         self.serving.borrow().is_some()
             && !self.is_refusing.load(Ordering::Relaxed)
             && self.committing.lock().is_none_or(|it| it.elapsed() < limit)
@@ -259,9 +265,12 @@ impl Group {
         let leader = self.leader.borrow().as_ref().map(|it| it.node);
         let is_ready = leader.is_some_and(|node| match self.contacts.get(node) {
             _ if node == self.node => self.is_ready_leader(),
-            Some(contact) => contact
-                .report
-                .map_or(contact.pipes.is_none(), |it| it.is_ready),
+            Some(contact) => {
+                contact
+                    .answered
+                    .is_some_and(|it| it.elapsed() < self.timing.ready())
+                    && contact.report.is_none_or(|it| it.is_ready)
+            }
             None => false,
         });
         if !is_ready || self.is_removed() || *self.is_leaving.borrow() {
@@ -270,6 +279,12 @@ impl Group {
         let is_behind = leader != Some(self.node) && !self.is_up_to_date.load(Ordering::Relaxed)
             || self.memory.obstacle().is_some();
         is_behind.then(|| "LOADING this node is catching up".to_owned())
+    }
+
+    /// Whether this node is the leader, or can forward to it.
+    pub(crate) fn reaches_leader(&self) -> bool {
+        let leader = self.leader.borrow().as_ref().map(|it| it.node);
+        leader.is_some_and(|it| it == self.node || self.contacts.is_online(it))
     }
 
     /// The error for a new subscriber, if this node gets no messages.

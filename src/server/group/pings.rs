@@ -12,7 +12,7 @@ use openraft::async_runtime::WatchReceiver;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncRead, AsyncWrite, duplex};
 use tokio::task::{AbortHandle, JoinSet};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::call::Call;
 use super::contacts::Report;
@@ -62,7 +62,7 @@ pub(super) async fn keep_in_touch(group: Arc<Group>) {
         }
         while tasks.try_join_next().is_some() {}
         // The metrics of Raft's role may come before the others.
-        let _ = timeout(group.timing.heartbeat(), changes.changed()).await;
+        let _ = timeout(group.timing.ping() / 2, changes.changed()).await;
     }
 }
 
@@ -89,10 +89,11 @@ async fn keep_connected(group: Arc<Group>, node: u64) {
         }
         let error = match group.dialer.connect_pipes(&address, node).await {
             Ok((stream, version)) => {
+                let earliest = Instant::now() + RETRY_INTERVAL;
                 let error = stay_connected(&group, node, stream, version).await;
                 let cause = format!("the connection to {address} has ended: {error}");
                 group.shards.stats.fail(Task::Peer, cause);
-                sleep(RETRY_INTERVAL).await;
+                sleep_until(earliest).await;
                 continue;
             }
             Err(error) => error,
@@ -152,7 +153,7 @@ pub(super) async fn carry(
         loop {
             tell(Note::Ping(start.elapsed()));
             // The other side only shows that it is there, while pings wait behind large requests.
-            sleep(group.timing.heartbeat() * if has_dialed { 2 } else { 5 }).await;
+            sleep(group.timing.ping() * if has_dialed { 1 } else { 3 }).await;
         }
     };
     tokio::select! {
@@ -175,7 +176,7 @@ async fn ping_by_calls(group: &Group, node: u64, mut stream: Stream) -> io::Erro
             Ok(Err(error)) => return error,
             Err(elapsed) => return elapsed.into(),
         }
-        sleep(2 * group.timing.heartbeat()).await;
+        sleep(group.timing.ping()).await;
     }
 }
 

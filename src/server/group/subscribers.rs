@@ -31,12 +31,20 @@ pub(crate) async fn subscribers(group: &Group, query: Query) -> Vec<(Vec<u8>, us
     let nodes = members.nodes().map(|(node, _)| *node);
     let others = nodes.filter(|it| *it != group.node && !(may_skip && is_silent(it)));
     let answers = others.map(async |node| {
-        let answer = timeout(
-            group.timing.contact(),
-            group.links.call(node, Call::Subscribers(query.clone())),
-        )
-        .await;
-        let counts = answer.ok().and_then(|it| decode::<Counts>(&it.ok()?).ok());
+        let ask = async {
+            loop {
+                let answer = group
+                    .links
+                    .call(node, Call::Subscribers(query.clone()))
+                    .await;
+                // A lock may rest on the count, so a connection that was only reset must not hide a subscriber.
+                let is_away = group.contacts.offline_for(node) > group.timing.contact();
+                if answer.is_ok() || may_skip || is_away {
+                    return answer.ok().and_then(|it| decode::<Counts>(&it).ok());
+                }
+            }
+        };
+        let counts = timeout(group.timing.contact(), ask).await.ok().flatten();
         if counts.is_none() {
             group.links.silent.lock().insert(node, Instant::now());
         }

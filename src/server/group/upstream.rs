@@ -13,7 +13,8 @@ use crate::server::frames::{Frame, frame_size};
 
 /// A line with this word and a number of milliseconds has no reply. The next command has waited so long already.
 pub(crate) const WAITED: &str = "WAITED";
-/// In a pipe, such a line comes before each request. It has the number of frames that have arrived, and 1 for an operator.
+/// In a pipe, such a line comes before each request. It has the number of frames that have arrived, and then 1 or 0 for
+/// `is_operator` and `needs_operator`.
 pub(crate) const NEXT: &str = "NEXT";
 
 pub(super) trait Duplex: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -39,6 +40,7 @@ pub(crate) struct Request {
     pub(crate) db: u32,
     pub(crate) is_resp3: bool,
     pub(crate) is_operator: bool,
+    pub(crate) needs_operator: bool,
     pub(crate) watching: Watching,
     /// For a command that may wait for another client: since when it does.
     pub(crate) waits_since: Option<Instant>,
@@ -98,9 +100,10 @@ impl<'s> Upstream<'s> {
             }
             let _ = write!(
                 output,
-                "{NEXT} {} {}\r\n",
+                "{NEXT} {} {} {}\r\n",
                 self.received,
-                u8::from(request.is_operator)
+                u8::from(request.is_operator),
+                u8::from(request.needs_operator)
             );
         }
         if std::mem::replace(&mut self.db, request.db) != request.db {

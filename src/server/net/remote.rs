@@ -38,9 +38,12 @@ impl Remote {
             ([word, millis], _) if *word == WAITED.as_bytes() => {
                 self.waited = Duration::from_millis(number(millis));
             }
-            ([word, received, is_operator], Some(receipts)) if *word == NEXT.as_bytes() => {
+            ([word, received, is_operator, needs_operator], Some(receipts))
+                if *word == NEXT.as_bytes() =>
+            {
                 receipts.forget_before(number(received));
                 client.is_operator = *is_operator == b"1";
+                client.needs_operator |= *needs_operator == b"1";
             }
             _ => return false,
         }

@@ -32,6 +32,18 @@ func partitionPartially(r *run) {
 	r.heal()
 }
 
+// partitionAllButOne cuts all links but those of one follower. That alone reaches a majority, and still hears the leader.
+func partitionAllButOne(r *run) {
+	hub := r.Follower()
+	others := r.Except(hub)
+	for i := range others {
+		lab.Partition(others[i:i+1], others[i+1:])
+	}
+	r.Await("the hub's election", func() bool { return hub.Role() == "leader" })
+	r.serve(r.failover())
+	r.heal()
+}
+
 // partitionClients loses a node's replies, and then its requests. TCP delivers some of them late.
 func partitionClients(r *run) {
 	leader := r.Leader()

@@ -31,6 +31,7 @@ var faults = []fault{
 	{"partition", partitionLeader, "group group5 cluster postgres"},
 	{"partition-follower", partitionFollower, "group"},
 	{"partition-partial", partitionPartially, "group"},
+	{"partition-all-but-one", partitionAllButOne, "group5"},
 	{"partition-clients", partitionClients, "server group cluster"},
 	{"partition-kill", partitionAndKill, "group cluster"},
 	{"one-way", oneWay, "group cluster"},
