@@ -36,7 +36,7 @@ func partitionPartially(r *run) {
 func partitionAllButOne(r *run) {
 	hub := r.Follower()
 	others := r.Except(hub)
-	for i := range others {
+	for i := range len(others) - 1 {
 		lab.Partition(others[i:i+1], others[i+1:])
 	}
 	r.Await("the hub's election", func() bool { return hub.Role() == "leader" })
