@@ -63,6 +63,8 @@ pub(crate) struct Group {
     pub(super) node: u64,
     pub(super) peers: Vec<String>,
     pub(super) raft: Raft<Types, Machine>,
+    /// That of the clients.
+    pub(super) runtime: Handle,
     /// That of [Raft's thread](super::thread).
     pub(super) raft_runtime: Handle,
     pub(super) machine: Machine,

@@ -71,8 +71,8 @@ async fn loop_back(group: Arc<Group>) {
     let ((near, far), accepted) = (duplex(WINDOW), Arc::default());
     let never = || Duration::from_secs(u32::MAX.into());
     tokio::join!(
-        group.loopback.run(near, never, drop),
-        Pipes::run(&accepted, far, never, |event| {
+        group.loopback.run(near, &group.runtime, never, drop),
+        Pipes::run(&accepted, far, &group.runtime, never, |event| {
             if let Event::Opened(pipe, purpose) = event {
                 let _ = group.opened.send((pipe, purpose));
             }
@@ -129,7 +129,7 @@ pub(super) async fn carry(
     group: &Group,
     node: u64,
     pipes: &Arc<Pipes>,
-    stream: impl AsyncRead + AsyncWrite,
+    stream: impl AsyncRead + AsyncWrite + Send + 'static,
     has_dialed: bool,
 ) -> io::Error {
     let (start, tell) = (Instant::now(), |note| pipes.note(&encode(&note)));
@@ -157,7 +157,7 @@ pub(super) async fn carry(
         }
     };
     tokio::select! {
-        error = pipes.run(stream, || group.timing.contact(), on_event) => error,
+        error = pipes.run(stream, &group.runtime, || group.timing.contact(), on_event) => error,
         never = ping => never,
     }
 }

@@ -3,6 +3,9 @@
 //! A packet is its kind (1 byte), a pipe's number (8), a length (4), and that many bytes. A side may send a [`WINDOW`] of bytes
 //! that the other has not read yet. So a slow reader holds up its own pipe only, and takes bounded memory.
 //!
+//! The connection is read on Raft's thread, which also writes the notes: a script must not silence it. The bytes of pipes are
+//! written by a task beside their clients, after those have had their turns. So many of them share a system call.
+//!
 //! One mutex guards all state, and wakers are woken after it. A pipe is *open* until either side closes it or the connection
 //! ends. Then its reader gets what has arrived, and the end. `is_open` is cleared before the other side can learn of that.
 
@@ -18,7 +21,9 @@ use std::time::Duration;
 use bytes::{Buf, BytesMut};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::runtime::Handle;
 use tokio::sync::Notify;
+use tokio::task::{JoinSet, yield_now};
 use tokio::time::{Instant, sleep};
 
 pub(crate) const WINDOW: usize = 128 << 10;
@@ -45,7 +50,9 @@ pub(super) enum Event {
 #[derive(Debug, Default)]
 pub(super) struct Pipes {
     state: Mutex<State>,
-    has_output: Notify,
+    /// For the two tasks that write.
+    has_note: Notify,
+    has_data: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -55,6 +62,8 @@ struct State {
     /// The pipes that wait for room in `output`.
     blocked: Vec<u64>,
     is_closed: bool,
+    /// `has_data` was notified since `output` was last taken.
+    is_data_due: bool,
 }
 
 /// This side of a pipe.
@@ -95,8 +104,10 @@ impl Pipes {
     fn send(&self, state: &mut State, kind: u8, pipe: u64, body: &[u8]) {
         if state.is_closed {
             return;
-        } else if state.output.is_empty() {
-            self.has_output.notify_one();
+        } else if kind == NOTE {
+            self.has_note.notify_one();
+        } else if !std::mem::replace(&mut state.is_data_due, true) {
+            self.has_data.notify_one();
         }
         state.output.push(kind);
         state.output.extend(pipe.to_le_bytes());
@@ -148,19 +159,27 @@ impl Pipes {
         let wakers: Vec<_> = wakers.collect();
         drop(state);
         wakers.into_iter().for_each(Waker::wake);
-        self.has_output.notify_one();
+        self.has_note.notify_one();
     }
 
     /// Carries the pipes until the connection ends, or the other side is silent for that long. Then it closes them, also if
-    /// it is cancelled.
+    /// it is cancelled. `clients` is the runtime of the pipes' users.
     pub(super) async fn run(
         self: &Arc<Self>,
-        stream: impl AsyncRead + AsyncWrite,
+        stream: impl AsyncRead + AsyncWrite + Send + 'static,
+        clients: &Handle,
         silence: impl Fn() -> Duration,
         mut on_event: impl FnMut(Event),
     ) -> io::Error {
         scopeguard::defer!(self.close());
         let ((mut reader, writer), heard) = (tokio::io::split(stream), Mutex::new(Instant::now()));
+        let (writer, mut task) = (Arc::new(tokio::sync::Mutex::new(writer)), JoinSet::new());
+        let (pipes, shared) = (Arc::clone(self), Arc::clone(&writer));
+        let write_data = async move {
+            let _ = pipes.write(&pipes.has_data, &shared).await;
+            pipes.close();
+        };
+        task.spawn_on(write_data, clients);
         let read = async {
             let mut input = BytesMut::new();
             loop {
@@ -181,18 +200,27 @@ impl Pipes {
             }
             Err(io::ErrorKind::TimedOut.into())
         };
-        let ended: io::Result<((), (), ())> = tokio::try_join!(read, self.write(writer), watch);
+        let ended: io::Result<((), (), ())> =
+            tokio::try_join!(read, self.write(&self.has_note, &writer), watch);
         ended.expect_err("each part only ends with an error")
     }
 
-    async fn write(&self, mut writer: impl AsyncWrite + Unpin) -> io::Result<()> {
+    /// The output is taken under the mutex of the writer, and so keeps its order.
+    async fn write(
+        &self,
+        signal: &Notify,
+        writer: &tokio::sync::Mutex<impl AsyncWrite + Unpin>,
+    ) -> io::Result<()> {
         loop {
-            self.has_output.notified().await;
+            signal.notified().await;
+            yield_now().await;
+            let mut writer = writer.lock().await;
             let (output, wakers) = {
                 let state = &mut *self.state.lock();
                 if state.is_closed {
                     return Err(io::ErrorKind::ConnectionAborted.into());
                 }
+                state.is_data_due = false;
                 let wakers = take(&mut state.blocked).into_iter().filter_map(|number| {
                     let end = state.ends.get_mut(&number)?;
                     end.is_blocked = false;

@@ -144,6 +144,7 @@ pub(crate) async fn open(
         node,
         peers: options.peers,
         raft: raft.map_err(ServerError::task)?.map_err(io::Error::other)?,
+        runtime: tokio::runtime::Handle::current(),
         raft_runtime: thread.runtime.clone(),
         outcomes: Arc::clone(&machine.outcomes),
         machine,

@@ -3,6 +3,7 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, duplex};
+use tokio::runtime::Handle;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -21,7 +22,12 @@ fn connect(tasks: &mut JoinSet<()>) -> (Arc<Pipes>, mpsc::UnboundedReceiver<Pipe
                 }
             };
             pipes
-                .run(stream, || Duration::from_secs(60), on_event)
+                .run(
+                    stream,
+                    &Handle::current(),
+                    || Duration::from_secs(60),
+                    on_event,
+                )
                 .await;
         });
     }
