@@ -35,6 +35,8 @@ pub(super) struct Contact {
     pub(super) version: Option<String>,
     pub(super) pipes: Option<Arc<Pipes>>,
     pub(super) report: Option<Report>,
+    /// When the connection was opened, and when the node has last answered a ping on it.
+    pub(super) opened: Option<Instant>,
     pub(super) answered: Option<Instant>,
     /// The last ones. Their median leaves out a pause of either node.
     round_trips: Vec<Duration>,
@@ -64,6 +66,7 @@ impl Contacts {
         let contact = Contact {
             version,
             pipes,
+            opened: Some(Instant::now()),
             ..Contact::default()
         };
         self.online.send_modify(|it| _ = it.insert(node, contact));

@@ -299,11 +299,17 @@ impl Link {
             Call::Transfer(_) => timing.hand_over(),
             Call::Vote(_) | Call::Snapshot(..) | Call::Subscribers(_) => timing.commit(0),
             Call::Append(request) => {
-                if self.shared.contacts.is_online(self.node) {
+                let contact = self.shared.contacts.get(self.node);
+                if contact.is_some() {
                     online_for = start.elapsed();
                 }
                 let (least, size) = (timing.commit(0), request.entries.iter().map(size).sum());
-                least + online_for.min(PATIENCE * timing.commit(size).saturating_sub(least))
+                let transfer = PATIENCE * timing.commit(size).saturating_sub(least);
+                // The node's other connection was lost meanwhile. So may this one be, and TCP does not tell while it is idle.
+                if contact.is_some_and(|it| it.opened > Some(start)) {
+                    return timing.of(2, 2) + transfer;
+                }
+                least + online_for.min(transfer)
             }
         }
     }
