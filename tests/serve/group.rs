@@ -357,10 +357,13 @@ fn a_group_grows_to_five_and_loses_its_founders() {
         group.start(node, &[]);
         assert_eq!(change(&group, 0, "ADD", node), text("OK"));
     }
-    let Array(slots) = group.ask(4, "CLUSTER SLOTS") else {
-        panic!("no array")
-    };
-    assert!(matches!(&slots[..], [Array(range)] if range.len() == 2 + 5));
+    // The new node lists the others once it has connected to them.
+    eventually(|| {
+        let Array(slots) = group.ask(4, "CLUSTER SLOTS") else {
+            panic!("no array")
+        };
+        matches!(&slots[..], [Array(range)] if range.len() == 2 + 5).then_some(())
+    });
     let replace = format!("REPLACE {}", group.addresses[0]);
     assert!(
         matches!(change(&group, 0, &replace, 4), Error(why) if why.contains("a member already"))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::Instant as _;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::members::catch_up;
 use super::node::Group;
@@ -135,9 +135,15 @@ pub(crate) async fn transfer(group: Arc<Group>, to: Option<String>) -> Result<()
             })?
         }
     };
+    // The reports of a node that has just started are a ping behind.
+    let linked = async {
+        while !is_linked_to_majority(&group, node) {
+            sleep(group.timing.ping() / 4).await;
+        }
+    };
     if node == group.node {
         return Ok(());
-    } else if !is_linked_to_majority(&group, node) {
+    } else if timeout(group.timing.answer(), linked).await.is_err() {
         return Err(
             "that node is not connected to a majority: TENURE.GROUP STATUS shows which are online"
                 .to_owned(),
