@@ -19,8 +19,9 @@ use std::time::Duration;
 use super::JournalHandler;
 use super::cut::Round;
 use super::delta::{Base, Delta, Section, Start, Version};
-use super::image::Image;
+use super::image::{Image, range_within};
 use super::notes::Inbox;
+use super::row::Row;
 use super::sequence::{Edges, Sequence};
 use super::spans::SpanMap;
 use crate::routing::{NotServed, Record, Router, ShardError, Span};
@@ -460,16 +461,26 @@ impl<L: Layout> JournalHandler<'_, L> {
 
     /// Checks a section that was read from bytes, before it is applied or installed.
     pub(crate) fn check(self, section: &Section) -> Result<(), ShardError> {
-        let routing = self.node.routes.routing;
-        routing
-            .check(&section.span)
-            .map_err(ShardError::malformed)?;
+        let (routes, span) = (self.node.routes, &section.span);
+        routes.routing.check(span).map_err(ShardError::malformed)?;
+        let is_inside = |(key, row): &(Key, Row)| {
+            // Without a name, the key would be placed by what this replica happens to know.
+            let is_named = row.name().is_some() || !routes.needs_name(*key);
+            row.is_free()
+                || is_named && routes.at(*key, row.name(), |at| span.has(at)) == Some(true)
+        };
+        let mut ranges = section.ranges.iter().filter_map(|it| it.1.as_ref());
+        if !section.rows.iter().all(is_inside)
+            || !ranges.all(|range| range_within(range, span, routes).is_some())
+        {
+            return Err(ShardError::malformed("a lock is outside of its shard"));
+        }
         let Start::Bases(bases) = &section.start else {
             return Ok(());
         };
         let are_apart =
             bases.is_sorted_by(|one, next| one.span < next.span && !one.span.overlaps(&next.span));
-        (are_apart && bases.iter().all(|base| section.span.contains(&base.span)))
+        (are_apart && bases.iter().all(|base| span.contains(&base.span)))
             .then_some(())
             .ok_or_else(|| ShardError::malformed("it continues shards that are not its parts"))
     }

@@ -1,5 +1,7 @@
 //! Deltas that are repeated, missing, damaged, late, or very many.
 
+use siphasher::sip::SipHasher24;
+
 use super::*;
 
 #[test]
@@ -232,6 +234,37 @@ fn a_leader_that_has_missed_a_delta_closes_all_its_shards() {
     group.journals[1].lead(0, 2).unwrap();
     assert!(group.journals[1].apply(&next).is_err());
     assert_eq!(group[1].shards(), []);
+}
+
+/// A takeover would drop such a lock or fail, depending on how its span is cut.
+#[test]
+fn a_delta_with_a_lock_outside_of_its_shard_is_refused() {
+    const NAME: &[u8] = b"a name that is too long for a key";
+    for of_space in [false, true] {
+        let group = Group::new(Routing::Ranges, Span::keys("", "m"));
+        let part = group[0].transaction_by_id(HolderId::new(1, 1), TTL);
+        let locked = if of_space {
+            let range =
+                part.try_lock_byte_range(&group[0].space("index"), NAME..=NAME, Mode::Shared);
+            range.map(drop)
+        } else {
+            part.try_lock(NAME, Mode::Shared).map(drop)
+        };
+        locked.unwrap();
+        let delta = group.journals[0].cut().unwrap();
+        let mut moved = delta[..delta.len() - 8].to_vec();
+        while let Some(at) = moved.windows(NAME.len()).position(|it| it == NAME) {
+            moved[at] = b'z';
+        }
+        moved.extend(SipHasher24::new().hash(&moved).to_le_bytes());
+
+        let follower = &group.journals[1];
+        let error = follower.apply(&moved).unwrap_err();
+        assert!(matches!(error, ShardError::Malformed { .. }), "{error}");
+        assert_eq!(follower.lead(&group.span, 2), Err(error));
+        follower.apply(&delta).unwrap();
+        assert_eq!(group.counts(), [0, 1, 0]);
+    }
 }
 
 #[test]
