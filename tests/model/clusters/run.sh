@@ -69,6 +69,9 @@ check holds forwarding
 check fails M_forwarded_write_without_a_receipt -DNO_RECEIPT
 check fails M_receipt_without_the_read_before -DNO_READS
 check fails M_session_runs_in_a_later_term -DANY_TERM
+check fails M_session_runs_in_a_later_keyspace -DANY_KEYSPACE
+check fails M_waiter_of_a_closed_pipe_is_served -DWAITER_STAYS
+check fails M_snapshot_skips_a_receipt -DNO_GAP
 check fails M_old_pipes_stay_open -DSTAYS_OPEN
 check fails M_sent_again_before_the_log_tells -DNO_WAIT
 
