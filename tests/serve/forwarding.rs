@@ -167,3 +167,23 @@ fn a_node_without_a_leader_is_not_ready_and_keeps_no_subscribers() {
         Array(_)
     ));
 }
+
+/// No election comes within the test's patience.
+#[test]
+fn a_follower_tells_of_a_lost_leader_long_before_it_stands_for_election() {
+    let mut group = Group::new();
+    for node in 0..3 {
+        group.start(node, &["--election-timeout", "60s"]);
+    }
+    let [leader, follower, _] = group.roles();
+    group.wait_until_ready(follower);
+    let mut client = group.client(follower);
+    let mut link = || client.field("INFO replication", "master_link_status");
+    assert_eq!(link(), "up");
+    let lost = group.take(leader);
+    lost.signal(Signal::STOP);
+    eventually(|| (http_get(&group.metrics[follower], "/readyz").contains("503")).then_some(()));
+    lost.kill();
+    eventually(|| (link() == "down").then_some(()));
+    assert_eq!(group.status(follower, "leader"), group.addresses[leader]);
+}

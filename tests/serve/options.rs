@@ -60,7 +60,7 @@ impl Launch {
             .flags(&["--config", "tenure.toml"])
     }
 
-    fn with(self, name: &str, content: impl AsRef<[u8]>) -> Self {
+    pub(super) fn with(self, name: &str, content: impl AsRef<[u8]>) -> Self {
         fs::write(self.path(name), content).expect("written");
         self
     }

@@ -59,6 +59,11 @@ fn a_node_uses_an_etcd_with_tls_and_a_password() {
     keeps_its_locks_through_a_crash(|| {
         node(&store, &format!("{tls} --store-user app")).variable("TENURE_STORE_PASSWORD", PASSWORD)
     });
+    let files = "--cluster tenure-files --store-file url --store-user-file user --store-password-file password";
+    let words: Vec<_> = files.split(' ').chain(tls.split(' ')).collect();
+    let launch = flags(&words).flags(&["--shards", "4"]).with("url", &store);
+    let mut launch = launch.with("user", "app\n").with("password", PASSWORD);
+    take(&launch.start());
     // An authority turns TLS on, whatever the scheme is.
     let store = server.tls_endpoint().replace("https", "etcd");
     is_refused_without_its_credentials(&store, &certificates, "invalid user ID or password");

@@ -138,3 +138,22 @@ impl Drop for Session {
         self.outcomes.sessions.lock().remove(&self.number);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    #[test]
+    fn a_snapshot_leaves_unknown_only_the_outcomes_that_were_open() {
+        let outcomes = Arc::new(Outcomes::new());
+        let (open, idle) = (outcomes.expect(1), outcomes.expect(1));
+        outcomes.skip_to(1);
+        assert!(open.settled().now_or_never().is_none());
+        idle.begin_anew();
+        outcomes.apply(2, &[]);
+        assert!(open.settled().now_or_never().is_some());
+        assert_eq!((open.receipts(), idle.receipts()), (None, Some(vec![])));
+    }
+}

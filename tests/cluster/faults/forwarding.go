@@ -49,6 +49,38 @@ func resets(r *run) {
 	r.withLedgers(plain, requests, replies, plain, requests, replies)
 }
 
+// steadyResets breaks a follower's connections with the leader again and again, for longer than a command waits for a leader.
+// The follower's subscriber is counted all the time, and its waiter waits on.
+func steadyResets(r *run) {
+	leader, follower := r.Leader(), r.Follower()
+	dial := func() *resp.Conn { return lab.Must(resp.Dial(follower.Address, lab.Timeout)) }
+	subscriber, waiter := dial(), dial()
+	defer subscriber.Close()
+	defer waiter.Close()
+	lab.Must(subscriber.Do(lab.Timeout, "SUBSCRIBE", "owner"))
+	if reply, err := waiter.Do(100*time.Millisecond, "BLPOP", "steady", "0"); !os.IsTimeout(err) {
+		lab.Failf("BLPOP does not wait: %v, %v", reply, err)
+	}
+	for end := lab.Now() + 8*time.Second; lab.Now() < end; time.Sleep(250 * time.Millisecond) {
+		r.Await("a connection", func() bool { return follower.Connections(leader) > 0 })
+		// New connections fail too, for a moment.
+		follower.RefuseConnectionsFrom(leader)
+		follower.ResetConnections(leader)
+		count := make(chan resp.Reply)
+		go func() { count <- leader.Ask(lab.Timeout, "PUBSUB", "NUMSUB", "owner") }()
+		time.Sleep(50 * time.Millisecond)
+		r.Heal()
+		if reply := <-count; len(reply.Items) != 2 || reply.Items[1].Integer != 1 {
+			lab.Failf("a subscriber of %s is not counted: %v", follower.Name, reply)
+		}
+	}
+	r.serve(0)
+	lab.Must(resp.Once(leader.Address, lab.Timeout, "RPUSH", "steady", "item"))
+	if reply, err := waiter.Receive(lab.Timeout); len(reply.Items) != 2 {
+		lab.Failf("a waiter of %s got %v: %v", follower.Name, reply, err)
+	}
+}
+
 // withLedgers injects faults into the leader, in turn, while each follower has the clients of a ledger. They stay connected
 // until their own node is to have the next fault.
 func (r *run) withLedgers(faults ...func(leader *lab.Node)) {

@@ -47,6 +47,7 @@ var faults = []fault{
 
 	{"at-most-once", atMostOnce, "group"},
 	{"resets", resets, "group"},
+	{"steady-resets", steadyResets, "group"},
 	{"crowded-hand-over", crowdedHandOver, "group"},
 	{"isolated-subscriber", isolatedSubscriber, "group"},
 

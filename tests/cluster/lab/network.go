@@ -72,11 +72,13 @@ func (h *Host) command(words ...string) []string {
 }
 
 // drop discards the packets that match an nftables expression. The hook is `input` or `output`.
-func (h *Host) drop(hook, match string) {
-	Logf("%s drops %s: %s", h.namespace, hook, match)
+func (h *Host) drop(hook, match string) { h.addRule(hook, match+" drop") }
+
+func (h *Host) addRule(hook, rule string) {
+	Logf("%s, %s: %s", h.namespace, hook, rule)
 	Run(h.command("nft", fmt.Sprintf(
-		"add table ip faults; add chain ip faults %s { type filter hook %[1]s priority 0; }; add rule ip faults %[1]s %s drop",
-		hook, match))...)
+		"add table ip faults; add chain ip faults %s { type filter hook %[1]s priority 0; }; add rule ip faults %[1]s %s",
+		hook, rule))...)
 }
 
 func addresses(nodes []*Node) string {
@@ -93,6 +95,11 @@ func (h *Host) DropFrom(nodes ...*Node) { h.drop("input", "ip saddr "+addresses(
 // DropConnectionsFrom breaks the connections that these nodes open. Those that this host opens to them work.
 func (h *Host) DropConnectionsFrom(nodes ...*Node) {
 	h.drop("input", fmt.Sprintf("ip saddr %s tcp dport %d", addresses(nodes), port))
+}
+
+// RefuseConnectionsFrom answers the new connections of these nodes with a reset.
+func (h *Host) RefuseConnectionsFrom(nodes ...*Node) {
+	h.addRule("input", fmt.Sprintf("ip saddr %s tcp dport %d tcp flags syn reject with tcp reset", addresses(nodes), port))
 }
 
 // DropFromClients discards all packets from the clients.
