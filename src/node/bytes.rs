@@ -200,8 +200,12 @@ impl<'b> Reader<'b> {
         self.number().map(Duration::from_nanos)
     }
 
+    pub(super) fn token(&mut self) -> Option<u64> {
+        Some(FencingToken::new(self.number()?).ok()?.get())
+    }
+
     pub(super) fn lock(&mut self) -> Option<LockName> {
-        Some((self.key()?, FencingToken::new(self.number()?).ok()?.get()))
+        Some((self.key()?, self.token()?))
     }
 
     pub(super) fn id(&mut self) -> Option<HolderId> {

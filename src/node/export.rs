@@ -423,7 +423,7 @@ impl Reader<'_> {
 
     /// With whether its lease was transferred.
     pub(super) fn entry(&mut self) -> Option<(Saved, bool)> {
-        let (key, owner, token) = (self.key()?, self.number()?, self.number()?);
+        let (key, owner, token) = (self.key()?, self.number()?, self.token()?);
         let [index] = self.take()?;
         let mode = self.mode_at(index % TRANSFERRED)?;
         let entry = Saved {
@@ -446,7 +446,7 @@ impl Reader<'_> {
     }
 
     pub(super) fn range(&mut self) -> Option<SavedRange> {
-        let (space, key, owner, token) = (self.key()?, self.key()?, self.number()?, self.number()?);
+        let (space, key, owner, token) = (self.key()?, self.key()?, self.number()?, self.token()?);
         let [index] = self.take()?;
         Some(SavedRange {
             space,

@@ -236,30 +236,35 @@ fn a_leader_that_has_missed_a_delta_closes_all_its_shards() {
     assert_eq!(group[1].shards(), []);
 }
 
-/// A takeover would drop such a lock or fail, depending on how its span is cut.
+/// A takeover would drop such a lock or fail, depending on how its span is cut. Or its own delta could not be read.
 #[test]
-fn a_delta_with_a_lock_outside_of_its_shard_is_refused() {
+fn a_delta_with_a_lock_outside_of_its_shard_or_without_a_valid_token_is_refused() {
     const NAME: &[u8] = b"a name that is too long for a key";
-    for of_space in [false, true] {
+    for (of_space, is_moved) in [(false, false), (false, true), (true, false), (true, true)] {
         let group = Group::new(Routing::Ranges, Span::keys("", "m"));
         let part = group[0].transaction_by_id(HolderId::new(1, 1), TTL);
-        let locked = if of_space {
-            let range =
-                part.try_lock_byte_range(&group[0].space("index"), NAME..=NAME, Mode::Shared);
-            range.map(drop)
+        let token = if of_space {
+            part.try_lock_byte_range(&group[0].space("index"), NAME..=NAME, Mode::Shared)
         } else {
-            part.try_lock(NAME, Mode::Shared).map(drop)
+            part.try_lock(NAME, Mode::Shared)
         };
-        locked.unwrap();
         let delta = group.journals[0].cut().unwrap();
-        let mut moved = delta[..delta.len() - 8].to_vec();
-        while let Some(at) = moved.windows(NAME.len()).position(|it| it == NAME) {
-            moved[at] = b'z';
+        let mut forged = delta[..delta.len() - 8].to_vec();
+        let find =
+            |bytes: &[u8], field: &[u8]| bytes.windows(field.len()).position(|it| it == field);
+        if is_moved {
+            while let Some(at) = find(&forged, NAME) {
+                forged[at] = b'z';
+            }
+        } else {
+            // The lock's own; its holder lists it later.
+            let at = find(&forged, &token.unwrap().get().to_le_bytes()).unwrap();
+            forged[at..at + 8].fill(0);
         }
-        moved.extend(SipHasher24::new().hash(&moved).to_le_bytes());
+        forged.extend(SipHasher24::new().hash(&forged).to_le_bytes());
 
         let follower = &group.journals[1];
-        let error = follower.apply(&moved).unwrap_err();
+        let error = follower.apply(&forged).unwrap_err();
         assert!(matches!(error, ShardError::Malformed { .. }), "{error}");
         assert_eq!(follower.lead(&group.span, 2), Err(error));
         follower.apply(&delta).unwrap();
