@@ -108,11 +108,11 @@ end:
     :: step(1)
     :: step(2)
     :: atomic { !has_set_flag -> has_set_flag = true; flag = FLAG }
-    :: atomic { length < 4 ->
+    :: atomic { length < 5 ->
         for (s : 0 .. SESSIONS - 1) { if :: keyspace_of[s] == keyspace -> released[s] = next[s] :: else fi }
         if :: open.writes > 0 || open.is_last[0] || open.is_last[1] || flag > committed_flag -> commit() :: else -> s = 0 fi }
     /* The next keyspace begins with an entry, in the same term or the next. */
-    :: atomic { keyspace < KEYSPACES && length < 5 ->
+    :: atomic { keyspace < KEYSPACES && length < 6 ->
         if :: commit() :: clear() fi;
         if :: term++ :: skip fi;
         keyspace++;
