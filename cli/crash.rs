@@ -13,6 +13,8 @@ mod backend;
 mod child;
 mod lives;
 mod report;
+#[cfg(all(test, unix))]
+mod tests;
 
 use std::env;
 use std::io::{self, Write};

@@ -3,10 +3,6 @@
 //! The feature `demo` builds the demo alone, so its tests come first. The others need the feature `cli`.
 #![cfg(feature = "demo")]
 
-#[cfg(feature = "cli")]
-#[path = "common/servers.rs"]
-mod servers;
-
 use std::process::{Command, Output};
 
 fn tenure(arguments: &[&str]) -> Output {
@@ -162,7 +158,7 @@ mod all_commands {
 
     #[test]
     fn the_demo_tells_the_same_of_a_database_server_and_leaves_nothing_there() {
-        let server = servers::Postgres::shared();
+        let server = tenure_test_support::servers::Postgres::shared();
         let config = server.config();
         let told = tenure(&["demo", "--resource", "postgres", "--postgres", &config]);
         let (unfenced, fenced) = both_endings(&told);

@@ -238,3 +238,6 @@ fn finish(
         _ => Ended::Badly(format!("exited unexpectedly: {status}")),
     })
 }
+
+#[cfg(all(test, unix))]
+mod tests;

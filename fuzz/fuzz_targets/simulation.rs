@@ -1,16 +1,13 @@
-//! Any script of the simulator in `tests/simulation`, beside its specification. The first byte chooses the subject.
+//! Any script of the simulator in `tests/support`, beside its specification. The first byte chooses the subject.
 //!
 //! `RUSTC_BOOTSTRAP=1 cargo fuzz run simulation -- -max_total_time=60`
 
 #![no_main]
 
+use tenure_test_support::simulator::script::Script;
+use tenure_test_support::simulator::{self, SUBJECTS};
+
 use libfuzzer_sys::fuzz_target;
-
-use self::simulator::SUBJECTS;
-use self::simulator::script::Script;
-
-#[path = "../../tests/simulation/simulator/mod.rs"]
-mod simulator;
 
 fuzz_target!(|bytes: &[u8]| {
     if let Some((&subject, bytes)) = bytes.split_first() {

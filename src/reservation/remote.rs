@@ -9,7 +9,7 @@
 //!    makes one attempt, and [`Retry::retry`] makes the further ones.
 //! 2. **The options** have a field `candidate`, a [`Candidate`], beside those that only this backend has. Their `connect`
 //!    calls [`Candidate::check`], makes the session, and has [`open`] connect it.
-//! 3. **The public type** has a field `session`. [`backend!`] makes a [`Reservation`] of it. `mod.rs` exports it with a
+//! 3. **The public type** has a field `session`. [`backend!`] makes a [`Reservation`] of it. `reservation.rs` exports it with a
 //!    feature of its own.
 //!
 //! The tests below have the shortest backend, a counter. [`conformance`](super::conformance) has the tests that every

@@ -140,7 +140,7 @@ impl Bucket<'_> {
         BucketWord::from_raw(self.0.load(Ordering::Acquire))
     }
 
-    /// Loads in the one order of all sequentially consistent accesses; see "Orderings" in `mod.rs`.
+    /// Loads in the one order of all sequentially consistent accesses; see "Orderings" in `table.rs`.
     #[inline]
     pub(crate) fn load_in_order<L: Layout>(self) -> BucketWord<L> {
         #[cfg(tenure_loom)]
@@ -152,7 +152,7 @@ impl Bucket<'_> {
     /// the caller has read under `from`. It proves nothing about the states of its cells.
     ///
     /// Partner: the acquire in [`load`](Self::load). A thread that reads the new word sees all that was written to the
-    /// cells that it links. Success is also sequentially consistent, for the pairs in "Orderings" in `mod.rs`.
+    /// cells that it links. Success is also sequentially consistent, for the pairs in "Orderings" in `table.rs`.
     #[inline]
     pub(crate) fn change<L: Layout>(self, from: BucketWord<L>, to: BucketWord<L>) -> bool {
         self.0

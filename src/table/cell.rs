@@ -348,7 +348,7 @@ impl<'a> Cell<'a> {
         State(self.0[STATE].load(Ordering::Acquire), PhantomData)
     }
 
-    /// The state, in the one order of all sequentially consistent accesses; see "Orderings" in `mod.rs`.
+    /// The state, in the one order of all sequentially consistent accesses; see "Orderings" in `table.rs`.
     #[inline]
     pub(crate) fn state_in_order<L: Layout>(self) -> State<L> {
         #[cfg(tenure_loom)]
@@ -377,7 +377,7 @@ impl<'a> Cell<'a> {
     /// that the caller has read after `from`. It does not prove that the cell is linked.
     ///
     /// Partner: the acquire in [`state`](Self::state). Success is also sequentially consistent, for the pairs in
-    /// "Orderings" in `mod.rs`.
+    /// "Orderings" in `table.rs`.
     #[inline]
     pub(crate) fn change<L: Layout>(self, from: State<L>, to: State<L>) -> bool {
         self.0[STATE]

@@ -111,7 +111,7 @@ impl<L: Layout> Table<L> {
         // Publishes: the lease is over, for this reason. If a renewal comes first, the deadline in the state differs
         // and this fails; if this does, the renewal fails. The same holds for a downgrade, for a freeze, which would
         // have the lease live on as a copy, and for another kill. The loser has changed nothing, and its caller looks
-        // again. Partners: the loads of the state in `release` and `put_mark` (see "Orderings" in `mod.rs`, and the
+        // again. Partners: the loads of the state in `release` and `put_mark` (see "Orderings" in `table.rs`, and the
         // head of `mark.rs`).
         let won = state.is_held() && cell.change(state, killed);
         if !won {
@@ -160,7 +160,7 @@ impl<L: Layout> Table<L> {
     ) -> bool {
         loop {
             let bucket = local.array.bucket(hash);
-            // Partner: a release loads the bucket, then the state; see "Orderings" in `mod.rs`.
+            // Partner: a release loads the bucket, then the state; see "Orderings" in `table.rs`.
             let word = bucket.load_in_order::<L>();
             // Another state: another thread has reported. `DONE`: the thread that frees the chain does.
             if cell.state::<L>() != killed

@@ -157,7 +157,7 @@ impl<L: Layout> Table<L> {
         loop {
             // The bucket, *then* the state: if the state is still `HELD`, the lease was linked under `word`,
             // and a CAS on `word` unlinks this lease and no later one. Partner: the kill, which changes the
-            // state, then loads the bucket; see "Orderings" in `mod.rs`.
+            // state, then loads the bucket; see "Orderings" in `table.rs`.
             let bucket = local.array.bucket(name.hash);
             let word = bucket.load_in_order::<L>();
             let state = cell.state_in_order::<L>();

@@ -190,7 +190,7 @@ impl Link {
     }
 }
 
-/// See the head of `wheel/mod.rs`.
+/// See the head of `wheel.rs`.
 #[derive(Debug)]
 pub(super) struct Shard {
     /// The tick that the wheel has been turned to; stored by the advance alone, only ever forward.

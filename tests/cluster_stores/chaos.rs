@@ -11,11 +11,13 @@ use std::time::{Duration, Instant};
 use fastrand::Rng;
 use tenure::FencingToken;
 use tenure::node::cluster::{Cluster, ClusterError, Memory, Pending, Store};
+use tenure_test_support::stores::journals::journaled;
+use tenure_test_support::stores::ledger::Ledger;
+use tenure_test_support::stores::{
+    LONG, PATIENCE, SLOTS, assert_held, done, eventually, member, take,
+};
 
 use crate::relay::{Fate, Relay};
-use crate::suite::journals::journaled;
-use crate::suite::ledger::Ledger;
-use crate::suite::{LONG, PATIENCE, SLOTS, assert_held, done, eventually, member, take};
 
 const ADDRESSES: [&str; 3] = ["a", "b", "c"];
 const KEYS: u64 = 48;

@@ -7,10 +7,12 @@ use std::time::Duration;
 use tenure::FencingToken;
 use tenure::node::ShardState;
 use tenure::node::cluster::{Cluster, ClusterError, Memory, Status, Store};
+use tenure_test_support::stores::{
+    Fixture, LONG, SLOTS, assert_held, done, eventually, member, take,
+};
 
 use crate::members::refusal;
 use crate::relay::{Call, Fate, Relay};
-use crate::suite::{Fixture, LONG, SLOTS, assert_held, done, eventually, member, take};
 
 const SHORT: Duration = <Memory as Fixture>::SHORT_TERM;
 

@@ -7,23 +7,11 @@ use std::{env, fs};
 
 use tempfile::TempDir;
 use tenure::node::cluster::{ClusterError, File, SessionId, Store, StoreError};
+use tenure_test_support::stores::{Fixture, done, eventually, member, take};
 
 use crate::members::refusal;
-use crate::suite::{Fixture, done, eventually, member, take};
 
-impl Fixture for TempDir {
-    const SHORT_TERM: Duration = Duration::from_secs(1);
-
-    fn new() -> Option<Self> {
-        Some(tempfile::tempdir().unwrap())
-    }
-
-    fn store(&self) -> impl Store {
-        File::new(self.path().join("store"))
-    }
-}
-
-crate::suite::store_tests!(TempDir);
+tenure_test_support::store_tests!(TempDir);
 
 #[test]
 fn the_shards_of_a_killed_process_are_taken_over_and_its_files_are_removed() {
@@ -109,7 +97,7 @@ fn a_path_that_is_no_directory_is_refused() {
 #[test]
 fn no_entry_is_read_from_a_directory_that_a_power_failure_can_remove() {
     let test = "file::no_entry_is_read_from_a_directory_that_a_power_failure_can_remove";
-    crate::unsynced::in_a_directory_that_cannot_be_synced(test, |parent| {
+    tenure_test_support::unsynced::in_a_directory_that_cannot_be_synced(test, |parent| {
         let store = File::new(parent.join("store"));
         let error = store.append(1, b"entry", 0).unwrap_err().to_string();
         assert!(error.contains("could not sync"), "{error}");

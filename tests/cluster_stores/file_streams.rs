@@ -9,9 +9,8 @@ use std::{env, fs};
 
 use tempfile::TempDir;
 use tenure::node::cluster::{File, SessionId, Store, StoreError};
-
-use crate::suite::LONG;
-use crate::suite::streams::{numbers, record};
+use tenure_test_support::stores::LONG;
+use tenure_test_support::stores::streams::{numbers, record};
 
 const SESSION: SessionId = SessionId::new(7).unwrap();
 

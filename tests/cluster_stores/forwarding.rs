@@ -7,10 +7,10 @@ use std::time::{Duration, Instant};
 
 use tenure::node::cluster::{Cluster, Memory, Store};
 use tenure::{Lease, Mode};
+use tenure_test_support::stores::guards::first;
+use tenure_test_support::stores::{LONG, PATIENCE, SLOTS, done, eventually, member};
 
 use crate::relay::{Call, Fate, Relay};
-use crate::suite::guards::first;
-use crate::suite::{LONG, PATIENCE, SLOTS, done, eventually, member};
 
 /// Two members, and the guard on the first one of a lease that has moved to the second.
 fn moved(from: impl Store, to: impl Store) -> (Cluster, Cluster, Lease<'static>) {

@@ -6,10 +6,12 @@ use std::time::{Duration, Instant};
 use tenure::AcquireError;
 use tenure::node::ShardState;
 use tenure::node::cluster::{Cluster, ClusterError, Hook, HookKind, Hooks, Memory, Status, Store};
+use tenure_test_support::stores::switch::Switch;
+use tenure_test_support::stores::{
+    LONG, SLOTS, assert_held, done, eventually, loads, member, take,
+};
 
 use crate::members::refusal;
-use crate::suite::switch::Switch;
-use crate::suite::{LONG, SLOTS, assert_held, done, eventually, loads, member, take};
 
 const TERM: Duration = Duration::from_secs(2);
 

@@ -12,13 +12,13 @@ use tenure::node::cluster::{
     Cluster, ClusterError, MAX_VALUE, Memory, SessionId, Store, StoreError,
 };
 use tenure::node::{Node, Routing, Span};
+use tenure_test_support::stores::journals::{assert_kept, journaled, take_durably};
+use tenure_test_support::stores::lenient::Lenient;
+use tenure_test_support::stores::{Fixture, LONG, SLOTS, assert_held, done, eventually, member};
 
 use crate::members::refusal;
 use crate::placement::formats;
 use crate::relay::{Call, Fate, Relay};
-use crate::suite::journals::{assert_kept, journaled, take_durably};
-use crate::suite::lenient::Lenient;
-use crate::suite::{Fixture, LONG, SLOTS, assert_held, done, eventually, member};
 
 const TERM: Duration = <Memory as Fixture>::SHORT_TERM;
 

@@ -12,9 +12,8 @@ use std::{env, thread};
 
 use tenure::AcquireError;
 use tenure::node::cluster::{Cluster, File};
-
-use crate::suite::journals::journaled;
-use crate::suite::{PATIENCE, done, eventually};
+use tenure_test_support::stores::journals::journaled;
+use tenure_test_support::stores::{PATIENCE, done, eventually};
 
 const MEMBER: &str = "TENURE_TEST_MEMBER";
 const TEST: &str =

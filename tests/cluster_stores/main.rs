@@ -11,27 +11,7 @@ mod kills;
 mod members;
 mod placement;
 mod relay;
-mod suite;
-#[cfg(target_os = "linux")]
-#[path = "../common/unsynced.rs"]
-mod unsynced;
-
-use std::time::Duration;
-
-use tenure::node::cluster::{Memory, Store};
-
-impl suite::Fixture for Memory {
-    const SHORT_TERM: Duration = Duration::from_millis(600);
-
-    fn new() -> Option<Self> {
-        Some(Self::new())
-    }
-
-    fn store(&self) -> impl Store {
-        self.connect()
-    }
-}
 
 mod memory {
-    crate::suite::store_tests!(tenure::node::cluster::Memory);
+    tenure_test_support::store_tests!(tenure::node::cluster::Memory);
 }

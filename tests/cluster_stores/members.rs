@@ -7,9 +7,11 @@ use tenure::node::cluster::{
     Cluster, ClusterBuilder, ClusterError, Memory, Pending, SessionId, Status, Store,
 };
 use tenure::node::{Node, Routing, Span};
+use tenure_test_support::stores::{
+    LONG, PATIENCE, SLOTS, assert_held, done, eventually, loads, member, take,
+};
 
 use crate::relay::{Call, Fate, Relay};
-use crate::suite::{LONG, PATIENCE, SLOTS, assert_held, done, eventually, loads, member, take};
 
 #[track_caller]
 pub(crate) fn refusal<T: std::fmt::Debug>(pending: Pending<T>) -> ClusterError {

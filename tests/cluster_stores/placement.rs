@@ -4,9 +4,11 @@ use std::collections::BTreeSet;
 
 use tenure::node::ShardState;
 use tenure::node::cluster::{Cluster, ClusterError, Memory, Status, Store};
+use tenure_test_support::stores::{
+    Fixture, SLOTS, assert_held, done, eventually, loads, member, take,
+};
 
 use crate::members::refusal;
-use crate::suite::{Fixture, SLOTS, assert_held, done, eventually, loads, member, take};
 
 const EIGHTH: u32 = SLOTS / 8;
 

@@ -75,8 +75,8 @@ fn a_member_takes_over_the_shards_in_a_directory() {
 #[test]
 fn a_member_takes_over_the_shards_in_etcd() {
     // One of its own: the keys have to keep their names.
-    let server = crate::servers::Etcd::start();
-    crate::etcd_dump::load(&server.endpoint(), include_str!("475c954/store-etcd.json"));
+    let server = tenure_test_support::servers::Etcd::start();
+    server.load(include_str!("475c954/store-etcd.json"));
     takes_over("store-etcd", |cluster| {
         tenure::node::cluster::Etcd::new([server.endpoint()], cluster).unwrap()
     });

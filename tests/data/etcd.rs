@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use etcd_client::{Client, PutOptions};
 use tenure::reservation::{Etcd, Reservation, ReservationError};
+use tenure_test_support::servers;
 
-use crate::{json, servers};
+use crate::json;
 
 #[test]
 fn a_reservation_in_etcd_goes_on_above_the_old_mark() {

@@ -9,8 +9,6 @@ mod checkpoint_formats;
 mod cluster_stores;
 #[cfg(feature = "etcd")]
 mod etcd;
-#[cfg(feature = "etcd")]
-mod etcd_dump;
 mod exports;
 #[cfg(feature = "object-store")]
 mod object;
@@ -21,9 +19,6 @@ mod postgres;
 mod redis;
 mod replica;
 mod resources;
-#[cfg(any(feature = "etcd", feature = "postgres", feature = "redis"))]
-#[path = "../common/servers.rs"]
-mod servers;
 
 use std::fs;
 use std::path::PathBuf;

@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use tenure::reservation::{Postgres, Reservation, ReservationError};
 use tenure::resources::postgres::{self, NO_TOKEN};
+use tenure_test_support::servers;
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, Config, NoTls};
 
-use crate::{bytes, servers, token};
+use crate::{bytes, token};
 
 pub(crate) async fn connect(config: &Config) -> Client {
     let (client, connection) = config.connect(NoTls).await.unwrap();

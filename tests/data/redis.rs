@@ -1,8 +1,9 @@
 //! A fenced value in Redis.
 
 use tenure::resources::redis as fenced;
+use tenure_test_support::servers;
 
-use crate::{json, servers, token};
+use crate::{json, token};
 
 #[test]
 fn a_fenced_value_of_redis_is_read_and_refuses_stale_tokens() {

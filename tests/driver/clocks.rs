@@ -6,8 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{Clock, CoarseClock, Lease, LockManager, SystemClock};
-
-use crate::patience::eventually;
+use tenure_test_support::patience::eventually;
 
 const THREADS: u64 = 4;
 const HOUR: Duration = Duration::from_secs(3_600);

@@ -2,8 +2,5 @@
 //! sensitive to other work on the machine, and so in a program of their own.
 
 mod clocks;
-#[allow(dead_code, reason = "other tests use more of it")]
-#[path = "../common/patience.rs"]
-mod patience;
 mod resizing;
 mod thread;

@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use tenure::{Lease, LockManager};
-
-use crate::patience::eventually;
+use tenure_test_support::patience::eventually;
 
 const HOUR: Duration = Duration::from_secs(3600);
 

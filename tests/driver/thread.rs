@@ -6,8 +6,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{Clock, LockManager, Loss, Timestamp};
-
-use crate::patience::eventually;
+use tenure_test_support::patience::eventually;
 
 const NAME: &str = "a-driver";
 

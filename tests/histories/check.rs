@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use tenure::Mode;
+use tenure_test_support::lock_modes::both;
 use todc_utils::{Action, History, Specification, WGLChecker};
 
 use crate::history::{Acquire, Answer, Ask, By, FOREVER, Op, timeline};
-use crate::lock_modes::both;
 use crate::spec::{
     Event, FencedMutex, Found, Grant, Modes, NEVER, Need, OwnerAwareMutex, ReentrantFencedMutex,
     ReentrantMutex, Step, Until, Wish, after, begin_search,

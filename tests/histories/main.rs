@@ -103,8 +103,6 @@
 
 mod check;
 mod history;
-#[path = "../common/lock_modes.rs"]
-mod lock_modes;
 mod process;
 mod ranges;
 mod run;

@@ -12,9 +12,9 @@ use tenure::{
     AcquireError, Clock, FencingToken, HashSeed, Holder, Key, Lease, LockManager, Mode,
     ReleaseError, RenewError, Session, ToKey, ValidateError,
 };
+use tenure_test_support::lock_modes::covers;
 
 use crate::history::{Acquire, Answer, Ask, By, Everyone, FOREVER, Op, Seen, View};
-use crate::lock_modes::covers;
 
 /// What processes choose from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

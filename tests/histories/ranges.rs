@@ -15,9 +15,8 @@ use std::time::Duration;
 use tenure::{
     AcquireError, Key, LockManager, ManualClock, Mode, TransactionError, TransactionHandle,
 };
+use tenure_test_support::lock_modes::may_be_beside;
 use todc_utils::{Action, History, Specification, WGLChecker};
-
-use crate::lock_modes::may_be_beside;
 
 const POSITIONS: u64 = 5;
 const THREADS: u64 = 3;

@@ -7,10 +7,10 @@ use std::cell::Cell;
 use std::collections::BTreeSet;
 
 use tenure::Mode;
+use tenure_test_support::lock_modes::{covers, may_be_beside};
 use todc_utils::Specification;
 
 use crate::history::Everyone;
-use crate::lock_modes::{covers, may_be_beside};
 
 /// Something that happens at once, at a point between a call and a return.
 #[derive(Clone, Debug)]

@@ -244,7 +244,7 @@ fn what_is_told_of_a_key_makes_sense_in_order() {
     });
     // The driver ends the leases that were detached. The last event of a key says that it is free.
     let mut told = vec![];
-    crate::patience::eventually("the end of all leases", || {
+    tenure_test_support::patience::eventually("the end of all leases", || {
         told.extend(drain(&mut events));
         let last: HashMap<_, _> = told.iter().map(|event| (event.key, event.kind)).collect();
         last.values().all(|&kind| kind == EventKind::Reclaimed)

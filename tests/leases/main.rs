@@ -8,16 +8,9 @@ mod events;
 mod expiry;
 mod memory;
 mod options;
-#[allow(dead_code, reason = "other tests use more of it")]
-#[path = "../common/patience.rs"]
-mod patience;
 mod reassign;
 mod renew_and_release;
-#[path = "../common/setup.rs"]
-mod setup;
 mod snapshots;
-#[path = "../common/task.rs"]
-mod task;
 mod ttl;
 mod values;
 
@@ -25,9 +18,11 @@ use std::error::Error;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use setup::{HOUR, SECOND, assert_idle, just_under, manual, manual_with, ms, on, pass};
-use task::Task;
 use tenure::FencingToken;
+use tenure_test_support::setup::{
+    HOUR, SECOND, assert_idle, just_under, manual, manual_with, ms, on, pass,
+};
+use tenure_test_support::task::Task;
 
 fn token(value: u64) -> FencingToken {
     FencingToken::new(value).expect("this is in range")
@@ -81,7 +76,7 @@ impl Gate {
                 started.elapsed() < Duration::from_secs(60),
                 "another thread failed"
             );
-            patience::give_way();
+            tenure_test_support::patience::give_way();
         }
     }
 }

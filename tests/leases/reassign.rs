@@ -7,8 +7,7 @@ use std::thread;
 use tenure::{
     AcquireError, EventKind, FencingToken, LockManager, Mode, OwnerId, RenewError, ToKey,
 };
-
-use crate::setup::{HOUR, assert_idle, manual, manual_with, ms, pass};
+use tenure_test_support::setup::{HOUR, assert_idle, manual, manual_with, ms, pass};
 
 /// Plain, shared with another, and one that the key's queue holds.
 fn leases(manager: &LockManager) -> Vec<FencingToken> {
@@ -67,7 +66,7 @@ fn a_waiter_gets_a_key_whose_holder_gives_it_back_earlier() {
                 .release(key, other.expect("it is shared").token)
                 .expect("in force");
         }
-        let mut waits = crate::task::Task::new(manager.acquire(key, 3, HOUR));
+        let mut waits = tenure_test_support::task::Task::new(manager.acquire(key, 3, HOUR));
         assert!(waits.poll().is_none());
         manager.set_ttl(key, token, ms(10)).expect("in force");
         pass(&manager, &clock, 9);
@@ -113,7 +112,7 @@ fn a_holder_is_replaced_before_all_waiters() {
     let (manager, clock) = manual();
     let old = leases(&manager);
     for (key, old) in KEYS.into_iter().zip(old) {
-        let mut waits = crate::task::Task::new(manager.acquire(key, 3, HOUR));
+        let mut waits = tenure_test_support::task::Task::new(manager.acquire(key, 3, HOUR));
         assert!(waits.poll().is_none());
         let new = manager.replace(key, 4, HOUR).expect("whoever has it");
         assert!(new.token() > old, "I2");
@@ -168,7 +167,7 @@ fn a_holder_is_replaced_in_a_full_manager() {
     let (manager, _clock) = manual_with(LockManager::builder().max_keys(2));
     let old = manager.try_acquire("a", 1, HOUR).expect("free");
     let other = manager.try_acquire("b", 1, HOUR).expect("free");
-    let mut waits = crate::task::Task::pending(manager.acquire("c", 1, HOUR));
+    let mut waits = tenure_test_support::task::Task::pending(manager.acquire("c", 1, HOUR));
     let new = manager.replace("a", 2, HOUR).expect("it has a place");
     assert!(!old.is_live() && new.is_live());
     assert!(waits.poll().is_none(), "there is no place");
@@ -182,7 +181,7 @@ fn an_owner_enters_a_lease_that_was_given_to_it() {
     let (manager, _clock) = manual();
     for (key, token) in KEYS.into_iter().zip(leases(&manager)) {
         let enters = manager.acquire(key, 9, HOUR).reentrant();
-        let mut enters = crate::task::Task::pending(enters);
+        let mut enters = tenure_test_support::task::Task::pending(enters);
         manager.transfer(key, token, 9).expect("in force");
         if key == "shared" {
             // The other owner is still there.

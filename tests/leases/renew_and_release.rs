@@ -4,9 +4,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use tenure::{Lease, LockManager, ReleaseError, RenewError, Timestamp, ValidateError};
+use tenure_test_support::patience::give_way;
 
 use super::{Gate, manual, ms};
-use crate::patience::give_way;
 
 const KEY: u64 = 7;
 

@@ -4,9 +4,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{AcquireError, Key, Lease, LockManager};
+use tenure_test_support::patience::{eventually, with_enough_time};
+use tenure_test_support::task::Task;
 
-use super::patience::{eventually, with_enough_time};
-use super::task::Task;
 use super::{HOUR, SECOND, manual, ms};
 
 /// Two keys in the order in which they are acquired.

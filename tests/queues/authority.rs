@@ -2,9 +2,9 @@
 
 use tenure::recipes::{Election, Leadership};
 use tenure::reservation::ReservationError;
+use tenure_test_support::ledger::{Ledger, TERM, TTL};
 
 use super::*;
-use crate::ledger::{Ledger, TERM, TTL};
 
 fn down() -> ReservationError {
     let reason = "it is down".to_owned();

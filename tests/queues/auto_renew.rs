@@ -204,7 +204,7 @@ fn a_storm_of_kept_leases_leaves_nothing() {
     }
     std::thread::sleep(ms(20));
     // The driver may have ended a lease, and not have counted that yet.
-    crate::patience::eventually("the count", || manager.is_empty());
+    tenure_test_support::patience::eventually("the count", || manager.is_empty());
     assert_idle(&manager);
 }
 

@@ -5,8 +5,7 @@ use std::thread;
 use std::time::Duration;
 
 use tenure::LockManager;
-
-use super::patience::PATIENCE;
+use tenure_test_support::patience::PATIENCE;
 
 #[test]
 fn all_who_wait_come_back_when_the_manager_goes() {

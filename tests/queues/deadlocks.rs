@@ -3,8 +3,8 @@
 use std::thread;
 
 use tenure::{AcquireError, LockManager, ManualClock, Mode, OwnerId, Victim};
+use tenure_test_support::patience::give_way;
 
-use crate::patience::give_way;
 use crate::{Task, manual, manual_with, ms, pass};
 
 fn detecting(depth: usize) -> LockManager {

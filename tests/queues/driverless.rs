@@ -10,8 +10,8 @@ use tenure::recipes::Election;
 use tenure::{
     AcquireError, Clock, EventKind, Lease, LockManager, Loss, ManualClock, SystemClock, Timestamp,
 };
+use tenure_test_support::patience::{eventually, with_enough_time};
 
-use super::patience::{eventually, with_enough_time};
 use super::{HOUR, SECOND, manual, ms};
 
 /// Long enough for a loaded machine, and much shorter than an hour.

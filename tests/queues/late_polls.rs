@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use tenure::recipes::Election;
 use tenure::{AcquireError, Builder, LockManager, Mode};
+use tenure_test_support::task::Task;
 
-use super::task::Task;
 use super::{HOUR, SECOND, manual, ms};
 
 #[test]

@@ -62,7 +62,7 @@ fn there_are_never_more_leases_than_may_be() {
     let (out, worst, granted) = (AtomicI64::new(0), AtomicI64::new(0), AtomicUsize::new(0));
     let start = Instant::now();
     let goes_on = || match granted.load(Ordering::Relaxed) {
-        0..=1_000 => start.elapsed() < crate::patience::PATIENCE,
+        0..=1_000 => start.elapsed() < tenure_test_support::patience::PATIENCE,
         _ => start.elapsed() < SECOND,
     };
     thread::scope(|scope| {

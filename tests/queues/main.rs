@@ -11,27 +11,18 @@ mod deadlocks;
 mod deferred;
 mod driverless;
 mod late_polls;
-#[allow(dead_code, reason = "other tests use more of it")]
-#[path = "../reservations/ledger.rs"]
-mod ledger;
 mod limits;
 mod lock_delay;
 mod lost;
 mod min_hold;
 mod order;
 mod own_leases;
-#[path = "../common/patience.rs"]
-mod patience;
 mod permits;
 mod places;
 mod reentrant;
 mod session_leases;
 mod sessions;
-#[path = "../common/setup.rs"]
-mod setup;
 mod shared;
-#[path = "../common/task.rs"]
-mod task;
 mod upgrades;
 mod wait_for;
 mod wakers;
@@ -44,9 +35,11 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use setup::{HOUR, SECOND, assert_idle, just_under, manual, manual_with, ms, on, pass};
-use task::Task;
 use tenure::{Acquire, AcquireError, FencingToken, Lease, LockManager, ManualClock};
+use tenure_test_support::setup::{
+    HOUR, SECOND, assert_idle, just_under, manual, manual_with, ms, on, pass,
+};
+use tenure_test_support::task::Task;
 
 /// Counts how often it is woken.
 #[derive(Default)]

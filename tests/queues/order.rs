@@ -414,5 +414,5 @@ fn threads_that_wait_for_an_expiry_come_in_one_by_one() {
     });
     assert_eq!((manager.iter().count(), manager.waiting()), (0, 0));
     // The driver may have ended the first lease, and not have counted that yet.
-    crate::patience::eventually("the count", || manager.is_empty());
+    tenure_test_support::patience::eventually("the count", || manager.is_empty());
 }

@@ -5,8 +5,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{AcquireError, Mode};
+use tenure_test_support::task::Task;
 
-use super::task::Task;
 use super::{HOUR, SECOND, manual};
 
 const SOON: Duration = Duration::from_millis(10);

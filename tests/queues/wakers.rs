@@ -117,7 +117,9 @@ fn the_driver_may_be_the_one_that_ends_its_manager() {
         let soon = Duration::from_millis(50);
         locks.set_ttl("a", token, soon).expect("it is live");
     }
-    crate::patience::eventually("the driver, which waits for itself", || ended.count() > 0);
+    tenure_test_support::patience::eventually("the driver, which waits for itself", || {
+        ended.count() > 0
+    });
 }
 
 /// Acquisitions that wait, or were granted and not looked at, end with their thread's locals.

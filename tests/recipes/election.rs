@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use tenure::recipes::{Election, Leadership, Observer};
 use tenure::{AcquireError, Loss, OwnerId, ReleaseError, RenewError};
+use tenure_test_support::patience::give_way;
 
-use crate::patience::give_way;
 use crate::{Task, manual, ms, options, pass};
 
 /// Long enough in real time for whatever must not happen to be missed.

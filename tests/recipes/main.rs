@@ -1,16 +1,10 @@
 //! The recipes, most of them on the manual clock.
 
 mod election;
-#[allow(dead_code, reason = "other tests use more of it")]
-#[path = "../reservations/ledger.rs"]
-mod ledger;
 mod once;
 mod once_connections;
 mod once_fingerprints;
 mod once_overlaps;
-#[allow(dead_code, reason = "other tests use more of it")]
-#[path = "../common/patience.rs"]
-mod patience;
 mod quorum;
 mod quorum_faults;
 mod shards;

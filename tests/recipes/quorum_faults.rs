@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use tenure::recipes::{Claim, Node, NodeError, Quorum, QuorumError, QuorumLease};
 use tenure::{FencingToken, LockManager};
+use tenure_test_support::ledger::{Ledger, TERM};
 
-use crate::ledger::{Ledger, TERM};
 use crate::quorum::managers;
 
 const TTL: Duration = Duration::from_secs(600);

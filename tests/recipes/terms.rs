@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use tenure::recipes::{Election, Once, ShardPool};
+use tenure_test_support::ledger::{Ledger, TERM, TTL};
 
-use crate::ledger::{Ledger, TERM, TTL};
 use crate::{Task, work};
 
 const SECOND: Duration = Duration::from_secs(1);

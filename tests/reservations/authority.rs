@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use tenure::reservation::{Authority, ReservationError};
 use tenure::{AcquireError, BuildError, Clock, LockManager, RenewError, SessionError};
-
-use crate::common::Task;
-use crate::ledger::{Ledger, MARGIN, TERM, TTL};
+use tenure_test_support::ledger::{Ledger, MARGIN, TERM, TTL};
+use tenure_test_support::task::Task;
 
 /// How long leases may last that are granted at the start of a term.
 const LIMIT: Duration = TERM.saturating_sub(MARGIN);

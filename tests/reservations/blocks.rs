@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use tenure::reservation::{Authority, Memory, ReservationError};
 use tenure::{AcquireError, BuildError, FencingToken, LockManager};
-
-use crate::ledger::{Ledger, TERM, TTL};
+use tenure_test_support::ledger::{Ledger, TERM, TTL};
 
 fn unavailable() -> ReservationError {
     ReservationError::Unavailable {
@@ -122,7 +121,7 @@ fn who_waits_for_a_key_is_granted_it_when_there_are_tokens_again() {
         drop(locks.try_acquire("a", 1, TTL).unwrap());
     }
     let held = locks.try_acquire("a", 1, TTL).unwrap();
-    let mut waiting = crate::common::Task::pending(locks.acquire("a", 2, TTL));
+    let mut waiting = tenure_test_support::task::Task::pending(locks.acquire("a", 2, TTL));
     held.release().unwrap();
     assert!(waiting.poll().is_none(), "there is no token");
     let again = locks.next_wakeup().expect("it is tried again");
@@ -256,8 +255,9 @@ fn who_waits_for_a_token_beyond_the_block_is_told_so_when_its_turn_comes() {
     let locks = ledger.manager(None, 100);
     let held = locks.try_acquire("a", 1, TTL).unwrap();
     let far = FencingToken::new(1_000_000).unwrap();
-    let mut waiting = crate::common::Task::pending(locks.acquire("a", 2, TTL).at_least(far));
-    let mut next = crate::common::Task::pending(locks.acquire("a", 3, TTL));
+    let mut waiting =
+        tenure_test_support::task::Task::pending(locks.acquire("a", 2, TTL).at_least(far));
+    let mut next = tenure_test_support::task::Task::pending(locks.acquire("a", 3, TTL));
     held.release().unwrap();
     let refused = waiting.poll().expect("its turn").map(drop);
     assert_eq!(
@@ -281,8 +281,9 @@ fn who_is_refused_at_the_head_of_the_queue_leaves_its_place_to_the_next() {
         panic!("it is kept free");
     };
     let far = FencingToken::new(1_000_000).unwrap();
-    let mut refused = crate::common::Task::pending(locks.acquire("a", 2, TTL).at_least(far));
-    let mut next = crate::common::Task::pending(locks.acquire("a", 3, TTL));
+    let mut refused =
+        tenure_test_support::task::Task::pending(locks.acquire("a", 2, TTL).at_least(far));
+    let mut next = tenure_test_support::task::Task::pending(locks.acquire("a", 3, TTL));
     ledger.pass(remaining, &[&locks]);
     assert!(refused.poll().expect("its turn").is_err());
     assert!(next.poll().expect("its turn").is_ok());

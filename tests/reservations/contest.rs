@@ -7,8 +7,7 @@ use std::time::Duration;
 use proptest::prelude::*;
 use tenure::reservation::ReservationError;
 use tenure::{Clock, FencingToken, LockManager, Mode, Timestamp};
-
-use crate::ledger::{Ledger, TERM};
+use tenure_test_support::ledger::{Ledger, TERM};
 
 const MANAGERS: usize = 3;
 const KEYS: u64 = 3;

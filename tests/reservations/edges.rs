@@ -8,9 +8,8 @@ use std::time::{Duration, Instant};
 
 use tenure::reservation::{Authority, Block, Memory, Reservation, ReservationError};
 use tenure::{AcquireError, BuildError, FencingToken, LockManager, ManualClock};
-
-use crate::common::Task;
-use crate::ledger::{Ledger, TERM, TTL};
+use tenure_test_support::ledger::{Ledger, TERM, TTL};
+use tenure_test_support::task::Task;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -3,9 +3,8 @@
 use std::time::Duration;
 
 use tenure::{Mode, TransactionError};
-
-use crate::common::Task;
-use crate::ledger::{Ledger, MARGIN, TERM};
+use tenure_test_support::ledger::{Ledger, MARGIN, TERM};
+use tenure_test_support::task::Task;
 
 const TTL: Duration = Duration::from_secs(30);
 const TICK: Duration = Duration::from_millis(1);

@@ -3,18 +3,11 @@
 
 mod authority;
 mod blocks;
-#[allow(dead_code, reason = "other tests count wakes")]
-#[path = "../common/task.rs"]
-mod common;
 mod contest;
 mod edges;
 #[cfg(unix)]
 mod file;
-mod ledger;
 mod long_ttls;
-#[allow(dead_code, reason = "other tests use more of it")]
-#[path = "../common/patience.rs"]
-mod patience;
 mod resigning;
 // Only there is a clock that goes on while the machine is suspended.
 #[cfg(all(
@@ -23,7 +16,4 @@ mod resigning;
 ))]
 mod suspend;
 mod threads;
-#[cfg(target_os = "linux")]
-#[path = "../common/unsynced.rs"]
-mod unsynced;
 mod wakers;

@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use tenure::reservation::Authority;
 use tenure::{AcquireError, SessionError};
-
-use crate::ledger::{Ledger, TERM, TTL};
+use tenure_test_support::ledger::{Ledger, TERM, TTL};
 
 #[test]
 fn a_manager_without_leases_gives_its_authority_up_at_once() {

@@ -11,8 +11,7 @@ use std::time::{Duration, Instant};
 
 use tenure::reservation::{Authority, Block, Memory, Reservation, ReservationError};
 use tenure::{AcquireError, LockManager, SystemClock};
-
-use crate::patience::{PATIENCE, eventually, with_enough_time};
+use tenure_test_support::patience::{PATIENCE, eventually, with_enough_time};
 
 const TERM: Duration = Duration::from_millis(400);
 const TTL: Duration = Duration::from_secs(60);

@@ -9,8 +9,7 @@ use std::thread;
 use std::time::Duration;
 
 use tenure::LockManager;
-
-use crate::ledger::{Ledger, TERM, TTL};
+use tenure_test_support::ledger::{Ledger, TERM, TTL};
 
 /// Real time, reached only by a test that fails.
 const PATIENCE: Duration = Duration::from_secs(10);

@@ -248,7 +248,7 @@ fn a_write_keeps_the_permissions_of_the_file() {
 #[test]
 fn a_read_does_not_rely_on_a_fence_whose_sync_has_failed() {
     let test = "file::a_read_does_not_rely_on_a_fence_whose_sync_has_failed";
-    crate::unsynced::in_a_directory_that_cannot_be_synced(test, |directory| {
+    tenure_test_support::unsynced::in_a_directory_that_cannot_be_synced(test, |directory| {
         let path = directory.join("value");
         write(&path, token(34), b"1").unwrap_err();
         assert_eq!(fs::read(&path).unwrap(), b"34\n1");

@@ -3,10 +3,6 @@
 //! Each is put through the same story and the same crowd, once as it would be without a check, when writes must
 //! get lost, and once with it, when none may (I6).
 
-#[path = "../common/servers.rs"]
-#[cfg(any(feature = "postgres", feature = "redis"))]
-mod servers;
-
 mod file;
 #[cfg(feature = "object-store")]
 mod object;
@@ -22,9 +18,6 @@ mod postgres_trigger;
 mod redis;
 mod sqlite;
 mod story;
-#[cfg(target_os = "linux")]
-#[path = "../common/unsynced.rs"]
-mod unsynced;
 
 use tenure::FencingToken;
 

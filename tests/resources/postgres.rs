@@ -6,11 +6,11 @@ use tenure::resources::postgres::{
     CREATE_TABLE, HIGHEST, READ, UPDATE, WRITE, read, update, write,
 };
 use tenure::{FencingToken, StaleToken};
+use tenure_test_support::servers::{Postgres, unique};
 use tokio::runtime::Runtime;
 use tokio_postgres::types::ToSql;
 use tokio_postgres::{Client, IsolationLevel, NoTls};
 
-use crate::servers::{Postgres, unique};
 use crate::story::{Number, Way, a_crowd_of_writers, a_paused_writer, number, stale};
 use crate::token;
 

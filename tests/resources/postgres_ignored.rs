@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use tenure::resources::ResourceError;
 use tenure::resources::postgres::{read, update, write};
+use tenure_test_support::servers::unique;
 use tokio_postgres::types::private::BytesMut;
 use tokio_postgres::types::{FromSql, IsNull, ToSql, Type, to_sql_checked};
 use tokio_postgres::{Client, Error};
 
 use crate::postgres::{KEY, begin};
-use crate::servers::unique;
 use crate::story::stale;
 use crate::token;
 

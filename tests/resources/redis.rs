@@ -6,8 +6,8 @@ use redis::{Client, Connection, TypedCommands, Value};
 use tenure::resources::ResourceError;
 use tenure::resources::redis::{NotDurable, READ, WRITE, read, require_durable, write};
 use tenure::{FencingToken, StaleToken};
+use tenure_test_support::servers::{Control, Redis, unique};
 
-use crate::servers::{Control, Redis, unique};
 use crate::story::{Number, Way, a_crowd_of_writers, a_paused_writer, stale};
 use crate::token;
 

@@ -3,8 +3,9 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use tenure_test_support::servers::{Etcd, Postgres, unique};
+
 use super::scripts::{FILL, eval};
-use super::servers::{Etcd, Postgres, unique};
 use super::transactions::transact;
 use super::{Array, Client, Error, Nil, Number, Reply, Server, text};
 

@@ -436,7 +436,7 @@ fn a_start_outside_of_a_runtime_is_an_error() {
 #[test]
 fn a_node_hands_its_locks_to_another_one_in_the_same_process() {
     use super::cluster::ask;
-    use super::servers::{Etcd, unique};
+    use tenure_test_support::servers::{Etcd, unique};
 
     let (runtime, etcd) = (runtime(), Etcd::shared());
     let cluster =

@@ -1,8 +1,9 @@
 //! A cluster on a `PostgreSQL` primary that shows commits which its synchronous standby lacks. Real time.
 
+use tenure_test_support::servers::{Bypass, Postgres, Replicated};
+
 use super::cluster::{ask, postgres_url};
 use super::options::{Launch, flags};
-use super::servers::{Bypass, Postgres, Replicated};
 use super::{Nil, eventually, text};
 
 /// No keep-alive is due during a test, and a lock of an hour is still written.

@@ -29,15 +29,8 @@ mod released_data;
 mod restored;
 mod scripts;
 #[cfg(feature = "cluster")]
-#[expect(dead_code, reason = "the library's tests use the rest")]
-#[path = "../servers/secured/setup.rs"]
-mod secured;
-#[cfg(feature = "cluster")]
 mod secured_stores;
 mod sentinel;
-#[cfg(feature = "cluster")]
-#[path = "../common/servers.rs"]
-mod servers;
 #[cfg(target_os = "linux")]
 mod shell;
 mod signals;

@@ -422,7 +422,7 @@ fn a_tilde_is_the_home_directory_unless_a_directory_has_that_name() {
 #[cfg(feature = "cluster")]
 #[test]
 fn a_host_is_announced_with_the_port_of_the_listener() {
-    use super::servers::{Etcd, unique};
+    use tenure_test_support::servers::{Etcd, unique};
 
     let etcd = Etcd::shared();
     let (name, store) = (
@@ -448,7 +448,7 @@ fn a_host_is_announced_with_the_port_of_the_listener() {
 #[cfg(feature = "cluster")]
 #[test]
 fn the_store_can_be_a_connection_string() {
-    use super::servers::{Postgres, unique};
+    use tenure_test_support::servers::{Postgres, unique};
 
     let postgres = Postgres::shared();
     let mut launch = flags(&[

@@ -5,11 +5,11 @@
 use std::thread;
 use std::time::{Duration, Instant};
 
+use tenure_test_support::secured::{self, Certificates, PASSWORD};
+use tenure_test_support::servers::{Etcd, Postgres};
 use tokio::runtime::Runtime;
 
-use super::secured::{self, Certificates, PASSWORD};
 use super::secured_stores::tls_flags;
-use super::servers::{Etcd, Postgres};
 use super::stores::sql;
 use super::{Array, Nil, Number, Server, Text, text};
 
@@ -127,7 +127,7 @@ fn a_node_serves_those_locks_from_a_postgres_that_has_since_got_tls() {
         "GRANT CREATE ON SCHEMA public TO app",
         "GRANT ALL ON ALL TABLES IN SCHEMA public TO app",
     ]);
-    let (port, tls) = (secured::port(&server), tls_flags(&certificates));
+    let (port, tls) = (server.port(), tls_flags(&certificates));
     serves_the_old_locks(
         &format!(
             "postgres://127.0.0.1:{port}/postgres {tls} --store-user app --store-password {PASSWORD}"

@@ -3,10 +3,6 @@
 //! `tests/data/475c954/write.rs` wrote it: locks of each kind, then a compaction or a graceful hand-over, then changes of
 //! each kind.
 
-#[cfg(feature = "cluster")]
-#[path = "../data/etcd_dump.rs"]
-mod etcd_dump;
-
 use std::fs;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
@@ -230,9 +226,9 @@ fn a_node_serves_the_locks(name: &str, store: &str) {
 #[test]
 fn a_node_has_the_locks_and_tokens_of_a_released_one_that_was_killed_in_etcd() {
     // One of its own: the keys have to keep their names.
-    let server = super::servers::Etcd::start();
+    let server = tenure_test_support::servers::Etcd::start();
     let dump = include_str!("../data/475c954/cluster-etcd.json");
-    etcd_dump::load(&server.endpoint(), dump);
+    server.load(dump);
     a_node_serves_the_locks(
         "cluster-etcd",
         &server.endpoint().replace("http://", "etcd://"),
@@ -242,7 +238,7 @@ fn a_node_has_the_locks_and_tokens_of_a_released_one_that_was_killed_in_etcd() {
 #[cfg(feature = "cluster")]
 #[test]
 fn a_node_has_the_locks_and_tokens_of_a_released_one_that_was_killed_in_postgres() {
-    let server = super::servers::Postgres::start();
+    let server = tenure_test_support::servers::Postgres::start();
     super::stores::sql(
         &server,
         include_str!("../data/475c954/cluster-postgres.sql"),

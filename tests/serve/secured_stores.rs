@@ -3,9 +3,10 @@
 use std::thread::sleep;
 use std::time::Duration;
 
+use tenure_test_support::secured::{self, Certificates, PASSWORD};
+
 use super::cluster::{check, postgres_url, take};
 use super::options::{Launch, flags};
-use super::secured::{self, Certificates, PASSWORD};
 
 /// The flags with which a node trusts that authority, and shows its client certificate.
 pub(super) fn tls_flags(certificates: &Certificates) -> String {
@@ -76,14 +77,14 @@ fn a_node_uses_a_postgres_with_tls_and_never_falls_back_to_plain_text() {
     let (server, tls) = (secured::postgres(&certificates), tls_flags(&certificates));
     let store = format!(
         "postgres://app:{PASSWORD}@127.0.0.1:{}/postgres?sslmode=require",
-        secured::port(&server)
+        server.port()
     );
     node(&store, &tls).exits(1, "may create tables");
     server.psql(&["GRANT CREATE ON SCHEMA public TO app"]);
     keeps_its_locks_through_a_crash(|| node(&store, &tls));
     is_refused_without_its_credentials(&store, &certificates, "password authentication failed");
 
-    let plain = super::servers::Postgres::start();
+    let plain = tenure_test_support::servers::Postgres::start();
     node(&postgres_url(&plain), &tls).exits(1, "does not support TLS");
 }
 

@@ -5,11 +5,11 @@ use std::net::{Shutdown, TcpListener, TcpStream};
 use std::thread;
 use std::time::Duration;
 
+use tenure_test_support::servers::{Control, Etcd, Postgres};
 use tokio::runtime::Runtime;
 
 use super::cluster::{ask, check, postgres_url, take};
 use super::options::{Launch, flags};
-use super::servers::{Control, Etcd, Postgres};
 use super::{Nil, Number, Server, eventually, http_get, is_error, own_address, text};
 
 fn node(store: &str) -> Launch {

@@ -4,10 +4,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tenure::node::cluster::{Cluster, ClusterError, Etcd, Postgres, Status, Store};
-
-use crate::servers::{self, Control, unique};
-use crate::suite::journals::{assert_kept, journaled, take_durably};
-use crate::suite::{Fixture, LONG, assert_held, done, eventually, loads, member, take};
+use tenure_test_support::servers::{self, Control, unique};
+use tenure_test_support::stores::journals::{assert_kept, journaled, take_durably};
+use tenure_test_support::stores::{
+    Fixture, LONG, assert_held, done, eventually, loads, member, take,
+};
 
 /// A cluster's name on a server.
 struct On<S> {
@@ -49,11 +50,11 @@ impl Fixture for On<servers::Postgres> {
 }
 
 mod etcd {
-    crate::suite::store_tests!(super::On<crate::servers::Etcd>);
+    tenure_test_support::store_tests!(super::On<tenure_test_support::servers::Etcd>);
 }
 
 mod postgres {
-    crate::suite::store_tests!(super::On<crate::servers::Postgres>);
+    tenure_test_support::store_tests!(super::On<tenure_test_support::servers::Postgres>);
 }
 
 /// Returns the member that is left.

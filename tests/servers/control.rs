@@ -16,7 +16,7 @@ mod redis {
     use std::time::Duration;
 
     use super::ask;
-    use crate::servers::{Control as _, Redis};
+    use tenure_test_support::servers::{Control as _, Redis};
 
     const LONG: Duration = Duration::from_secs(10);
     const SHORT: Duration = Duration::from_millis(200);
@@ -74,7 +74,7 @@ mod redis {
 mod postgres {
     use std::time::Duration;
 
-    use crate::servers::{Control as _, Postgres};
+    use tenure_test_support::servers::{Control as _, Postgres};
 
     fn run<T>(future: impl Future<Output = T>) -> T {
         tokio::runtime::Builder::new_current_thread()
@@ -131,7 +131,7 @@ mod etcd {
     use std::time::Duration;
 
     use super::ask;
-    use crate::servers::{Control as _, Etcd};
+    use tenure_test_support::servers::{Control as _, Etcd};
 
     #[test]
     fn a_killed_node_answers_again_at_the_same_place() {

@@ -8,12 +8,14 @@ use tenure::recipes::{Once, once};
 use tenure::reservation::{self, Reservation, ReservationError};
 use tenure::resources::postgres as resource;
 use tenure::{FencingToken, LockManager};
+use tenure_test_support::servers::{Bypass, Replicated};
+use tenure_test_support::stores::{
+    LONG, PATIENCE, SLOTS, assert_held, done, eventually, member, take,
+};
 use tokio::runtime::Runtime;
 use tokio_postgres::{Client, Error, NoTls};
 
 use crate::authority::tokens;
-use crate::servers::{Bypass, Replicated};
-use crate::suite::{LONG, PATIENCE, SLOTS, assert_held, done, eventually, member, take};
 
 /// No keep-alive is due during a test.
 const TERM: Duration = Duration::from_secs(3600);

@@ -4,9 +4,8 @@ use std::time::Duration;
 
 use tenure::LockManager;
 use tenure::recipes::{Once, OnceError, once};
+use tenure_test_support::servers::{Postgres, unique};
 use tokio_postgres::{Client, Error, NoTls};
-
-use crate::servers::{Postgres, unique};
 
 const ORDERS: i64 = 30;
 const TTL: Duration = Duration::from_secs(60);

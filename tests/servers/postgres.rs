@@ -5,11 +5,11 @@ use std::time::{Duration, Instant};
 
 use tenure::reservation::conformance::{self, Failure, Options};
 use tenure::reservation::{ConnectError, Postgres, PostgresOptions, Reservation, ReservationError};
+use tenure_test_support::servers::{self, Control};
 use tokio::runtime::{Builder, Runtime};
 use tokio_postgres::{Client, Config, NoTls};
 
 use crate::authority::{self, Backend, SLACK, of_the_backend, tokens, winner};
-use crate::servers::{self, Control};
 
 const TERM: Duration = Duration::from_secs(2);
 const TIMEOUT: Duration = Duration::from_millis(1200);

@@ -3,9 +3,8 @@
 use std::sync::Arc;
 
 use tenure::node::cluster::{Etcd, MAX_VALUE, Postgres, Registry, StoreError};
+use tenure_test_support::servers::{self, Control};
 use tokio::task::JoinSet;
-
-use crate::servers::{self, Control};
 
 async fn keeps_values(registry: &Registry) {
     let longest = vec![1; MAX_VALUE];

@@ -16,8 +16,6 @@ mod names;
 mod net;
 mod routing;
 mod spaces;
-#[path = "../common/task.rs"]
-mod task;
 mod terms;
 mod unseen;
 
@@ -25,9 +23,9 @@ use std::time::Duration;
 
 use tenure::node::{Export, Node, NodeBuilder, Routing, ShardError, Span};
 use tenure::{AcquireError, LockManager, ManualClock, Mode, ReleaseError, RenewError, ShardState};
+use tenure_test_support::task::Task;
 
 use self::net::Net;
-use self::task::Task;
 
 const SECOND: Duration = Duration::from_secs(1);
 const TTL: Duration = Duration::from_secs(30);

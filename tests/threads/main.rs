@@ -1,19 +1,10 @@
 //! Threads that meet: leases, waiters and all modes under fire, and races that were lost once. `.ci/stale` has them optimised
 //! too. On manual clocks, unless said otherwise.
 
-#[allow(dead_code, reason = "other tests use more of it")]
-#[path = "../common/patience.rs"]
-mod patience;
 mod races;
 mod ranges;
-#[allow(dead_code, reason = "other tests use more of it")]
-#[path = "../common/setup.rs"]
-mod setup;
 mod storm;
 mod storm_of_modes;
-#[allow(dead_code, reason = "other tests use more of it")]
-#[path = "../common/task.rs"]
-mod task;
 mod waiters;
 
 use std::collections::HashSet;
@@ -24,9 +15,8 @@ use std::thread;
 use std::time::Duration;
 
 use tenure::{FencingToken, Lease, ReleaseError, RenewError};
-
-use setup::{HOUR, SECOND, manual, ms};
-use task::Task;
+use tenure_test_support::setup::{HOUR, SECOND, manual, ms};
+use tenure_test_support::task::Task;
 
 const THREADS: u64 = 4;
 

@@ -9,8 +9,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{AcquireError, FencingToken, LockManager, ManualClock, Mode};
+use tenure_test_support::patience::{eventually, give_way};
 
-use crate::patience::{eventually, give_way};
 use crate::{Task, manual, ms, scaled};
 
 fn next(random: &mut u64) -> u64 {

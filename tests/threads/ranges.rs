@@ -5,8 +5,8 @@ use std::thread;
 use std::time::Duration;
 
 use tenure::{AcquireError, Mode, Transaction};
+use tenure_test_support::setup::{HOUR, assert_idle, manual};
 
-use crate::setup::{HOUR, assert_idle, manual};
 use crate::{THREADS, on_all_threads, scaled};
 
 const ROWS: u64 = 12;

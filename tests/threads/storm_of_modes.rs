@@ -6,9 +6,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use tenure::{Event, EventKind, LockManager, Mode};
+use tenure_test_support::patience::eventually;
 
 use crate::ms;
-use crate::patience::eventually;
 
 const KEYS: usize = 4;
 const WORKERS: u64 = 6;

@@ -5,8 +5,8 @@ use std::thread;
 use std::time::Duration;
 
 use tenure::{FencingToken, LockManager};
+use tenure_test_support::patience::eventually;
 
-use super::patience::eventually;
 use super::{HOUR, SECOND, Task};
 
 const KEYS: usize = 4;

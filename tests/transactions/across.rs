@@ -4,9 +4,9 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::thread;
 
 use tenure::{Prevention, Transaction};
+use tenure_test_support::patience::give_way;
 
 use super::*;
-use crate::patience::give_way;
 
 fn preventing(rule: Prevention) -> LockManager {
     manual_with(LockManager::builder().deadlock_prevention(rule)).0

@@ -8,8 +8,7 @@ use std::time::Duration;
 
 use tenure::{AcquireError, LockManager, ManualClock, Mode, Savepoint, Transaction};
 use tenure::{TransactionError, TransactionLock, Victim};
-
-use crate::patience::give_way;
+use tenure_test_support::patience::give_way;
 
 const TTL: Duration = Duration::from_secs(600);
 

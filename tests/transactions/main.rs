@@ -9,24 +9,16 @@ mod keys;
 mod life;
 mod lost_locks;
 mod order;
-#[allow(dead_code, reason = "other tests use more of it")]
-#[path = "../common/patience.rs"]
-mod patience;
 mod ranges;
-#[path = "../common/setup.rs"]
-#[expect(dead_code, reason = "not every target needs all of it")]
-mod setup;
 mod shards;
 mod stored;
-#[path = "../common/task.rs"]
-mod task;
 
 use std::time::Duration;
 
-use setup::{HOUR, assert_idle, manual, manual_with, ms, on, pass};
-use task::Task;
 use tenure::Mode::{Exclusive, IntentionExclusive, IntentionShared, Shared};
 use tenure::{AcquireError, FencingToken, LockManager, Mode, OwnerId, TransactionError};
+use tenure_test_support::setup::{HOUR, assert_idle, manual, manual_with, ms, on, pass};
+use tenure_test_support::task::Task;
 
 /// 30 ticks.
 const SHORT: Duration = Duration::from_millis(30);

@@ -10,8 +10,7 @@ use std::thread;
 use std::time::Duration;
 
 use tenure::{AcquireError, LockManager, ManualClock, Mode, SpaceLock, Transaction};
-
-use crate::patience::give_way;
+use tenure_test_support::patience::give_way;
 
 const TTL: Duration = Duration::from_secs(600);
 

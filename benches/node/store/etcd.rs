@@ -2,10 +2,6 @@
 //!
 //! A member that is watched or killed is a process: this program, with [`MEMBER`] set.
 
-#[path = "../../../tests/common/servers.rs"]
-#[allow(clippy::doc_markdown, reason = "it has the lints of tests")]
-mod servers;
-
 use std::io::{self, BufRead, BufReader, Read, Write};
 use std::net::TcpStream;
 use std::process::{self, Child, Command, Stdio};
@@ -15,6 +11,7 @@ use std::{env, fs};
 
 use tenure::node::cluster::{Cluster, Etcd};
 use tenure::node::{Node, Routing};
+use tenure_test_support::servers;
 
 use super::{AT_REST, DURABLE, FAILOVER, durable};
 use crate::plan::{Plan, Target, print_head, print_row};

@@ -1,4 +1,4 @@
-//! Opens and closes an engine to grants, and gives it its blocks of tokens. `mod.rs` has the order of the steps.
+//! Opens and closes an engine to grants, and gives it its blocks of tokens. `authority.rs` has the order of the steps.
 
 use std::num::NonZeroU64;
 use std::time::{Duration, Instant};

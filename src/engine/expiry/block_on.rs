@@ -20,7 +20,7 @@
 //!   and `park` returns at once. No code of the user's runs between the look and `park`: it could park the
 //!   thread itself, and use up the unpark.
 //! - *A registration* against *the first thread goes to sleep*. The rules are those of a driver
-//!   (`wheel/mod.rs`), with one more step: a thread that registers an earlier tick than the sleep allows
+//!   (`wheel.rs`), with one more step: a thread that registers an earlier tick than the sleep allows
 //!   looks in the list for the thread to wake. A thread is the first in the list before it says how long it
 //!   will sleep. So the registering thread finds it, or finds a later first thread that has yet to look at
 //!   the wheel.

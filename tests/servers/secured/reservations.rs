@@ -4,10 +4,11 @@ use std::thread::sleep;
 use std::time::Duration;
 
 use tenure::reservation::{Etcd, Postgres, Reservation, Tls, TlsError};
+use tenure_test_support::secured::{self, Certificates, PASSWORD};
+use tenure_test_support::servers;
 
-use super::setup::{self, Certificates, PASSWORD, says};
+use super::{anonymous, client, config, says};
 use crate::authority::tokens;
-use crate::servers;
 
 const TERM: Duration = Duration::from_secs(30);
 const TIMEOUT: Duration = Duration::from_secs(5);
@@ -21,8 +22,7 @@ fn certificates_that_cannot_work_are_refused_and_never_quoted() {
     assert_eq!(Tls::new("ca.pem").unwrap_err(), TlsError::Authorities);
     assert_eq!(Tls::new(&key).unwrap_err(), TlsError::Authorities);
     let with = |certificate: &str, key: &str| {
-        certificates
-            .anonymous()
+        anonymous(&certificates)
             .identity(certificate, key)
             .unwrap_err()
     };
@@ -31,7 +31,7 @@ fn certificates_that_cannot_work_are_refused_and_never_quoted() {
     let foreign = with(&certificate, &certificates.read("server.key"));
     assert!(matches!(foreign, TlsError::Refused { .. }), "{foreign}");
     assert_eq!(
-        format!("{:?}", certificates.client()),
+        format!("{:?}", client(&certificates, &certificates)),
         "Tls { has_identity: true, .. }"
     );
 }
@@ -39,11 +39,13 @@ fn certificates_that_cannot_work_are_refused_and_never_quoted() {
 #[test]
 fn etcd_is_used_over_tls_behind_dead_endpoints_and_after_its_token_has_expired() {
     let certificates = Certificates::new();
-    let server = setup::etcd(&certificates);
-    let (closed, silent) = (setup::closed(), setup::silent());
+    let server = secured::etcd(&certificates);
+    let (closed, silent) = (secured::closed(), secured::silent());
     let dead = [closed.1, silent.1].map(|port| format!("https://127.0.0.1:{port}"));
     let options = Etcd::options(dead.into_iter().chain([server.tls_endpoint()]), "orders");
-    let options = options.tls(&certificates.client()).user("app", PASSWORD);
+    let options = options
+        .tls(&client(&certificates, &certificates))
+        .user("app", PASSWORD);
     let mut holder = options.term(TERM).timeout(TIMEOUT).connect().unwrap();
     holder.campaign(Duration::ZERO).unwrap();
     let first = holder.reserve(tokens(1)).unwrap();
@@ -55,7 +57,7 @@ fn etcd_is_used_over_tls_behind_dead_endpoints_and_after_its_token_has_expired()
 #[test]
 fn a_failed_login_to_etcd_says_why_and_shows_no_password() {
     let certificates = Certificates::new();
-    let server = setup::etcd(&certificates);
+    let server = secured::etcd(&certificates);
     let refused = |endpoint: &str, tls: &Tls, password: &str| {
         let options = Etcd::options([endpoint], "orders").timeout(SHORT);
         options
@@ -64,12 +66,12 @@ fn a_failed_login_to_etcd_says_why_and_shows_no_password() {
             .connect()
             .unwrap_err()
     };
-    let (endpoint, good) = (server.tls_endpoint(), certificates.client());
+    let (endpoint, good) = (server.tls_endpoint(), client(&certificates, &certificates));
     says(
         &refused(&endpoint, &good, "closesesame"),
         "invalid user ID or password",
     );
-    let distrustful = certificates.client_trusting(&Certificates::new());
+    let distrustful = client(&certificates, &Certificates::new());
     says(
         &refused(&endpoint, &distrustful, PASSWORD),
         "invalid peer certificate",
@@ -77,7 +79,7 @@ fn a_failed_login_to_etcd_says_why_and_shows_no_password() {
     let other_name = endpoint.replace("127.0.0.1", "localhost");
     says(&refused(&other_name, &good, PASSWORD), "not valid for name");
     says(
-        &refused(&endpoint, &certificates.anonymous(), PASSWORD),
+        &refused(&endpoint, &anonymous(&certificates), PASSWORD),
         &endpoint,
     );
     says(
@@ -89,20 +91,20 @@ fn a_failed_login_to_etcd_says_why_and_shows_no_password() {
 #[test]
 fn postgres_is_used_over_tls_behind_dead_hosts_by_a_role_that_may_create_nothing() {
     let certificates = Certificates::new();
-    let server = setup::postgres(&certificates);
-    let (closed, silent) = (setup::closed(), setup::silent());
-    let port = setup::port(&server);
+    let server = secured::postgres(&certificates);
+    let (closed, silent) = (secured::closed(), secured::silent());
+    let port = server.port();
     let open = |ports: &[u16], tls: &Tls, password: &str, timeout| {
-        let options = Postgres::options(setup::config(ports, password), "orders");
+        let options = Postgres::options(config(ports, password), "orders");
         options.tls(tls).term(TERM).timeout(timeout).connect()
     };
-    let good = certificates.client();
+    let good = client(&certificates, &certificates);
     says(
         &open(&[port], &good, PASSWORD, TIMEOUT).unwrap_err(),
         "have the table created",
     );
     let grant = "GRANT SELECT, INSERT, UPDATE ON tenure_reservations TO app";
-    setup::administer(&server, &format!("{}; {grant}", Postgres::CREATE_TABLE));
+    server.psql(&[&format!("{}; {grant}", Postgres::CREATE_TABLE)]);
 
     let mut holder = open(&[closed.1, silent.1, port], &good, PASSWORD, TIMEOUT).unwrap();
     holder.campaign(Duration::ZERO).unwrap();
@@ -110,9 +112,9 @@ fn postgres_is_used_over_tls_behind_dead_hosts_by_a_role_that_may_create_nothing
 
     let refused = open(&[port, closed.1], &good, "closesesame", TIMEOUT).unwrap_err();
     says(&refused, "password authentication failed");
-    let refused = open(&[port], &certificates.anonymous(), PASSWORD, TIMEOUT).unwrap_err();
+    let refused = open(&[port], &anonymous(&certificates), PASSWORD, TIMEOUT).unwrap_err();
     says(&refused, "requires a valid client certificate");
-    let distrustful = certificates.client_trusting(&Certificates::new());
+    let distrustful = client(&certificates, &Certificates::new());
     let refused = open(&[port, closed.1], &distrustful, PASSWORD, SHORT).unwrap_err();
     says(&refused, "invalid peer certificate");
 }
@@ -121,6 +123,6 @@ fn postgres_is_used_over_tls_behind_dead_hosts_by_a_role_that_may_create_nothing
 fn postgres_with_tls_never_falls_back_to_plain_text() {
     let server = servers::Postgres::shared();
     let options = Postgres::options(server.config().parse().unwrap(), "orders").timeout(SHORT);
-    let refused = options.tls(&Certificates::new().anonymous()).connect();
+    let refused = options.tls(&anonymous(&Certificates::new())).connect();
     says(&refused.unwrap_err(), "does not support TLS");
 }

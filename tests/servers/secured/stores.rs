@@ -5,10 +5,11 @@ use std::time::{Duration, Instant};
 
 use etcd_client::{Client, ConnectOptions};
 use tenure::node::cluster::{Etcd, MAX_VALUE, Postgres, SessionId, Store, StoreError};
+use tenure_test_support::secured::{self, Certificates, PASSWORD};
+use tenure_test_support::servers::{self, Control, unique};
 use tokio_postgres::NoTls;
 
-use super::setup::{self, Certificates, PASSWORD, run, says};
-use crate::servers::{self, Control, unique};
+use super::{client, config, run, says};
 
 const TERM: Duration = Duration::from_secs(30);
 /// For calls that are tried again until their time is over.
@@ -75,11 +76,13 @@ fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 #[test]
 fn a_secured_etcd_serves_behind_dead_endpoints_and_makes_no_revision_at_rest() {
     let certificates = Certificates::new();
-    let server = setup::etcd(&certificates);
-    let (closed, silent) = (setup::closed(), setup::silent());
+    let server = secured::etcd(&certificates);
+    let (closed, silent) = (secured::closed(), secured::silent());
     let dead = [closed.1, silent.1].map(|port| format!("https://127.0.0.1:{port}"));
     let store = Etcd::new(dead.into_iter().chain([server.tls_endpoint()]), "orders").unwrap();
-    let store = store.tls(&certificates.client()).user("app", PASSWORD);
+    let store = store
+        .tls(&client(&certificates, &certificates))
+        .user("app", PASSWORD);
     store.open_session(ME, TERM).unwrap();
     works(&store, 1);
     journals(&store, 1);
@@ -114,13 +117,13 @@ fn a_secured_etcd_serves_behind_dead_endpoints_and_makes_no_revision_at_rest() {
             .unwrap()
             .timeout(SHORT)
     };
-    let good = certificates.client();
+    let good = client(&certificates, &certificates);
     is_refused(
         &store().tls(&good).user("app", "closesesame"),
         "invalid user ID or password",
     );
     is_refused(&store().tls(&good), "permission denied");
-    let distrustful = certificates.client_trusting(&Certificates::new());
+    let distrustful = client(&certificates, &Certificates::new());
     is_refused(
         &store().tls(&distrustful).user("app", PASSWORD),
         "invalid peer certificate",
@@ -130,13 +133,13 @@ fn a_secured_etcd_serves_behind_dead_endpoints_and_makes_no_revision_at_rest() {
 #[test]
 fn a_secured_postgres_serves_a_role_that_may_create_nothing_and_fails_over() {
     let certificates = Certificates::new();
-    let primary = setup::postgres(&certificates);
+    let primary = secured::postgres(&certificates);
     let standby = primary.standby();
-    let silent = setup::silent();
-    let ports = [setup::port(&standby), silent.1, setup::port(&primary)];
+    let silent = secured::silent();
+    let ports = [standby.port(), silent.1, primary.port()];
     let store = |ports: &[u16], password| {
-        let store = Postgres::new(setup::config(ports, password), "orders").unwrap();
-        store.tls(&certificates.client())
+        let store = Postgres::new(config(ports, password), "orders").unwrap();
+        store.tls(&client(&certificates, &certificates))
     };
     is_refused(
         &store(&ports[2..], "closesesame"),
@@ -145,7 +148,7 @@ fn a_secured_postgres_serves_a_role_that_may_create_nothing_and_fails_over() {
     let member = store(&ports, PASSWORD);
     is_refused(&member, "CREATE_TABLES");
     let grant = "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO app";
-    setup::administer(&primary, &format!("{}{grant}", Postgres::CREATE_TABLES));
+    primary.psql(&[&format!("{}{grant}", Postgres::CREATE_TABLES)]);
     member.open_session(ME, TERM).unwrap();
     works(&member, 1);
     journals(&member, 1);
@@ -170,17 +173,17 @@ fn a_secured_postgres_serves_a_role_that_may_create_nothing_and_fails_over() {
 #[test]
 fn tables_without_the_one_for_records_get_it_at_the_first_record() {
     let certificates = Certificates::new();
-    let server = setup::postgres(&certificates);
+    let server = secured::postgres(&certificates);
     let grant = "GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA public TO app";
     server.psql(&[
         Postgres::CREATE_TABLES,
         "DROP TABLE tenure_cluster_records",
         grant,
     ]);
-    let config = setup::config(&[setup::port(&server)], PASSWORD);
+    let config = config(&[server.port()], PASSWORD);
     let member = Postgres::new(config, "orders")
         .unwrap()
-        .tls(&certificates.client());
+        .tls(&client(&certificates, &certificates));
     member.open_session(ME, TERM).unwrap();
     works(&member, 1);
     assert_eq!(member.streams().unwrap(), []);
@@ -316,7 +319,7 @@ fn a_keep_alive_does_not_wait_behind_a_slow_call() {
             alive.join().unwrap().unwrap();
             assert!(!append.is_finished());
             let end = format!("SELECT pg_terminate_backend({pid})");
-            scope.spawn(move || setup::administer(&servers::Postgres::shared(), &end));
+            scope.spawn(move || servers::Postgres::shared().psql(&[&end]));
             append.join().unwrap().unwrap();
         });
     });

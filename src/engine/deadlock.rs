@@ -1,0 +1,419 @@
+//! Deadlocks: what happens when an acquisition begins to wait.
+//!
+//! | file | job |
+//! |---|---|
+//! | this file | the steps of a new wait, and the choice of a victim |
+//! | `search.rs` | the search for a cycle |
+//! | `owners.rs` | the waiters of each owner, if acquisitions outside of transactions look for cycles too |
+//! | `prevention.rs` | wait-die and wound-wait |
+//! | `edges.rs` | the graph, for a detector of the embedder's |
+//!
+//! A cycle is broken in the first of these ways that applies:
+//!
+//! | the cycle has | then |
+//! |---|---|
+//! | a wait that wait-die or wound-wait forbids, and that its own thread has yet to check | the rule is applied |
+//! | a waiter in a space that is only behind another one | it passes, and none fails. PostgreSQL reorders its queues too |
+//! | neither | a victim fails with `Deadlock` |
+//!
+//! # Races
+//!
+//! A waiter joins its queue, *then* is published, *then* searches. It is published under a mutex, in its transaction or
+//! under its owner, and the search reads others under theirs. So of several waiters that close a cycle together, the one
+//! that is published last finds it.
+//!
+//! The search takes no lock for long, and so may see waits that never existed at the same time. Or two searches may find
+//! the same cycle. So a cycle is confirmed under one lock, and its victim leaves before that lock is free. Only a
+//! deadlock, or what looks like one, takes that lock.
+//!
+//! A look at a queue is an operation like others: it may move a part of a resize, or end a lease. So the wakers that it has
+//! to call are postponed until the search is over.
+
+mod edges;
+mod owners;
+mod prevention;
+mod search;
+
+use std::cmp::Reverse;
+use std::collections::VecDeque;
+
+use self::owners::Owners;
+use self::search::{Found, Search};
+use super::observe::metrics;
+use super::{Denied, Engine, Entered};
+use crate::error::{AcquireError, Cycle};
+use crate::queue::{Age, Request, WaitPolicy, Waiter, Work};
+use crate::sync::wake::postpone;
+use crate::sync::{Arc, MODELLED, Mutex};
+use crate::table::Layout;
+use crate::types::{Key, OwnerId, Prevention, Victim};
+
+/// Number of cycles that are kept for inspection.
+const KEPT: usize = 16;
+
+/// A transaction with up to so many locks asks whether anything waits for it at all, before it searches.
+const FEW_LOCKS: usize = if MODELLED { 1 } else { 8 };
+/// Each asks so after that many edges, and one more for each of its locks.
+const SHORT_SEARCH: usize = if MODELLED { 1 } else { 16 };
+
+/// How a manager deals with deadlocks.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Policy {
+    /// The longest chain of owners that an acquisition outside of a transaction follows; 0 for no detection.
+    pub(crate) max_depth: usize,
+    pub(crate) victim: Victim,
+    pub(crate) prevention: Option<Prevention>,
+}
+
+/// The state of deadlock detection.
+#[derive(Debug)]
+pub(crate) struct Detector {
+    policy: Policy,
+    owners: Mutex<Owners>,
+    confirming: Mutex<()>,
+    found: Mutex<VecDeque<Cycle>>,
+}
+
+/// What keeps a waiter out.
+#[derive(Debug)]
+pub(super) enum Blocker {
+    Lease {
+        owner: u64,
+        key: Key,
+        token: u64,
+        /// The lease keeps out this earlier waiter of the same key, and the later one only through it.
+        behind: Option<Arc<Waiter>>,
+    },
+    /// An earlier waiter.
+    Waiter(Arc<Waiter>),
+}
+
+impl Blocker {
+    pub(super) fn lease(owner: u64, key: Key, token: u64) -> Self {
+        Self::Lease {
+            owner,
+            key,
+            token,
+            behind: None,
+        }
+    }
+
+    fn token(&self) -> Option<u64> {
+        match self {
+            Self::Lease { token, .. } => Some(*token),
+            Self::Waiter(_) => None,
+        }
+    }
+
+    fn owner(&self) -> u64 {
+        match self {
+            Self::Lease { owner, .. } => *owner,
+            Self::Waiter(waiter) => waiter.request.plain.owner,
+        }
+    }
+}
+
+/// Which of a waiter's blockers are wanted.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Ask {
+    /// Enough to find each cycle. A wait for a permit has none: any of the holders may make room.
+    Cycles,
+    /// The same, with the holders of permits.
+    Knots,
+    /// The leases that exclude it, and the waiters right before it.
+    Edges,
+    /// The leases that exclude it or a waiter before it, and at least those earlier waiters that this rule forbids it to wait for.
+    Rivals(Prevention),
+}
+
+impl Detector {
+    pub(super) fn new(policy: Policy) -> Self {
+        Self {
+            policy,
+            owners: Mutex::new(Owners::default()),
+            confirming: Mutex::new(()),
+            found: Mutex::new(VecDeque::new()),
+        }
+    }
+
+    /// Whether every acquisition that waits looks for a cycle. Transactions do in any case.
+    pub(super) fn is_on(&self) -> bool {
+        self.policy.max_depth > 0
+    }
+
+    /// Whether the choice of a victim depends on which waiter began first.
+    #[inline]
+    pub(crate) fn goes_by_age(&self) -> bool {
+        self.policy.victim != Victim::Requester
+    }
+
+    /// Whether transactions with an age are checked by wait-die or wound-wait.
+    pub(crate) fn prevents(&self) -> bool {
+        self.policy.prevention.is_some()
+    }
+
+    /// Whether a cycle of two with this request is left to the search, which may let the other waiter give way.
+    pub(super) fn chooses_for(&self, request: &Request) -> bool {
+        request.work.is_some() || self.policy.max_depth >= 2 && self.goes_by_age()
+    }
+
+    /// The index of the waiter that gives way. The first one has closed the cycle.
+    fn choose(&self, cycle: &[Arc<Waiter>]) -> usize {
+        let age = |it: &Waiter| {
+            it.request
+                .work
+                .as_ref()
+                .map(|it| it.age)
+                .unwrap_or_default()
+        };
+        let youth = |it: &Waiter| {
+            let Age { given, number, .. } = age(it);
+
+            (
+                given.is_none(),
+                it.request.rank(),
+                number.unwrap_or_else(|| it.number()),
+            )
+        };
+        let locks = |it: &Waiter| it.request.work.as_ref().map_or(0, |work| work.locks);
+        // Without detection, other acquisitions do not expect to fail.
+        let may_fail = |it: &(usize, &Arc<Waiter>)| self.is_on() || it.1.request.work.is_some();
+        let all = || cycle.iter().enumerate().filter(may_fail);
+        // A transaction that has an age of its own gives way only to older ones. So the oldest gets through.
+        let fresh = || all().filter(|it| age(it.1).given.is_none() && !age(it.1).was_restarted);
+        let chosen = match self.policy.victim {
+            Victim::Youngest => None,
+            Victim::Requester => fresh().next(),
+            Victim::FewestLocks => fresh().min_by_key(|it| (locks(it.1), Reverse(youth(it.1)))),
+        };
+        let chosen = chosen.or_else(|| all().max_by_key(|it| youth(it.1)));
+        chosen.map_or(0, |(index, _)| index)
+    }
+
+    /// Gives back the memory of waiters that have ended.
+    pub(super) fn trim(&self) {
+        self.owners.lock().trim();
+    }
+
+    /// Keeps a cycle for inspection.
+    pub(super) fn keep(&self, cycle: &Cycle) {
+        let mut found = self.found.lock();
+        if found.len() == KEPT {
+            found.pop_front();
+        }
+        found.push_back(cycle.clone());
+    }
+
+    /// The last cycles, the oldest first.
+    pub(crate) fn last(&self) -> Vec<Cycle> {
+        self.found.lock().iter().cloned().collect()
+    }
+}
+
+/// The operations on waiters, of keys and of spaces alike. The caller holds no lock of a queue or of a space.
+#[derive(Clone, Copy)]
+pub(crate) struct WaitHandler<'e, L: Layout> {
+    engine: &'e Engine<L>,
+}
+
+impl<'e, L: Layout> WaitHandler<'e, L> {
+    #[inline(always)]
+    pub(super) fn new(engine: &'e Engine<L>) -> Self {
+        Self { engine }
+    }
+
+    /// Called when a waiter has joined its queue. Takes it out again if it may not wait, or would wait for ever.
+    #[inline]
+    pub(super) fn begin(self, waiter: Arc<Waiter>) -> Result<Entered, Denied> {
+        // No cycle leads to a waiter at the end of a queue, unless it has a lease.
+        let has_nothing = |it: &Work| it.core.is_none() && it.place.is_none();
+        if !self.engine.detector.is_on() && waiter.request.work.as_ref().is_none_or(has_nothing) {
+            return Ok(Entered::Waiting(waiter));
+        }
+        self.begin_slow(waiter)
+    }
+
+    fn begin_slow(self, waiter: Arc<Waiter>) -> Result<Entered, Denied> {
+        let (engine, postponed) = (self.engine, postpone());
+        if engine.detector.is_on() {
+            engine.detector.owners.lock().add(&waiter);
+        }
+        if let Some(core) = waiter.request.core() {
+            match engine.transactions().begin_wait(core, &waiter) {
+                Ok(()) => self.prevent(&waiter),
+                Err(error) => _ = self.fail(&waiter, error),
+            }
+        }
+        if !self.refuse_place(&waiter) {
+            self.break_cycles(&waiter);
+        }
+        drop(postponed);
+        match waiter.take_error() {
+            Some(error) => Err(Denied::Other(error)),
+            None => Ok(Entered::Waiting(waiter)),
+        }
+    }
+
+    /// Fails a transaction that has a lock and would wait for a place, behind another waiter. The places may all be those of
+    /// waiting transactions, and no search would see that cycle.
+    pub(super) fn refuse_place(self, waiter: &Arc<Waiter>) -> bool {
+        let capacity = self.engine.capacity.max();
+        waiter.request.waits == WaitPolicy::ForNoPlace
+            && self.engine.queues().is_behind_full(waiter)
+            && self.fail(waiter, AcquireError::CapacityExceeded { capacity })
+    }
+
+    /// Breaks the cycles through an owner that has got a lease ahead of the key's waiters.
+    pub(super) fn break_cycles_of(self, owner: u64) {
+        if self.engine.detector.is_on() && self.engine.queues().waiting() > 0 {
+            let _postponed = postpone();
+            let waiters = self.engine.detector.owners.lock().of(owner);
+            for waiter in &waiters {
+                self.break_cycles(waiter);
+            }
+        }
+    }
+
+    /// Breaks the cycles through a waiter. The caller has postponed wakers.
+    fn break_cycles(self, waiter: &Arc<Waiter>) {
+        if !self.may_be_in_cycle(waiter) {
+            return;
+        }
+        let _confirming = self.engine.detector.confirming.lock();
+        // A cycle that the next search finds again existed as a whole between the two.
+        let mut last = None;
+        while let Found::Cycle(waiters) = Search::new(self, waiter).find_cycle(usize::MAX) {
+            let numbers: Vec<u64> = waiters.iter().map(|it| it.number()).collect();
+            if last.replace(numbers) != last {
+                continue;
+            }
+            self.break_cycle(&waiters);
+        }
+    }
+
+    fn may_be_in_cycle(self, waiter: &Arc<Waiter>) -> bool {
+        // All that may wait for a transaction at the end of a queue are its locks. With `deadlock_detection`, its owner's
+        // other leases count too.
+        let work = waiter.request.work.as_ref();
+        let work = work.filter(|it| it.place.is_none() && !self.engine.detector.is_on());
+        let is_awaited = || {
+            let mut locks = waiter.request.core().into_iter().flat_map(|it| it.locks());
+            locks.any(|lock| self.is_awaited(lock, waiter))
+        };
+        let edges = match work {
+            Some(work) if work.locks <= FEW_LOCKS && !is_awaited() => return false,
+            Some(work) => SHORT_SEARCH + work.locks,
+            None => usize::MAX,
+        };
+        match Search::new(self, waiter).find_cycle(edges) {
+            Found::Nothing => false,
+            Found::Cycle(_) => true,
+            Found::TooFar => is_awaited(),
+        }
+    }
+
+    /// Whether a waiter other than this one may wait for that lock.
+    fn is_awaited(self, lock: (Key, u64), own: &Arc<Waiter>) -> bool {
+        match self.engine.spaces().of(lock.0) {
+            Some(space) => !self.engine.spaces().kept_out_by(&space, lock, 1).is_empty(),
+            None => self.engine.queues().is_awaited(lock.0, own),
+        }
+    }
+
+    /// Breaks a cycle through a waiting transaction that no holder of a permit can end.
+    ///
+    /// A cycle through a permit is no deadlock while another holder can make room. So such a cycle is not looked for when
+    /// it closes, but each time that the locks of a waiting holder of a permit are renewed.
+    pub(super) fn break_knot(self, waiter: &Arc<Waiter>) {
+        let _postponed = postpone();
+        let _confirming = self.engine.detector.confirming.lock();
+        let knot = || Search::new(self, waiter).find_knot();
+        if let Some(waiters) = knot()
+            && knot().is_some_and(|again| {
+                again
+                    .iter()
+                    .map(Arc::as_ptr)
+                    .eq(waiters.iter().map(Arc::as_ptr))
+            })
+        {
+            self.break_cycle(&waiters);
+        }
+    }
+
+    /// Breaks the cycle of these waiters, of which each waits for the next; see the head of this file.
+    fn break_cycle(self, waiters: &[Arc<Waiter>]) {
+        if self.prevent_in(waiters) || self.reorder(waiters) {
+            return;
+        }
+        let victim = self.engine.detector.choose(waiters);
+        let mut cycle = cycle_of(waiters);
+        cycle.waits.rotate_left(victim);
+        self.fail_victim(&waiters[victim], &cycle);
+    }
+
+    /// Lets a waiter of the cycle pass those before it in its space. False if that would break none of its waits.
+    fn reorder(self, cycle: &[Arc<Waiter>]) -> bool {
+        let spaces = self.engine.spaces();
+        let is_behind = |(waiter, next): (&Arc<Waiter>, _)| {
+            waiter.request.is_in_space() && spaces.is_only_behind(waiter, next)
+        };
+        let is_behind: Vec<_> = waits_of(cycle).map(is_behind).collect();
+        // Of several in a row, the one whose lock is awaited.
+        let is_first =
+            |&at: &usize| is_behind[at] && !is_behind[(at + cycle.len() - 1) % cycle.len()];
+        let first = (0..cycle.len()).find(is_first);
+        first.map(|at| spaces.let_pass(&cycle[at])).is_some()
+    }
+
+    /// Answers a waiter with `Deadlock`, unless it has its answer already.
+    fn fail_victim(self, victim: &Arc<Waiter>, cycle: &Cycle) -> bool {
+        let error = AcquireError::Deadlock {
+            cycle: Box::new(cycle.clone()),
+        };
+        let has_failed = self.fail(victim, error);
+        if has_failed {
+            self.engine.detector.keep(cycle);
+            metrics::tell(vec![self.engine.metrics.deadlock(cycle)]);
+        }
+        has_failed
+    }
+
+    /// Answers a waiter with that error. False if it has its answer already.
+    pub(super) fn fail(self, waiter: &Arc<Waiter>, error: AcquireError) -> bool {
+        self.leave(waiter, Some(error))
+    }
+
+    /// Takes a waiter out, and tells it that error, if there is one. False if it has its answer already.
+    pub(crate) fn leave(self, waiter: &Arc<Waiter>, error: Option<AcquireError>) -> bool {
+        if waiter.request.is_in_space() {
+            self.engine.spaces().leave(waiter, error)
+        } else {
+            self.engine.queues().leave_queue(waiter, error)
+        }
+    }
+
+    /// What the waiter waits for, but not many more than `most`. `None` if it has its answer.
+    fn blockers(self, waiter: &Arc<Waiter>, what: Ask, most: usize) -> Option<Vec<Blocker>> {
+        if waiter.request.is_in_space() {
+            self.engine.spaces().blockers(waiter, what, most)
+        } else {
+            self.engine.queues().blockers(waiter, what, most)
+        }
+    }
+}
+
+/// Each waiter of a cycle with the next.
+fn waits_of(cycle: &[Arc<Waiter>]) -> impl Iterator<Item = (&Arc<Waiter>, &Arc<Waiter>)> {
+    cycle.iter().zip(cycle.iter().cycle().skip(1))
+}
+
+/// What each of them waits for.
+fn cycle_of(waiters: &[Arc<Waiter>]) -> Cycle {
+    let wait = |it: &Arc<Waiter>| (OwnerId(it.request.plain.owner), it.key());
+    Cycle {
+        waits: waiters.iter().map(wait).collect(),
+    }
+}
+
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+mod tests;

@@ -1,0 +1,509 @@
+//! Calls of a holder whose lock has left with its shard. They go to the node that has the lock now.
+//!
+//! | file | job |
+//! |---|---|
+//! | this file | the outbox: a call is sent, repeated and answered |
+//! | `call.rs` | a call, its verdict, and the future of several verdicts |
+//! | `receive.rs` | the node that serves the lock carries the call out |
+//! | `receipts.rs` | it remembers which releases it has carried out |
+//!
+//! A call names one lock. The embedder's *courier* carries it, and may lose, repeat, delay or misroute it.
+//!
+//! | the call | event | becomes |
+//! |---|---|---|
+//! | due | its shard is here again | carried out here |
+//! | due | otherwise | sent; due again after a while of silence |
+//! | sent | the verdict `Later` | due after a pause that doubles |
+//! | sent | a verdict for a part of a range | a new call for the rest |
+//! | sent | any other verdict | answered; later verdicts find no call |
+//! | due | it is of no use any more, or has met silence for [`PATIENCE`] | given up |
+//!
+//! The caller of a renewal waits for a third of its TTL at most. It has other locks to keep alive, and the copy of this one.
+//!
+//! One mutex guards the calls, and no other lock is taken inside it but that of their answers. The thread that takes a call out answers it.
+
+mod call;
+mod receipts;
+mod receive;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::hash::{BuildHasher, RandomState};
+use std::ops::Bound;
+use std::sync::Weak;
+use std::time::Duration;
+
+pub(crate) use self::call::{Answers, Call, Failure, Member, Op, Outcome, Stamp, Verdict};
+pub(crate) use self::receipts::Receipt;
+use self::receipts::Receipts;
+use super::Engine;
+use crate::error::TransactionError;
+use crate::queue::{IntervalIndex, LockName, Steps};
+use crate::routing::{NotServed, ShardState, Span};
+use crate::sync::wake::{call_each, discard, run_unless_postponed};
+use crate::sync::{Arc, Mutex};
+use crate::table::Layout;
+use crate::types::{FencingToken, Interval, Key, Mode};
+
+/// A call that has had no verdict for so long is given up.
+const PATIENCE: Duration = Duration::from_secs(300);
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+const FIRST_SILENCE: Duration = Duration::from_millis(250);
+const LONGEST_PAUSE: Duration = Duration::from_secs(1);
+/// Each call that is out lengthens the wait for a verdict by this, so that a busy courier is not flooded with repeats.
+const SILENCE_PER_CALL: Duration = Duration::from_micros(50);
+
+/// Takes a call to the node that serves its position.
+pub(crate) struct Courier {
+    /// How long a guard waits for a verdict: a thread in real time, a task on the clock of its node.
+    pub(crate) patience: Duration,
+    pub(crate) send: Box<dyn Fn(Call) + Send + Sync>,
+}
+
+/// The calls that are out, and the verdicts that this node has given.
+pub(super) struct Outbox {
+    /// Tells this engine from all others of the cluster, also from an earlier one at the same address.
+    origin: u64,
+    courier: Mutex<Option<Arc<Courier>>>,
+    calls: Mutex<Calls>,
+    receipts: Mutex<Receipts>,
+}
+
+#[derive(Default)]
+struct Calls {
+    by_number: BTreeMap<u64, Pending>,
+    /// Ticks and numbers.
+    due: BTreeSet<(u64, u64)>,
+    /// The numbers by the positions of their locks. The mode there means nothing.
+    by_position: IntervalIndex<u64>,
+    count: u64,
+    /// The tick of the next alarm.
+    alarm: Option<u64>,
+}
+
+struct Pending {
+    call: Call,
+    /// The span of a range. The call goes through it from shard to shard.
+    end: Option<Span>,
+    answers: Weak<Answers>,
+    /// The clock reading before it was first sent. Its verdict counts from here.
+    asked: u64,
+    /// The tick of the last sign of life.
+    heard: u64,
+    due: u64,
+    tries: u32,
+}
+
+impl Outbox {
+    pub(super) fn new() -> Self {
+        Self {
+            origin: RandomState::new().hash_one(0_u8),
+            courier: Mutex::default(),
+            calls: Mutex::default(),
+            receipts: Mutex::default(),
+        }
+    }
+
+    pub(super) fn origin(&self) -> u64 {
+        self.origin
+    }
+
+    /// Drops the courier, and gives up all calls.
+    pub(super) fn close(&self) {
+        let courier = self.courier.lock().take();
+        discard(courier.into_iter().collect());
+        let calls = std::mem::take(&mut *self.calls.lock());
+        for pending in calls.by_number.into_values() {
+            pending.finish(Err(Failure::Unanswered));
+        }
+    }
+}
+
+impl fmt::Debug for Outbox {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Outbox").finish_non_exhaustive()
+    }
+}
+
+/// All positions of a lock, by the result of [`ForwardHandler::route_of`].
+fn positions(first: &[u8], range: Option<&Span>) -> Interval {
+    let point = || Interval::of_bytes(Bound::Included(first), Bound::Included(first));
+    range
+        .filter(|range| !range.is_empty())
+        .map_or_else(point, Span::positions)
+}
+
+impl Pending {
+    fn positions(&self) -> Interval {
+        positions(&self.call.position, self.end.as_ref())
+    }
+
+    fn finish(self, result: Result<u64, Failure>) {
+        if let Some(answers) = self.answers.upgrade() {
+            answers.note(self.call.lock, result);
+            answers.finish_one();
+        }
+    }
+}
+
+impl Calls {
+    fn insert(&mut self, pending: Pending) {
+        let number = pending.call.number;
+        self.due.insert((pending.due, number));
+        (self.by_position).insert(Mode::Exclusive, &pending.positions(), number, number);
+        self.by_number.insert(number, pending);
+    }
+
+    fn remove(&mut self, number: u64) -> Option<Pending> {
+        let pending = self.by_number.remove(&number)?;
+        self.due.remove(&(pending.due, number));
+        (self.by_position).remove(Mode::Exclusive, &pending.positions(), number);
+        Some(pending)
+    }
+
+    fn next_number(&mut self) -> u64 {
+        self.count += 1;
+        self.count
+    }
+}
+
+/// The operations on the outbox. The caller holds no lock, or has postponed its wakers.
+#[derive(Clone, Copy)]
+pub(crate) struct ForwardHandler<'e, L: Layout> {
+    engine: &'e Engine<L>,
+}
+
+impl<'e, L: Layout> ForwardHandler<'e, L> {
+    #[inline(always)]
+    pub(super) fn new(engine: &'e Engine<L>) -> Self {
+        Self { engine }
+    }
+
+    /// Sets the courier. Without one, the calls that are out are given up.
+    pub(crate) fn set_courier(self, courier: Option<Courier>) {
+        let Some(courier) = courier else {
+            return self.engine.outbox.close();
+        };
+        let old = self.engine.outbox.courier.lock().replace(Arc::new(courier));
+        drop(old);
+    }
+
+    fn courier(self) -> Option<Arc<Courier>> {
+        self.engine.outbox.courier.lock().clone()
+    }
+
+    pub(crate) fn is_on(self) -> bool {
+        self.engine.outbox.courier.lock().is_some()
+    }
+
+    /// Whether a guard's release during a lapse is also sent as a call. Another node may have taken the lock over from a journal.
+    /// The call waits here until the shard closes, or finds nothing to do when the term is back.
+    pub(crate) fn repeats_lapsed(self) -> bool {
+        self.engine.table.has_journals() && self.is_on()
+    }
+
+    /// How long a guard waits for a verdict.
+    pub(crate) fn patience(self) -> Duration {
+        let courier = self.engine.outbox.courier.lock();
+        courier
+            .as_ref()
+            .map_or(Duration::ZERO, |courier| courier.patience)
+    }
+
+    /// Sends one call for each of these locks. Without a courier, each is unanswered at once.
+    pub(crate) fn ask(
+        self,
+        locks: impl IntoIterator<Item = LockName>,
+        op: Op,
+        member: Member,
+    ) -> Arc<Answers> {
+        self.ask_with_steps(locks.into_iter().map(|lock| (lock, vec![])), op, member)
+    }
+
+    pub(crate) fn ask_with_steps(
+        self,
+        locks: impl IntoIterator<Item = (LockName, Steps)>,
+        op: Op,
+        member: Member,
+    ) -> Arc<Answers> {
+        let (engine, answers) = (self.engine, Answers::new());
+        let now = engine.time.now();
+        let tick = engine.time.tick_of(now);
+        let (is_on, mut numbers, mut first) = (self.is_on(), vec![], None);
+        for (lock, steps) in locks {
+            let route = is_on.then(|| self.route_of(lock, op));
+            let Some(Some((position, end))) = route else {
+                let failure = if is_on {
+                    Failure::Over
+                } else {
+                    Failure::Unanswered
+                };
+                answers.note(lock, Err(failure));
+                continue;
+            };
+            let mut calls = engine.outbox.calls.lock();
+            let (origin, number) = (engine.outbox.origin, calls.next_number());
+            answers.add_one();
+            numbers.push(number);
+            first.get_or_insert(lock);
+            calls.insert(Pending {
+                call: Call {
+                    origin,
+                    number,
+                    lock,
+                    position,
+                    op,
+                    member,
+                    steps,
+                },
+                end,
+                answers: Arc::downgrade(&answers),
+                asked: now,
+                heard: tick,
+                due: tick,
+                tries: 0,
+            });
+        }
+        self.send(numbers);
+        answers.finish_one();
+        if let (Op::Renew(ttl), Some(lock)) = (op, first)
+            && answers.outcome().is_none()
+        {
+            self.give_up_after(ttl / 3, &answers, lock);
+        }
+        answers
+    }
+
+    /// Where a lock is among the spans. `None` if that is forgotten.
+    pub(crate) fn positions_of(self, lock: LockName) -> Option<Interval> {
+        let (first, range) = self.route_of(lock, Op::Check)?;
+        Some(positions(&first, range.as_ref()))
+    }
+
+    /// The smallest span that has all of the lock. `None` if its position is forgotten.
+    pub(crate) fn span_of(self, lock: LockName) -> Option<Span> {
+        let (first, range) = self.route_of(lock, Op::Check)?;
+        range.or_else(|| Some(self.engine.shards().node()?.routes.routing.span_at(&first)))
+    }
+
+    /// Whether the shard in which the lock begins is known to be closed here.
+    pub(crate) fn is_elsewhere(self, lock: LockName) -> bool {
+        let route = self.route_of(lock, Op::Check);
+        route.is_some_and(|(position, _)| self.engine.shards().is_closed_at(&position))
+    }
+
+    /// What a transaction makes of the verdicts: the first tick at which one of the locks may end.
+    pub(crate) fn judge(self, outcome: &Outcome) -> Result<u64, TransactionError> {
+        outcome.result().map_err(|(lock, failure)| {
+            let (key, token) = (lock.0, FencingToken::granted(lock.1));
+            match failure {
+                Failure::Over => TransactionError::Lost { key, token },
+                Failure::Aborted(by) => TransactionError::Aborted { by },
+                Failure::Unanswered
+                    if self.is_on() && (outcome.was_put_off || !self.is_elsewhere(lock)) =>
+                {
+                    TransactionError::Moving { key, token }
+                }
+                Failure::Unanswered => TransactionError::Moved { key, token },
+            }
+        })
+    }
+
+    /// What the holder of a lease is told if its call has no verdict.
+    pub(crate) fn refusal(self, outcome: &Outcome, key: Key) -> NotServed {
+        let mut refusal = self.engine.shards().departure(key);
+        if outcome.was_put_off && self.is_on() {
+            refusal.state = ShardState::Frozen;
+        }
+        refusal
+    }
+
+    /// Ends the wait for these verdicts after that time. Those that are missing then count against the lock.
+    pub(crate) fn give_up_after(self, patience: Duration, answers: &Arc<Answers>, lock: LockName) {
+        let (time, answers) = (&self.engine.time, Arc::downgrade(answers));
+        let due = time.after(time.tick_of(time.now()), patience);
+        self.engine.expiry().alarm(due, move |_| {
+            if let Some(answers) = answers.upgrade() {
+                answers.give_up(lock);
+            }
+        });
+    }
+
+    /// The position of a lock, and its span if it is a range that may lie in several shards. `None` if that is forgotten.
+    pub(in crate::engine) fn route_of(
+        self,
+        lock: LockName,
+        op: Op,
+    ) -> Option<(Vec<u8>, Option<Span>)> {
+        let (engine, node) = (self.engine, self.engine.shards().node()?);
+        if let Some(space) = engine.spaces().of(lock.0) {
+            return engine.spaces().route_of(&space, lock);
+        }
+        if let Op::Renew(ttl) = op {
+            engine.shards().keep_name(lock.0, ttl);
+        }
+        Some((node.routes.at(lock.0, None, <[u8]>::to_vec)?, None))
+    }
+
+    /// Carries out or sends the calls with these numbers, once the thread holds no lock: a call may come back at once.
+    fn send(self, numbers: Vec<u64>) {
+        if numbers.is_empty() {
+            return;
+        }
+        let engine = self.engine.weak_share();
+        run_unless_postponed(move || {
+            if let Some(engine) = engine.upgrade() {
+                engine.forward().send_now(&numbers);
+            }
+        });
+    }
+
+    fn send_now(self, numbers: &[u64]) {
+        let (engine, time) = (self.engine, &self.engine.time);
+        let Some(courier) = self.courier() else {
+            return engine.outbox.close();
+        };
+        let tick = time.tick_of(time.now());
+        let mut calls = engine.outbox.calls.lock();
+        let busy = SILENCE_PER_CALL * u32::try_from(calls.by_number.len()).unwrap_or(u32::MAX);
+        let (Calls { by_number, due, .. }, mut sent) = (&mut *calls, vec![]);
+        for &number in numbers {
+            let Some(pending) = by_number.get_mut(&number) else {
+                continue;
+            };
+            let silence = if pending.tries == 0 {
+                FIRST_SILENCE
+            } else {
+                LONGEST_PAUSE
+            };
+            let silence = pending.call.pause(silence) + busy;
+            due.remove(&(pending.due, number));
+            (pending.due, pending.tries) = (time.after(tick, silence), pending.tries + 1);
+            sent.push((Arc::clone(&courier), pending.call.clone()));
+            due.insert((pending.due, number));
+        }
+        drop(calls);
+        sent.retain(|(_, call)| {
+            let verdict = self.receive_if_here(call);
+            verdict
+                .map(|it| self.answer(call.origin, call.number, it))
+                .is_none()
+        });
+        call_each(sent, |(courier, call)| (courier.send)(call));
+        self.set_alarm();
+    }
+
+    fn set_alarm(self) {
+        let mut calls = self.engine.outbox.calls.lock();
+        let first = calls.due.first().map(|&(tick, _)| tick);
+        let Some(due) = first.filter(|&due| calls.alarm.is_none_or(|alarm| due < alarm)) else {
+            return;
+        };
+        calls.alarm = Some(due);
+        drop(calls);
+        self.engine.expiry().alarm(due, move |engine| {
+            engine.outbox.calls.lock().alarm.take_if(|it| *it == due);
+            let tick = engine.time.tick_of(engine.time.precise_now());
+            engine.forward().repeat(|calls| {
+                calls
+                    .due
+                    .range(..=(tick, u64::MAX))
+                    .map(|it| it.1)
+                    .collect()
+            });
+        });
+    }
+
+    /// Tries the calls for a shard again that has just thawed, arrived or left.
+    pub(in crate::engine) fn hurry(self, span: &Span) {
+        self.repeat(|calls| {
+            let mut numbers = calls.by_position.overlapping(&span.positions());
+            numbers.sort_unstable();
+            numbers
+        });
+    }
+
+    fn repeat(self, due: impl FnOnce(&Calls) -> Vec<u64>) {
+        let time = &self.engine.time;
+        let tick = time.tick_of(time.precise_now());
+        let mut calls = self.engine.outbox.calls.lock();
+        let is_useless = |pending: &Pending| match pending.call.op {
+            _ if time.after(pending.heard, PATIENCE) <= tick => true,
+            Op::Check | Op::Prepare | Op::Durable => pending.answers.strong_count() == 0,
+            Op::Renew(ttl) => time.after(time.tick_of(pending.asked), ttl) <= tick,
+            _ => false,
+        };
+        let is_useless = |number: &u64| calls.by_number.get(number).is_some_and(is_useless);
+        let (useless, numbers): (Vec<_>, Vec<_>) = due(&calls).into_iter().partition(is_useless);
+        let useless: Vec<_> = useless
+            .into_iter()
+            .filter_map(|it| calls.remove(it))
+            .collect();
+        drop(calls);
+        for pending in useless {
+            pending.finish(Err(Failure::Unanswered));
+        }
+        self.send(numbers);
+        self.set_alarm();
+    }
+
+    /// Takes the verdict for the call with that number. One for another node, or for no call, is dropped.
+    pub(crate) fn answer(self, origin: u64, number: u64, verdict: Verdict) {
+        let (outbox, time) = (&self.engine.outbox, &self.engine.time);
+        let tick = time.tick_of(time.now());
+        let mut calls = outbox.calls.lock();
+        let Some(mut pending) = (origin == outbox.origin)
+            .then(|| calls.remove(number))
+            .flatten()
+        else {
+            return;
+        };
+        let (left, next, stamp) = match verdict {
+            Verdict::Done { left, next, stamp } => (left, next, stamp),
+            Verdict::Later => {
+                let pause = FIRST_PAUSE * (1 << pending.tries.saturating_sub(1).min(7));
+                let pause = pending.call.pause(pause.min(LONGEST_PAUSE));
+                (pending.heard, pending.due) = (tick, time.after(tick, pause).max(tick + 1));
+                let answers = pending.answers.upgrade();
+                calls.insert(pending);
+                drop(calls);
+                if let Some(answers) = answers {
+                    answers.note_later();
+                }
+                return self.set_alarm();
+            }
+        };
+        let until = left.map(|left| {
+            time.tick_of(pending.asked.saturating_add(left))
+                .min(time.last_tick())
+        });
+        if let (Op::Check, Ok(until)) = (pending.call.op, until)
+            && let Some(answers) = pending.answers.upgrade()
+        {
+            answers.note_check(pending.call.lock, until, stamp);
+        }
+        // The other parts of a range are released, whatever has become of this one.
+        let next =
+            next.filter(|_| until.is_ok() || !matches!(pending.call.op, Op::Check | Op::Prepare));
+        let is_rest = |next: &Vec<u8>| {
+            *next > pending.call.position && pending.end.as_ref().is_some_and(|it| it.has(next))
+        };
+        let Some(next) = next.filter(is_rest) else {
+            drop(calls);
+            return pending.finish(until);
+        };
+        let (answers, lock, number) = (
+            pending.answers.upgrade(),
+            pending.call.lock,
+            calls.next_number(),
+        );
+        (pending.call.number, pending.call.position) = (number, next);
+        (pending.heard, pending.tries) = (tick, 0);
+        calls.insert(pending);
+        drop(calls);
+        if let Some(answers) = answers {
+            answers.note(lock, until);
+        }
+        self.send(vec![number]);
+    }
+}

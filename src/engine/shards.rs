@@ -1,0 +1,388 @@
+//! The shards of a node: they open, close, split, merge and move.
+//!
+//! | state | grants and changes of leases | next state |
+//! |---|---|---|
+//! | closed | refused; it has no leases | open, by `open` or `import` at a higher epoch |
+//! | open | served | open at a higher epoch, by `raise_epoch`, `split` or `merge`; frozen; closed |
+//! | frozen | no grants; the leases stay where they are, and so do the waiters | open, by `thaw`; closed |
+//!
+//! | file | job |
+//! |---|---|
+//! | this file | what operations on leases ask: the gate and the limit |
+//! | `epochs.rs` | changes that only rewrite gates: open, split, merge |
+//! | `moves.rs` | changes that touch leases: freeze, thaw, export, import, close |
+//! | `journals.rs` | the same for shards with a journal: take over, hand over, depose |
+//! | `names.rs` | the name of a key, from its caller to the table |
+//! | `scan.rs` | finds the keys of some shards in the table |
+//! | `terms.rs`, `served.rs` | the term of each shard; tasks that wait for a shard |
+//! | `by_id.rs` | the transactions and sessions with an id |
+//!
+//! A freeze closes the gate, and sweeps the table. After that no grant succeeds, and it knows the keys of the shard
+//! (`table/sweep.rs`). An export marks the shard, and reads those keys. After the mark no other change of a lease counts
+//! here (`lease/holder.rs`).
+//!
+//! One thread at a time changes shards, under a lock that comes before all others. No operation on a lease takes it.
+//! Wakers run after it is free again (I10).
+
+mod by_id;
+mod epochs;
+mod journals;
+mod moves;
+mod names;
+mod scan;
+mod served;
+mod terms;
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::task::Waker;
+
+pub(super) use self::by_id::ById;
+use self::moves::Frozen;
+pub(crate) use self::moves::{Exported, Holders};
+pub(crate) use self::scan::ShardCounts;
+pub(crate) use self::served::Awaited;
+use self::served::Awaiting;
+use super::Engine;
+use super::thread_state::ThreadState;
+use super::ticks::BadTtl;
+use crate::error::AcquireError;
+use crate::queue::PlainRequest;
+use crate::routing::{NotServed, Router, ShardState, Span};
+use crate::sync::wake::postpone;
+use crate::sync::{AtomicBool, Mutex, Ordering, facade};
+use crate::table::{Ask, Layout, Refused};
+use crate::types::{Key, ToKey};
+
+facade::thread_local! {
+    /// The thread is in [`ShardHandler::calling`].
+    static IS_CALLING: Cell<bool> = const { Cell::new(false) };
+}
+
+/// What an engine keeps of its shards, beside their [`Routes`](crate::routing::Routes).
+#[derive(Debug)]
+pub(super) struct Shards {
+    frozen: Mutex<BTreeMap<Span, Frozen>>,
+    /// Set before the first shard is marked as exported. Until then no holder has to look for a mark.
+    has_exported: AtomicBool,
+    awaiting: Awaiting,
+}
+
+impl Shards {
+    pub(super) fn new() -> Self {
+        Self {
+            frozen: Mutex::new(BTreeMap::new()),
+            has_exported: AtomicBool::new(false),
+            awaiting: Awaiting::default(),
+        }
+    }
+
+    /// The caller wakes the returned wakers.
+    pub(super) fn close(&self) -> Vec<Waker> {
+        self.awaiting.close()
+    }
+}
+
+/// What operations on leases ask about shards. On a plain manager every key is served.
+#[derive(Clone, Copy)]
+pub(crate) struct ShardHandler<'e, L: Layout> {
+    engine: &'e Engine<L>,
+}
+
+/// The changes of a node's shards.
+#[derive(Clone, Copy)]
+pub(crate) struct NodeHandler<'e, L: Layout> {
+    engine: &'e Engine<L>,
+    pub(crate) routes: Router<'e>,
+}
+
+impl<L: Layout> NodeHandler<'_, L> {
+    /// Runs a change of shards; see the head of this file.
+    fn change<R>(self, change: impl FnOnce(&mut BTreeMap<Span, Frozen>) -> R) -> R {
+        let _postponed = postpone();
+        let mut frozen = self.engine.shards.frozen.lock();
+        change(&mut frozen)
+    }
+}
+
+impl<'e, L: Layout> ShardHandler<'e, L> {
+    #[inline(always)]
+    pub(super) fn new(engine: &'e Engine<L>) -> Self {
+        Self { engine }
+    }
+
+    /// `None` on a plain manager.
+    #[inline(always)]
+    pub(crate) fn node(self) -> Option<NodeHandler<'e, L>> {
+        let (engine, routes) = (self.engine, self.engine.table.router()?);
+        Some(NodeHandler { engine, routes })
+    }
+
+    #[inline(always)]
+    pub(crate) fn is_node(self) -> bool {
+        self.engine.table.routes.is_some()
+    }
+
+    /// Fails unless the key's shard is open.
+    #[inline]
+    pub(crate) fn check(self, key: Key) -> Result<(), NotServed> {
+        self.node().map_or(Ok(()), |node| check(node.routes, key))
+    }
+
+    /// The same for a grant.
+    #[inline]
+    pub(super) fn check_grant(self, key: Key) -> Result<(), AcquireError> {
+        match self.check(key) {
+            Err(refusal) if self.is_nameless(key, refusal) => Err(AcquireError::Unroutable),
+            checked => Ok(checked?),
+        }
+    }
+
+    /// The error of a request that is refused before a look at its key. A caller that should ask another node is told that,
+    /// whatever the term of this one is.
+    #[cold]
+    pub(super) fn refuse(self, plain: &PlainRequest, bad: Option<BadTtl>) -> AcquireError {
+        match (bad, self.check(plain.key)) {
+            (Some(BadTtl::NoAuthority), Err(refusal)) if refusal.state == ShardState::Closed => {
+                refusal.into()
+            }
+            _ => plain.refused(bad),
+        }
+    }
+
+    /// Whether the key needs a name, and that has ended with its last lease.
+    pub(in crate::engine) fn has_forgotten(self, key: Key) -> bool {
+        self.check(key).is_err_and(|it| self.is_nameless(key, it))
+    }
+
+    fn is_nameless(self, key: Key, refusal: NotServed) -> bool {
+        refusal.state == ShardState::Unrouted
+            && self.node().is_some_and(|it| it.routes.needs_name(key))
+    }
+
+    /// Fails if the shard is above its limit, so that the end of one lease would make no room for another.
+    pub(super) fn check_replace(self, key: Key) -> Result<(), AcquireError> {
+        let Some((routes, limit)) = self.limit() else {
+            return Ok(());
+        };
+        if routes.count_over(key, 1) {
+            routes.uncount(key);
+            return Ok(());
+        }
+        self.check_grant(key)?;
+        Err(AcquireError::ShardFull { limit })
+    }
+
+    fn limit(self) -> Option<(Router<'e>, usize)> {
+        let routes = self.node()?.routes;
+        Some((routes, routes.limit?))
+    }
+
+    /// Why a lease of the key was not found, if its shard is the reason.
+    pub(crate) fn refusal(self, key: Key) -> Option<NotServed> {
+        // A key whose name was dropped has had no lease for some time.
+        self.check(key)
+            .err()
+            .filter(|it| !self.is_nameless(key, *it))
+    }
+
+    /// Fails if the token is of a later leader of the key's journal. This node knows nothing of that lease.
+    #[cold]
+    pub(crate) fn check_leader(
+        self,
+        named: &impl ToKey,
+        key: Key,
+        token: u64,
+    ) -> Result<(), NotServed> {
+        let has_journal = self.engine.table.has_journals() && key.space_of_lock().is_none();
+        let Some(node) = self.node().filter(|_| has_journal) else {
+            return Ok(());
+        };
+        let _pin = self.pin(key, named);
+        let led = node.routes.record_of(key, |record| {
+            record.journal.is_some().then(|| record.gate.epoch())
+        });
+        match led.flatten() {
+            Some(epoch) if token > node.routes.last_token(epoch) => Err(NotServed {
+                state: ShardState::Closed,
+                epoch,
+            }),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether the key's leases here are only copies of exported ones, or have left (`lease/holder.rs`).
+    #[inline(always)]
+    pub(crate) fn is_exported(self, key: Key) -> bool {
+        self.has_exported() && self.node().is_some_and(|it| it.routes.is_exported(key))
+    }
+
+    #[inline(always)]
+    pub(crate) fn has_exported(self) -> bool {
+        self.engine.shards.has_exported.load(Ordering::SeqCst)
+    }
+
+    /// What the holder of an exported lease is told if its call is not answered.
+    pub(crate) fn departure(self, key: Key) -> NotServed {
+        let state = ShardState::Frozen;
+        // The shard may have thawed just now.
+        self.check(key)
+            .err()
+            .unwrap_or(NotServed { state, epoch: 0 })
+    }
+
+    /// The same for a lock at that position.
+    pub(crate) fn departure_at(self, position: Option<&[u8]>) -> NotServed {
+        let refusal = || {
+            self.node()?
+                .routes
+                .map()
+                .find(position?)?
+                .gate
+                .check()
+                .err()
+        };
+        let state = ShardState::Frozen;
+        refusal().unwrap_or(NotServed { state, epoch: 0 })
+    }
+
+    /// Whether no shard at that position is open or frozen here.
+    pub(crate) fn is_closed_at(self, position: &[u8]) -> bool {
+        let state = || Some(self.node()?.routes.map().find(position)?.gate.state());
+        state().is_none_or(|state| state == ShardState::Closed)
+    }
+
+    /// A number that is the same only as long as no shard has changed.
+    #[inline]
+    pub(crate) fn openings(self) -> u64 {
+        self.node().map_or(0, |node| node.routes.openings())
+    }
+
+    /// Runs a holder's operation, which may be repeated. `None` if the key's shard is exported: then only its copy has changed.
+    #[inline]
+    pub(crate) fn for_holder<T>(self, key: Key, operation: impl Fn() -> T) -> Option<T> {
+        loop {
+            let (before, result) = (self.openings(), operation());
+            if self.is_exported(key) {
+                return None;
+            }
+            if self.openings() == before {
+                return Some(result);
+            }
+        }
+    }
+
+    /// Runs operations on leases that no export comes in between: it waits for them after it has marked its shard.
+    pub(crate) fn calling<T>(self, operations: impl FnOnce() -> T) -> T {
+        let outermost = self.node().filter(|_| !IS_CALLING.with(Cell::get));
+        let Some(node) = outermost else {
+            return operations();
+        };
+        let _postponed = postpone();
+        let _entered = node.routes.enter();
+        IS_CALLING.with(|is_calling| is_calling.set(true));
+        scopeguard::defer! { IS_CALLING.with(|is_calling| is_calling.set(false)); }
+        operations()
+    }
+
+    /// Runs a call by token, if the key's shard is open. It changes nothing if it fails.
+    #[inline]
+    pub(crate) fn in_shard<T, E: From<NotServed>>(
+        self,
+        key: Key,
+        operation: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, E> {
+        if !self.is_node() {
+            return operation();
+        }
+        self.calling(|| {
+            self.refusal(key).map_or(Ok(()), Err)?;
+            operation()
+        })
+    }
+
+    /// Runs a call by token that may be repeated. Its result counts only if the key's shard has been open throughout.
+    #[inline]
+    pub(crate) fn while_open<T, E: From<NotServed>>(
+        self,
+        key: Key,
+        named: &impl ToKey,
+        operation: impl Fn() -> Result<T, E>,
+    ) -> Result<T, E> {
+        loop {
+            let (before, result) = (self.openings(), operation());
+            // A lease that was found keeps its name.
+            let _pin = result
+                .is_err()
+                .then(|| self.pin_or_refuse(key, named))
+                .transpose()?;
+            self.refusal(key).map_or(Ok(()), Err)?;
+            if self.openings() == before {
+                return result;
+            }
+        }
+    }
+
+    /// The span of the shard that is or was at that position.
+    pub(crate) fn span_at(self, position: &[u8]) -> Option<Span> {
+        Some(self.node()?.routes.map().find(position)?.span.clone())
+    }
+
+    /// Runs a grant, if the key's shard has room for one more lease.
+    #[inline(always)]
+    pub(super) fn within_limit<T>(
+        self,
+        thread: &mut ThreadState,
+        ask: &Ask,
+        grant: impl FnOnce(&mut ThreadState) -> Result<T, Refused>,
+    ) -> Result<T, Refused> {
+        let table = &self.engine.table;
+        if table.counts_leases {
+            return self.grant_counted(thread, ask, grant);
+        }
+        grant(thread)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn grant_counted<T>(
+        self,
+        thread: &mut ThreadState,
+        ask: &Ask,
+        grant: impl FnOnce(&mut ThreadState) -> Result<T, Refused>,
+    ) -> Result<T, Refused> {
+        self.count(thread, ask)?;
+        grant(thread).inspect_err(|_| self.engine.table.uncount(|| ask.key))
+    }
+
+    fn count(self, thread: &mut ThreadState, ask: &Ask) -> Result<(), Refused> {
+        let table = &self.engine.table;
+        let Some((routes, limit)) = self.limit() else {
+            return Ok(());
+        };
+        if routes.count(ask.key) {
+            return Ok(());
+        }
+        // A caller that would not get the key anyway is told that, or waits. This also ends the key's expired leases.
+        table.check_room(thread, ask)?;
+        let gate = routes.gate(ask.key);
+        if !gate.is_open() {
+            return Err(Refused::Gate(gate.no_token()));
+        }
+        let counted = routes.count(ask.key).then_some(());
+        counted.ok_or(Refused::ShardFull(limit))
+    }
+
+    /// On a node, a token that no lease is above.
+    pub(super) fn highest_token(self) -> Option<u64> {
+        let routes = self.node()?.routes;
+        let epoch = routes.map().iter().map(|it| it.gate.epoch()).max();
+        Some(epoch.map_or(0, |epoch| routes.last_token(epoch)))
+    }
+}
+
+#[cold]
+#[inline(never)]
+fn check(routes: Router<'_>, key: Key) -> Result<(), NotServed> {
+    routes.gate(key).check()
+}

@@ -1,0 +1,440 @@
+//! Spaces: ordered positions that transactions lock one by one or in ranges.
+//!
+//! A space has one mutex, and its locks and waiters are in a [`RangeTable`] under it. Each decision is made under that
+//! mutex, so there is no protocol between a position and a range. The table of leases has no part in it, except that one
+//! of its buckets counts the tokens of the space. So all tokens of a space have one order, which reservations, epochs and
+//! checkpoints keep as they do that of a key.
+//!
+//! | file | job |
+//! |---|---|
+//! | this file | the spaces of an engine; the lock of one, its expiry and its timer |
+//! | `grant.rs` | a request is granted, refused or waits; the next waiters are served |
+//! | `locks.rs` | operations on a lock by its key and token |
+//! | `regions.rs` | on a node: which spaces have locks in a shard |
+//! | `shards.rs` | on a node: which shards a lock is in; freeze and close |
+//! | `journal.rs` | on a node: notes changes for journals, and shows them to a cut |
+//! | `stored.rs` | snapshots, checkpoints and exports |
+//! | `waits.rs` | what deadlock detection asks |
+
+mod grant;
+mod journal;
+mod locks;
+mod regions;
+mod shards;
+mod stored;
+mod waits;
+
+use std::collections::HashMap;
+use std::task::Waker;
+
+use foldhash::fast::RandomState;
+
+pub(crate) use self::grant::SpaceRequest;
+pub(crate) use self::locks::Gone;
+use self::regions::{RegionIndex, Regions};
+use super::Engine;
+use super::journal::RangeChange;
+use super::observe::{Change, kind_of};
+use super::thread_state::ThreadState;
+use crate::error::AcquireError;
+use crate::events::EventKind;
+use crate::queue::{LockName, RangeLock, RangeTable, Timer};
+use crate::routing::Span;
+use crate::sync::shrink::shrink;
+use crate::sync::wake::postpone;
+use crate::sync::{Arc, Mutex, MutexGuard};
+use crate::table::{Contents, Due, Layout};
+use crate::types::{Key, Loss};
+
+/// Spaces are in so many maps.
+const STRIPES: usize = 16;
+
+/// The spaces that have a handle, a lock or a waiter. Others are dropped now and then.
+#[derive(Debug)]
+pub(super) struct Spaces {
+    stripes: [Mutex<Stripe>; STRIPES],
+    regions: RegionIndex,
+}
+
+#[derive(Debug, Default)]
+struct Stripe {
+    by_number: HashMap<u64, Arc<SpaceCore>, RandomState>,
+    /// The number of spaces after the unused ones were last dropped.
+    kept: usize,
+    /// By space, the restored keys that may be its locks (`stored.rs`).
+    strays: HashMap<u64, Vec<Key>, RandomState>,
+}
+
+impl Stripe {
+    fn drop_unused(&mut self, regions: &RegionIndex) {
+        // Only this map could make another reference, so no thread has the lock of such a space.
+        self.by_number.retain(|&number, space| {
+            if Arc::strong_count(space) > 1 {
+                return true;
+            }
+            let mut state = space.state.lock();
+            if state.table.is_empty() {
+                regions.remove_space(number, &mut state.regions);
+            }
+            !state.table.is_empty()
+        });
+        shrink(&mut self.by_number);
+        self.kept = self.by_number.len();
+    }
+}
+
+impl Spaces {
+    pub(super) fn new() -> Self {
+        Self {
+            stripes: std::array::from_fn(|_| Mutex::new(Stripe::default())),
+            regions: RegionIndex::new(),
+        }
+    }
+
+    fn stripe(&self, number: u64) -> MutexGuard<'_, Stripe> {
+        self.stripes[number as usize % STRIPES].lock()
+    }
+
+    fn get(&self, number: u64) -> Option<Arc<SpaceCore>> {
+        self.stripe(number).by_number.get(&number).cloned()
+    }
+
+    fn all(&self) -> Vec<Arc<SpaceCore>> {
+        let mut all = vec![];
+        for stripe in &self.stripes {
+            all.extend(stripe.lock().by_number.values().cloned());
+        }
+        all
+    }
+
+    pub(super) fn trim(&self) {
+        for stripe in &self.stripes {
+            stripe.lock().drop_unused(&self.regions);
+        }
+    }
+}
+
+/// One space.
+#[derive(Debug)]
+pub(crate) struct SpaceCore {
+    /// A hash of its name. The keys of its locks have it.
+    pub(crate) number: u64,
+    /// On a node with slots, all its locks are in the shard of this key.
+    pub(crate) name: Key,
+    /// The id of its engine.
+    pub(crate) engine: u64,
+    state: Mutex<SpaceState>,
+}
+
+#[derive(Debug, Default)]
+struct SpaceState {
+    table: RangeTable,
+    timer: Option<Timer>,
+    /// A waiter's turn has come while the manager lacked the authority or tokens. It is tried again at this tick.
+    retry: Option<u64>,
+    /// Leases in the table that are locks of this space, and have yet to be moved here (`stored.rs`).
+    strays: Vec<Key>,
+    regions: Regions,
+}
+
+/// The operations on spaces. The caller holds no lock of a space or of a queue.
+#[derive(Clone, Copy)]
+pub(crate) struct SpaceHandler<'e, L: Layout> {
+    engine: &'e Engine<L>,
+}
+
+impl<'e, L: Layout> SpaceHandler<'e, L> {
+    #[inline(always)]
+    pub(super) fn new(engine: &'e Engine<L>) -> Self {
+        Self { engine }
+    }
+
+    /// The space of that name.
+    pub(crate) fn open(self, name: Key) -> Arc<SpaceCore> {
+        let (engine, number) = (self.engine, Key::space(name, &self.engine.seed));
+        let mut stripe = engine.spaces.stripe(number);
+        if let Some(known) = stripe.by_number.get(&number) {
+            return Arc::clone(known);
+        }
+        let (regions, node) = (&engine.spaces.regions, engine.shards().node());
+        if stripe.by_number.len() > 2 * stripe.kept {
+            stripe.drop_unused(regions);
+        }
+        let strays = stripe.strays.remove(&number).unwrap_or_default();
+        let has_strays = !strays.is_empty();
+        let regions = node.map(|it| regions.add_space(number, name, it.routes.routing));
+        let state = SpaceState {
+            strays,
+            regions: regions.unwrap_or_default(),
+            ..SpaceState::default()
+        };
+        let space = Arc::new(SpaceCore {
+            number,
+            name,
+            engine: engine.id,
+            state: Mutex::new(state),
+        });
+        stripe.by_number.insert(number, Arc::clone(&space));
+        drop(stripe);
+        if has_strays {
+            self.with(&space, |_| ());
+        }
+        space
+    }
+
+    /// The space in which this key names a lock. Costs a comparison for most other keys.
+    #[inline]
+    pub(crate) fn of(self, key: Key) -> Option<Arc<SpaceCore>> {
+        self.engine.spaces.get(key.space_of_lock()?)
+    }
+
+    /// Runs `f` as an operation of its own, under the lock of the space.
+    fn with<R>(self, space: &SpaceCore, f: impl FnOnce(&mut LockedSpace<'_, L>) -> R) -> R {
+        let now = self.engine.time.now();
+        self.engine
+            .with(now, |thread| self.within(thread, space, f))
+    }
+
+    /// The same within an operation. `f` finds no lock that is over, and no waiter that could go on.
+    fn within<R>(
+        self,
+        thread: &mut ThreadState,
+        space: &SpaceCore,
+        f: impl FnOnce(&mut LockedSpace<'_, L>) -> R,
+    ) -> R {
+        // Dropped last, when the space is free again.
+        let _postponed;
+        let state = space.state.lock();
+        let has_strays = !state.strays.is_empty();
+        _postponed = has_strays.then(postpone);
+        let mut locked = LockedSpace {
+            now: thread.refresh_now(&self.engine.time),
+            engine: self.engine,
+            thread,
+            space,
+            state,
+        };
+        if has_strays {
+            locked.adopt_strays();
+        }
+        locked.sweep();
+        locked.serve();
+        let result = f(&mut locked);
+        locked.serve();
+        locked.set_timer();
+        result
+    }
+
+    fn with_each(self, mut f: impl FnMut(&mut LockedSpace<'_, L>)) {
+        for space in self.engine.spaces.all() {
+            self.with(&space, &mut f);
+        }
+    }
+
+    /// Called when the space's timer has fired.
+    pub(super) fn timer_fired(self, thread: &mut ThreadState, number: u64) {
+        if let Some(space) = self.engine.spaces.get(number) {
+            self.within(thread, &space, |_| ());
+        }
+    }
+
+    /// Runs `f` on each space with a part in the span, with the names of its locks there; without a span, on all.
+    fn in_span_or_all(
+        self,
+        span: Option<&Span>,
+        mut f: impl FnMut(&mut LockedSpace<'_, L>, Vec<LockName>),
+    ) {
+        match span {
+            Some(span) => self.in_span(span, f),
+            None => self.with_each(|locked| {
+                let names = locked.state.table.locks().map(|it| it.0).collect();
+                f(locked, names);
+            }),
+        }
+    }
+
+    /// Serves the waiters that wait for the authority, for tokens or for a thaw: in that span, or all.
+    pub(super) fn serve_in(self, span: Option<&Span>) {
+        let retry = |locked: &mut LockedSpace<'_, L>| {
+            locked.state.retry = None;
+            locked.state.table.retry_all();
+        };
+        match span {
+            Some(span) => self.in_span(span, |locked, _| retry(locked)),
+            None => self.with_each(retry),
+        }
+    }
+
+    /// Lets the locks in the span, or all, expire at that tick, which has passed.
+    pub(super) fn expire(self, span: Option<&Span>, end: u64) {
+        self.in_span_or_all(span, |locked, names| {
+            locked.thread.now = locked.thread.now.max(end);
+            for name in names {
+                if let Some(lock) = locked.state.table.get(name) {
+                    drop(self.engine.interventions.begin(lock.owner, name.0));
+                    locked.state.table.set_deadline(name, end);
+                }
+            }
+            locked.sweep();
+        });
+    }
+
+    /// Sets the signals of the locks whose terms are over. The locks stay.
+    pub(super) fn signal_lapsed(self, is_over: impl Fn(u64) -> bool) {
+        self.with_each(|locked| {
+            let watched = locked
+                .state
+                .table
+                .locks()
+                .filter(|it| !it.1.watches.is_empty());
+            let lapsed = watched.filter(|(_, lock)| is_over(locked.term_over(lock.intervals())));
+            let signals: Vec<_> = lapsed.flat_map(|(_, lock)| lock.watches.clone()).collect();
+            locked.thread.signal_loss(&signals, Loss::Expired);
+        });
+    }
+
+    /// Refuses all waiters, and sets the signals of all locks. The engine is closed. The caller wakes the returned wakers.
+    pub(super) fn close(self) -> Vec<Waker> {
+        let mut wakes = vec![];
+        for space in self.engine.spaces.all() {
+            let table = std::mem::take(&mut space.state.lock().table);
+            for (waiter, _) in table.waiters() {
+                self.engine.queues().uncount_waiter();
+                wakes.extend(waiter.answer(Err(AcquireError::Closed)));
+            }
+            let signals = table.locks().flat_map(|(_, lock)| &lock.watches);
+            wakes.extend(signals.filter_map(|it| it.upgrade()?.set(Loss::Closed)));
+        }
+        wakes
+    }
+}
+
+/// A space whose lock is held.
+struct LockedSpace<'a, L: Layout> {
+    engine: &'a Engine<L>,
+    thread: &'a mut ThreadState,
+    space: &'a SpaceCore,
+    state: MutexGuard<'a, SpaceState>,
+    /// The reading of the clock after the lock was taken.
+    now: u64,
+}
+
+/// A lock as the rest of the engine describes a lease.
+fn contents((key, token): LockName, lock: &RangeLock) -> Contents {
+    Contents {
+        key,
+        token,
+        owner: lock.owner,
+        deadline: lock.deadline,
+        mode: lock.mode.into(),
+    }
+}
+
+impl<L: Layout> LockedSpace<'_, L> {
+    /// Ends the locks that are over.
+    fn sweep(&mut self) {
+        while let Some((deadline, name)) = self.state.table.first_due()
+            && deadline <= self.thread.now
+        {
+            if !self.keep_route(name) {
+                self.end(name, Loss::Expired);
+            }
+        }
+        if self.state.retry.is_some_and(|it| it <= self.thread.now) {
+            self.retry();
+        }
+    }
+
+    fn retry(&mut self) {
+        if self.state.retry.take().is_some() {
+            self.state.table.retry_all();
+        }
+    }
+
+    /// Adds a lock, counts it, and emits its grant.
+    fn begin(&mut self, name: LockName, mut lock: RangeLock) {
+        self.count(&mut lock, usize::MAX);
+        self.thread.counters.add_grant();
+        self.note(name, &lock, || RangeChange::Begun);
+        self.emit(EventKind::Granted, contents(name, &lock), None);
+        self.state.table.insert(name, lock);
+    }
+
+    fn end(&mut self, name: LockName, loss: Loss) {
+        if let Some(mut lock) = self.state.table.remove(name)
+            && !lock.has_left()
+        {
+            self.report_end(name, &mut lock, loss);
+        }
+    }
+
+    /// Counts the end of a lock that is out of the index, sets its signals, and emits its events.
+    fn report_end(&mut self, name: LockName, lock: &mut RangeLock, loss: Loss) {
+        self.uncount(lock);
+        self.note(name, lock, || RangeChange::Ended);
+        // Only the copy has expired. Its next node may have renewed the lock.
+        let is_copy = loss == Loss::Expired && self.is_exported(lock);
+        let loss = if is_copy { Loss::Moved } else { loss };
+        let (ended, counters) = (contents(name, lock), &self.thread.counters);
+        counters.add_end();
+        match loss {
+            Loss::Expired => {
+                counters.add_expired(self.thread.now - lock.deadline);
+                self.engine.table.keep_expired(&ended);
+            }
+            Loss::Revoked | Loss::Moved => counters.add_revoked(),
+            _ => {}
+        }
+        self.thread
+            .signal_loss(&std::mem::take(&mut lock.watches), loss);
+        if self.thread.observed {
+            self.emit(kind_of(loss), ended, lock.granted);
+            let others = self.state.table.overlapping(&lock.whole);
+            if others.iter().all(|other| other.0 != name.0) {
+                self.emit(EventKind::Reclaimed, ended, None);
+            }
+        }
+    }
+
+    fn emit(&mut self, kind: EventKind, lock: Contents, granted: Option<u64>) {
+        if self.thread.observed {
+            let change = Change::of_range(kind, lock, granted);
+            self.engine.events().emit(self.thread, &change);
+            // That is for the queues of keys.
+            self.thread.last_end = None;
+        }
+    }
+
+    /// Sets the timer to the next tick at which something is due, or gives it back.
+    fn set_timer(&mut self) {
+        let (engine, state) = (self.engine, &mut *self.state);
+        let first = state.table.first_due().map(|it| it.0);
+        let due = first.into_iter().chain(state.retry).min();
+        let set = match (due, state.timer) {
+            (None, timer) => {
+                if let Some(timer) = timer {
+                    engine.table.stop_timer(self.thread, timer.cell);
+                }
+                state.timer = None;
+                return;
+            }
+            // A timer that fires too early is set again then.
+            (Some(due), Some(timer)) if (self.thread.now + 1..=due).contains(&timer.set_to) => {
+                return;
+            }
+            (Some(due), Some(Timer { cell, .. })) => {
+                Some((cell, engine.table.set_timer(cell, due)))
+            }
+            // Without a cell the space does without: each operation sweeps it, and tries again.
+            (Some(due), None) => {
+                engine
+                    .table
+                    .timer(self.thread, Due::Space(self.space.number), due)
+            }
+        };
+        if let Some(((cell, word), set_to)) = set.zip(due) {
+            engine.schedule(cell, word, set_to);
+            state.timer = Some(Timer { cell, set_to });
+        }
+    }
+}

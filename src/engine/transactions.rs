@@ -1,0 +1,353 @@
+//! The life of a transaction that other threads see (`queue/transaction.rs`): it is found by its locks, kept alive,
+//! and aborted.
+//!
+//! | file | job |
+//! |---|---|
+//! | this file | the registry; begin, abort and end |
+//! | `renewal.rs` | the timer that renews the locks during a wait, or automatically |
+//! | `locks.rs` | operations on one lock, be it a key's or a space's |
+//! | `parts.rs`, `listed.rs` | on a node: calls by id; calls for one lock of a part |
+//! | `moves.rs`, `publishers.rs` | exports and imports |
+//! | `takeover.rs` | where a journal's record overrules what the node remembers |
+
+mod listed;
+mod locks;
+mod moves;
+mod parts;
+mod publishers;
+mod renewal;
+mod takeover;
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use crossbeam_utils::CachePadded;
+
+pub(crate) use self::locks::Whereabouts;
+pub(crate) use self::moves::SavedTransaction;
+pub(crate) use self::parts::{Confirming, Expected};
+pub(super) use self::publishers::Publishers;
+use super::Engine;
+use super::forward::{Answers, Call, Member, Op};
+use super::journal::Commit;
+use super::shards::ById;
+use crate::error::{AcquireError, TransactionError};
+use crate::queue::{LockName, Phase, Published, TransactionCore};
+use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
+use crate::table::Layout;
+use crate::types::{HolderId, Key, OwnerId};
+
+const STRIPE_BITS: u32 = if MODELLED { 1 } else { 6 };
+
+/// The number of a guard's transaction is `[restarts | id]`, mixed with the origin of its engine. The id has so many bits.
+const ID_BITS: u32 = 48;
+
+/// The transactions that have a shared part, by owner and id. The lock of a stripe comes before that of a transaction.
+#[derive(Debug)]
+pub(super) struct Transactions {
+    stripes: Box<[CachePadded<Mutex<Stripe>>]>,
+    parts: ById<TransactionCore>,
+    /// Held from the check that a lock is of no other transaction until it is published. It comes before all other locks.
+    resuming: Mutex<()>,
+}
+
+#[derive(Debug, Default)]
+struct Stripe {
+    cores: BTreeMap<(u64, u64), Arc<TransactionCore>>,
+    /// The number of ids that it has given out.
+    begun: u64,
+}
+
+impl Transactions {
+    pub(super) fn new() -> Self {
+        let stripe = |_| CachePadded::new(Mutex::new(Stripe::default()));
+        Self {
+            stripes: (0..1 << STRIPE_BITS).map(stripe).collect(),
+            parts: ById::default(),
+            resuming: Mutex::new(()),
+        }
+    }
+
+    fn index(owner: u64) -> u64 {
+        owner.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> (u64::BITS - STRIPE_BITS)
+    }
+
+    fn stripe(&self, owner: u64) -> MutexGuard<'_, Stripe> {
+        self.stripes[Self::index(owner) as usize].lock()
+    }
+
+    /// The caller may hold the lock of a space.
+    pub(super) fn has(&self, owner: u64, id: u64) -> bool {
+        self.stripe(owner).cores.contains_key(&(owner, id))
+    }
+
+    fn get(&self, owner: u64, id: u64) -> Option<Arc<TransactionCore>> {
+        self.stripe(owner).cores.get(&(owner, id)).cloned()
+    }
+}
+
+/// The transactions of one owner that have published a lock on one key, by its token. The sharers of a key are asked for one
+/// after the other, and all may have the same owner.
+#[derive(Debug, Default)]
+pub(super) struct HolderCache {
+    of: Option<(u64, Key)>,
+    holders: Vec<(u64, Arc<TransactionCore>)>,
+}
+
+impl HolderCache {
+    /// The transaction that has published that lock. Takes time in the number of the owner's transactions, unless the last
+    /// call was for the same owner and key.
+    pub(super) fn get(
+        &mut self,
+        all: &Transactions,
+        owner: u64,
+        (key, token): (Key, u64),
+    ) -> Option<Arc<TransactionCore>> {
+        if self.of.replace((owner, key)) != self.of {
+            let stripe = all.stripe(owner);
+            let own = stripe.cores.range((owner, 0)..=(owner, u64::MAX));
+            self.holders.clear();
+            self.holders
+                .extend(own.filter_map(|(_, it)| Some((it.token_of(key)?, Arc::clone(it)))));
+            self.holders.sort_unstable_by_key(|it| it.0);
+        }
+        let place = self.holders.binary_search_by_key(&token, |it| it.0).ok()?;
+        Some(Arc::clone(&self.holders[place].1))
+    }
+}
+
+/// The operations on transactions. The caller holds no lock of a queue or of a space.
+#[derive(Clone, Copy)]
+pub(crate) struct TransactionHandler<'e, L: Layout> {
+    engine: &'e Engine<L>,
+    /// A range counts as far as this node has it: the call is a forwarded one, and goes on to its other shards.
+    in_part: bool,
+    /// That call is for a lock in a space. If the node has dropped the space, the key says nothing about the lock's shard.
+    in_space: bool,
+}
+
+impl<'e, L: Layout> TransactionHandler<'e, L> {
+    #[inline(always)]
+    pub(super) fn new(engine: &'e Engine<L>) -> Self {
+        Self {
+            engine,
+            in_part: false,
+            in_space: false,
+        }
+    }
+
+    pub(crate) fn in_part(self) -> Self {
+        Self {
+            in_part: true,
+            ..self
+        }
+    }
+
+    /// The handler for a forwarded call.
+    pub(in crate::engine) fn for_call(self, call: &Call) -> Self {
+        let (key, node) = (call.lock.0, self.engine.shards().node());
+        // A raw key may have the same form. Its call goes to the key's own position.
+        let is_own = |position: &[u8]| position == call.position;
+        let in_space = key.space_of_lock().is_some()
+            && node.and_then(|node| node.routes.at(key, None, is_own)) != Some(true);
+        Self {
+            in_space,
+            ..self.in_part()
+        }
+    }
+
+    /// Makes the shared part of a transaction. None of its locks was granted before the clock reading `begun`.
+    pub(crate) fn register(self, owner: u64, ttl: Duration, begun: u64) -> Arc<TransactionCore> {
+        let time = &self.engine.time;
+        let renew_at = time.part(time.tick_of(begun), ttl, 3);
+        let mut stripe = self.engine.transactions.stripe(owner);
+        stripe.begun += 1;
+        let id = stripe.begun << STRIPE_BITS | Transactions::index(owner);
+        let core = Arc::new(TransactionCore {
+            id,
+            calls: Mutex::new(()),
+            owner,
+            ttl,
+            state: Mutex::new(Published {
+                number: id ^ self.engine.outbox.origin(),
+                renew_at,
+                ..Published::default()
+            }),
+        });
+        stripe.cores.insert((owner, core.id), Arc::clone(&core));
+        core
+    }
+
+    /// The [`TransactionCore::id`] that a guard on this node would have, if it has or had that id in the cluster.
+    fn id_of_guard(self, id: HolderId) -> u64 {
+        (id.number() ^ self.engine.outbox.origin()) & ((1 << ID_BITS) - 1)
+    }
+
+    /// The transaction with that id, if its guard is on this node.
+    pub(crate) fn with_guard(self, id: HolderId) -> Option<Arc<TransactionCore>> {
+        let own = self.id_of_guard(id);
+        let core = self.engine.transactions.get(id.owner().0, own)?;
+        let state = core.state.lock();
+        let has_guard = state.number == id.number() && state.part.is_none();
+        drop(state);
+        has_guard.then_some(core)
+    }
+
+    /// The guard's transaction or the part with that id. It is kept no longer for this.
+    pub(in crate::engine) fn find_by_id(self, id: HolderId) -> Option<Arc<TransactionCore>> {
+        self.with_guard(id)
+            .or_else(|| self.engine.transactions.parts.get(id))
+    }
+
+    /// Tells the journals of these locks that the transaction has them, or has changed.
+    #[inline]
+    pub(crate) fn note(self, core: &TransactionCore, locks: impl IntoIterator<Item = LockName>) {
+        if let Some(journals) = self.engine.journals() {
+            let id = HolderId::new(core.owner, core.state.lock().number);
+            // A part that has ended is known only by its id.
+            let shared = self.engine.transactions.get(core.owner, core.id);
+            if let Some(shared) = shared.or_else(|| self.engine.transactions.parts.get(id)) {
+                journals.note_transaction(&shared, locks);
+            }
+        }
+    }
+
+    /// The same for all its locks.
+    pub(crate) fn note_all(self, core: &TransactionCore) {
+        if self.engine.table.has_journals() {
+            self.note(core, core.locks());
+        }
+    }
+
+    /// Waits until those of these locks are durable that are in shards with a journal, with the transaction as it is now.
+    pub(crate) fn commit_of(
+        self,
+        core: &TransactionCore,
+        locks: &[LockName],
+    ) -> Option<Arc<Commit>> {
+        let journals = self.engine.journals()?;
+        self.note(core, locks.iter().copied());
+        Some(journals.wait_for_journaled(locks))
+    }
+
+    /// The transaction of that owner that is known to have the lock.
+    pub(crate) fn publisher(self, owner: u64, lock: LockName) -> Option<Arc<TransactionCore>> {
+        let (all, spaces) = (&self.engine.transactions, self.engine.spaces());
+        match spaces.of(lock.0) {
+            Some(space) => all.get(owner, spaces.transaction_of(&space, lock)),
+            None => HolderCache::default().get(all, owner, lock),
+        }
+    }
+
+    /// Tells a lock in a space which transaction it belongs to. Unless the node forwards, a part answers only for what is here.
+    pub(crate) fn link(self, core: &TransactionCore, lock: LockName) {
+        let spaces = self.engine.spaces();
+        if let Some(space) = spaces.of(lock.0) {
+            let in_part = !self.engine.forward().is_on() && core.state.lock().part.is_some();
+            spaces.set_transaction(&space, lock, core.id, in_part);
+        }
+    }
+
+    /// Runs a resumption, one at a time.
+    pub(crate) fn resuming<R>(self, resume: impl FnOnce() -> R) -> R {
+        let _postponed = crate::sync::wake::postpone();
+        let _resuming = self.engine.transactions.resuming.lock();
+        resume()
+    }
+
+    /// Ends a transaction for other threads, and returns the phase that it was in. Its locks stay.
+    pub(crate) fn end(self, core: &TransactionCore) -> Phase {
+        let (phase, timer) = {
+            let mut state = core.state.lock();
+            (
+                std::mem::replace(&mut state.phase, Phase::Ended),
+                state.timer.take(),
+            )
+        };
+        self.stop_timer(timer);
+        let mut stripe = self.engine.transactions.stripe(core.owner);
+        stripe.cores.remove(&(core.owner, core.id));
+        phase
+    }
+
+    /// Fails the transaction's wait, and releases its locks. It is wounded `by` an older one, or else its handle asks for
+    /// it. False if it is in a phase that rules that out.
+    pub(crate) fn abort(self, core: &TransactionCore, by: Option<OwnerId>) -> bool {
+        self.abort_and_ask(core, by).is_some()
+    }
+
+    /// Repeats an abort that another node has decided. The transaction may have been prepared here since, or a commit may have
+    /// begun that has yet to release some locks.
+    fn abort_as(self, core: &TransactionCore, by: Option<OwnerId>) {
+        let mut state = core.state.lock();
+        let has_locks = !state.locks.is_empty();
+        match (state.phase, &mut state.part) {
+            (phase, _) if self.spares(by, phase) => return,
+            (Phase::Prepared, _) => state.phase = Phase::Active,
+            (Phase::Ended, Some(part)) if has_locks => _ = part.aborted.get_or_insert(by),
+            _ => {}
+        }
+        drop(state);
+        self.abort(core, by);
+    }
+
+    /// [`abort`](Self::abort), with the answers for the locks that have left.
+    fn abort_and_ask(self, core: &TransactionCore, by: Option<OwnerId>) -> Option<Arc<Answers>> {
+        let (locks, waiter) = {
+            let mut state = core.state.lock();
+            match (state.phase, by) {
+                (Phase::Active, _) | (Phase::Prepared, None) => state.phase = Phase::Aborted(by),
+                _ => return None,
+            }
+            let locks = std::mem::take(&mut state.locks);
+            if let Some(part) = state.part.as_mut().filter(|_| by.is_some()) {
+                part.wounded = locks.iter().map(|(&key, &token)| (key, token)).collect();
+            }
+            (locks, state.waiter.upgrade())
+        };
+        let mut locks: Vec<_> = locks.into_iter().collect();
+        locks.sort_unstable();
+        if let Some(waiter) = waiter
+            && !self
+                .engine
+                .waits()
+                .fail(&waiter, AcquireError::Aborted { by })
+            && let Some(granted) = waiter.untaken()
+        {
+            // Its task may not run for a long time.
+            locks.push((waiter.key(), granted.token));
+        }
+        for &(key, _) in &locks {
+            self.engine.table.keep_name_of_lost(key);
+        }
+        // Any other error says that the lock is over.
+        let whole = self.engine.transactions();
+        locks.retain(|&(key, token)| match whole.release(key, token) {
+            Err(TransactionError::Moved { .. }) => true,
+            released => released.is_err() && whole.has_rest((key, token)),
+        });
+        // A part lists them until they are released, so that a repeated abort waits for that.
+        let mut state = core.state.lock();
+        if state.part.is_some() {
+            state.locks.extend(locks.iter().copied());
+        }
+        drop(state);
+        Some(
+            self.engine
+                .forward()
+                .ask(locks, Op::Abort(by), core.member()),
+        )
+    }
+}
+
+impl TransactionCore {
+    /// What another node has to know of the transaction that forwards a call.
+    pub(crate) fn member(&self) -> Member {
+        let state = self.state.lock();
+        Member::Transaction {
+            id: HolderId::new(self.owner, state.number),
+            ttl: self.ttl,
+            age: state.age,
+        }
+    }
+}

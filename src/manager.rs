@@ -1,0 +1,849 @@
+//! The lock manager and the types that users hold.
+//!
+//! The methods of a type are in the file of their topic:
+//!
+//! | file | public methods and types |
+//! |---|---|
+//! | this file | [`LockManager`]: `new`, `builder`, `try_acquire`, `try_acquire_at_least`, and by token `renew`, `release`, `validate`; `revoke`, `lift_delay`; `advance`, `next_wakeup`, `now`, `tick`; `len`, `is_empty`, `key` |
+//! | `acquire.rs`, `upgrade.rs` | `LockManager::acquire`; [`Acquire`], [`Upgrade`] |
+//! | `acquire_all.rs` | `LockManager::acquire_all`; [`AcquireAll`], [`MultiLease`] |
+//! | `away.rs` | how guards wait for other nodes |
+//! | `batch.rs` | `LockManager::try_acquire_many`, `try_acquire_many_into`, `try_acquire_all` |
+//! | `builder.rs` | [`Builder`] |
+//! | `checkpoint.rs` | `LockManager::checkpoint`; `Builder::restore`, `restore_with_grace` |
+//! | `events.rs` | [`Events`] |
+//! | `lease.rs`, `lease/batch.rs` | [`Lease`]; its `release_many`, `release_many_into` |
+//! | `lost.rs` | [`Lost`] |
+//! | `query.rs` | `LockManager::holder`, `holders`, `iter`, `snapshot`, `events`, `lost`, `histograms`, `deadlocks`, `waits_for`, `fail_waiter`, `waiting` |
+//! | `reassign.rs` | `LockManager::set_ttl`, `renew_at_least`, `transfer`, `replace` |
+//! | `reservation.rs` | `LockManager::standing`, `wait_for_authority`, `resign`, `tend_reservation` |
+//! | `retry.rs` | [`Retry`] |
+//! | `session.rs` | `LockManager::session`; [`Session`] |
+//! | `spaces.rs` | the calls by key and token, for the locks of a [`Space`] |
+//! | `stats.rs` | `LockManager::stats`, `trim`; [`Stats`] |
+//! | `transaction/` | `LockManager::transaction`, `space`; [`Transaction`], [`TransactionLock`], [`TransactionHandle`], [`Savepoint`], [`Space`], [`SpaceLock`], [`TransactionPart`] |
+//!
+//! The algorithms are in `engine`. These files convert keys, owners and times, and pass on the
+//! answers.
+
+mod acquire;
+mod acquire_all;
+pub(crate) mod away;
+mod batch;
+pub(crate) mod builder;
+mod checkpoint;
+mod durable;
+pub(crate) mod engine_ref;
+mod events;
+mod lease;
+mod lost;
+mod query;
+mod reassign;
+mod reservation;
+
+#[cfg(feature = "retry")]
+mod retry;
+mod session;
+mod spaces;
+mod stats;
+mod transaction;
+mod upgrade;
+
+use std::fmt;
+use std::sync::OnceLock;
+use std::time::Duration;
+
+pub use self::acquire::Acquire;
+pub use self::acquire_all::{AcquireAll, MultiLease};
+pub use self::builder::Builder;
+pub use self::durable::{Durable, Flush};
+pub use self::events::Events;
+pub use self::lease::Lease;
+pub use self::lost::Lost;
+#[cfg(feature = "retry")]
+pub use self::retry::Retry;
+pub use self::session::Session;
+pub use self::stats::Stats;
+pub use self::transaction::{
+    ByteRange, Confirmation, PartLock, Savepoint, Space, SpaceLock, Transaction, TransactionHandle,
+    TransactionLock, TransactionPart,
+};
+pub use self::upgrade::Upgrade;
+use crate::engine::authority::{self, KeeperThread};
+use crate::engine::driver::Driver;
+use crate::engine::ticks::BadTtl;
+use crate::engine::{Engine, Located, Seen};
+use crate::error::{AcquireError, LiftError, ReleaseError, RenewError, RevokeError, ValidateError};
+use crate::manager::lease::{bad_ttl, release_error, renew_error};
+use crate::queue::PlainRequest;
+use crate::routing::{NotServed, SlotGate};
+use crate::snapshot::Holder;
+use crate::sync::Arc;
+use crate::sync::process::Process;
+use crate::table::{Ended, Given, Name, Wanted};
+use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp, ToKey};
+
+/// An embedded lock manager: grants leases on keys, each with a fencing token that only rises.
+///
+/// A manager is cheap to clone (two reference counts). All clones are the same manager. When the
+/// last one is dropped, the driver thread ends, and operations on leases that are still out return
+/// `Closed`.
+///
+/// # Cost
+///
+/// [`try_acquire`](Self::try_acquire) and a release cost one compare-and-swap each on one shared
+/// word, whatever the number of keys. A renewal costs one too. These are lock-free, with a guard or
+/// by token.
+///
+/// The following are not lock-free; the [manual](crate::manual::guarantees#locks-and-progress) lists all:
+///
+/// - A thread's first operation on a manager, and the exit of the thread. They register the
+///   thread's counters under a mutex.
+/// - [`len`](Self::len) and [`stats`](Self::stats), which read those counters under the same mutex.
+/// - [`advance`](Self::advance), which only one thread runs at a time. The others do not wait for
+///   it.
+/// - Every operation on a key that has a queue. A key has one while acquisitions wait for it, or
+///   while it is held by a lease that is not plain. Such an operation takes one of 64 locks, and
+///   so do [`transfer`](Self::transfer) and [`replace`](Self::replace).
+///
+/// A lease is *plain* if it was entered once, belongs to no session, and has no lock-delay, minimum
+/// hold or automatic renewal. It may be shared, but only 16 plain leases of a key need no queue. A
+/// permit is one of 63 at most.
+///
+/// Memory follows the number of leases that are out at once. Each takes a cell of 64 bytes and 12
+/// to 48 bytes of buckets; a queue with a lease in it takes some 900 bytes. A free key takes no
+/// memory. Cells are reused, and not given back to the operating system.
+///
+/// # After a `fork`
+///
+/// The parent's manager goes on. The child should not use its copy:
+///
+/// - The manager's threads do not exist in the child, and the default clock may stand still.
+/// - A lock that another thread held at the moment of the `fork` stays locked.
+/// - Both copies would grant the same tokens, and no resource can tell them apart.
+///
+/// The child may drop its copy, which ends no lease, waits for nothing and gives up no authority.
+/// Pass guards and futures to [`std::mem::forget`], or let the child call `exec` or exit. A manager
+/// that is built in the child works like any other.
+///
+/// If the parent is killed, the lock of a [`File`](crate::reservation::File) lasts until the child
+/// has ended as well.
+///
+/// # Examples
+///
+/// ```
+/// use std::time::Duration;
+/// use tenure::{AcquireError, LockManager};
+///
+/// let locks = LockManager::new();
+/// let lease = locks.try_acquire("orders/42", 1, Duration::from_secs(10))?;
+/// match locks.try_acquire("orders/42", 2, Duration::from_secs(10)) {
+///     Err(AcquireError::Held { owner, token, remaining }) => {
+///         assert_eq!((owner, token), (lease.owner(), lease.token()));
+///         assert!(remaining > Duration::from_secs(9));
+///     }
+///     other => panic!("{other:?}"),
+/// }
+/// # Ok::<(), AcquireError>(())
+/// ```
+#[derive(Clone)]
+pub struct LockManager {
+    engine: Arc<Engine>,
+    life: Arc<Life>,
+}
+
+/// The parts of a manager that end with its last handle.
+#[derive(Debug)]
+struct Life {
+    engine: Arc<Engine>,
+    process: Process,
+    // Dropping each ends its thread and waits for it.
+    driver: OnceLock<Driver>,
+    keeper: OnceLock<KeeperThread>,
+}
+
+impl Drop for Life {
+    fn drop(&mut self) {
+        if !self.process.is_this() {
+            // The threads run in the parent. One of them may have held a lock at the moment of the
+            // fork, which stays locked here. The reservation's backend belongs to the parent too,
+            // and must not be told of a drop.
+            std::mem::forget(Arc::clone(&self.engine));
+            return;
+        }
+        self.engine.close_down();
+        if self.keeper.get().is_none() {
+            authority::end(&self.engine);
+        }
+    }
+}
+
+impl Holder {
+    /// Describes a lease that was seen at the clock reading `now`.
+    pub(crate) fn of(engine: &Engine, seen: &Seen, now: u64) -> Self {
+        let lease = &seen.contents;
+        Self {
+            mode: seen.mode,
+            key: lease.key,
+            owner: OwnerId(lease.owner),
+            token: FencingToken::granted(lease.token),
+            deadline: engine.time.start_of(lease.deadline),
+            remaining: engine.time.until(lease.deadline, now),
+        }
+    }
+
+    /// The same, as far as the term of the lease reaches.
+    pub(crate) fn within_term(engine: &Engine, seen: &Seen, now: u64) -> Self {
+        let mut seen = *seen;
+        let lease = &mut seen.contents;
+        lease.deadline = lease
+            .deadline
+            .min(engine.authority().term_end(lease.key, lease.token));
+        Self::of(engine, &seen, now)
+    }
+}
+
+impl LockManager {
+    /// Creates a manager with the default options; see [`Builder`].
+    ///
+    /// If the driver thread can't be started, the manager runs without one, as with
+    /// [`driver(false)`](Builder::driver). Leases still end at their deadlines for every operation,
+    /// and blocked threads are granted expired leases in time. But tasks that wait, and the memory
+    /// of expired leases, then depend on calls of [`advance`](Self::advance). [`Builder::build`]
+    /// reports this case as an error instead.
+    #[must_use]
+    pub fn new() -> Self {
+        Self::builder().build_or_without_driver()
+    }
+
+    /// Returns a [`Builder`] for a manager with other options.
+    pub fn builder() -> Builder {
+        Builder::default()
+    }
+
+    #[inline(always)]
+    pub(crate) fn engine(&self) -> &Engine {
+        &self.engine
+    }
+
+    pub(crate) fn assemble(engine: Arc<Engine>) -> Self {
+        let life = Arc::new(Life {
+            engine: Arc::clone(&engine),
+            process: Process::this(),
+            driver: OnceLock::new(),
+            keeper: OnceLock::new(),
+        });
+        Self { engine, life }
+    }
+
+    /// Hands over the threads that end with the last handle.
+    pub(crate) fn driven_by(&self, driver: Option<Driver>, keeper: Option<KeeperThread>) {
+        // Each cell is set once, so this can't fail.
+        let _ = driver.map(|driver| self.life.driver.set(driver));
+        let _ = keeper.map(|keeper| self.life.keeper.set(keeper));
+    }
+
+    /// Acquires a lease of length `ttl` on `key` for `owner`, if the key is free.
+    ///
+    /// Never waits. The deadline counts from now and is rounded up to a tick.
+    ///
+    /// Under the term of a [reservation](crate::reservation) or a node, the lease lasts for its TTL as long as the term is
+    /// renewed. [`Lease::deadline`] says how long it is safe if the term is not.
+    ///
+    /// # Errors
+    ///
+    /// - [`AcquireError::Held`] if the key is held. It has the owner, the token and the remaining
+    ///   time of that lease. If the owner is the caller itself, an earlier request was granted, and
+    ///   its answer was lost.
+    /// - [`AcquireError::Delayed`] if the key is kept free after its last lease.
+    /// - [`AcquireError::TtlTooShort`] and [`AcquireError::TtlTooLong`] if the TTL is out of range.
+    /// - [`AcquireError::CapacityExceeded`] if the manager has no room for another lease.
+    /// - [`AcquireError::TokensExhausted`] if the next token is out of range.
+    /// - [`AcquireError::AuthorityLost`] and [`AcquireError::TokensNotReserved`] if the reservation
+    ///   does not allow a grant at the moment.
+    ///
+    /// Nothing changes in any of these cases.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::LockManager;
+    ///
+    /// let locks = LockManager::new();
+    /// let first = locks.try_acquire(42u64, 1, Duration::from_secs(10))?.token();
+    /// // The guard above was dropped at once, which released the lease.
+    /// let second = locks.try_acquire(42u64, 1, Duration::from_secs(10))?.token();
+    /// assert!(second > first);
+    /// # Ok::<(), tenure::AcquireError>(())
+    /// ```
+    #[inline(always)]
+    pub fn try_acquire(
+        &self,
+        key: impl ToKey,
+        owner: impl Into<OwnerId>,
+        ttl: Duration,
+    ) -> Result<Lease<'_>, AcquireError> {
+        self.acquire_now((self.key(&key), key), owner.into(), ttl, 0, None)
+    }
+
+    /// Acquires a lease like [`try_acquire`](Self::try_acquire), with a token of at least
+    /// `at_least`.
+    ///
+    /// Use it where fencing reaches beyond this process. A replicated state machine passes its log
+    /// index, a restarted node the start of its reserved block, and a quorum of managers the
+    /// highest token that any of them has seen.
+    ///
+    /// A token more than 2^32 above those in use makes the manager copy its table, and raises the
+    /// tokens of all keys. Such a jump costs nothing if it is rare, but is expensive on each call.
+    ///
+    /// # Errors
+    ///
+    /// As [`try_acquire`](Self::try_acquire), and [`AcquireError::TokensExhausted`] if `at_least`
+    /// is above 2^63 - 2^56. A jump raises the tokens of all keys, so the last tokens are kept for
+    /// later grants.
+    #[inline(always)]
+    pub fn try_acquire_at_least(
+        &self,
+        key: impl ToKey,
+        owner: impl Into<OwnerId>,
+        ttl: Duration,
+        at_least: FencingToken,
+    ) -> Result<Lease<'_>, AcquireError> {
+        self.acquire_now(
+            (self.key(&key), key),
+            owner.into(),
+            ttl,
+            at_least.get(),
+            None,
+        )
+    }
+
+    /// A caller that knows the manager to be a node's passes the `gate` of the key, for a shorter path.
+    #[inline(always)]
+    pub(crate) fn acquire_now(
+        &self,
+        (key, named): (Key, impl ToKey),
+        owner: OwnerId,
+        ttl: Duration,
+        at_least: u64,
+        gate: Option<SlotGate<'_>>,
+    ) -> Result<Lease<'_>, AcquireError> {
+        let plain = PlainRequest {
+            key,
+            owner: owner.0,
+            ttl,
+            at_least,
+        };
+        let acquired = match self.engine.grant_fast(plain, Mode::Exclusive, gate) {
+            Some(answer) => answer?,
+            // Copies: the originals stay in registers.
+            None if !self.engine.shards().wants_names() => self
+                .engine
+                .locate(self.engine.grants().grant(&{ plain }, Mode::Exclusive)?),
+            None => self.acquire_named(&{ plain }, &{ named })?,
+        };
+        Ok(Lease::new(&self.engine, key, owner, &acquired))
+    }
+
+    /// Acquires a lease by way of its queue, for a manager that keeps the names of keys.
+    #[inline(never)]
+    pub(crate) fn acquire_named(
+        &self,
+        plain: &PlainRequest,
+        named: &impl ToKey,
+    ) -> Result<Located<'_>, AcquireError> {
+        self.engine.shards().with_name(
+            plain.key,
+            named,
+            #[inline(always)]
+            |given| match self.engine.grant_named(plain, given) {
+                Some(answer) => answer,
+                None => self.acquire_pinned(plain, given),
+            },
+        )
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn acquire_pinned(
+        &self,
+        plain: &PlainRequest,
+        given: Given<'_>,
+    ) -> Result<Located<'_>, AcquireError> {
+        let engine = &*self.engine;
+        let observed = || engine.queues().grant_named(plain, Mode::Exclusive, given);
+        if let Some(acquired) = engine.observers.is_on().then(observed).flatten() {
+            return Ok(engine.locate(acquired));
+        }
+        let _pin = engine.shards().pin_given(plain.key, given);
+        Ok(engine.locate(engine.grants().grant(plain, Mode::Exclusive)?))
+    }
+
+    /// Renews a lease by its token, and returns its deadline.
+    ///
+    /// The lease, with all its entries, then lasts for `ttl` from now at least. Like
+    /// [`Lease::renew`], but looks the key up first. For servers with remote holders.
+    ///
+    /// # Errors
+    ///
+    /// - [`RenewError::Expired`] if the lease is over.
+    /// - [`RenewError::NeverGranted`] if `token` was never granted for `key`.
+    /// - [`RenewError::InSession`] if the lease lasts as long as its session.
+    /// - [`RenewError::TtlTooShort`] and [`RenewError::TtlTooLong`] if the TTL is out of range.
+    /// - [`RenewError::AuthorityLost`] if the manager may not renew leases at the moment.
+    ///
+    /// No other lease is touched (I6).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::LockManager;
+    ///
+    /// let locks = LockManager::new();
+    /// let ttl = Duration::from_secs(10);
+    /// // The server keeps no guard, and sends the token to the client.
+    /// let token = locks.try_acquire("a", 1, ttl)?.detach();
+    /// // Later, the client's requests name that token.
+    /// locks.renew("a", token, ttl)?;
+    /// assert_eq!(locks.validate("a", token)?.owner, 1.into());
+    /// locks.release("a", token)?;
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[inline]
+    pub fn renew(
+        &self,
+        key: impl ToKey,
+        token: FencingToken,
+        ttl: Duration,
+    ) -> Result<Timestamp, RenewError> {
+        let engine = &*self.engine;
+        let now = engine.time.now();
+        let Some(wanted) = engine.time.plain_renewal(now, ttl) else {
+            return self.renew_confined((self.key(&key), &key), token, ttl);
+        };
+        let name = engine.name(key.to_key(&engine.seed), token.get());
+        if let Some(deadline) = engine.renew_by_key_fast(&name, &wanted) {
+            return Ok(engine.time.start_of(deadline));
+        }
+        self.renew_slow(&{ name }, wanted.ticks().1, now)
+    }
+
+    /// Renews a lease that the fast path can't renew.
+    #[cold]
+    #[inline(never)]
+    fn renew_slow(&self, name: &Name, deadline: u64, now: u64) -> Result<Timestamp, RenewError> {
+        let token = FencingToken::granted(name.token);
+        let deadline = match self.in_space(name.key, token) {
+            Some(lock) => lock.renew(deadline)?,
+            None => lease::renew_by_key(&self.engine, name, deadline, now)?.0,
+        };
+        Ok(self.engine.time.start_of(deadline))
+    }
+
+    /// Renews a lease on a node or under a term. Also for a TTL that is out of range.
+    #[inline(never)]
+    pub(crate) fn renew_confined(
+        &self,
+        (key, named): (Key, &impl ToKey),
+        token: FencingToken,
+        ttl: Duration,
+    ) -> Result<Timestamp, RenewError> {
+        let engine = &*self.engine;
+        let name = engine.name(key, token.get());
+        match engine.renew_on_node_fast(&name, named.key_bytes(), ttl) {
+            Some(until) => Ok(engine.time.start_of(until)),
+            None => self.renew_confined_slow(named, name, ttl),
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn renew_confined_slow(
+        &self,
+        named: &impl ToKey,
+        name: Name,
+        ttl: Duration,
+    ) -> Result<Timestamp, RenewError> {
+        let (engine, shards) = (&*self.engine, self.engine.shards());
+        let (token, now) = (FencingToken::granted(name.token), engine.time.now());
+        let wanted = engine
+            .time
+            .renewal(now, ttl)
+            .map_err(|bad| bad_ttl(ttl, bad))?;
+        let (lock, space) = ((name.key, name.token), self.in_space(name.key, token));
+        let term = engine.authority().term_end(name.key, name.token);
+        let deadline = engine.authority().deadline_within(term, now, ttl);
+        let deadline = deadline.map_err(|bad| {
+            if bad == BadTtl::NoAuthority
+                && shards.is_node()
+                && let Ok(deadline) = engine.time.deadline_of(now, ttl)
+            {
+                // The term may come back. Until then the renewals keep the lease, as those of a guard do.
+                let _ = self.renew_slow(&name, deadline, now);
+            }
+            self.unrenewed(named, ttl, bad)
+        })?;
+        let deadline = match space {
+            Some(space) => space.renew(deadline)?,
+            // A frozen lease is prolonged, too, although the call fails. So heartbeats keep it alive until a thaw.
+            None => shards
+                .while_open(name.key, named, || {
+                    match engine.renew_by_key_fast(&name, &wanted) {
+                        Some(deadline) => {
+                            engine.note_renewal(name.key);
+                            Ok(deadline)
+                        }
+                        None => lease::renew_by_key(engine, &name, deadline, now).map(|it| it.0),
+                    }
+                })
+                .map_err(|error| self.unless_deposed(named, &name, error))?,
+        };
+        let until = engine.authority().confirm(lock, deadline);
+        Ok(engine
+            .time
+            .start_of(until.ok_or(RenewError::AuthorityLost)?))
+    }
+
+    /// A caller that should ask another node is told that, whatever the term of this one is.
+    fn unrenewed(&self, named: &impl ToKey, ttl: Duration, bad: BadTtl) -> RenewError {
+        let (shards, key) = (self.engine.shards(), self.key(named));
+        let _pin = shards.pin(key, named);
+        let refusal = shards
+            .refusal(key)
+            .filter(|_| bad == BadTtl::NoAuthority && key.space_of_lock().is_none());
+        refusal.map_or(bad_ttl(ttl, bad), Into::into)
+    }
+
+    /// The error for a lease that was not found, unless a later leader has granted it.
+    #[cold]
+    fn unless_deposed<E: From<NotServed>>(&self, named: &impl ToKey, name: &Name, error: E) -> E {
+        let leader = self
+            .engine
+            .shards()
+            .check_leader(named, name.key, name.token);
+        leader.err().map_or(error, E::from)
+    }
+
+    /// Releases a lease by its token.
+    ///
+    /// A lease that was entered more than once ([`reentrant`](crate::Acquire::reentrant)) has to be
+    /// released once for each entry. So do not repeat a release if its answer was lost: the second
+    /// one would end the outer entry.
+    ///
+    /// # Errors
+    ///
+    /// [`ReleaseError::Expired`] if the lease was over before, and [`ReleaseError::NeverGranted`]
+    /// if `token` was never granted for `key`. No other lease is touched (I6): the successor of an
+    /// expired holder keeps its own.
+    ///
+    /// If the guard's own release or a revocation runs at the same moment, both calls may succeed.
+    /// The lease ends once.
+    pub fn release(&self, key: impl ToKey, token: FencingToken) -> Result<(), ReleaseError> {
+        let engine = &*self.engine;
+        let name = engine.name(key.to_key(&engine.seed), token.get());
+        if engine.time.is_confined() {
+            return self.release_confined(&name, &key);
+        }
+        self.release_by_name(&name)
+    }
+
+    #[inline(always)]
+    fn release_by_name(&self, name: &Name) -> Result<(), ReleaseError> {
+        let (engine, token) = (&*self.engine, FencingToken::granted(name.token));
+        let _intervention = engine.leases().intervene(name);
+        let now = engine.time.now();
+        if engine.release_by_key_fast(name, now) {
+            return Ok(());
+        }
+        if let Some(lock) = self.in_space(name.key, token) {
+            return lock.release();
+        }
+        let released = engine.leases().release_by_key(name, now);
+        released.map_err(|ended| release_error(ended, token))
+    }
+
+    #[inline(never)]
+    fn release_confined(&self, name: &Name, named: &impl ToKey) -> Result<(), ReleaseError> {
+        let confirmed = self.engine.authority().confirm((name.key, name.token), 0);
+        if self.engine.spaces().of(name.key).is_some() {
+            self.release_by_name(name)?;
+        } else {
+            self.in_shard(name.key, named, || self.release_by_name(name))
+                .map_err(|error| self.unless_deposed(named, name, error))?;
+        }
+        confirmed.map(drop).ok_or(ReleaseError::AuthorityLost)
+    }
+
+    /// Returns the live lease of `key` that has this `token`.
+    ///
+    /// The answer may be out of date as soon as it is returned. To protect a resource, let the
+    /// resource check the token ([`Fenced`](crate::Fenced)).
+    ///
+    /// # Errors
+    ///
+    /// [`ValidateError::Expired`] if the lease is over, and [`ValidateError::NeverGranted`] if
+    /// `token` was never granted for `key`. [`ValidateError::AuthorityLost`] while the manager's term has lapsed.
+    pub fn validate(&self, key: impl ToKey, token: FencingToken) -> Result<Holder, ValidateError> {
+        let engine = &*self.engine;
+        let name = engine.name(key.to_key(&engine.seed), token.get());
+        let now = engine.time.now();
+        if let Some(found) = engine.live_fast(name.key, name.hash, now)
+            && found.token == name.token
+            && !engine.time.is_confined()
+            && let Some(holder) = self.still_live(&Seen::plain(found))
+        {
+            return Ok(holder);
+        }
+        self.validate_slow(name.key, token, key)
+    }
+
+    #[cold]
+    #[inline(never)]
+    fn validate_slow(
+        &self,
+        key: Key,
+        token: FencingToken,
+        named: impl ToKey,
+    ) -> Result<Holder, ValidateError> {
+        let (engine, name) = (&*self.engine, &self.engine.name(key, token.get()));
+        let now = engine.time.now();
+        let seen = match self.in_space(key, token) {
+            Some(lock) => lock.validate(),
+            None => engine.shards().while_open(key, &named, || {
+                engine
+                    .leases()
+                    .validate(name, now)
+                    .map_err(|ended| match ended {
+                        Ended::Expired | Ended::Queued => ValidateError::Expired { token },
+                        Ended::NeverGranted => ValidateError::NeverGranted { token },
+                    })
+            }),
+        };
+        let confirmed = engine.authority().confirm((key, token.get()), 0);
+        let seen = seen.map_err(|error| match self.unless_deposed(&named, name, error) {
+            // The next leader may have renewed it.
+            ValidateError::Expired { .. } if confirmed.is_none() && engine.journals().is_some() => {
+                ValidateError::AuthorityLost
+            }
+            error => error,
+        })?;
+        confirmed.ok_or(ValidateError::AuthorityLost)?;
+        Ok(self.holder_of(&seen, now))
+    }
+
+    /// Runs an operation on the leases of a key. On a node, it fails if the key's shard is not open.
+    fn in_shard<T, E: From<NotServed>>(
+        &self,
+        key: Key,
+        named: &impl ToKey,
+        operation: impl FnOnce() -> Result<T, E>,
+    ) -> Result<T, E> {
+        let _pin = self.engine.shards().pin_or_refuse(key, named)?;
+        self.engine.shards().in_shard(key, operation)
+    }
+
+    /// Revokes all live leases of `key`, and returns the first of them.
+    ///
+    /// The former holder learns of it at its next renewal or release. A fenced resource rejects its
+    /// writes once the next holder has written. A release at the very same moment may return `Ok`
+    /// as well; the lease ends once, and is counted once.
+    ///
+    /// A [lock-delay](crate::Acquire::lock_delay) or [minimum hold](crate::Acquire::min_hold) of
+    /// the lease still keeps the key free afterwards. To end that too, call
+    /// [`lift_delay`](Self::lift_delay). To end one of several leases of a key,
+    /// [release](Self::release) it by its token.
+    ///
+    /// # Errors
+    ///
+    /// [`RevokeError::NotHeld`] if the key has no live lease.
+    pub fn revoke(&self, key: impl ToKey) -> Result<Holder, RevokeError> {
+        let raw = self.key(&key);
+        if let Some(space) = self.engine.spaces().of(raw) {
+            let (now, revoked) = (
+                self.engine.time.now(),
+                self.engine.spaces().revoke(&space, raw)?,
+            );
+            return Ok(self.holder_of(revoked.first().ok_or(RevokeError::NotHeld)?, now));
+        }
+        self.in_shard(raw, &key, || {
+            let now = self.engine.time.now();
+            let revoked = self.engine.leases().revoke(raw, now);
+            let first = revoked.first().ok_or(RevokeError::NotHeld)?;
+            Ok(self.holder_of(first, now))
+        })
+    }
+
+    /// Ends the time for which `key` is kept free after a lease, and returns the rest of that time.
+    ///
+    /// For operators that know that the former holder has stopped.
+    ///
+    /// That time is a [lock-delay](crate::Acquire::lock_delay) after an unclean end, or the rest of
+    /// a [minimum hold](crate::Acquire::min_hold) after a release. The first waiter is granted the
+    /// key at once. The key's place under [`max_keys`](crate::Builder::max_keys) is free again.
+    ///
+    /// A live lease keeps its options, so its own lock-delay still follows if it ends uncleanly. To
+    /// end the lease too, call [`revoke`](Self::revoke) first, and then this method.
+    ///
+    /// # Errors
+    ///
+    /// [`LiftError::NotDelayed`] if the key is not kept free.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{AcquireError, LockManager};
+    ///
+    /// let locks = LockManager::new();
+    /// let (ttl, minute) = (Duration::from_secs(10), Duration::from_secs(60));
+    /// let crashed = locks.acquire("a", 1, ttl).lock_delay(minute).wait()?;
+    /// locks.revoke("a")?;
+    /// let refused = locks.try_acquire("a", 2, ttl);
+    /// assert!(matches!(refused, Err(AcquireError::Delayed { .. })));
+    ///
+    /// let left = locks.lift_delay("a")?;
+    /// assert!(left > Duration::from_secs(50));
+    /// let next = locks.try_acquire("a", 2, ttl)?;
+    /// assert!(next.token() > crashed.token());
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    #[doc(alias = "clear_lock_delay")]
+    #[doc(alias = "force_unlock")]
+    pub fn lift_delay(&self, key: impl ToKey) -> Result<Duration, LiftError> {
+        let raw = self.key(&key);
+        self.in_shard(raw, &key, || {
+            self.engine
+                .queues()
+                .lift_delay(raw)
+                .ok_or(LiftError::NotDelayed)
+        })
+    }
+
+    /// Returns the number of leases that are out.
+    ///
+    /// This includes expired leases that have not been reclaimed yet. The number is exact while no
+    /// other thread uses the manager. Takes time in the number of threads.
+    #[must_use]
+    pub fn len(&self) -> usize {
+        usize::try_from(self.engine.threads.totals().leases).unwrap_or(0)
+    }
+
+    /// Returns `true` if no lease is out; see [`len`](Self::len).
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
+    /// Reclaims the expired leases, and returns their number.
+    ///
+    /// It also passes their keys on to waiters, and does a share of a resize under way. The driver
+    /// thread calls this method. Without a driver, call it from your own loop at each
+    /// [`next_wakeup`](Self::next_wakeup), or as often as you like.
+    ///
+    /// For every other operation a lease ends at its deadline, whether this method is called or
+    /// not. If another thread is in this method, the call returns at once.
+    #[expect(clippy::must_use_candidate, reason = "it is called for its effect")]
+    pub fn advance(&self) -> usize {
+        usize::try_from(self.engine.expiry().advance()).unwrap_or(usize::MAX)
+    }
+
+    /// Returns when [`advance`](Self::advance) next has work, or `None` if it has none.
+    ///
+    /// The time is never late, but sometimes early: the manager also has to look at leases that end
+    /// much later, and at the old deadlines of released leases. While another thread advances the
+    /// manager, the time is now. A grant or renewal that is made after this call, or still under
+    /// way, may need an earlier one.
+    ///
+    /// Reads up to 320 cache lines for each core, and for 16 cores at most.
+    #[must_use]
+    pub fn next_wakeup(&self) -> Option<Timestamp> {
+        self.engine
+            .expiry()
+            .next_wakeup()
+            .map(|tick| self.engine.time.start_of(tick))
+    }
+
+    /// Returns the time on the manager's clock, as its operations read it.
+    #[must_use]
+    pub fn now(&self) -> Timestamp {
+        Timestamp::from_nanos(self.engine.time.now())
+    }
+
+    /// Returns the length of a tick, to which deadlines are rounded up.
+    #[must_use]
+    pub fn tick(&self) -> Duration {
+        self.engine.time.tick()
+    }
+
+    /// Returns the key as this manager stores it, and as [`Holder::key`] and [`Lease::key`] return
+    /// it.
+    ///
+    /// Long names and tuples are hashed. In a manager with another
+    /// [`hash_seed`](Builder::hash_seed), the result names another lock: pass the name there.
+    #[inline(always)]
+    #[must_use]
+    pub fn key(&self, key: impl ToKey) -> Key {
+        key.to_key(&self.engine.seed)
+    }
+
+    fn holder_of(&self, seen: &Seen, now: u64) -> Holder {
+        Holder::within_term(&self.engine, seen, now)
+    }
+
+    /// Describes a lease that has just been found, if it is live at a new reading of the clock.
+    ///
+    /// The thread may have slept since the reading before. Meanwhile that lease may have taken the
+    /// place of another one, granted by a thread that has slept as well: over from the start.
+    #[inline(always)]
+    fn still_live(&self, seen: &Seen) -> Option<Holder> {
+        let now = self.engine.time.now();
+        let live = self.engine.time.is_before(now, seen.contents.deadline);
+        live.then(|| Holder::of(&self.engine, seen, now))
+    }
+
+    /// What others may be told of a live lease: as much as its term covers, and nothing if all of it is exported.
+    #[inline]
+    fn confirmed(&self, holder: Holder) -> Option<Holder> {
+        let (engine, time) = (&*self.engine, &self.engine.time);
+        if !time.is_confined() {
+            return Some(holder);
+        }
+        let lock = (holder.key, holder.token.get());
+        let until = engine
+            .authority()
+            .confirm(lock, time.tick_of(holder.deadline.as_nanos()))?;
+        let is_here = !engine.transactions().in_part().is_exported(lock)
+            || engine.spaces().has_piece_of(lock);
+        is_here.then(|| Holder {
+            deadline: time.start_of(until),
+            remaining: holder.remaining.saturating_sub(
+                holder
+                    .deadline
+                    .saturating_duration_since(time.start_of(until)),
+            ),
+            ..holder
+        })
+    }
+
+    fn live(&self, seen: &Seen, now: u64) -> Option<Holder> {
+        let live = seen.contents.deadline > self.engine.time.tick_of(now);
+        self.confirmed(live.then(|| Holder::of(&self.engine, seen, now))?)
+    }
+}
+
+impl Default for LockManager {
+    fn default() -> Self {
+        Self::new()
+    }
+}
+
+impl fmt::Debug for LockManager {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("LockManager")
+            .field("stats", &self.stats())
+            .field("driver", &self.life.driver.get().is_some())
+            .finish_non_exhaustive()
+    }
+}

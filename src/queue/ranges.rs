@@ -1,0 +1,218 @@
+//! The locks of one space, and their waiters. A position is a range of one string.
+//!
+//! This is a plain data structure: it has no clock, grants no token and wakes no task. `engine/spaces` does that,
+//! under the lock of the space.
+//!
+//! | file | job |
+//! |---|---|
+//! | this file | the locks: by name, by interval and by deadline |
+//! | `waiters.rs` | the waiters, and whose turn it is |
+//! | `index.rs` | the ordered index of both |
+
+mod index;
+mod waiters;
+
+use std::collections::{BTreeSet, HashMap};
+use std::sync::Weak;
+
+use foldhash::fast::RandomState;
+
+use self::index::Index;
+pub(crate) use self::index::Index as IntervalIndex;
+pub(crate) use self::waiters::RangeAsk;
+use self::waiters::Waiters;
+use super::Signal;
+use crate::sync::shrink::shrink;
+use crate::types::{Interval, Key, Mode};
+
+/// The key and the token of a lock.
+pub(crate) type LockName = (Key, u64);
+
+/// A lock on a position or a range.
+#[derive(Debug)]
+pub(crate) struct RangeLock {
+    pub(crate) owner: u64,
+    /// The id of its transaction, whose other locks it does not exclude. 0 until one resumes it.
+    pub(crate) transaction: u64,
+    pub(crate) mode: Mode,
+    /// In ticks.
+    pub(crate) deadline: u64,
+    /// When it was granted, in nanoseconds of the manager's clock, if that is known.
+    pub(crate) granted: Option<u64>,
+    /// What was granted.
+    pub(crate) whole: Interval,
+    /// Its bounds were given as numbers.
+    pub(crate) is_numeric: bool,
+    /// What this node has of it, in order, if a part is in a shard that is elsewhere. A lock that has left altogether
+    /// stays until its deadline, so that its holder can be told.
+    pub(crate) parts: Option<Vec<Interval>>,
+    /// Its transaction knows that a part is elsewhere, and goes on with the rest.
+    pub(crate) is_known_in_part: bool,
+    pub(crate) was_transferred: bool,
+    /// The position in whose shard it is counted, on a node that limits the leases of each.
+    pub(crate) counted_at: Option<Box<[u8]>>,
+    /// The signals that are set when it ends.
+    pub(crate) watches: Vec<Weak<Signal>>,
+}
+
+impl RangeLock {
+    /// A lock of no transaction yet.
+    pub(crate) fn new(owner: u64, mode: Mode, whole: Interval, deadline: u64) -> Self {
+        Self {
+            owner,
+            transaction: 0,
+            mode,
+            deadline,
+            granted: None,
+            whole,
+            is_numeric: true,
+            parts: None,
+            is_known_in_part: false,
+            was_transferred: false,
+            counted_at: None,
+            watches: vec![],
+        }
+    }
+
+    /// What it excludes others from, on this node.
+    pub(crate) fn intervals(&self) -> &[Interval] {
+        let whole = std::slice::from_ref(&self.whole);
+        self.parts.as_deref().unwrap_or(whole)
+    }
+
+    pub(crate) fn has_left(&self) -> bool {
+        self.intervals().is_empty()
+    }
+
+    /// What was granted and is not on this node.
+    pub(crate) fn missing(&self) -> Vec<Interval> {
+        if self.parts.is_none() {
+            return vec![];
+        }
+        let without =
+            |rest: Vec<Interval>, part| rest.iter().flat_map(|it| it.without(part)).collect();
+        self.intervals()
+            .iter()
+            .fold(vec![self.whole.clone()], without)
+    }
+}
+
+/// See the head of this file. Each operation takes time in the logarithm of the number of locks and waiters, and in the
+/// number of those that it has to look at.
+#[derive(Debug, Default)]
+pub(crate) struct RangeTable {
+    /// Each with its serial number in the index.
+    locks: HashMap<LockName, (u64, RangeLock), RandomState>,
+    held: Index<LockName>,
+    deadlines: BTreeSet<(u64, LockName)>,
+    serial: u64,
+    /// The transaction that has all locks, if that is known; or 0. It needs no search for a conflict.
+    sole: u64,
+    waiters: Waiters,
+}
+
+impl RangeTable {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.locks.is_empty() && self.waiters.is_empty()
+    }
+
+    pub(crate) fn get(&self, name: LockName) -> Option<&RangeLock> {
+        self.locks.get(&name).map(|it| &it.1)
+    }
+
+    /// For changes of fields other than the transaction, the mode, the deadline and the intervals.
+    pub(crate) fn get_mut(&mut self, name: LockName) -> Option<&mut RangeLock> {
+        self.locks.get_mut(&name).map(|it| &mut it.1)
+    }
+
+    /// In no order.
+    pub(crate) fn locks(&self) -> impl Iterator<Item = (LockName, &RangeLock)> {
+        self.locks.iter().map(|(&name, it)| (name, &it.1))
+    }
+
+    /// The names of the locks that overlap the interval, each once.
+    pub(crate) fn overlapping(&self, interval: &Interval) -> Vec<LockName> {
+        let mut names = vec![];
+        self.held.find(u64::MAX, interval, |name| {
+            names.push(name);
+            None::<()>
+        });
+        names.sort_unstable();
+        names.dedup();
+        names
+    }
+
+    /// One of them.
+    pub(crate) fn any_overlapping(&self, interval: &Interval) -> Option<&RangeLock> {
+        self.held.find(u64::MAX, interval, |name| self.get(name))
+    }
+
+    /// Adds a lock under a name that none has.
+    pub(crate) fn insert(&mut self, name: LockName, lock: RangeLock) {
+        self.serial += 1;
+        for interval in lock.intervals() {
+            self.held.insert(lock.mode, interval, self.serial, name);
+        }
+        let is_sole = self.locks.is_empty() || self.sole == lock.transaction;
+        self.sole = if is_sole { lock.transaction } else { 0 };
+        self.deadlines.insert((lock.deadline, name));
+        self.locks.insert(name, (self.serial, lock));
+    }
+
+    /// Takes a lock out. The waiters that it has kept out are looked at by [`next_turn`](Self::next_turn).
+    pub(crate) fn remove(&mut self, name: LockName) -> Option<RangeLock> {
+        let (serial, lock) = self.locks.remove(&name)?;
+        for interval in lock.intervals() {
+            self.held.remove(lock.mode, interval, serial);
+            self.waiters.note_free(interval, lock.mode);
+        }
+        self.deadlines.remove(&(lock.deadline, name));
+        shrink(&mut self.locks);
+        Some(lock)
+    }
+
+    /// Changes a lock in any way.
+    pub(crate) fn change<R>(
+        &mut self,
+        name: LockName,
+        change: impl FnOnce(&mut RangeLock) -> R,
+    ) -> Option<R> {
+        let mut lock = self.remove(name)?;
+        let result = change(&mut lock);
+        self.insert(name, lock);
+        Some(result)
+    }
+
+    pub(crate) fn set_deadline(&mut self, name: LockName, deadline: u64) {
+        if let Some((_, lock)) = self.locks.get_mut(&name)
+            && lock.deadline != deadline
+        {
+            self.deadlines.remove(&(lock.deadline, name));
+            self.deadlines.insert((deadline, name));
+            lock.deadline = deadline;
+        }
+    }
+
+    /// The lock that ends first, with its deadline.
+    pub(crate) fn first_due(&self) -> Option<(u64, LockName)> {
+        self.deadlines.first().copied()
+    }
+
+    /// Shows the locks of other transactions that exclude the request, until `look` returns something.
+    pub(crate) fn find_conflict<'t, R>(
+        &'t self,
+        ask: &RangeAsk,
+        mut look: impl FnMut(LockName, &'t RangeLock) -> Option<R>,
+    ) -> Option<R> {
+        if self.sole == ask.transaction {
+            return None;
+        }
+        self.held
+            .find(ask.mode.excluded_kinds(), &ask.interval, |name| {
+                let other = self
+                    .get(name)
+                    .filter(|it| it.transaction != ask.transaction);
+                look(name, other?)
+            })
+    }
+}

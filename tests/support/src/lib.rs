@@ -1,0 +1,26 @@
+//! What several test programs, benchmarks and fuzz targets share. It is never published.
+
+#![allow(
+    missing_docs,
+    missing_debug_implementations,
+    clippy::missing_errors_doc,
+    clippy::missing_panics_doc,
+    clippy::must_use_candidate,
+    clippy::new_without_default,
+    clippy::return_self_not_must_use,
+    reason = "only tests call it, and a panic fails them"
+)]
+
+pub mod ledger;
+pub mod lock_modes;
+pub mod patience;
+#[cfg(unix)]
+pub mod secured;
+#[cfg(unix)]
+pub mod servers;
+pub mod setup;
+pub mod simulator;
+pub mod stores;
+pub mod task;
+#[cfg(target_os = "linux")]
+pub mod unsynced;
