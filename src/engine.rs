@@ -38,6 +38,7 @@
 
 mod after_op;
 pub(crate) mod authority;
+mod base;
 mod capacity;
 pub(crate) mod checkpoint;
 mod deadlock;
@@ -61,11 +62,13 @@ mod thread_state;
 pub(crate) mod ticks;
 mod transactions;
 
+use std::ops::Deref;
 use std::sync::Weak;
 
 use crossbeam_utils::CachePadded;
 
 use self::authority::{Authority, AuthorityHandler};
+use self::base::Base;
 use self::capacity::Capacity;
 pub(crate) use self::deadlock::Policy;
 use self::deadlock::{Detector, WaitHandler};
@@ -80,15 +83,14 @@ pub(crate) use self::grant::{CHUNK, Denied, Located, MAX_AT_LEAST};
 use self::lease::LeaseHandler;
 pub(crate) use self::lease::{Interventions, KeyWatch, Seen, Unraised, Unreleased};
 pub(crate) use self::observe::metrics;
-use self::observe::metrics::Metrics;
-use self::observe::{EventHandler, Observers, Survey};
+use self::observe::{Observers, Survey};
 pub(crate) use self::queued::Entered;
 use self::queued::{QueueHandler, QueuedKeys};
 use self::registry::Registry;
 pub(crate) use self::session::SavedSession;
 use self::session::{SessionHandler, Sessions};
+use self::shards::Shards;
 pub(crate) use self::shards::{Awaited, Exported, Holders, NodeHandler, ShardCounts};
-use self::shards::{ShardHandler, Shards};
 pub(crate) use self::spaces::{Gone, SpaceCore, SpaceRequest};
 use self::spaces::{SpaceHandler, Spaces};
 use self::thread_state::{StateOwner, ThreadState};
@@ -97,8 +99,8 @@ pub(crate) use self::transactions::{Confirming, Expected, SavedTransaction, Wher
 use self::transactions::{TransactionHandler, Transactions};
 use crate::routing::Routes;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Ordering, wake};
-use crate::table::{BY_TOKEN, Layout, Local, Name, Origin, Table, Wide};
-use crate::types::{HashSeed, Key};
+use crate::table::{Layout, Local, Origin, Table, Wide};
+use crate::types::HashSeed;
 
 /// Everything behind a manager.
 #[derive(Debug)]
@@ -107,30 +109,27 @@ pub(crate) struct Engine<L: Layout = Wide> {
     pub(crate) id: u64,
     _identity: identity::Identity,
     me: Weak<Engine<L>>,
-    pub(crate) seed: HashSeed,
-    pub(crate) time: Timeline,
-    table: Table<L>,
-    pub(crate) timers: Timers,
+    base: Base<L>,
     alarms: Alarms<L>,
-    pub(crate) observers: Observers,
-    pub(crate) capacity: Capacity,
     queues: QueuedKeys,
     sessions: Sessions,
     transactions: Transactions,
     spaces: Spaces,
-    shards: Shards,
     outbox: Outbox,
-    pub(crate) detector: Detector,
-    pub(crate) interventions: Interventions,
-    /// Written by every waiter, and so apart from what the fast paths read.
-    pub(crate) metrics: CachePadded<Metrics>,
-    pub(crate) authority: Authority,
     pub(crate) threads: Registry,
     /// How far a counter may be raised at once.
     max_raise: u64,
     /// The number of buckets when the maps were last checked for memory to give back.
     trimmed: AtomicUsize,
-    closed: AtomicBool,
+}
+
+impl<L: Layout> Deref for Engine<L> {
+    type Target = Base<L>;
+
+    #[inline(always)]
+    fn deref(&self) -> &Base<L> {
+        &self.base
+    }
 }
 
 /// The settings that an engine is built from.
@@ -189,31 +188,34 @@ impl<L: Layout> Engine<L> {
         let id = identity.id();
         // The fast paths may skip tokens.
         let has_fast_paths = !options.origin.exact;
-        Some(Arc::new_cyclic(|me| Self {
-            id,
-            _identity: identity,
-            me: me.clone(),
+        let base = Base {
             seed: options.seed,
             timers: Timers::new(options.time.start()),
-            alarms: Alarms::default(),
             time: options.time,
             table: table.keeping_expired(options.keep_expired),
             observers: Observers::new(options.introspection, has_fast_paths.then_some(id), is_node),
             capacity: Capacity::new(options.max_leases, L::MAX_LEASES),
-            queues: QueuedKeys::new(options.max_waiters_per_key, options.max_waiters),
-            sessions: Sessions::new(),
-            transactions: Transactions::new(),
-            spaces: Spaces::new(),
             shards: Shards::new(),
-            outbox: Outbox::new(),
             detector: Detector::new(options.deadlocks),
             interventions: Interventions::default(),
             metrics: CachePadded::default(),
             authority: Authority::default(),
+            closed: AtomicBool::new(false),
+        };
+        Some(Arc::new_cyclic(|me| Self {
+            id,
+            _identity: identity,
+            me: me.clone(),
+            base,
+            alarms: Alarms::default(),
+            queues: QueuedKeys::new(options.max_waiters_per_key, options.max_waiters),
+            sessions: Sessions::new(),
+            transactions: Transactions::new(),
+            spaces: Spaces::new(),
+            outbox: Outbox::new(),
             threads: Registry::default(),
             max_raise: options.max_raise,
             trimmed: AtomicUsize::new(0),
-            closed: AtomicBool::new(false),
         }))
     }
 
@@ -253,11 +255,6 @@ impl<L: Layout> Engine<L> {
     }
 
     #[inline(always)]
-    pub(crate) fn events(&self) -> EventHandler<'_, L> {
-        EventHandler::new(self)
-    }
-
-    #[inline(always)]
     pub(crate) fn survey(&self) -> Survey<'_, L> {
         Survey::new(self)
     }
@@ -272,9 +269,10 @@ impl<L: Layout> Engine<L> {
         ExpiryHandler::new(self)
     }
 
+    /// `None` on a plain manager.
     #[inline(always)]
-    pub(crate) fn shards(&self) -> ShardHandler<'_, L> {
-        ShardHandler::new(self)
+    pub(crate) fn node(&self) -> Option<NodeHandler<'_, L>> {
+        NodeHandler::new(self)
     }
 
     #[inline(always)]
@@ -290,17 +288,6 @@ impl<L: Layout> Engine<L> {
     /// A weak reference, for a caller that must not keep the engine alive.
     pub(crate) fn weak_share(&self) -> Weak<Self> {
         self.me.clone()
-    }
-
-    /// The name under which the table and the queues find a lease by its token.
-    #[inline]
-    pub(crate) fn name(&self, key: Key, token: u64) -> Name {
-        Name {
-            key,
-            hash: self.table.hash(key),
-            token,
-            entry: BY_TOKEN,
-        }
     }
 
     /// Takes this thread's state, if that is in the slot and the engine has fast paths.
@@ -369,28 +356,6 @@ impl<L: Layout> Engine<L> {
         }
     }
 
-    /// Makes sure that the wheel looks at a published cell by its deadline. `word` is the cell's wheel word,
-    /// loaded after the cell was published: loaded before, it could show a registration that the wheel has
-    /// used up.
-    #[inline(always)]
-    fn schedule(&self, cell: u32, word: u64, deadline: u64) {
-        if !self.timers.wheel().is_linked_by(word, deadline) {
-            self.schedule_slow(cell, word, deadline);
-        }
-    }
-
-    #[cold]
-    #[inline(never)]
-    fn schedule_slow(&self, cell: u32, word: u64, deadline: u64) {
-        self.timers.register(&self.table, cell, word, deadline);
-    }
-
-    /// Whether there is a limit on the leases of the engine, or on those of each shard.
-    #[inline]
-    fn counts_leases(&self) -> bool {
-        self.capacity.is_limited() | self.table.counts_leases
-    }
-
     pub(crate) fn table_size(&self) -> (usize, bool) {
         self.table.size()
     }
@@ -449,11 +414,6 @@ impl<L: Layout> Engine<L> {
         self.outbox.close();
         thread_state::forget(self);
         wake::wake_all(wakes);
-    }
-
-    #[inline]
-    pub(crate) fn is_closed(&self) -> bool {
-        self.closed.load(Ordering::Acquire)
     }
 }
 

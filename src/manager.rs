@@ -474,7 +474,7 @@ impl LockManager {
             .map_err(|bad| bad_ttl(ttl, bad))?;
         let (lock, space) = ((name.key, name.token), self.in_space(name.key, token));
         let term = engine.authority().term_end(name.key, name.token);
-        let deadline = engine.authority().deadline_within(term, now, ttl);
+        let deadline = engine.terms().deadline_within(term, now, ttl);
         let deadline = deadline.map_err(|bad| {
             if bad == BadTtl::NoAuthority
                 && shards.is_node()

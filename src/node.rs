@@ -134,7 +134,7 @@ impl Node {
 
     #[inline(always)]
     fn handler(&self) -> NodeHandler<'_, Wide> {
-        let node = self.locks.engine().shards().node();
+        let node = self.locks.engine().node();
         node.expect("the builder gives the engine its routes")
     }
 

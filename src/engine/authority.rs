@@ -29,6 +29,7 @@
 mod handler;
 mod keeper;
 mod lapse;
+mod term;
 
 use std::num::NonZeroU64;
 use std::sync::OnceLock;
@@ -39,6 +40,7 @@ use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub(super) use self::handler::AuthorityHandler;
 pub(crate) use self::keeper::{Keeper, KeeperThread, end, step, tend};
+pub(super) use self::term::TermHandler;
 use crate::engine::ticks::ENDLESS;
 use crate::queue::{Request, WaitPolicy};
 use crate::reservation::{self, Block, ReservationError, Standing};

@@ -283,7 +283,7 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
     /// The smallest span that has all of the lock. `None` if its position is forgotten.
     pub(crate) fn span_of(self, lock: LockName) -> Option<Span> {
         let (first, range) = self.route_of(lock, Op::Check)?;
-        range.or_else(|| Some(self.engine.shards().node()?.routes.routing.span_at(&first)))
+        range.or_else(|| Some(self.engine.node()?.routes.routing.span_at(&first)))
     }
 
     /// Whether the shard in which the lock begins is known to be closed here.
@@ -335,12 +335,12 @@ impl<'e, L: Layout> ForwardHandler<'e, L> {
         lock: LockName,
         op: Op,
     ) -> Option<(Vec<u8>, Option<Span>)> {
-        let (engine, node) = (self.engine, self.engine.shards().node()?);
+        let (engine, node) = (self.engine, self.engine.node()?);
         if let Some(space) = engine.spaces().of(lock.0) {
             return engine.spaces().route_of(&space, lock);
         }
         if let Op::Renew(ttl) = op {
-            engine.shards().keep_name(lock.0, ttl);
+            engine.keep_name(lock.0, ttl);
         }
         Some((node.routes.at(lock.0, None, <[u8]>::to_vec)?, None))
     }

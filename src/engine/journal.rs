@@ -56,12 +56,12 @@ pub(crate) use self::delta::{
     Base, Delta, Header, Holder, HolderChange, Listing, Section, SessionState, Start, Version,
 };
 pub(crate) use self::log::Log;
+pub(super) use self::notes::note_range;
 pub(crate) use self::notes::{Core, RangeChange};
 pub(crate) use self::row::{FullRow, Row};
 pub(crate) use self::sequence::Edges;
 pub(crate) use self::waits::{Commit, Undurable};
 use super::{Engine, NodeHandler};
-use crate::routing::Record;
 use crate::table::Layout;
 use crate::types::Key;
 
@@ -79,7 +79,7 @@ impl<L: Layout> Engine<L> {
         if !self.table.has_journals() {
             return None;
         }
-        self.shards().node().map(NodeHandler::journals)
+        self.node().map(NodeHandler::journals)
     }
 
     /// Notes a key whose lease a fast path has renewed.
@@ -102,11 +102,5 @@ impl<L: Layout> Engine<L> {
 impl<'e, L: Layout> JournalHandler<'e, L> {
     pub(super) fn new(engine: &'e Engine<L>, node: NodeHandler<'e, L>) -> Self {
         Self { engine, node }
-    }
-
-    /// The epoch of the key's shard, if that has a journal.
-    pub(in crate::engine) fn epoch_of(self, key: Key) -> Option<u64> {
-        let epoch = |record: &Record| record.journal.as_ref().map(|_| record.gate.epoch());
-        self.node.routes.record_of(key, epoch)?
     }
 }

@@ -99,7 +99,7 @@ impl Observers {
     }
 
     /// A new stream with room for `room` events. Either [`close`](Self::close) finds it, or it is closed here.
-    fn subscribe(&self, room: usize, is_closed: impl Fn() -> bool) -> Arc<Stream> {
+    pub(super) fn subscribe(&self, room: usize, is_closed: impl Fn() -> bool) -> Arc<Stream> {
         let stream = Stream::new(room);
         let mut streams = self.streams.lock();
         if is_closed() {

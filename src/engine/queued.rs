@@ -50,10 +50,12 @@ mod watch;
 use std::task::Waker;
 
 pub(crate) use self::enter::Entered;
-use super::Engine;
 use super::observe::Change;
+use super::session::Sessions;
 use super::thread_state::ThreadState;
-use crate::queue::{KeyQueue, Queues, Stripe};
+use super::{Base, Engine};
+use crate::error::AcquireError;
+use crate::queue::{KeyQueue, Queues, Stripe, Waiter};
 use crate::sync::MutexGuard;
 use crate::sync::shrink::shrink;
 use crate::table::{Due, Layout, Marked};
@@ -71,6 +73,15 @@ impl QueuedKeys {
     /// The lane of a new thread.
     pub(super) fn new_lane(&self) -> u32 {
         self.0.lanes.assign()
+    }
+
+    /// Counts a waiter of a space, and gives it its number. So many `others` wait for the same.
+    pub(super) fn count_waiter(&self, waiter: &Waiter, others: usize) -> Result<(), AcquireError> {
+        self.0.admit(waiter, others)
+    }
+
+    pub(super) fn uncount_waiter(&self) {
+        self.0.uncount();
     }
 
     /// Returns when every operation that holds the lock of a queue now has released it.
@@ -151,7 +162,9 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
     {
         LockedKey {
             stripe: self.engine.queues.0.lock(hash),
-            engine: self.engine,
+            base: self.engine,
+            queues: &self.engine.queues,
+            sessions: &self.engine.sessions,
             thread,
             key,
             hash,
@@ -180,7 +193,9 @@ impl<'e, L: Layout> QueueHandler<'e, L> {
 
 /// A key whose lock is held. No other thread can make or change its queue, or grant the key while it has one.
 pub(super) struct LockedKey<'a, L: Layout> {
-    engine: &'a Engine<L>,
+    base: &'a Base<L>,
+    queues: &'a QueuedKeys,
+    sessions: &'a Sessions,
     thread: &'a mut ThreadState,
     stripe: MutexGuard<'a, Stripe>,
     key: Key,
@@ -208,7 +223,8 @@ impl<L: Layout> LockedKey<'_, L> {
     fn light_queue(&mut self) -> Option<LockedQueue<'_, L>> {
         Some(LockedQueue {
             queue: self.stripe.get_light(self.key)?,
-            engine: self.engine,
+            base: self.base,
+            queues: self.queues,
             thread: self.thread,
             key: self.key,
             hash: self.hash,
@@ -222,7 +238,8 @@ impl<L: Layout> LockedKey<'_, L> {
         queue.holders.inflate();
         LockedQueue {
             queue,
-            engine: self.engine,
+            base: self.base,
+            queues: self.queues,
             thread: self.thread,
             key: self.key,
             hash: self.hash,
@@ -234,7 +251,8 @@ impl<L: Layout> LockedKey<'_, L> {
     fn with_queue<'q>(&'q mut self, queue: &'q mut KeyQueue) -> LockedQueue<'q, L> {
         LockedQueue {
             queue,
-            engine: self.engine,
+            base: self.base,
+            queues: self.queues,
             thread: self.thread,
             key: self.key,
             hash: self.hash,
@@ -243,7 +261,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Gives a key that has no queue a mark and an empty queue, if the table holds a lease of it.
     fn mark(&mut self) -> Marked {
-        let marked = self.engine.table.put_mark(self.thread, self.key, self.hash);
+        let marked = self.base.table.put_mark(self.thread, self.key, self.hash);
         if matches!(marked, Marked::Yes | Marked::Ended) {
             self.stripe.get_or_insert(self.key);
         }
@@ -262,7 +280,7 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Reads the clock again. The thread may have waited for the lock, and a TTL counts from the grant.
     fn refresh_now(&mut self) -> u64 {
-        self.thread.refresh_now(&self.engine.time)
+        self.thread.refresh_now(&self.base.time)
     }
 }
 
@@ -283,7 +301,8 @@ fn note_due(thread: &mut ThreadState, key: Key, hash: u64) {
 
 /// The queue of a [`LockedKey`].
 struct LockedQueue<'a, L: Layout> {
-    engine: &'a Engine<L>,
+    base: &'a Base<L>,
+    queues: &'a QueuedKeys,
     thread: &'a mut ThreadState,
     queue: &'a mut KeyQueue,
     key: Key,
@@ -293,16 +312,16 @@ struct LockedQueue<'a, L: Layout> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// See [`LockedKey::refresh_now`].
     fn refresh_now(&mut self) -> u64 {
-        self.thread.refresh_now(&self.engine.time)
+        self.thread.refresh_now(&self.base.time)
     }
 
     #[inline]
     fn emit(&mut self, change: &Change) {
-        self.engine.events().emit(self.thread, change);
+        self.base.events().emit(self.thread, change);
     }
 
     #[inline]
     fn emit_ends(&mut self) {
-        self.engine.events().emit_ends(self.thread);
+        self.base.events().emit_ends(self.thread);
     }
 }

@@ -56,7 +56,7 @@ impl<'e, L: Layout> SessionHandler<'e, L> {
             ttl,
             at_least: 0,
         };
-        let deadline = match self.engine.authority().deadline_within(ENDLESS, now, ttl) {
+        let deadline = match self.engine.terms().deadline_within(ENDLESS, now, ttl) {
             // Without an authority, its acquisitions wait for one, or are refused each by itself.
             Err(BadTtl::NoAuthority) if gathers => self.poll_deadline(now, ttl),
             Ok(deadline) => deadline,

@@ -51,7 +51,7 @@ use crate::queue::PlainRequest;
 use crate::routing::{NotServed, Router, ShardState, Span};
 use crate::sync::wake::postpone;
 use crate::sync::{AtomicBool, Mutex, Ordering, facade};
-use crate::table::{Ask, Layout, Refused};
+use crate::table::{Ask, Layout, Refused, Table};
 use crate::types::{Key, ToKey};
 
 facade::thread_local! {
@@ -86,7 +86,8 @@ impl Shards {
 /// What operations on leases ask about shards. On a plain manager every key is served.
 #[derive(Clone, Copy)]
 pub(crate) struct ShardHandler<'e, L: Layout> {
-    engine: &'e Engine<L>,
+    shards: &'e Shards,
+    pub(super) table: &'e Table<L>,
 }
 
 /// The changes of a node's shards.
@@ -96,7 +97,13 @@ pub(crate) struct NodeHandler<'e, L: Layout> {
     pub(crate) routes: Router<'e>,
 }
 
-impl<L: Layout> NodeHandler<'_, L> {
+impl<'e, L: Layout> NodeHandler<'e, L> {
+    #[inline(always)]
+    pub(super) fn new(engine: &'e Engine<L>) -> Option<Self> {
+        let routes = engine.table.router()?;
+        Some(Self { engine, routes })
+    }
+
     /// Runs a change of shards; see the head of this file.
     fn change<R>(self, change: impl FnOnce(&mut BTreeMap<Span, Frozen>) -> R) -> R {
         let _postponed = postpone();
@@ -107,26 +114,33 @@ impl<L: Layout> NodeHandler<'_, L> {
 
 impl<'e, L: Layout> ShardHandler<'e, L> {
     #[inline(always)]
-    pub(super) fn new(engine: &'e Engine<L>) -> Self {
-        Self { engine }
+    pub(super) fn new(shards: &'e Shards, table: &'e Table<L>) -> Self {
+        Self { shards, table }
     }
 
     /// `None` on a plain manager.
     #[inline(always)]
-    pub(crate) fn node(self) -> Option<NodeHandler<'e, L>> {
-        let (engine, routes) = (self.engine, self.engine.table.router()?);
-        Some(NodeHandler { engine, routes })
+    pub(crate) fn routes(self) -> Option<Router<'e>> {
+        self.table.router()
+    }
+
+    /// The epoch of the key's shard, if that has a journal.
+    pub(super) fn journal_epoch(self, key: Key) -> Option<u64> {
+        let routes = self.routes().filter(|_| self.table.has_journals())?;
+        routes.record_of(key, |record| {
+            record.journal.as_ref().map(|_| record.gate.epoch())
+        })?
     }
 
     #[inline(always)]
     pub(crate) fn is_node(self) -> bool {
-        self.engine.table.routes.is_some()
+        self.table.routes.is_some()
     }
 
     /// Fails unless the key's shard is open.
     #[inline]
     pub(crate) fn check(self, key: Key) -> Result<(), NotServed> {
-        self.node().map_or(Ok(()), |node| check(node.routes, key))
+        self.routes().map_or(Ok(()), |routes| check(routes, key))
     }
 
     /// The same for a grant.
@@ -157,7 +171,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
 
     fn is_nameless(self, key: Key, refusal: NotServed) -> bool {
         refusal.state == ShardState::Unrouted
-            && self.node().is_some_and(|it| it.routes.needs_name(key))
+            && self.routes().is_some_and(|routes| routes.needs_name(key))
     }
 
     /// Fails if the shard is above its limit, so that the end of one lease would make no room for another.
@@ -174,7 +188,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     }
 
     fn limit(self) -> Option<(Router<'e>, usize)> {
-        let routes = self.node()?.routes;
+        let routes = self.routes()?;
         Some((routes, routes.limit?))
     }
 
@@ -194,16 +208,13 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         key: Key,
         token: u64,
     ) -> Result<(), NotServed> {
-        let has_journal = self.engine.table.has_journals() && key.space_of_lock().is_none();
-        let Some(node) = self.node().filter(|_| has_journal) else {
+        let has_journal = self.table.has_journals() && key.space_of_lock().is_none();
+        let Some(routes) = self.routes().filter(|_| has_journal) else {
             return Ok(());
         };
         let _pin = self.pin(key, named);
-        let led = node.routes.record_of(key, |record| {
-            record.journal.is_some().then(|| record.gate.epoch())
-        });
-        match led.flatten() {
-            Some(epoch) if token > node.routes.last_token(epoch) => Err(NotServed {
+        match self.journal_epoch(key) {
+            Some(epoch) if token > routes.last_token(epoch) => Err(NotServed {
                 state: ShardState::Closed,
                 epoch,
             }),
@@ -214,12 +225,12 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
     /// Whether the key's leases here are only copies of exported ones, or have left (`lease/holder.rs`).
     #[inline(always)]
     pub(crate) fn is_exported(self, key: Key) -> bool {
-        self.has_exported() && self.node().is_some_and(|it| it.routes.is_exported(key))
+        self.has_exported() && self.routes().is_some_and(|routes| routes.is_exported(key))
     }
 
     #[inline(always)]
     pub(crate) fn has_exported(self) -> bool {
-        self.engine.shards.has_exported.load(Ordering::SeqCst)
+        self.shards.has_exported.load(Ordering::SeqCst)
     }
 
     /// What the holder of an exported lease is told if its call is not answered.
@@ -233,29 +244,21 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
 
     /// The same for a lock at that position.
     pub(crate) fn departure_at(self, position: Option<&[u8]>) -> NotServed {
-        let refusal = || {
-            self.node()?
-                .routes
-                .map()
-                .find(position?)?
-                .gate
-                .check()
-                .err()
-        };
+        let refusal = || self.routes()?.map().find(position?)?.gate.check().err();
         let state = ShardState::Frozen;
         refusal().unwrap_or(NotServed { state, epoch: 0 })
     }
 
     /// Whether no shard at that position is open or frozen here.
     pub(crate) fn is_closed_at(self, position: &[u8]) -> bool {
-        let state = || Some(self.node()?.routes.map().find(position)?.gate.state());
+        let state = || Some(self.routes()?.map().find(position)?.gate.state());
         state().is_none_or(|state| state == ShardState::Closed)
     }
 
     /// A number that is the same only as long as no shard has changed.
     #[inline]
     pub(crate) fn openings(self) -> u64 {
-        self.node().map_or(0, |node| node.routes.openings())
+        self.routes().map_or(0, |routes| routes.openings())
     }
 
     /// Runs a holder's operation, which may be repeated. `None` if the key's shard is exported: then only its copy has changed.
@@ -274,12 +277,12 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
 
     /// Runs operations on leases that no export comes in between: it waits for them after it has marked its shard.
     pub(crate) fn calling<T>(self, operations: impl FnOnce() -> T) -> T {
-        let outermost = self.node().filter(|_| !IS_CALLING.with(Cell::get));
-        let Some(node) = outermost else {
+        let outermost = self.routes().filter(|_| !IS_CALLING.with(Cell::get));
+        let Some(routes) = outermost else {
             return operations();
         };
         let _postponed = postpone();
-        let _entered = node.routes.enter();
+        let _entered = routes.enter();
         IS_CALLING.with(|is_calling| is_calling.set(true));
         scopeguard::defer! { IS_CALLING.with(|is_calling| is_calling.set(false)); }
         operations()
@@ -325,7 +328,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
 
     /// The span of the shard that is or was at that position.
     pub(crate) fn span_at(self, position: &[u8]) -> Option<Span> {
-        Some(self.node()?.routes.map().find(position)?.span.clone())
+        Some(self.routes()?.map().find(position)?.span.clone())
     }
 
     /// Runs a grant, if the key's shard has room for one more lease.
@@ -336,7 +339,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         ask: &Ask,
         grant: impl FnOnce(&mut ThreadState) -> Result<T, Refused>,
     ) -> Result<T, Refused> {
-        let table = &self.engine.table;
+        let table = self.table;
         if table.counts_leases {
             return self.grant_counted(thread, ask, grant);
         }
@@ -352,11 +355,11 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
         grant: impl FnOnce(&mut ThreadState) -> Result<T, Refused>,
     ) -> Result<T, Refused> {
         self.count(thread, ask)?;
-        grant(thread).inspect_err(|_| self.engine.table.uncount(|| ask.key))
+        grant(thread).inspect_err(|_| self.table.uncount(|| ask.key))
     }
 
     fn count(self, thread: &mut ThreadState, ask: &Ask) -> Result<(), Refused> {
-        let table = &self.engine.table;
+        let table = self.table;
         let Some((routes, limit)) = self.limit() else {
             return Ok(());
         };
@@ -375,7 +378,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
 
     /// On a node, a token that no lease is above.
     pub(super) fn highest_token(self) -> Option<u64> {
-        let routes = self.node()?.routes;
+        let routes = self.routes()?;
         let epoch = routes.map().iter().map(|it| it.gate.epoch()).max();
         Some(epoch.map_or(0, |epoch| routes.last_token(epoch)))
     }

@@ -32,10 +32,12 @@ use foldhash::fast::RandomState;
 pub(crate) use self::grant::SpaceRequest;
 pub(crate) use self::locks::Gone;
 use self::regions::{RegionIndex, Regions};
-use super::Engine;
 use super::journal::RangeChange;
 use super::observe::{Change, kind_of};
+use super::queued::QueuedKeys;
 use super::thread_state::ThreadState;
+use super::transactions::Transactions;
+use super::{Base, Engine};
 use crate::error::AcquireError;
 use crate::events::EventKind;
 use crate::queue::{LockName, RangeLock, RangeTable, Timer};
@@ -156,7 +158,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         if let Some(known) = stripe.by_number.get(&number) {
             return Arc::clone(known);
         }
-        let (regions, node) = (&engine.spaces.regions, engine.shards().node());
+        let (regions, node) = (&engine.spaces.regions, engine.node());
         if stripe.by_number.len() > 2 * stripe.kept {
             stripe.drop_unused(regions);
         }
@@ -209,13 +211,16 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         _postponed = has_strays.then(postpone);
         let mut locked = LockedSpace {
             now: thread.refresh_now(&self.engine.time),
-            engine: self.engine,
+            base: self.engine,
+            queues: &self.engine.queues,
+            spaces: &self.engine.spaces,
+            transactions: &self.engine.transactions,
             thread,
             space,
             state,
         };
         if has_strays {
-            locked.adopt_strays();
+            locked.adopt_strays(|key, now| self.engine.leases().revoke(key, now));
         }
         locked.sweep();
         locked.serve();
@@ -299,7 +304,7 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         for space in self.engine.spaces.all() {
             let table = std::mem::take(&mut space.state.lock().table);
             for (waiter, _) in table.waiters() {
-                self.engine.queues().uncount_waiter();
+                self.engine.queues.uncount_waiter();
                 wakes.extend(waiter.answer(Err(AcquireError::Closed)));
             }
             let signals = table.locks().flat_map(|(_, lock)| &lock.watches);
@@ -311,7 +316,10 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
 
 /// A space whose lock is held.
 struct LockedSpace<'a, L: Layout> {
-    engine: &'a Engine<L>,
+    base: &'a Base<L>,
+    queues: &'a QueuedKeys,
+    spaces: &'a Spaces,
+    transactions: &'a Transactions,
     thread: &'a mut ThreadState,
     space: &'a SpaceCore,
     state: MutexGuard<'a, SpaceState>,
@@ -380,7 +388,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         match loss {
             Loss::Expired => {
                 counters.add_expired(self.thread.now - lock.deadline);
-                self.engine.table.keep_expired(&ended);
+                self.base.table.keep_expired(&ended);
             }
             Loss::Revoked | Loss::Moved => counters.add_revoked(),
             _ => {}
@@ -399,7 +407,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     fn emit(&mut self, kind: EventKind, lock: Contents, granted: Option<u64>) {
         if self.thread.observed {
             let change = Change::of_range(kind, lock, granted);
-            self.engine.events().emit(self.thread, &change);
+            self.base.events().emit(self.thread, &change);
             // That is for the queues of keys.
             self.thread.last_end = None;
         }
@@ -407,13 +415,13 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     /// Sets the timer to the next tick at which something is due, or gives it back.
     fn set_timer(&mut self) {
-        let (engine, state) = (self.engine, &mut *self.state);
+        let (base, state) = (self.base, &mut *self.state);
         let first = state.table.first_due().map(|it| it.0);
         let due = first.into_iter().chain(state.retry).min();
         let set = match (due, state.timer) {
             (None, timer) => {
                 if let Some(timer) = timer {
-                    engine.table.stop_timer(self.thread, timer.cell);
+                    base.table.stop_timer(self.thread, timer.cell);
                 }
                 state.timer = None;
                 return;
@@ -422,18 +430,14 @@ impl<L: Layout> LockedSpace<'_, L> {
             (Some(due), Some(timer)) if (self.thread.now + 1..=due).contains(&timer.set_to) => {
                 return;
             }
-            (Some(due), Some(Timer { cell, .. })) => {
-                Some((cell, engine.table.set_timer(cell, due)))
-            }
+            (Some(due), Some(Timer { cell, .. })) => Some((cell, base.table.set_timer(cell, due))),
             // Without a cell the space does without: each operation sweeps it, and tries again.
-            (Some(due), None) => {
-                engine
-                    .table
-                    .timer(self.thread, Due::Space(self.space.number), due)
-            }
+            (Some(due), None) => base
+                .table
+                .timer(self.thread, Due::Space(self.space.number), due),
         };
         if let Some(((cell, word), set_to)) = set.zip(due) {
-            engine.schedule(cell, word, set_to);
+            base.schedule(cell, word, set_to);
             state.timer = Some(Timer { cell, set_to });
         }
     }

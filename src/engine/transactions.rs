@@ -145,7 +145,7 @@ impl<'e, L: Layout> TransactionHandler<'e, L> {
 
     /// The handler for a forwarded call.
     pub(in crate::engine) fn for_call(self, call: &Call) -> Self {
-        let (key, node) = (call.lock.0, self.engine.shards().node());
+        let (key, node) = (call.lock.0, self.engine.node());
         // A raw key may have the same form. Its call goes to the key's own position.
         let is_own = |position: &[u8]| position == call.position;
         let in_space = key.space_of_lock().is_some()

@@ -327,7 +327,7 @@ impl<'m> AcquireAll<'m> {
         let Underway { session, held, .. } = underway;
         let now = engine.time.now();
         let term = engine.authority().term_end_of(session.core());
-        let deadline = match engine.authority().deadline_within(term, now, self.ttl) {
+        let deadline = match engine.terms().deadline_within(term, now, self.ttl) {
             Ok(deadline) => deadline,
             // The acquisition starts over, and waits for the authority with its first key, or fails
             // there.

@@ -110,7 +110,7 @@ impl Durable {
         let until = engine
             .time
             .nanos_until(deadline.min(engine.time.last_tick()), 0);
-        let commit = match engine.shards().node() {
+        let commit = match engine.node() {
             _ if engine.is_closed() => Err(DurableError::Closed),
             Some(node) => Ok(node.journals().wait_for_all(locks, until)),
             None => Err(DurableError::NoJournal),
@@ -229,7 +229,7 @@ impl Away {
 
 impl Flush {
     pub(crate) fn new(engine: &Engine, span: Span) -> Self {
-        let node = engine.shards().node().ok_or(DurableError::NoJournal);
+        let node = engine.node().ok_or(DurableError::NoJournal);
         let commit = node.and_then(|node| match node.routes.routing.check(&span) {
             Ok(()) => Ok(node.journals().flush(span)),
             Err(_) => Err(DurableError::NotServed {

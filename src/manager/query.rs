@@ -177,10 +177,7 @@ impl LockManager {
     /// ```
     #[must_use]
     pub fn events(&self, room: usize) -> Events {
-        Events::new(
-            self.engine.events().subscribe(room),
-            self.engine.weak_share(),
-        )
+        Events::new(self.engine.subscribe(room), self.engine.weak_share())
     }
 
     /// Returns how long leases were held and acquisitions waited so far. Needs the feature

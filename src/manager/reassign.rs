@@ -47,7 +47,7 @@ impl LockManager {
         let (engine, time) = (&*self.engine, &self.engine.time);
         let name = engine.name(self.key(&key), token.get());
         let term = engine.authority().term_end(name.key, name.token);
-        let deadline = engine.authority().deadline_within(term, time.now(), ttl);
+        let deadline = engine.terms().deadline_within(term, time.now(), ttl);
         let deadline = deadline.map_err(|bad| self.unrenewed(&key, ttl, bad))?;
         let deadline = match self.in_space(name.key, token) {
             Some(lock) => lock.set_deadline(deadline),

@@ -180,8 +180,9 @@ impl<'m> Session<'m> {
     }
 
     fn confirm(&self, deadline: u64) -> Result<u64, SessionError> {
-        let authority = self.engine.get().authority();
-        let until = authority.confirm_within(authority.term_end_of(&self.core), deadline);
+        let engine = self.engine.get();
+        let term_end = engine.authority().term_end_of(&self.core);
+        let until = engine.terms().confirm_within(term_end, deadline);
         until.ok_or(SessionError::AuthorityLost)
     }
 
@@ -297,7 +298,7 @@ impl<'m> Session<'m> {
     ) -> Result<Result<Timestamp, SessionError>, BadTtl> {
         let (engine, time) = (self.engine.get(), &self.engine.get().time);
         let now = time.now();
-        let deadline = match engine.authority().deadline_within(ENDLESS, now, ttl) {
+        let deadline = match engine.terms().deadline_within(ENDLESS, now, ttl) {
             Err(BadTtl::NoAuthority) if self.core.is_over(time.tick_of(now)) => {
                 return Ok(Err(SessionError::Over));
             }

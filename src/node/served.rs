@@ -72,7 +72,7 @@ impl Future for Served {
     type Output = ();
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
-        match self.engine.shards().node().zip(self.awaited.as_ref()) {
+        match self.engine.node().zip(self.awaited.as_ref()) {
             Some((node, awaited)) => node.poll_served(awaited, context.waker()),
             None => Poll::Ready(()),
         }
@@ -81,7 +81,7 @@ impl Future for Served {
 
 impl Drop for Served {
     fn drop(&mut self) {
-        if let Some((node, awaited)) = self.engine.shards().node().zip(self.awaited.as_ref()) {
+        if let Some((node, awaited)) = self.engine.node().zip(self.awaited.as_ref()) {
             node.stop_awaiting(awaited);
         }
     }

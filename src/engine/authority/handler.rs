@@ -8,7 +8,6 @@ use scopeguard::{ScopeGuard, guard};
 use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::Timeline;
 use crate::engine::{Engine, checkpoint};
-use crate::error::AcquireError;
 use crate::reservation::{Block, Standing};
 use crate::routing::Span;
 use crate::sync::Ordering;
@@ -110,21 +109,6 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         opened
     }
 
-    /// Why a table that is shut does not grant the token `wanted`.
-    pub(in crate::engine) fn shut_error(self, wanted: u64, now: u64) -> AcquireError {
-        if self.engine.time.authority(now) == Some(Duration::ZERO) {
-            return AcquireError::AuthorityLost;
-        }
-        // The block is being changed. This is read first: if the table is still shut after it, it is the block
-        // before.
-        let before = self.engine.authority.last_token.load(Ordering::Acquire);
-        let (wanted, last) = match self.engine.table.last_allowed() {
-            0 => (wanted.max(before + 1), before),
-            last => (wanted, last),
-        };
-        AcquireError::TokensNotReserved { wanted, last }
-    }
-
     /// Blocks until leases may be granted, for that time at most. False if they may not be granted by then.
     pub(crate) fn wait_until_open(self, timeout: Duration) -> bool {
         let until = Instant::now().checked_add(timeout);
@@ -202,14 +186,9 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
         let _postponed = postpone();
         engine.queues().serve_for_keeper();
         engine.spaces().serve_in(span);
-        if let Some(node) = engine.shards().node() {
+        if let Some(node) = engine.node() {
             node.wake_awaiting(span);
         }
-    }
-
-    /// Whether the authority may come back, so that waiters keep their places without it.
-    pub(in crate::engine) fn may_return(self) -> bool {
-        self.engine.authority.campaigns() || self.engine.shards().is_node()
     }
 
     /// Allows the tokens of one more block.
@@ -282,9 +261,7 @@ impl<'e, L: Layout> AuthorityHandler<'e, L> {
 
     /// The state of the reservation, for the user.
     pub(crate) fn standing(self) -> Option<Standing> {
-        let Engine {
-            authority, time, ..
-        } = self.engine;
+        let (authority, time) = (&self.engine.authority, &self.engine.time);
         authority.exists.load(Ordering::Acquire).then(|| {
             let remaining = time.authority(time.now());
             authority.state.lock().standing(remaining)

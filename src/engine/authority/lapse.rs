@@ -18,11 +18,9 @@
 //!   stores the term, *then* reads the time, and serves the queues if the old term is over by then.
 //! - *The end of all leases* against *the next term* of a reservation. Both hold `Authority::ending`.
 
-use std::time::Duration;
-
 use super::AuthorityHandler;
 use crate::engine::observe::Surveyed;
-use crate::engine::ticks::{BadTtl, ENDLESS};
+use crate::engine::ticks::ENDLESS;
 use crate::queue::SessionCore;
 use crate::routing::Span;
 use crate::sync::Ordering;
@@ -31,32 +29,6 @@ use crate::table::Layout;
 use crate::types::{Key, Loss};
 
 impl<L: Layout> AuthorityHandler<'_, L> {
-    /// The deadline of a grant or renewal of that key, at the clock reading `now`.
-    #[inline]
-    pub(crate) fn deadline(self, key: Key, now: u64, ttl: Duration) -> Result<u64, BadTtl> {
-        if self.engine.time.has_shard_terms() {
-            return self.deadline_within(self.shard_term(key), now, ttl);
-        }
-        self.engine.time.deadline(now, ttl)
-    }
-
-    /// The same in a shard whose own term ends at that tick.
-    #[inline(never)]
-    pub(crate) fn deadline_within(self, end: u64, now: u64, ttl: Duration) -> Result<u64, BadTtl> {
-        let time = &self.engine.time;
-        let deadline = time.deadline_of(now, ttl)?;
-        let stands = time.has_authority(now) && time.tick_of(now) < end;
-        stands.then_some(deadline).ok_or(BadTtl::NoAuthority)
-    }
-
-    /// The tick at which the own term of the key's shard ends. A shard that is not here has none: its gate refuses.
-    #[inline(never)]
-    fn shard_term(self, key: Key) -> u64 {
-        let node = self.engine.shards().node();
-        node.and_then(|it| it.routes.term_of(key))
-            .unwrap_or(ENDLESS)
-    }
-
     /// The tick until which no other manager grants what that lock has. The caller holds no lock of a space.
     pub(crate) fn term_end(self, key: Key, token: u64) -> u64 {
         let (time, spaces) = (&self.engine.time, self.engine.spaces());
@@ -65,7 +37,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
         }
         time.safe_tick().min(match spaces.of(key) {
             Some(space) => spaces.term_of(&space, (key, token)),
-            None => self.shard_term(key),
+            None => self.engine.terms().shard_term(key),
         })
     }
 
@@ -78,27 +50,15 @@ impl<L: Layout> AuthorityHandler<'_, L> {
             .into_iter()
             .flatten()
             .filter(is_here)
-            .map(|key| self.shard_term(key));
+            .map(|key| self.engine.terms().shard_term(key));
         terms.fold(time.safe_tick(), u64::min)
     }
 
     /// How much of a deadline the holder of that lock may count on. `None` if its term has lapsed.
     pub(crate) fn confirm(self, (key, token): (Key, u64), deadline: u64) -> Option<u64> {
-        self.confirm_within(self.term_end(key, token), deadline)
-    }
-
-    pub(crate) fn confirm_within(self, term_end: u64, deadline: u64) -> Option<u64> {
-        let time = &self.engine.time;
-        let stands = term_end == ENDLESS || time.tick_of(time.now()) < term_end;
-        stands.then_some(deadline.min(term_end))
-    }
-
-    /// Whether the key's term has lapsed. The caller may hold the lock of its queue.
-    pub(in crate::engine) fn has_lapsed(self, key: Key) -> bool {
-        let time = &self.engine.time;
-        let own = time.has_shard_terms().then(|| self.shard_term(key));
-        let end = time.safe_tick().min(own.unwrap_or(ENDLESS));
-        self.confirm_within(end, ENDLESS).is_none()
+        self.engine
+            .terms()
+            .confirm_within(self.term_end(key, token), deadline)
     }
 
     /// Makes sure that an alarm rings by that tick, at which a term ends.
@@ -118,7 +78,7 @@ impl<L: Layout> AuthorityHandler<'_, L> {
     fn check_terms(self) {
         let (engine, time) = (self.engine, &self.engine.time);
         let (tick, safe) = (time.tick_of(time.precise_now()), time.safe_tick());
-        let by_shard = engine.shards().node().filter(|_| time.has_shard_terms());
+        let by_shard = engine.node().filter(|_| time.has_shard_terms());
         let (has_lapsed, next) = by_shard.map_or((false, ENDLESS), |it| it.stop_lapsed(tick));
         self.end_if_lost();
         if has_lapsed || safe <= tick {
@@ -133,7 +93,12 @@ impl<L: Layout> AuthorityHandler<'_, L> {
         // So that the coarse clock, which the checks below read, is not behind the wheel.
         let tick = engine.time.tick_of(engine.time.precise_now());
         let is_over = |end: u64| end.min(engine.time.safe_tick()) <= tick;
-        let by_shard = |key| engine.time.has_shard_terms().then(|| self.shard_term(key));
+        let by_shard = |key| {
+            engine
+                .time
+                .has_shard_terms()
+                .then(|| self.engine.terms().shard_term(key))
+        };
         engine.queues().signal_all(
             |key| is_over(by_shard(key).unwrap_or(ENDLESS)),
             Loss::Expired,

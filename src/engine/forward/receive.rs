@@ -43,7 +43,7 @@ impl<L: Layout> ForwardHandler<'_, L> {
     /// `None` unless the call's shard is open here, or is frozen and not exported.
     pub(super) fn receive_if_here(self, call: &Call) -> Option<Verdict> {
         let (engine, time) = (self.engine, &self.engine.time);
-        let routes = engine.shards().node()?.routes;
+        let routes = engine.node()?.routes;
         let (mut journal, mut lasts_until) = (None, 0);
         let verdict = engine.shards().calling(|| {
             let map = routes.map();

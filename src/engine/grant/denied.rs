@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::engine::Engine;
+use crate::engine::Base;
 use crate::engine::ticks::{BadTtl, Timeline};
 use crate::error::AcquireError;
 use crate::queue::PlainRequest;
@@ -25,7 +25,7 @@ pub(crate) enum Denied {
     Delayed {
         remaining: u64,
     },
-    /// The lease that stood in the way has just ended: ask again. Never leaves the engine.
+    /// The lease that stood in the way has just ended: ask again. Never leaves the base.
     Again,
     Other(AcquireError),
 }
@@ -43,19 +43,19 @@ impl Denied {
 
     /// The table has refused. `capacity` is the number of leases to name if there is no room.
     pub(in crate::engine) fn refused<L: Layout>(
-        engine: &Engine<L>,
+        base: &Base<L>,
         refused: Refused,
         capacity: usize,
         now: u64,
     ) -> Self {
         Self::Other(match refused {
-            Refused::Held(lease) => return Self::held(&engine.time, &lease, now),
+            Refused::Held(lease) => return Self::held(&base.time, &lease, now),
             // The next round finds that the key needs a queue.
             Refused::Crowded | Refused::InSession => return Self::Again,
-            Refused::NoToken { wanted } => match engine.table.last_allowed() {
+            Refused::NoToken { wanted } => match base.table.last_allowed() {
                 MAX_TOKEN => AcquireError::TokensExhausted { wanted },
                 // The table is shut.
-                0 => engine.authority().shut_error(wanted, now),
+                0 => base.terms().shut_error(wanted, now),
                 last => AcquireError::TokensNotReserved { wanted, last },
             },
             Refused::Gate(NoToken::NotServed(refusal)) => refusal.into(),

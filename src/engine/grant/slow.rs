@@ -48,7 +48,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
             self.engine.with_state(state, now, |_| ());
             thread_state::take(self.engine)
         };
-        let deadline = match self.engine.authority().deadline(plain.key, now, plain.ttl) {
+        let deadline = match self.engine.terms().deadline(plain.key, now, plain.ttl) {
             Ok(deadline) if plain.at_least <= MAX_AT_LEAST => deadline,
             refused => {
                 thread_state::put(state);
@@ -100,7 +100,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
         thread: &mut ThreadState,
         ask: &Ask,
     ) -> Result<Option<Granted>, Refused> {
-        match self.grant_and_schedule(thread, ask) {
+        match self.engine.grant_and_schedule(thread, ask) {
             Ok(granted) => Ok(Some(granted)),
             Err(Refused::Marked | Refused::Crowded | Refused::InSession) => Ok(None),
             Err(refused) => Err(refused),
@@ -126,20 +126,6 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
             }
         }
         Err(Denied::refused(self.engine, refused, L::MAX_LEASES, now))
-    }
-
-    /// Grants a lease in the table, and has the wheel look at it by its deadline.
-    #[inline]
-    pub(in crate::engine) fn grant_and_schedule(
-        self,
-        thread: &mut ThreadState,
-        ask: &Ask,
-    ) -> Result<Granted, Refused> {
-        let grant = |thread: &mut ThreadState| self.engine.table.grant(thread, ask);
-        let granted = self.engine.shards().within_limit(thread, ask, grant)?;
-        self.engine
-            .schedule(granted.handle.cell(), granted.wheel, ask.deadline);
-        Ok(granted)
     }
 
     /// Grants within a limit on the number of leases. Counts the lease before it exists, so that there are

@@ -505,7 +505,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         let (time, log) = (&self.engine.time, Arc::downgrade(log));
         let tick = time.after(time.tick_of(time.now()) + 1, PURGE_INTERVAL);
         self.engine.expiry().alarm(tick, move |engine| {
-            let Some((log, node)) = log.upgrade().zip(engine.shards().node()) else {
+            let Some((log, node)) = log.upgrade().zip(engine.node()) else {
                 return;
             };
             let _postponed = postpone();

@@ -29,7 +29,7 @@ use crate::checkpoint::Bounds;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::{Engine, Exported, Holders, SpaceCore};
 use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
-use crate::routing::Span;
+use crate::routing::{Router, Span};
 use crate::sync::shrink::shrink;
 use crate::sync::wake::{postpone, wake_all};
 use crate::table::Layout;
@@ -275,24 +275,9 @@ impl<L: Layout> JournalHandler<'_, L> {
     /// Notes that a session has a later deadline, or an id.
     pub(crate) fn note_session(self, core: &Arc<SessionCore>) {
         let spans = core.book.lock().journaled.clone();
-        for log in self.logs_in(&spans) {
+        for log in logs_in(self.node.routes, &spans) {
             log.inbox.lock().sessions.insert(core.id, Arc::clone(core));
             log.wake_cutters();
-        }
-    }
-
-    /// Called under the lock of the space.
-    pub(in crate::engine) fn note_range(
-        self,
-        thread: &mut ThreadState,
-        (space, lock): (&SpaceCore, LockName),
-        span: &Span,
-        change: &RangeChange,
-    ) {
-        for log in self.logs_in([span]) {
-            let mut inbox = log.inbox.lock();
-            inbox.add_range(space.name, lock, span, change.clone());
-            thread.wakes.extend(inbox.take_cutters());
         }
     }
 
@@ -301,22 +286,12 @@ impl<L: Layout> JournalHandler<'_, L> {
         let Some(span) = self.engine.forward().span_of(lock) else {
             return;
         };
-        for log in self.logs_in([&span]) {
+        for log in logs_in(self.node.routes, [&span]) {
             log.inbox
                 .lock()
                 .add_range(space, lock, &span, RangeChange::Changed);
             log.wake_cutters();
         }
-    }
-
-    /// The journals of the shards that overlap these spans, each once.
-    fn logs_in<'s>(self, spans: impl IntoIterator<Item = &'s Span>) -> Vec<Arc<Log>> {
-        let map = self.node.routes.map();
-        let records = spans.into_iter().flat_map(|span| map.overlapping(span));
-        let mut logs: Vec<_> = records.filter_map(Log::of).collect();
-        logs.sort_unstable_by_key(Arc::as_ptr);
-        logs.dedup_by_key(|log| Arc::as_ptr(log));
-        logs
     }
 
     /// Called when a thread has left a note that no alarm would take, or has very many.
@@ -396,4 +371,29 @@ fn collect<L: Layout>(engine: &Engine<L>) {
     if let Some(journals) = engine.journals() {
         journals.collect();
     }
+}
+
+/// Called under the lock of the space.
+pub(in crate::engine) fn note_range(
+    routes: Router<'_>,
+    thread: &mut ThreadState,
+    (space, lock): (&SpaceCore, LockName),
+    span: &Span,
+    change: &RangeChange,
+) {
+    for log in logs_in(routes, [span]) {
+        let mut inbox = log.inbox.lock();
+        inbox.add_range(space.name, lock, span, change.clone());
+        thread.wakes.extend(inbox.take_cutters());
+    }
+}
+
+/// The journals of the shards that overlap these spans, each once.
+fn logs_in<'s>(routes: Router<'_>, spans: impl IntoIterator<Item = &'s Span>) -> Vec<Arc<Log>> {
+    let map = routes.map();
+    let records = spans.into_iter().flat_map(|span| map.overlapping(span));
+    let mut logs: Vec<_> = records.filter_map(Log::of).collect();
+    logs.sort_unstable_by_key(Arc::as_ptr);
+    logs.dedup_by_key(|log| Arc::as_ptr(log));
+    logs
 }

@@ -71,7 +71,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             for (key, row) in image.rows().filter(|(key, _)| routes.needs_name(*key)) {
                 let _pin = engine.table.pin(key, row.name());
                 let lasting = Duration::from_nanos(row.last_deadline().saturating_sub(now));
-                engine.shards().keep_name(key, lasting);
+                engine.keep_name(key, lasting);
                 kept.push((key, lasting));
             }
         }

@@ -52,7 +52,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
         let now = self.engine.time.now();
         let deadline = self
             .engine
-            .authority()
+            .terms()
             .deadline(plain.key, now, plain.ttl)
             .ok()?;
         let name = Name {
@@ -126,7 +126,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
                     wanted,
                     most: self.engine.max_raise,
                 },
-                Refused::NotReserved => match self.engine.authority().shut_error(to, now) {
+                Refused::NotReserved => match self.engine.terms().shut_error(to, now) {
                     AcquireError::AuthorityLost => RenewError::AuthorityLost,
                     _ => RenewError::TokensNotReserved { wanted },
                 },

@@ -32,7 +32,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     #[inline(always)]
     pub(crate) fn is_sure(self, key: Key, now: u64) -> bool {
         let engine = self.engine;
-        (engine.time.vouches_for_all(now) || !engine.authority().has_lapsed(key))
+        (engine.time.vouches_for_all(now) || !engine.terms().has_lapsed(key))
             && !engine.shards().is_exported(key)
     }
 
@@ -45,7 +45,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     #[cold]
     #[inline(never)]
     fn has_lapsed(self, key: Key) -> bool {
-        self.engine.authority().has_lapsed(key)
+        self.engine.terms().has_lapsed(key)
     }
 
     /// Called after a holder has ended a lease in the table. An export may have read it just before. False if no courier
@@ -82,7 +82,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
                 }
                 return Err(Unreleased::Exported);
             }
-            let has_lapsed = engine.authority().has_lapsed(key);
+            let has_lapsed = engine.terms().has_lapsed(key);
             match release() {
                 Ok(()) if has_lapsed => return Err(Unreleased::Lapsed),
                 Err(_) if shards.openings() != before => {}

@@ -1,9 +1,12 @@
 //! Turns changes of leases into events. The caller of each `emit` holds the lock of the key's queue.
 
-use super::metrics::HEARD;
+use super::Observers;
+use super::metrics::{HEARD, Metrics};
+use crate::engine::Seen;
+use crate::engine::shards::ShardHandler;
 use crate::engine::thread_state::ThreadState;
-use crate::engine::{Engine, Seen};
-use crate::events::{Event, EventKind, Stream};
+use crate::engine::ticks::Timeline;
+use crate::events::{Event, EventKind};
 use crate::queue::Holder;
 use crate::sync::Arc;
 use crate::table::{Contents, Layout, LeaseEnd, Name, UNKNOWN_TIME};
@@ -65,20 +68,26 @@ pub(in crate::engine) fn kind_of(loss: Loss) -> EventKind {
 /// Emits events to the engine's observers.
 #[derive(Clone, Copy)]
 pub(crate) struct EventHandler<'e, L: Layout> {
-    engine: &'e Engine<L>,
+    observers: &'e Observers,
+    metrics: &'e Metrics,
+    shards: ShardHandler<'e, L>,
+    time: &'e Timeline,
 }
 
 impl<'e, L: Layout> EventHandler<'e, L> {
     #[inline(always)]
-    pub(in crate::engine) fn new(engine: &'e Engine<L>) -> Self {
-        Self { engine }
-    }
-
-    /// A new stream with room for `room` events.
-    pub(crate) fn subscribe(self, room: usize) -> Arc<Stream> {
-        self.engine
-            .observers
-            .subscribe(room, || self.engine.is_closed())
+    pub(in crate::engine) fn new(
+        observers: &'e Observers,
+        metrics: &'e Metrics,
+        shards: ShardHandler<'e, L>,
+        time: &'e Timeline,
+    ) -> Self {
+        Self {
+            observers,
+            metrics,
+            shards,
+            time,
+        }
     }
 
     /// Emits the event of a change, if the engine is observed.
@@ -94,20 +103,20 @@ impl<'e, L: Layout> EventHandler<'e, L> {
             mut kind, contents, ..
         } = *change;
         // Only the copy has expired. Its next node may have renewed the lease.
-        if kind == EventKind::Expired && self.engine.shards().is_exported(contents.key) {
+        if kind == EventKind::Expired && self.shards.is_exported(contents.key) {
             kind = EventKind::Moved;
         }
-        let now = self.engine.time.now();
+        let now = self.time.now();
         let ends = matches!(
             kind,
             EventKind::Released | EventKind::Expired | EventKind::Revoked | EventKind::Moved
         );
         if let Some(granted) = change
             .granted
-            .filter(|_| ends && self.engine.table.labels_all())
+            .filter(|_| ends && self.shards.table.labels_all())
         {
             let held = now.saturating_sub(granted);
-            self.engine.metrics.held(thread, held);
+            self.metrics.held(thread, held);
         }
         let name = match &thread.named {
             Some((key, name)) if *key == contents.key => Some(Arc::clone(name)),
@@ -127,16 +136,15 @@ impl<'e, L: Layout> EventHandler<'e, L> {
     /// The key's name, if any event may show it.
     #[inline]
     pub(in crate::engine) fn name_of(self, key: Key) -> Option<Arc<str>> {
-        let is_shown =
-            self.engine.table.labels_all() && (HEARD || self.engine.observers.has_streams());
-        is_shown.then(|| self.engine.table.shown_name(key))?
+        let is_shown = self.shards.table.labels_all() && (HEARD || self.observers.has_streams());
+        is_shown.then(|| self.shards.table.shown_name(key))?
     }
 
     /// Emits the grant of a lease in the table, whose key was not in use.
     #[inline]
     pub(in crate::engine) fn emit_first(self, thread: &mut ThreadState, lease: &Contents) {
         // Read under the lock, so that the times rise with the order of events.
-        let (now, name) = (self.engine.time.now(), self.name_of(lease.key));
+        let (now, name) = (self.time.now(), self.name_of(lease.key));
         self.emit_plain(thread, &[EventKind::Granted], (lease, name), now);
     }
 
@@ -148,10 +156,10 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         lease: &Contents,
         (name, granted): (Option<Arc<str>>, Option<u64>),
     ) {
-        let now = self.engine.time.now();
+        let now = self.time.now();
         if let Some(granted) = granted {
             let held = now.saturating_sub(granted);
-            self.engine.metrics.held(thread, held);
+            self.metrics.held(thread, held);
         }
         let kinds = &[EventKind::Released, EventKind::Reclaimed];
         self.emit_plain(thread, kinds, (lease, name), now);
@@ -220,7 +228,7 @@ impl<'e, L: Layout> EventHandler<'e, L> {
         if !thread.observed {
             return;
         }
-        if let Ok(found) = self.engine.table.find_named(thread, name) {
+        if let Ok(found) = self.shards.table.find_named(thread, name) {
             let contents = Contents {
                 deadline,
                 ..found.contents
@@ -239,15 +247,15 @@ impl<'e, L: Layout> EventHandler<'e, L> {
             owner: OwnerId(lease.owner),
             token: FencingToken::granted(lease.token),
             mode: lease.mode.get(),
-            deadline: self.engine.time.start_of(lease.deadline),
+            deadline: self.time.start_of(lease.deadline),
         }
     }
 
     #[inline]
     fn write(self, thread: &mut ThreadState, events: &(impl Iterator<Item = Event> + Clone)) {
-        self.engine.metrics.events(thread, events.clone());
-        if self.engine.observers.has_streams() {
-            self.engine.observers.write(events, &mut thread.wakes);
+        self.metrics.events(thread, events.clone());
+        if self.observers.has_streams() {
+            self.observers.write(events, &mut thread.wakes);
         }
     }
 }

@@ -80,12 +80,12 @@ impl<L: Layout> LockedQueue<'_, L> {
         now: u64,
         arrival: Arrival,
     ) -> Result<Acquired, Obstacle> {
-        let (engine, plain) = (self.engine, &request.plain);
+        let (base, plain) = (self.base, &request.plain);
         if self.queue.quarantine.is_some() || !self.queue.holders.admit(request.mode) {
             return Err(self.busy(request, now));
         }
         let obstacle = |denied| Obstacle::of(denied, request);
-        let deadline = engine.authority().deadline(self.key, now, plain.ttl);
+        let deadline = base.terms().deadline(self.key, now, plain.ttl);
         let deadline = deadline.map_err(|bad| obstacle(Denied::Other(plain.refused(Some(bad)))))?;
         let is_plain = request.fits_table();
         // Events tell the two kinds of leases apart, and a light lease does not know the number of permits.
@@ -99,11 +99,10 @@ impl<L: Layout> LockedQueue<'_, L> {
             permits_out: self.queue.holders.permits(),
             ..plain.ask(self.hash, deadline, request.mode)
         };
-        let refused =
-            |refused| obstacle(Denied::refused(engine, refused, engine.capacity.max(), now));
-        let kept = engine.capacity.is_limited() && self.find_place(&ask, arrival, now)?;
+        let refused = |refused| obstacle(Denied::refused(base, refused, base.capacity.max(), now));
+        let kept = base.capacity.is_limited() && self.find_place(&ask, arrival, now)?;
         if in_table {
-            match engine.grants().grant_and_schedule(self.thread, &ask) {
+            match base.grant_and_schedule(self.thread, &ask) {
                 Ok(granted) => {
                     self.thread.vacated -= i64::from(kept);
                     self.emit_ends();
@@ -123,7 +122,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             // Now, because a lease that is granted must not fail later because there is no timer.
             if let Err(cause) = self.need_timer() {
                 // A caller that would not get the key anyway is told that, or waits.
-                let is_held = engine.table.in_the_way(self.thread, &ask).is_some();
+                let is_held = base.table.in_the_way(self.thread, &ask).is_some();
                 return Err(if is_held {
                     self.busy(request, now)
                 } else {
@@ -132,8 +131,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             }
         }
         let issue =
-            |thread: &mut ThreadState| engine.table.issue(thread, &ask, arrival == Arrival::Anew);
-        let token = match engine.shards().within_limit(self.thread, &ask, issue) {
+            |thread: &mut ThreadState| base.table.issue(thread, &ask, arrival == Arrival::Anew);
+        let token = match base.shards().within_limit(self.thread, &ask, issue) {
             Ok(token) => token,
             Err(cause) => {
                 self.drop_timer();
@@ -159,7 +158,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             // is granted later.
             self.refresh_now();
             if !session.add_lease(self.thread.now, (self.key, token), self.hash, deadline) {
-                engine.table.uncount(|| self.key);
+                base.table.uncount(|| self.key);
                 // The caller tidies up, which drops the empty queue with its mark.
                 return Err(Denied::Other(AcquireError::SessionOver).into());
             }
@@ -176,24 +175,24 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// the place of a lease of this very key that has just ended: so a key that passes on to its next waiter is never
     /// short of a place.
     fn find_place(&mut self, ask: &Ask, arrival: Arrival, now: u64) -> Result<bool, Obstacle> {
-        let (engine, thread) = (self.engine, &mut *self.thread);
-        let held = |lease: Contents| Obstacle::Denied(Denied::held(&engine.time, &lease, now));
+        let (base, thread) = (self.base, &mut *self.thread);
+        let held = |lease: Contents| Obstacle::Denied(Denied::held(&base.time, &lease, now));
         let no_place = Obstacle::Wants(Shortage::Place);
-        if engine.capacity.has_vacated(thread) {
+        if base.capacity.has_vacated(thread) {
             return Ok(true);
         }
         let Arrival::Next(number) = arrival else {
-            if engine.capacity.take_for_new(thread) {
+            if base.capacity.take_for_new(thread) {
                 return Ok(false);
             }
-            return Err(engine.table.in_the_way(thread, ask).map_or(no_place, held));
+            return Err(base.table.in_the_way(thread, ask).map_or(no_place, held));
         };
         // While the key is held, its next waiter waits for the end of that lease, and does not stand in line.
-        if let Some(lease) = engine.table.in_the_way(thread, ask) {
+        if let Some(lease) = base.table.in_the_way(thread, ask) {
             return Err(held(lease));
         }
         let (key, hash) = (self.key, self.hash);
-        let taken = engine.capacity.take_for_waiter(
+        let taken = base.capacity.take_for_waiter(
             thread,
             number,
             Wanted { key, hash },
@@ -213,7 +212,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             (Some(until), _) => {
                 // Another thread may have ended a rival by a later reading of the clock. The answer is of that time.
                 let now = self.refresh_now();
-                let remaining = self.engine.time.nanos_until(until, now);
+                let remaining = self.base.time.nanos_until(until, now);
                 let is_over = self.queue.quarantine == kept && until <= self.thread.now;
                 Obstacle::Denied(if is_over {
                     Denied::Again
@@ -236,8 +235,8 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// where the leases stand: replicas have to give the same answers.
     pub(super) fn rival(&mut self, mode: Mode, but: u64, now: u64) -> Option<Denied> {
         self.queue.holders.inflate();
-        let (time, queue) = (&self.engine.time, &*self.queue);
-        let (mut found, _) = self.engine.table.all_live(self.thread, self.key, self.hash);
+        let (time, queue) = (&self.base.time, &*self.queue);
+        let (mut found, _) = self.base.table.all_live(self.thread, self.key, self.hash);
         found.retain(|it| it.contents.token != but);
         let rival = |kinds: u64| {
             let queued = queue.holders.last_of(kinds, but).map(Rival::Queued);

@@ -62,7 +62,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(super) fn enter_slow(self, request: &Request, may_wait: bool) -> Result<Entered, Denied> {
         let (engine, plain) = (self.engine, &request.plain);
         let bad = engine
-            .authority()
+            .terms()
             .deadline(plain.key, engine.time.now(), plain.ttl)
             .err();
         let waits =
@@ -125,7 +125,7 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     fn grant_or_join(&mut self, request: &Request, waits_for: WaitsFor) -> Result<Entered, Denied> {
-        let (engine, key, hash) = (self.engine, self.key, self.hash);
+        let (base, key, hash) = (self.base, self.key, self.hash);
         loop {
             if self.stripe.is_closed() {
                 return Err(Denied::Other(AcquireError::Closed));
@@ -153,7 +153,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 Obstacle::Wants(want) if self.waits_out(want, request, waits_for) => true,
                 Obstacle::Wants(want) => {
                     self.tidy();
-                    return Err(Denied::Other(want.error(&engine.capacity)));
+                    return Err(Denied::Other(want.error(&base.capacity)));
                 }
                 Obstacle::Denied(Denied::Again) => continue,
                 Obstacle::Denied(Denied::Other(error)) => {
@@ -162,7 +162,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 }
                 // The owner has been granted the key elsewhere, since the queue took over its leases.
                 Obstacle::Denied(_)
-                    if enters && engine.table.live_of(self.thread, (key, hash), own).is_ok() =>
+                    if enters && base.table.live_of(self.thread, (key, hash), own).is_ok() =>
                 {
                     continue;
                 }
@@ -197,7 +197,7 @@ impl<L: Layout> LockedKey<'_, L> {
         let may_wait = waits_for != WaitsFor::Nothing;
         match want {
             Shortage::Place => waits_for == WaitsFor::All,
-            Shortage::Authority => may_wait && self.engine.authority.is_awaited_by(request),
+            Shortage::Authority => may_wait && self.base.authority.is_awaited_by(request),
             Shortage::Tokens { .. } => may_wait && request.waits != WaitPolicy::ForKey,
             // The other waiters hold no memory that they could give back.
             Shortage::Memory => false,
@@ -209,7 +209,7 @@ impl<L: Layout> LockedKey<'_, L> {
         let Some(mut queued) = self.light_queue() else {
             let mut crowded = || {
                 request.mode != Mode::Exclusive
-                    && self.engine.table.has_many(self.thread, self.key, self.hash)
+                    && self.base.table.has_many(self.thread, self.key, self.hash)
             };
             if request.fits_table() && !crowded() {
                 // The table holds the lease, so the key needs no queue.
@@ -250,7 +250,7 @@ impl<L: Layout> LockedKey<'_, L> {
     /// Adds a waiter to the queue. False if the key is free after all. If the caller `wants` something other
     /// than the end of a lease, it waits although the key is free.
     pub(super) fn join(&mut self, waiter: &Arc<Waiter>, wants: bool) -> Result<bool, Denied> {
-        let (engine, key, hash) = (self.engine, self.key, self.hash);
+        let (base, key, hash) = (self.base, self.key, self.hash);
         let request = &waiter.request;
         if let Some(session) = &request.session
             && !session.book.lock().add_waiter(waiter)
@@ -266,22 +266,22 @@ impl<L: Layout> LockedKey<'_, L> {
         } else {
             if wants {
                 let ask = request.plain.ask(hash, 0, request.mode);
-                marked = engine.table.put_lone_mark(self.thread, &ask);
+                marked = base.table.put_lone_mark(self.thread, &ask);
             }
             // The key may be held all the same, whatever else the caller wants.
             if marked == Marked::Yes {
-                marked = engine.table.put_mark(self.thread, key, hash);
+                marked = base.table.put_mark(self.thread, key, hash);
             }
             match marked {
                 Marked::Yes | Marked::Ended => self.stripe.get_or_insert(key),
-                Marked::Full if wants || engine.table.live(self.thread, key, hash).is_ok() => {
-                    return Err(Denied::Other(Shortage::Memory.error(&engine.capacity)));
+                Marked::Full if wants || base.table.live(self.thread, key, hash).is_ok() => {
+                    return Err(Denied::Other(Shortage::Memory.error(&base.capacity)));
                 }
                 Marked::Full | Marked::Free => return Ok(false),
             }
         };
         failpoint!("wait/marked");
-        if let Err(full) = engine.queues.0.push(queue, waiter) {
+        if let Err(full) = self.queues.0.push(queue, waiter) {
             self.tidy();
             return Err(Denied::Other(full));
         }

@@ -95,7 +95,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         now: u64,
         deadline: u64,
     ) -> Holder {
-        let mut entry = terms::entry(&self.engine.time, self.thread.now, request, deadline);
+        let mut entry = terms::entry(&self.base.time, self.thread.now, request, deadline);
         // As if it came from the table, which does not know of guards.
         entry.unguarded |= request.fits_table();
         let mut holder = Holder::new(token, request.plain.owner, Some(now), entry);
@@ -110,12 +110,12 @@ impl<L: Layout> LockedQueue<'_, L> {
         token: u64,
         now: u64,
     ) -> Result<Acquired, Denied> {
-        let (time, tick, plain) = (&self.engine.time, self.thread.now, &request.plain);
-        let deadline = self.engine.authority().deadline(self.key, now, plain.ttl);
+        let (time, tick, plain) = (&self.base.time, self.thread.now, &request.plain);
+        let deadline = self.base.terms().deadline(self.key, now, plain.ttl);
         let deadline = deadline.map_err(|bad| Denied::Other(plain.refused(Some(bad))))?;
-        let (journals, key) = (self.engine.journals(), self.key);
+        let (shards, key) = (self.base.shards(), self.key);
         let prepare = |holder: &mut Holder| {
-            holder.skip_numbers(|| journals?.epoch_of(key));
+            holder.skip_numbers(|| shards.journal_epoch(key));
             holder.has_room()
         };
         if self.queue.holders.change(token, prepare) == Some(false) {
@@ -138,7 +138,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Leaves an entry; leaving the last one frees the key. `dropped` means that the guard was dropped, maybe
     /// by a panic.
     pub(super) fn leave_entry(&mut self, name: &Name, dropped: bool) -> LeaveOutcome {
-        let (time, tick) = (&self.engine.time, self.thread.now);
+        let (time, tick) = (&self.base.time, self.thread.now);
         // A former token may go with the entry.
         let token = self.queue.holders.current(name.token);
         let left = self.change_holder(token, false, |holder| {

@@ -72,20 +72,20 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedKey<'_, L> {
     #[inline]
     pub(super) fn check_served(&self) -> Result<(), AcquireError> {
-        self.engine.shards().check_grant(self.key)
+        self.base.shards().check_grant(self.key)
     }
 
     /// Shows the leases of a key whose shard has just been marked as exported, and tells their holders.
     pub(in crate::engine) fn export(&mut self, mut look: impl FnMut(&Surveyed<'_>, u64)) {
-        let (engine, key) = (self.engine, self.key);
+        let (base, key) = (self.base, self.key);
         let mut signals = vec![];
         self.survey(&mut |part, now| {
             match part {
-                Surveyed::Lease(lease) => drop(engine.interventions.begin(lease.owner, key)),
+                Surveyed::Lease(lease) => drop(base.interventions.begin(lease.owner, key)),
                 Surveyed::Queue(_, queue) => {
                     signals.extend(queue.signals().cloned());
                     for holder in queue.holders.iter() {
-                        drop(engine.interventions.begin(holder.owner, key));
+                        drop(base.interventions.begin(holder.owner, key));
                         if let Some(session) = &holder.session {
                             signals.extend(session.book.lock().note_moved(key, holder.token));
                         }
@@ -112,7 +112,7 @@ impl<L: Layout> LockedKey<'_, L> {
             let holders = &mut queued.queue.holders;
             let leases: Vec<_> = holders.iter().map(|it| (it.token, it.owner)).collect();
             for (token, owner) in leases {
-                drop(queued.engine.interventions.begin(owner, queued.key));
+                drop(queued.base.interventions.begin(owner, queued.key));
                 holders.change(token, |holder| holder.set_deadline(end, end));
             }
             // The coarse clock may be behind.
@@ -125,7 +125,7 @@ impl<L: Layout> LockedKey<'_, L> {
     /// Ends the key's leases and refuses its waiters, and leaves no lock-delay. Its gate is closed, and the table was
     /// swept. Returns their sessions.
     pub(in crate::engine) fn evict(&mut self, loss: Loss) -> Vec<Arc<SessionCore>> {
-        let (engine, key) = (self.engine, self.key);
+        let (base, key) = (self.base, self.key);
         self.serve();
         // So that subscribers and watchers are told why they end.
         if self.thread.observed || self.has_queue() {
@@ -139,7 +139,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 sessions.extend(holder.session.clone());
             }
             for (token, owner) in leases {
-                let _intervention = engine.interventions.begin(owner, key);
+                let _intervention = base.interventions.begin(owner, key);
                 queued.end_holder(token, loss);
             }
             queued.end_quarantine();
@@ -151,12 +151,12 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Ends the leases that the table holds. Needs no memory.
     fn revoke_in_table(&mut self) {
-        let (engine, key, hash) = (self.engine, self.key, self.hash);
-        while let Ok(found) = engine.table.live(self.thread, key, hash) {
+        let (base, key, hash) = (self.base, self.key, self.hash);
+        while let Ok(found) = base.table.live(self.thread, key, hash) {
             let lease = found.contents;
-            let _intervention = engine.interventions.begin(lease.owner, key);
+            let _intervention = base.interventions.begin(lease.owner, key);
             // Its guard may be faster.
-            let _ = engine.table.revoke(self.thread, (key, hash), lease.token);
+            let _ = base.table.revoke(self.thread, (key, hash), lease.token);
         }
     }
 

@@ -28,7 +28,7 @@ use crate::types::Mode;
 impl<L: Layout> LockedKey<'_, L> {
     /// Passes the key on after the end of a lease that the table held.
     pub(in crate::engine) fn lease_ended(&mut self, end: &mut LeaseEnd) {
-        self.engine.events().emit_end(self.thread, end);
+        self.base.events().emit_end(self.thread, end);
         if let Some(queue) = self.stripe.get_light(self.key) {
             queue.tell(end.token, end.loss, &mut self.thread.wakes);
         }
@@ -42,7 +42,7 @@ impl<L: Layout> LockedKey<'_, L> {
         if self.thread.observed {
             // The wheel has not ended the leases in the table of an observed manager, but left that to this thread,
             // which has the lock of the queue.
-            let _ = self.engine.table.all_live(self.thread, self.key, self.hash);
+            let _ = self.base.table.all_live(self.thread, self.key, self.hash);
         }
         self.serve();
     }
@@ -50,7 +50,7 @@ impl<L: Layout> LockedKey<'_, L> {
     /// Brings the key's queue up to date, and grants the key to the next waiters.
     pub(super) fn serve(&mut self) {
         self.changing(|locked| {
-            locked.engine.events().emit_ends(locked.thread);
+            locked.base.events().emit_ends(locked.thread);
             locked.take_over_session_lease();
             if let Some(mut queued) = locked.light_queue() {
                 let wants = queued.serve_waiters();
@@ -81,9 +81,7 @@ impl<L: Layout> LockedKey<'_, L> {
         }
         queued.drop_timer();
         let last = queued.queue.last.filter(|_| self.thread.observed);
-        self.engine
-            .table
-            .take_mark(self.thread, self.key, self.hash);
+        self.base.table.take_mark(self.thread, self.key, self.hash);
         // The queue goes after its mark: a mark without a queue would stand for ever.
         failpoint!("queue/emptied");
         self.stripe.remove(self.key);
@@ -104,12 +102,12 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Answers waiters in their order, up to the first one that has to go on waiting.
     fn answer_waiters(&mut self) -> Option<Shortage> {
-        let engine = self.engine;
+        let base = self.base;
         loop {
             let now = self.refresh_now();
             self.sweep(now);
             self.drop_abandoned();
-            if let Err(refusal) = engine.shards().check(self.key) {
+            if let Err(refusal) = base.shards().check(self.key) {
                 // A frozen shard may thaw.
                 if refusal.state != ShardState::Frozen {
                     self.refuse_waiters(refusal, now);
@@ -139,7 +137,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 match self.admit(request, now, Arrival::Next(head.number())) {
                     Ok(acquired) => Ok(acquired),
                     Err(Obstacle::Wants(want)) if self.keeps_turn(want) => return Some(want),
-                    Err(Obstacle::Wants(want)) => Err(want.error(&engine.capacity)),
+                    Err(Obstacle::Wants(want)) => Err(want.error(&base.capacity)),
                     Err(Obstacle::Denied(denied)) => match denied {
                         // A reentrant acquisition that came while the manager could not grant. It enters the lease that
                         // its owner holds.
@@ -152,9 +150,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                             if head.is_answered() {
                                 continue;
                             }
-                            if engine
-                                .authority()
-                                .deadline(self.key, now, request.plain.ttl)
+                            if base.terms().deadline(self.key, now, request.plain.ttl)
                                 != Err(BadTtl::NoAuthority)
                             {
                                 return None;
@@ -201,9 +197,9 @@ impl<L: Layout> LockedQueue<'_, L> {
         // The answer comes first: a waiter that is neither in the queue nor answered would wait for ever.
         self.thread.wakes.extend(waiter.answer(answer));
         failpoint!("handover/settled");
-        self.engine.queues.0.remove(self.queue, waiter);
+        self.queues.0.remove(self.queue, waiter);
         failpoint!("handover/popped");
-        self.engine
+        self.base
             .metrics
             .waited(self.thread, now.saturating_sub(waiter.since));
     }
@@ -212,8 +208,8 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// itself, unless its thread has died of a panic before it could.
     fn drop_abandoned(&mut self) {
         while let Some(abandoned) = self.queue.first_abandoned() {
-            self.engine.queues.0.remove(self.queue, &abandoned);
-            self.engine.metrics.gave_up(self.thread);
+            self.queues.0.remove(self.queue, &abandoned);
+            self.base.metrics.gave_up(self.thread);
             // Kept until no lock is held: the last reference to a waiter drops a waker, which is the user's
             // code.
             self.thread.waiters.push(abandoned);
@@ -258,12 +254,12 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     #[inline(never)]
     fn make_timer(&mut self) -> Result<(), Refused> {
-        let (engine, key, hash) = (self.engine, self.key, self.hash);
+        let (base, key, hash) = (self.base, self.key, self.hash);
         // The wheel does not know of it before it is set.
-        let timer = engine.table.timer(
+        let timer = base.table.timer(
             self.thread,
             Due::KeyQueue { key, hash },
-            engine.time.last_tick(),
+            base.time.last_tick(),
         );
         let (cell, _) = timer.ok_or(Refused::NoCell)?;
         self.queue.timer = Some(Timer {
@@ -293,8 +289,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             && !(self.thread.now + 1..=due).contains(&timer.set_to)
         {
             timer.set_to = due;
-            let word = self.engine.table.set_timer(timer.cell, due);
-            self.engine.schedule(timer.cell, word, due);
+            let word = self.base.table.set_timer(timer.cell, due);
+            self.base.schedule(timer.cell, word, due);
         }
     }
 
@@ -303,7 +299,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         if self.queue.is_empty()
             && let Some(timer) = self.queue.timer.take()
         {
-            self.engine.table.stop_timer(self.thread, timer.cell);
+            self.base.table.stop_timer(self.thread, timer.cell);
         }
     }
 }

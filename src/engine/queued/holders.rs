@@ -61,7 +61,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Renews the entries that the manager renews, and updates the lease's mode and deadline after entries
     /// have lapsed.
     fn tend_holder(&mut self, token: u64, now: u64) {
-        let (time, key, tick) = (&self.engine.time, self.key, self.thread.now);
+        let (time, key, tick) = (&self.base.time, self.key, self.thread.now);
         let renew = |entry: &mut Entry| {
             let Some(AutoRenewal { ttl, .. }) = entry.auto_renewal else {
                 return;
@@ -81,7 +81,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             (kept && !holder.is_auto_renewed()).then_some(given_up)
         });
         if let Some(Some(given_up)) = given_up {
-            self.engine
+            self.base
                 .metrics
                 .auto_renewal_ended(self.thread, key, token);
             self.emit(&given_up);
@@ -123,21 +123,21 @@ impl<L: Layout> LockedQueue<'_, L> {
             return;
         };
         self.queue.note_end(holder.token);
-        let (engine, key, thread) = (self.engine, self.key, &mut *self.thread);
+        let (base, key, thread) = (self.base, self.key, &mut *self.thread);
         thread.counters.add_end();
-        engine.table.uncount(|| key);
+        base.table.uncount(|| key);
         thread.vacated += 1;
         let clean = terms::is_clean(&holder, loss);
         if !clean {
-            engine.table.keep_name_of_lost(key);
+            base.table.keep_name_of_lost(key);
         }
         // One without a deadline of its own belongs to a caller that never got it: it waits for other keys.
         if !clean
             && !matches!(loss, Loss::Revoked | Loss::Moved)
-            && holder.deadline() < engine.time.last_tick()
+            && holder.deadline() < base.time.last_tick()
         {
             let seen = Seen::queued(key, &holder, holder.deadline());
-            engine.table.keep_expired(&seen.contents);
+            base.table.keep_expired(&seen.contents);
         }
         let lag = thread.now - holder.deadline().min(thread.now);
         match loss {
@@ -146,7 +146,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             Loss::Revoked | Loss::Moved => thread.counters.add_revoked(),
             _ => {}
         }
-        if let Some(until) = terms::kept_until(&engine.time, &holder, loss, thread.now) {
+        if let Some(until) = terms::kept_until(&base.time, &holder, loss, thread.now) {
             self.quarantine_until(until);
         }
         self.thread.signal_loss(holder.watches(), loss);
@@ -166,14 +166,14 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Keeps the key free until that tick. Meanwhile it takes the place of a lease.
     pub(super) fn quarantine_until(&mut self, tick: u64) {
         if self.queue.keep_until(tick) {
-            self.engine.capacity.count_kept(self.thread, 1);
+            self.base.capacity.count_kept(self.thread, 1);
         }
     }
 
     /// Returns the tick until which the key would have been kept free.
     pub(super) fn end_quarantine(&mut self) -> Option<u64> {
         let until = self.queue.quarantine.take()?;
-        self.engine.capacity.count_kept(self.thread, -1);
+        self.base.capacity.count_kept(self.thread, -1);
         Some(until)
     }
 }

@@ -156,11 +156,11 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// The leases in the queue and those in the table. The key is locked, so there are no others.
     fn list_leases(&mut self) -> Vec<Seen> {
-        let (engine, key) = (self.engine, self.key);
+        let (base, key) = (self.base, self.key);
         let found = loop {
             let queue = self.stripe.get(key).map(|queue| &*queue);
-            let (found, ..) = all_in_table(engine, self.thread, (key, self.hash), queue);
-            engine.events().emit_ends(self.thread);
+            let (found, ..) = all_in_table(base, self.thread, (key, self.hash), queue);
+            base.events().emit_ends(self.thread);
             if queue.is_none_or(|queue| queue.holders.over(self.thread.now).is_empty()) {
                 break found;
             }
@@ -172,7 +172,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 queue
                     .holders
                     .iter()
-                    .map(|holder| Seen::told(&engine.time, key, holder)),
+                    .map(|holder| Seen::told(&base.time, key, holder)),
             );
             seen.sort_unstable_by_key(|seen| seen.contents.token);
         }
@@ -192,14 +192,14 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// The same for a caller that serves the queue before and afterwards.
     pub(super) fn end_all(&mut self) -> Vec<Seen> {
-        let (engine, key, hash) = (self.engine, self.key, self.hash);
+        let (base, key, hash) = (self.base, self.key, self.hash);
         if !self.has_queue() && !self.stripe.is_closed() {
             self.mark();
         }
         let mut seen = self.list_leases();
         seen.retain(|lease| {
             let token = lease.contents.token;
-            let _intervention = engine.interventions.begin(lease.contents.owner, key);
+            let _intervention = base.interventions.begin(lease.contents.owner, key);
             match self
                 .queue()
                 .filter(|locked| locked.queue.holders.get(token).is_some())
@@ -209,7 +209,7 @@ impl<L: Layout> LockedKey<'_, L> {
                     true
                 }
                 // Its holder may have been faster.
-                None => engine.table.revoke(self.thread, (key, hash), token).is_ok(),
+                None => base.table.revoke(self.thread, (key, hash), token).is_ok(),
             }
         });
         seen

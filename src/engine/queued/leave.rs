@@ -47,13 +47,13 @@ impl<L: Layout> LockedKey<'_, L> {
         else {
             return false;
         };
-        self.engine.queues.0.remove(queue, waiter);
+        self.queues.0.remove(queue, waiter);
         if let Some(error) = error {
             self.thread.wakes.extend(waiter.answer(Err(error)));
         }
         self.changing(|locked| {
             failpoint!("cancel/left");
-            locked.engine.metrics.gave_up(locked.thread);
+            locked.base.metrics.gave_up(locked.thread);
             if waiter.request.upgrade.is_some()
                 && let Some(mut queued) = locked.queue()
             {
@@ -68,15 +68,15 @@ impl<L: Layout> LockedKey<'_, L> {
 
     /// Answers a waiter with `SessionOver`, if it still waits.
     pub(in crate::engine) fn end_session_waiter(&mut self, waiter: &Arc<Waiter>) {
-        let engine = self.engine;
+        let base = self.base;
         if let Some(queue) = self.stripe.get(self.key)
-            && engine.queues.0.remove(queue, waiter)
+            && self.queues.0.remove(queue, waiter)
         {
             self.thread
                 .wakes
                 .extend(waiter.answer(Err(AcquireError::SessionOver)));
-            let nanos = engine.time.now().saturating_sub(waiter.since);
-            engine.metrics.waited(self.thread, nanos);
+            let nanos = base.time.now().saturating_sub(waiter.since);
+            base.metrics.waited(self.thread, nanos);
             self.serve();
         }
     }

@@ -125,13 +125,13 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedKey<'_, L> {
     /// Shows all leases of the key to `look`, with the reading of the clock that they are of. Serves no waiter.
     pub(in crate::engine) fn survey(&mut self, look: &mut impl FnMut(Surveyed<'_>, u64)) {
-        let (engine, key, hash) = (self.engine, self.key, self.hash);
+        let (base, key, hash) = (self.base, self.key, self.hash);
         let queue = self.stripe.get(key).map(|queue| &*queue);
-        let (found, _, now) = all_in_table(engine, self.thread, (key, hash), queue);
-        engine.events().emit_ends(self.thread);
+        let (found, _, now) = all_in_table(base, self.thread, (key, hash), queue);
+        base.events().emit_ends(self.thread);
         // After the others, so that it is alone when it is found.
         let in_session = if queue.is_none() && found.is_empty() {
-            engine.sessions().as_queue(self.thread, key, hash)
+            self.sessions.as_queue(base, self.thread, key, hash)
         } else {
             None
         };
@@ -149,14 +149,14 @@ impl<L: Layout> LockedKey<'_, L> {
         if let Some(last) = last
             && self.is_free_in_table()
         {
-            self.engine
+            self.base
                 .events()
                 .emit(self.thread, &Change::of_plain(EventKind::Reclaimed, last));
         }
     }
 
     fn is_free_in_table(&mut self) -> bool {
-        self.engine
+        self.base
             .table
             .find(self.thread, self.key, self.hash)
             .is_err()

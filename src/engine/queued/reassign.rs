@@ -83,7 +83,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(crate) fn replace(self, request: &Request) -> Result<Acquired, AcquireError> {
         let (engine, plain) = (self.engine, &request.plain);
         let bad = engine
-            .authority()
+            .terms()
             .deadline(plain.key, engine.time.now(), plain.ttl)
             .err();
         if bad.is_some() || plain.at_least > MAX_AT_LEAST {
@@ -124,7 +124,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 return Err(AcquireError::Closed);
             }
             self.check_served()?;
-            self.engine.shards().check_replace(self.key)?;
+            self.base.shards().check_replace(self.key)?;
             self.serve();
             let granted = self.changing(|locked| {
                 let ended = locked.end_all();
@@ -143,7 +143,7 @@ impl<L: Layout> LockedKey<'_, L> {
             self.serve();
             match granted {
                 Ok(acquired) => return Ok(acquired),
-                Err(Obstacle::Wants(want)) => return Err(want.error(&self.engine.capacity)),
+                Err(Obstacle::Wants(want)) => return Err(want.error(&self.base.capacity)),
                 Err(Obstacle::Denied(Denied::Other(error))) => return Err(error),
                 // Another caller was granted the key after its leases had ended, since it had no queue.
                 Err(Obstacle::Denied(_)) => {}
@@ -164,7 +164,7 @@ impl<L: Layout> LockedKey<'_, L> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// Gives a lease of the queue another owner. It leaves its session, and keeps the deadline that it has there.
     fn change_owner(&mut self, name: &Name, owner: u64) -> Result<(), Unrenewed> {
-        let time = &self.engine.time;
+        let time = &self.base.time;
         self.need_timer().map_err(|_| Unrenewed::NoMemory)?;
         let holder = self
             .queue
@@ -174,7 +174,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         if let Some(deadline) = holder.map(|holder| terms::told_deadline(time, holder))
             && let Some(mut holder) = self.queue.holders.remove(name.token)
         {
-            self.engine.table.keep_name_of_lost(name.key);
+            self.base.table.keep_name_of_lost(name.key);
             self.thread
                 .signal_loss(&holder.transfer(owner), Loss::Revoked);
             if let Some(session) = holder.session.take() {

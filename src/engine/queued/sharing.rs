@@ -84,7 +84,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 
 impl<L: Layout> LockedKey<'_, L> {
     fn open_lane(&mut self, mode: Mode, deadline: u64) -> Option<()> {
-        let (engine, key) = (self.engine, self.key);
+        let (base, key) = (self.base, self.key);
         let open = self.stripe.get_open(key).and_then(|it| it.lanes.as_ref());
         if !open.is_some_and(|lanes| lanes.terms.allows(mode, deadline)) {
             let is_new = !self.has_queue();
@@ -103,9 +103,9 @@ impl<L: Layout> LockedKey<'_, L> {
                 return None;
             }
         }
-        let name = engine.table.needs_name(key);
+        let name = base.table.needs_name(key);
         let name = name
-            .then(|| engine.table.with_name(key, |name| name.into()))
+            .then(|| base.table.with_name(key, |name| name.into()))
             .flatten();
         let lanes = self.stripe.get_open(key)?.lanes.as_mut()?;
         lanes.open(key, self.thread.lane, name);
@@ -116,13 +116,13 @@ impl<L: Layout> LockedKey<'_, L> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// Lets lanes grant that mode, if no waiter comes first and no lease is in the way.
     fn open_lanes(&mut self, mode: Mode, deadline: u64, is_new: bool) -> Option<()> {
-        let (engine, now) = (self.engine, self.thread.now);
+        let (base, now) = (self.base, self.thread.now);
         // Readers and writers often take turns at a key, so a few readers are no reason.
         let is_worth_it = is_new || mode != Mode::Shared || self.queue.is_crowded();
         if !is_worth_it || !self.queue.is_calm(now) {
             return None;
         }
-        let in_table = engine.table.all_live(self.thread, self.key, self.hash).0;
+        let in_table = base.table.all_live(self.thread, self.key, self.hash).0;
         let fits = |strongest: &Mode| {
             (mode == *strongest || mode == Mode::IntentionShared)
                 && self.queue.holders.admit(*strongest)
@@ -136,8 +136,8 @@ impl<L: Layout> LockedQueue<'_, L> {
         self.take_over_crowd();
         // The end of one of its leases may begin a lock-delay.
         let due = self.queue.next_due().unwrap_or(deadline).min(deadline);
-        let until = engine.time.after(now, OPEN_FOR).min(due);
-        let lanes = OpenLanes::new(&engine.queues.0.lanes, Sharing { mode, until });
+        let until = base.time.after(now, OPEN_FOR).min(due);
+        let lanes = OpenLanes::new(&self.queues.0.lanes, Sharing { mode, until });
         self.queue.lanes = Some(lanes);
         self.set_timer();
         Some(())

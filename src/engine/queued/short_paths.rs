@@ -201,7 +201,7 @@ impl<L: Layout> LockedKey<'_, L> {
             ..plain.ask(self.hash, 0, first)
         };
         !matches!(first, Mode::Permit { .. })
-            && self.engine.table.in_the_way(self.thread, &ask).is_some()
+            && self.base.table.in_the_way(self.thread, &ask).is_some()
     }
 
     /// [`QueueHandler::release_light`] within another operation.
@@ -221,7 +221,8 @@ impl<L: Layout> LockedKey<'_, L> {
                 queue.close_lanes(locked.key);
             }
             let mut queued = LockedQueue {
-                engine: locked.engine,
+                base: locked.base,
+                queues: locked.queues,
                 thread: locked.thread,
                 queue,
                 key: locked.key,
@@ -232,7 +233,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 return false;
             }
             queued.thread.counters.add_end();
-            queued.engine.table.uncount(|| queued.key);
+            queued.base.table.uncount(|| queued.key);
             let is_settled = if queued.queue.lanes.is_some() {
                 true
             } else if queued.queue.holders.is_empty() {
@@ -253,19 +254,19 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Grants a light lease that the queue admits. `None` if the table or the manager does not; then nothing has happened.
     #[inline(always)]
     fn grant_light(&mut self, plain: &PlainRequest, mode: Mode, now: u64) -> Option<Acquired> {
-        let engine = self.engine;
-        if engine.counts_leases() || self.queue.timer.is_none() {
+        let base = self.base;
+        if base.counts_leases() || self.queue.timer.is_none() {
             return None;
         }
-        let deadline = engine.time.deadline(now, plain.ttl).ok()?;
+        let deadline = base.time.deadline(now, plain.ttl).ok()?;
         let ask = Ask {
             admitted: true,
             ..plain.ask(self.hash, deadline, mode)
         };
-        let token = match engine.table.issue_fast(self.thread, &ask) {
+        let token = match base.table.issue_fast(self.thread, &ask) {
             Some(token) => token,
             // A copy: the original stays in registers.
-            None => engine.table.issue(self.thread, &{ ask }, false).ok()?,
+            None => base.table.issue(self.thread, &{ ask }, false).ok()?,
         };
         let acquired = self.hold_light(&ask, token);
         self.set_timer_by(deadline);
@@ -277,7 +278,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     pub(super) fn hold_light(&mut self, ask: &Ask, token: u64) -> Acquired {
         let light = Light::of(
             &ask.contents(token),
-            self.engine.table.time_of_grant(self.thread),
+            self.base.table.time_of_grant(self.thread),
         );
         self.queue.holders.insert_light(light);
         self.thread.counters.add_grant();
@@ -301,8 +302,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             self.thread.wakes.push(waker);
         }
         failpoint!("handover/settled");
-        self.engine.queues.0.remove_head(self.queue);
-        self.engine.metrics.waited(self.thread, waited);
+        self.queues.0.remove_head(self.queue);
+        self.base.metrics.waited(self.thread, waited);
         Some(())
     }
 }

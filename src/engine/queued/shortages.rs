@@ -116,7 +116,7 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedQueue<'_, L> {
     /// Whether the first waiter keeps its turn until the shortage is over.
     pub(super) fn keeps_turn(&self, want: Shortage) -> bool {
-        want != Shortage::Authority || self.engine.authority().may_return()
+        want != Shortage::Authority || self.base.terms().may_return()
     }
 
     /// Notes what the first waiter waits for, after the queue was served.
@@ -124,7 +124,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         let is_told = matches!(wants, None | Some(Shortage::Place | Shortage::Authority));
         self.queue.retry = (!is_told).then_some(self.thread.now + 1);
         self.queue.wants = wants;
-        if self.engine.capacity.is_limited() {
+        if self.base.capacity.is_limited() {
             self.keep_in_line();
         }
     }
@@ -136,11 +136,11 @@ impl<L: Layout> LockedQueue<'_, L> {
             Some(Shortage::Authority) => true,
             // If the table is open and lacks just this token, it may have lower ones for other keys.
             Some(Shortage::Tokens { wanted, .. }) => {
-                !(1..wanted).contains(&self.engine.table.last_allowed())
+                !(1..wanted).contains(&self.base.table.last_allowed())
             }
             Some(Shortage::Memory) | None => false,
         };
-        let (capacity, key, hash) = (&self.engine.capacity, self.key, self.hash);
+        let (capacity, key, hash) = (&self.base.capacity, self.key, self.hash);
         if let Some(head) = self.queue.head().filter(|_| stands_by) {
             capacity.stand_by(head.number(), Wanted { key, hash }, &mut self.queue.in_line);
         } else if let Some(number) = self.queue.in_line.take() {

@@ -16,7 +16,7 @@ impl<L: Layout> LockedKey<'_, L> {
     /// memory for it.
     pub(super) fn take_over(&mut self, meant: impl Fn(&Contents) -> bool) -> bool {
         if self
-            .engine
+            .base
             .table
             .live_of(self.thread, (self.key, self.hash), &meant)
             .is_err()
@@ -42,7 +42,7 @@ impl<L: Layout> LockedKey<'_, L> {
     #[inline]
     pub(super) fn take_over_session_lease(&mut self) {
         // Most managers have no sessions.
-        if self.engine.sessions.is_used() && !self.stripe.is_closed() && !self.has_queue() {
+        if self.sessions.is_used() && !self.stripe.is_closed() && !self.has_queue() {
             self.take_over_session_lease_slow();
         }
     }
@@ -55,18 +55,16 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     fn take_over_session_lease_slow(&mut self) {
-        let (engine, key, hash) = (self.engine, self.key, self.hash);
-        while let Some(lease) = engine.table.session_lease(self.thread, key, hash) {
-            let Some((keeper, holder)) = engine.sessions().holder_of(key, &lease) else {
+        let (base, key, hash) = (self.base, self.key, self.hash);
+        while let Some(lease) = base.table.session_lease(self.thread, key, hash) {
+            let Some((keeper, holder)) = self.sessions.holder_of(base, key, &lease) else {
                 // It has just ended, its session has gone with the manager, or a panic has interrupted its grant.
-                engine
-                    .table
-                    .end_session_lease(self.thread, &lease, key, hash);
+                base.table.end_session_lease(self.thread, &lease, key, hash);
                 continue;
             };
             // The queue comes first: a mark without a queue would stand for ever.
             self.stripe.get_or_insert(key).holders.insert(holder);
-            if engine.table.mark_session_lease(&lease) {
+            if base.table.mark_session_lease(&lease) {
                 let (mut queued, name) = (self.queue_or_new(), (key, lease.token));
                 match keeper {
                     Keeper::Session(session, place) => {
@@ -77,7 +75,7 @@ impl<L: Layout> LockedKey<'_, L> {
                     }
                     // Without a cell for a timer, the record stays, and has the queue served.
                     Keeper::Record if queued.need_timer().is_err() => {}
-                    Keeper::Record => engine.sessions().forget_terms(lease.holder, name),
+                    Keeper::Record => self.sessions.forget_terms(lease.holder, name),
                 }
                 return;
             }
@@ -97,10 +95,10 @@ impl<L: Layout> LockedKey<'_, L> {
         kept: Option<u64>,
         emits: bool,
     ) -> Result<(), Refused> {
-        let (engine, key, hash) = (self.engine, self.key, self.hash);
+        let (base, key, hash) = (self.base, self.key, self.hash);
         // On a node, a queue may be left that waits to report the end of an earlier lease.
         if !self.has_queue() {
-            engine.table.put_first_mark(self.thread, key, hash)?;
+            base.table.put_first_mark(self.thread, key, hash)?;
         }
         let mut queued = self.queue_or_new();
         if let Err(refused) = queued.need_timer() {
@@ -130,7 +128,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         if self.queue.has_watches() {
             return;
         }
-        let (table, hash) = (&self.engine.table, self.hash);
+        let (table, hash) = (&self.base.table, self.hash);
         while let Ok(found) = table.live(self.thread, self.key, hash) {
             // As in `take_over`, the lease goes into the queue first.
             let granted = table.granted_in(found.cell).unwrap_or(UNKNOWN_TIME);
@@ -145,8 +143,8 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// See [`LockedKey::take_over`].
     pub(super) fn take_over(&mut self, meant: impl Fn(&Contents) -> bool) -> bool {
-        let (engine, key, hash) = (self.engine, self.key, self.hash);
-        while let Ok(found) = engine.table.live_of(self.thread, (key, hash), &meant) {
+        let (base, key, hash) = (self.base, self.key, self.hash);
+        while let Ok(found) = base.table.live_of(self.thread, (key, hash), &meant) {
             // The wheel has to look at the lease here too.
             if self.need_timer().is_err() {
                 return false;
@@ -163,7 +161,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 ..Entry::plain(deadline)
             };
             let queue = &mut *self.queue;
-            let mut holder = Holder::new(token, owner, engine.table.granted_in(found.cell), entry);
+            let mut holder = Holder::new(token, owner, base.table.granted_in(found.cell), entry);
             holder.adopt(queue.take_watches(token));
             // The lease goes into the queue first, because it must never be in neither place. A thread that
             // looks for it in between finds the mark, and waits for the queue's lock.
@@ -176,7 +174,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             let untaken = guard(&mut *queue, take_back);
             failpoint!("queue/inflating");
             ScopeGuard::into_inner(untaken);
-            if engine.table.take_out(self.thread, hash, &found) {
+            if base.table.take_out(self.thread, hash, &found) {
                 failpoint!("queue/inflated");
             } else {
                 // The lease has been renewed, or is over: look again.

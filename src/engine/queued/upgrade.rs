@@ -61,7 +61,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             return Ok(Entered::Granted(acquired));
         }
         match engine
-            .authority()
+            .terms()
             .deadline(plain.key, engine.time.now(), plain.ttl)
         {
             Err(BadTtl::NoAuthority) if engine.authority.is_awaited_by(request) => {}
@@ -110,10 +110,10 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedKey<'_, L> {
     /// Serves the queue, and has it take over the lease with that token.
     fn take_over_token(&mut self, token: u64) -> Result<(), AcquireError> {
-        self.engine.shards().refusal(self.key).map_or(Ok(()), Err)?;
+        self.base.shards().refusal(self.key).map_or(Ok(()), Err)?;
         self.serve();
         if !self.take_over(|it| it.token == token) {
-            return Err(Shortage::Memory.error(&self.engine.capacity));
+            return Err(Shortage::Memory.error(&self.base.capacity));
         }
         Ok(())
     }
@@ -123,9 +123,9 @@ impl<L: Layout> LockedKey<'_, L> {
         if self.stripe.is_closed() {
             return Err(AcquireError::Closed);
         }
-        let (engine, token) = (self.engine, request.upgrade.unwrap_or(1));
+        let (base, token) = (self.base, request.upgrade.unwrap_or(1));
         self.take_over_token(token)?;
-        let now = engine.time.now();
+        let now = base.time.now();
         // Checked first: a caller without a lease does not block another upgrade, so there is no deadlock.
         let mut queued = self.queue().ok_or_else(|| lapsed(token))?;
         let holder = queued
@@ -145,7 +145,7 @@ impl<L: Layout> LockedKey<'_, L> {
         let passes = |answer: &Result<_, _>| match answer {
             Ok(_) => false,
             Err(error) => match Shortage::of(error, request) {
-                Some(Shortage::Authority) => engine.authority.is_awaited_by(request),
+                Some(Shortage::Authority) => base.authority.is_awaited_by(request),
                 want => want.is_some(),
             },
         };
@@ -157,7 +157,7 @@ impl<L: Layout> LockedKey<'_, L> {
             return answer.map(Entered::Granted);
         }
         let waiter = Waiter::new(request.clone(), queued.hash, now);
-        engine.queues.0.push_upgrader(queued.queue, &waiter)?;
+        queued.queues.0.push_upgrader(queued.queue, &waiter)?;
         self.serve();
         Ok(Entered::Waiting(waiter))
     }
@@ -173,7 +173,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 .upgrade
                 .and_then(|token| self.queue.holders.get(token));
             let wanted = held.map_or(request.mode, |it| it.mode.join(request.mode));
-            self.engine.detector.chooses_for(request) && !matches!(wanted, Mode::Permit { .. })
+            self.base.detector.chooses_for(request) && !matches!(wanted, Mode::Permit { .. })
         };
         let other = &self.queue.deadlocked_upgrader(request)?.request;
         (!(is_searched(request) && is_searched(other))).then_some(other.plain.owner)
@@ -186,7 +186,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         request: &Request,
         now: u64,
     ) -> Option<Result<Acquired, AcquireError>> {
-        let (engine, plain) = (self.engine, &request.plain);
+        let (base, plain) = (self.base, &request.plain);
         let token = request.upgrade?;
         let lapsed = Some(Err(lapsed(token)));
         let token = self.queue.holders.current(token);
@@ -205,7 +205,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         if self.queue.quarantine.is_some() || self.queue.holders.is_in_the_way(token, mode) {
             return None;
         }
-        let deadline = match engine.authority().deadline(self.key, now, plain.ttl) {
+        let deadline = match base.terms().deadline(self.key, now, plain.ttl) {
             Ok(deadline) => deadline,
             Err(bad) => return Some(Err(plain.refused(Some(bad)))),
         };
@@ -213,15 +213,15 @@ impl<L: Layout> LockedQueue<'_, L> {
             admitted: true,
             ..plain.ask(self.hash, deadline, mode)
         };
-        let issued = match engine.table.issue(self.thread, &ask, false) {
+        let issued = match base.table.issue(self.thread, &ask, false) {
             Ok(issued) => issued,
             // The table holds leases of others.
             Err(Refused::Held(_)) => return None,
             Err(refused) => {
                 return Some(Err(Denied::refused(
-                    engine,
+                    base,
                     refused,
-                    engine.capacity.max(),
+                    base.capacity.max(),
                     now,
                 )
                 .into()));
@@ -243,7 +243,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             book.add_lease(self.key, issued, self.hash);
         }
         let released = Change::of_holder(EventKind::Released, self.key, &holder);
-        let after = |tick, length| engine.time.after(tick, length);
+        let after = |tick, length| base.time.after(tick, length);
         let (entry, others) =
             holder.upgrade(request.entry, (issued, mode, deadline), tick, after)?;
         self.thread.signal_loss(&others, Loss::Released);
@@ -268,7 +268,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 // Other entries may keep the lease beyond this one's `max_hold`. Then nothing else is due at its end.
                 let lease = self.queue.upgraded_by(&waiter.request);
                 let cap = lease.and_then(|it| it.cap_of(waiter.request.entry, self.thread.now));
-                if let Some(cap) = cap.filter(|&cap| cap < self.engine.time.last_tick()) {
+                if let Some(cap) = cap.filter(|&cap| cap < self.base.time.last_tick()) {
                     self.set_timer_by(cap);
                 }
                 continue;

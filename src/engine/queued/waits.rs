@@ -157,19 +157,6 @@ impl<L: Layout> QueueHandler<'_, L> {
         }
     }
 
-    /// Counts a waiter of a space, and gives it its number. So many `others` wait for the same.
-    pub(in crate::engine) fn count_waiter(
-        self,
-        waiter: &Waiter,
-        others: usize,
-    ) -> Result<(), AcquireError> {
-        self.engine.queues.0.admit(waiter, others)
-    }
-
-    pub(in crate::engine) fn uncount_waiter(self) {
-        self.engine.queues.0.uncount();
-    }
-
     /// The next number in the order of arrival, which is also the order of age.
     pub(crate) fn take_number(self) -> u64 {
         self.engine.queues.0.take_number()
@@ -217,16 +204,14 @@ impl<L: Layout> LockedQueue<'_, L> {
         let cycle = Box::new(Cycle {
             waits: waits.collect(),
         });
-        self.engine.detector.keep(&cycle);
-        self.thread
-            .reports
-            .push(self.engine.metrics.deadlock(&cycle));
+        self.base.detector.keep(&cycle);
+        self.thread.reports.push(self.base.metrics.deadlock(&cycle));
         AcquireError::Deadlock { cycle }
     }
 
     /// The key's live leases in the table, and its light ones.
     fn plain_leases(&mut self) -> Vec<Contents> {
-        let (found, _) = self.engine.table.all_of(self.thread, self.key, self.hash);
+        let (found, _) = self.base.table.all_of(self.thread, self.key, self.hash);
         let leases = found.into_iter().map(|found| found.contents);
         let lights = self.queue.holders.lights().iter();
         let leases = leases.chain(lights.map(|it| it.contents(self.key)));

@@ -15,7 +15,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             // After the signal is there: an export or the end of the term sets it, or is seen here.
             if self.engine.shards().is_exported(name.key) {
                 signal.set(Loss::Moved);
-            } else if self.engine.authority().has_lapsed(name.key) {
+            } else if self.engine.terms().has_lapsed(name.key) {
                 signal.set(Loss::Expired);
             }
         });
@@ -76,9 +76,9 @@ impl<L: Layout> LockedKey<'_, L> {
         }
         // Checked after the mark is there: a thread that ends the lease later sees the mark, and sets the
         // signal.
-        if marked == Marked::Free || self.engine.table.validate(self.thread, name).is_err() {
+        if marked == Marked::Free || self.base.table.validate(self.thread, name).is_err() {
             let expired = deadline <= self.thread.now;
-            signal.set(if self.engine.shards().is_exported(self.key) {
+            signal.set(if self.base.shards().is_exported(self.key) {
                 Loss::Moved
             } else if expired {
                 Loss::Expired

@@ -33,7 +33,8 @@ use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
-use super::SessionHandler;
+use super::{SessionHandler, Sessions};
+use crate::engine::Base;
 use crate::engine::grant::MAX_AT_LEAST;
 use crate::engine::queued::terms;
 use crate::engine::thread_state::{self, ThreadState};
@@ -475,73 +476,11 @@ impl<L: Layout> SessionHandler<'_, L> {
     /// The session of a set, which the caller has not ended.
     pub(crate) fn session_of_set(self, set: InSession) -> Arc<SessionCore> {
         let mut list = self.engine.sessions.deferred.lock(set.session);
-        let session = self.session_of(&mut list.records[set.place as usize]);
+        let session = self
+            .engine
+            .sessions
+            .session_of(self.engine, &mut list.records[set.place as usize]);
         session.expect("only its guard frees the record of a set")
-    }
-
-    /// The session of a record that is a set. It has no timer of its own.
-    fn session_of(self, record: &mut Record) -> Option<Arc<SessionCore>> {
-        let Kind::Set {
-            ttl,
-            deadline,
-            caller,
-            session,
-        } = &mut record.kind
-        else {
-            return None;
-        };
-        let sessions = &self.engine.sessions;
-        let open = || {
-            let mut core = SessionCore::new(sessions.next_id(), record.owner, *ttl, *deadline);
-            let book = core.book.get_mut();
-            book.caller = Some(*caller);
-            for lease in &record.leases {
-                let place = book.in_table.next();
-                book.in_table.add(lease.key, lease.token, lease.hash);
-                book.in_table.unguard(place, (lease.key, lease.token));
-            }
-            book.seal(record.leases.len());
-            let core = Arc::new(core);
-            if !sessions.insert(&core, || self.engine.is_closed()) {
-                core.close();
-                core.book.lock().close();
-            }
-            core
-        };
-        Some(Arc::clone(session.get_or_insert_with(open)))
-    }
-
-    /// `None` if the lease has ended, or was never given to a caller.
-    pub(super) fn recorded(self, name: InSession, (key, token): (Key, u64)) -> Option<Recorded> {
-        let mut list = self.engine.sessions.deferred.lock(name.session);
-        let (record, at) = list.find(name.place, (key, token))?;
-        if let Kind::WithTerms {
-            ttl,
-            deadline,
-            terms,
-            mode,
-            granted,
-            unwinding,
-            ref mut is_read,
-        } = record.kind
-        {
-            *is_read = true;
-            let time = &self.engine.time;
-            let mut entry = terms::entry_of(time, time.tick_of(granted), ttl, &terms, deadline);
-            (entry.mode, entry.unwinding) = (mode, unwinding);
-            let holder = Holder::new(token, record.owner, Some(granted), entry);
-            return Some(Recorded::WithTerms(Box::new(holder)));
-        }
-        Some(Recorded::InSet(self.session_of(record)?, at as u32))
-    }
-
-    /// Frees the record of a lease that a queue with a timer has taken over, or that has ended.
-    pub(in crate::engine) fn forget_terms(self, name: InSession, lease: (Key, u64)) {
-        let mut list = self.engine.sessions.deferred.lock(name.session);
-        let found = list.find(name.place, lease);
-        if found.is_some_and(|it| !matches!(it.0.kind, Kind::Set { .. })) {
-            list.give_place(name.place);
-        }
     }
 
     /// Called when the timer of a list has fired.
@@ -552,7 +491,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             if record.due > thread.now {
                 continue;
             }
-            match self.session_of(record) {
+            match self.engine.sessions.session_of(self.engine, record) {
                 Some(session) if session.is_over(thread.now) => {
                     record.due = NEVER;
                     sets.push(Due::Session(session.id));
@@ -567,7 +506,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             let is_timed = |it: &InTable| engine.queues().lock(thread, it.key, it.hash).take_due();
             if leases.iter().all(is_timed) {
                 let session = number;
-                self.forget_terms(
+                self.engine.sessions.forget_terms(
                     InSession { session, place },
                     (leases[0].key, leases[0].token),
                 );
@@ -586,5 +525,80 @@ impl<L: Layout> SessionHandler<'_, L> {
                 }
             }
         }
+    }
+}
+
+impl Sessions {
+    /// `None` if the lease has ended, or was never given to a caller.
+    pub(super) fn recorded<L: Layout>(
+        &self,
+        base: &Base<L>,
+        name: InSession,
+        (key, token): (Key, u64),
+    ) -> Option<Recorded> {
+        let mut list = self.deferred.lock(name.session);
+        let (record, at) = list.find(name.place, (key, token))?;
+        if let Kind::WithTerms {
+            ttl,
+            deadline,
+            terms,
+            mode,
+            granted,
+            unwinding,
+            ref mut is_read,
+        } = record.kind
+        {
+            *is_read = true;
+            let time = &base.time;
+            let mut entry = terms::entry_of(time, time.tick_of(granted), ttl, &terms, deadline);
+            (entry.mode, entry.unwinding) = (mode, unwinding);
+            let holder = Holder::new(token, record.owner, Some(granted), entry);
+            return Some(Recorded::WithTerms(Box::new(holder)));
+        }
+        Some(Recorded::InSet(self.session_of(base, record)?, at as u32))
+    }
+
+    /// Frees the record of a lease that a queue with a timer has taken over, or that has ended.
+    pub(in crate::engine) fn forget_terms(&self, name: InSession, lease: (Key, u64)) {
+        let mut list = self.deferred.lock(name.session);
+        let found = list.find(name.place, lease);
+        if found.is_some_and(|it| !matches!(it.0.kind, Kind::Set { .. })) {
+            list.give_place(name.place);
+        }
+    }
+
+    /// The session of a record that is a set. It has no timer of its own.
+    fn session_of<L: Layout>(
+        &self,
+        base: &Base<L>,
+        record: &mut Record,
+    ) -> Option<Arc<SessionCore>> {
+        let Kind::Set {
+            ttl,
+            deadline,
+            caller,
+            session,
+        } = &mut record.kind
+        else {
+            return None;
+        };
+        let open = || {
+            let mut core = SessionCore::new(self.next_id(), record.owner, *ttl, *deadline);
+            let book = core.book.get_mut();
+            book.caller = Some(*caller);
+            for lease in &record.leases {
+                let place = book.in_table.next();
+                book.in_table.add(lease.key, lease.token, lease.hash);
+                book.in_table.unguard(place, (lease.key, lease.token));
+            }
+            book.seal(record.leases.len());
+            let core = Arc::new(core);
+            if !self.insert(&core, || base.is_closed()) {
+                core.close();
+                core.book.lock().close();
+            }
+            core
+        };
+        Some(Arc::clone(session.get_or_insert_with(open)))
     }
 }

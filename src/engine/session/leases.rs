@@ -34,8 +34,9 @@
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::SessionHandler;
 use super::deferred::{Recorded, is_list};
+use super::{SessionHandler, Sessions};
+use crate::engine::Base;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::nanos;
 use crate::queue::{Acquired, Entry, Holder, KeyQueue, PlainRequest, Request, SessionCore, Terms};
@@ -227,51 +228,6 @@ impl<L: Layout> SessionHandler<'_, L> {
         (until > 0 && self.engine.table.is_in_place(handle)).then_some(until)
     }
 
-    /// A session's lease as the key's queue would hold it. The table still has it.
-    pub(in crate::engine) fn holder_of(
-        self,
-        key: Key,
-        lease: &SessionLease<L>,
-    ) -> Option<(Keeper, Holder)> {
-        let InSession { session, place } = lease.holder;
-        let (session, place) = if is_list(session) {
-            match self.recorded(lease.holder, (key, lease.token))? {
-                Recorded::WithTerms(holder) => return Some((Keeper::Record, *holder)),
-                Recorded::InSet(session, place) => (session, place),
-            }
-        } else {
-            let session = self.engine.sessions.get(session)?;
-            // Waits until the grant is confirmed or taken back.
-            drop(session.book.lock());
-            (session, place)
-        };
-        let entry = Entry {
-            mode: lease.mode,
-            unguarded: false,
-            ..Entry::plain(u64::MAX)
-        };
-        let granted = self.engine.time.start_of(lease.deadline).as_nanos();
-        let granted = granted.saturating_sub(nanos(session.ttl));
-        let mut holder = Holder::new(lease.token, session.owner, Some(granted), entry);
-        holder.session = Some(Arc::clone(&session));
-        Some((Keeper::Session(session, place), holder))
-    }
-
-    /// A queue that holds the session's lease on the key, for a caller that only looks. The caller holds the lock of
-    /// the key's queue, and there is none.
-    pub(in crate::engine) fn as_queue(
-        self,
-        thread: &mut ThreadState,
-        key: Key,
-        hash: u64,
-    ) -> Option<KeyQueue> {
-        let lease = self.engine.table.session_lease(thread, key, hash)?;
-        let mut queue = KeyQueue::default();
-        queue.holders.insert(self.holder_of(key, &lease)?.1);
-
-        Some(queue)
-    }
-
     /// Ends a lease together with its session, if the table still holds it. False if it does not, or if there are
     /// observers: then the queue has to emit its event.
     #[inline]
@@ -311,5 +267,54 @@ impl<L: Layout> SessionHandler<'_, L> {
             }
         }
         false
+    }
+}
+
+impl Sessions {
+    /// A session's lease as the key's queue would hold it. The table still has it.
+    pub(in crate::engine) fn holder_of<L: Layout>(
+        &self,
+        base: &Base<L>,
+        key: Key,
+        lease: &SessionLease<L>,
+    ) -> Option<(Keeper, Holder)> {
+        let InSession { session, place } = lease.holder;
+        let (session, place) = if is_list(session) {
+            match self.recorded(base, lease.holder, (key, lease.token))? {
+                Recorded::WithTerms(holder) => return Some((Keeper::Record, *holder)),
+                Recorded::InSet(session, place) => (session, place),
+            }
+        } else {
+            let session = self.get(session)?;
+            // Waits until the grant is confirmed or taken back.
+            drop(session.book.lock());
+            (session, place)
+        };
+        let entry = Entry {
+            mode: lease.mode,
+            unguarded: false,
+            ..Entry::plain(u64::MAX)
+        };
+        let granted = base.time.start_of(lease.deadline).as_nanos();
+        let granted = granted.saturating_sub(nanos(session.ttl));
+        let mut holder = Holder::new(lease.token, session.owner, Some(granted), entry);
+        holder.session = Some(Arc::clone(&session));
+        Some((Keeper::Session(session, place), holder))
+    }
+
+    /// A queue that holds the session's lease on the key, for a caller that only looks. The caller holds the lock of
+    /// the key's queue, and there is none.
+    pub(in crate::engine) fn as_queue<L: Layout>(
+        &self,
+        base: &Base<L>,
+        thread: &mut ThreadState,
+        key: Key,
+        hash: u64,
+    ) -> Option<KeyQueue> {
+        let lease = base.table.session_lease(thread, key, hash)?;
+        let mut queue = KeyQueue::default();
+        queue.holders.insert(self.holder_of(base, key, &lease)?.1);
+
+        Some(queue)
     }
 }

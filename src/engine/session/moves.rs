@@ -189,8 +189,8 @@ impl<L: Layout> SessionHandler<'_, L> {
     pub(crate) fn touch(self, id: HolderId, key: Key, name: Option<&[u8]>) {
         let shards = self.engine.shards();
         let span = shards
-            .node()
-            .and_then(|it| it.routes.at(key, name, |at| shards.span_at(at)));
+            .routes()
+            .and_then(|routes| routes.at(key, name, |at| shards.span_at(at)));
         if let Some(span) = span.flatten() {
             self.engine.sessions.by_id.touch(id, &span);
         }

@@ -246,7 +246,7 @@ impl<L: Layout> NodeHandler<'_, L> {
             self.with_key(key, |locked| locked.export(add));
             if let Some(name) = name.filter(|_| saver.len() > before) {
                 let lasting = time.until(last.min(time.last_tick()), saver.now);
-                engine.shards().keep_name(key, lasting);
+                engine.keep_name(key, lasting);
                 frozen.lasting.push((key, lasting));
                 names.push((key, name));
             }
@@ -337,7 +337,7 @@ impl<L: Layout> NodeHandler<'_, L> {
         };
         let frozen = all.remove(span).unwrap_or_default();
         for &(key, lasting) in &frozen.lasting {
-            self.engine.shards().keep_name(key, lasting);
+            self.engine.keep_name(key, lasting);
         }
         self.engine.spaces().evict(span, refusal, loss);
         for key in self.fetching(&frozen.keys) {

@@ -1,20 +1,15 @@
 //! The name of a key on its way from the caller to the table, which keeps it for routing or for people (`table/names`).
 
-use std::time::Duration;
-
 use super::ShardHandler;
 use crate::routing::NotServed;
 use crate::table::{Given, Layout, Pin};
 use crate::types::{Key, ToKey};
 
-/// A name stays for so long after its lease would have ended here. The way to the next node is added to the lease.
-const NAME_GRACE: Duration = Duration::from_secs(60);
-
 impl<L: Layout> ShardHandler<'_, L> {
     /// Whether the table keeps the names of any keys.
     #[inline(always)]
     pub(crate) fn wants_names(self) -> bool {
-        self.engine.table.has_names()
+        self.table.has_names()
     }
 
     /// Whether the table may want the bytes of that name. It costs nothing to tell for an integer.
@@ -32,7 +27,7 @@ impl<L: Layout> ShardHandler<'_, L> {
         f: impl FnOnce(Given<'_>) -> R,
     ) -> R {
         let (table, text);
-        table = &self.engine.table;
+        table = self.table;
         let bytes = if table.needs_name(key) || named.is_own_name() && table.labels_all() {
             named.key_bytes()
         } else {
@@ -57,7 +52,7 @@ impl<L: Layout> ShardHandler<'_, L> {
     /// The same for a name from [`with_name`](Self::with_name).
     pub(crate) fn pin_given(self, key: Key, given: Given<'_>) -> Option<Pin> {
         match given {
-            Given::Bytes(name) => self.engine.table.pin(key, Some(name)),
+            Given::Bytes(name) => self.table.pin(key, Some(name)),
             Given::Nameless | Given::Pinned => self.pin_slow(key, None),
         }
     }
@@ -71,7 +66,7 @@ impl<L: Layout> ShardHandler<'_, L> {
 
     #[inline(never)]
     fn pin_slow(self, key: Key, bytes: Option<&[u8]>) -> Option<Pin> {
-        let table = &self.engine.table;
+        let table = self.table;
         table.needs_name(key).then(|| table.pin(key, bytes))?
     }
 
@@ -84,20 +79,14 @@ impl<L: Layout> ShardHandler<'_, L> {
     ) -> Result<Option<Pin>, NotServed> {
         let pin = self.pin(key, named);
         let could_be_elsewhere = || {
-            named.is_key_identity() && self.node().is_some_and(|it| !it.routes.serves_all_keys())
+            named.is_key_identity()
+                && self
+                    .routes()
+                    .is_some_and(|routes| !routes.serves_all_keys())
         };
         if pin.is_none() && self.wants_names() && could_be_elsewhere() {
             self.check(key)?;
         }
         Ok(pin)
-    }
-
-    /// Keeps the name of a key whose lease may last for so long on another node, so that its holder's calls find the way.
-    pub(in crate::engine) fn keep_name(self, key: Key, lasting: Duration) {
-        let (engine, time) = (self.engine, &self.engine.time);
-        let until = || time.after(time.tick_of(time.now()), lasting.saturating_add(NAME_GRACE));
-        if engine.table.needs_name(key) && engine.table.keep_name_until(key, until()) {
-            engine.timers.wake_driver();
-        }
     }
 }

@@ -35,7 +35,7 @@ impl World {
     }
 
     pub(super) fn shards(&self) -> NodeHandler<'_, Wide> {
-        self.engine.shards().node().expect("a node")
+        self.engine.node().expect("a node")
     }
 
     /// Freezes the shard, and returns the exported lease of the key.

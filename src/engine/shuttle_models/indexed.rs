@@ -17,12 +17,12 @@ fn indexed(routing: Routing, span: &Span, max_leases: Option<usize>) -> Arc<Worl
 }
 
 fn open(world: &World, span: &Span) {
-    let node = world.engine.shards().node().expect("a node");
+    let node = world.engine.node().expect("a node");
     assert_eq!(node.open(span, 1), Ok(()));
 }
 
 fn close(world: &World, span: &Span) {
-    let node = world.engine.shards().node().expect("a node");
+    let node = world.engine.node().expect("a node");
     assert_eq!(node.close(std::slice::from_ref(span)), Ok(()));
 }
 

@@ -54,7 +54,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         error: Option<AcquireError>,
     ) -> bool {
         let left = self.with_waiter(waiter, |locked, _| {
-            locked.engine.metrics.gave_up(locked.thread);
+            locked.base.metrics.gave_up(locked.thread);
             let wake = error.and_then(|error| waiter.answer(Err(error)));
             locked.thread.wakes.extend(wake);
             locked.remove_waiter(waiter, false);
@@ -86,11 +86,11 @@ impl<L: Layout> LockedSpace<'_, L> {
         }: &SpaceRequest,
         own: Option<impl ExactSizeIterator<Item = LockName> + Clone>,
     ) -> Result<Entered, AcquireError> {
-        let (engine, plain) = (self.engine, &request.plain);
-        if engine.is_closed() {
+        let (base, plain) = (self.base, &request.plain);
+        if base.is_closed() {
             return Err(AcquireError::Closed);
         }
-        let waits_for_authority = *may_wait && engine.authority.is_awaited_by(request);
+        let waits_for_authority = *may_wait && base.authority.is_awaited_by(request);
         match self.deadline(ask, plain.ttl) {
             Err(BadTtl::NoAuthority) if waits_for_authority => {}
             // A caller that should ask another node is told that.
@@ -118,14 +118,14 @@ impl<L: Layout> LockedSpace<'_, L> {
         }
         let waiter = Waiter::new(request.clone(), 0, self.now);
         let others = self.state.table.waiters_like(&ask);
-        engine.queues().count_waiter(&waiter, others)?;
+        self.queues.count_waiter(&waiter, others)?;
         let table = &mut self.state.table;
         table.add_waiter(Arc::clone(&waiter), ask, own);
         Ok(Entered::Waiting(waiter))
     }
 
     fn refusal_of(&self, ask: &RangeAsk) -> AcquireError {
-        let time = &self.engine.time;
+        let time = &self.base.time;
         let denied = match self.state.table.obstacle(ask) {
             Some((name, lock)) => Denied::held(time, &super::contents(name, lock), self.now),
             // An earlier waiter is next as soon as the manager can grant.
@@ -144,7 +144,7 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     /// Grants a request that no lock and no waiter is in the way of.
     fn grant(&mut self, request: &Request, ask: &RangeAsk) -> Result<Acquired, AcquireError> {
-        let (engine, plain) = (self.engine, &request.plain);
+        let (base, plain) = (self.base, &request.plain);
         let deadline = self.deadline(ask, plain.ttl);
         let mut deadline = deadline.map_err(|bad| plain.refused(Some(bad)))?;
         let gate = self.gate(&ask.interval, true)?;
@@ -153,16 +153,16 @@ impl<L: Layout> LockedSpace<'_, L> {
             let old = old.filter(|it| !it.was_transferred && it.parts.is_none());
             let token = FencingToken::granted(token);
             deadline = deadline.max(old.ok_or(AcquireError::Lapsed { token })?.deadline);
-        } else if engine.capacity.is_limited() && !engine.capacity.take_for_new(self.thread) {
+        } else if base.capacity.is_limited() && !base.capacity.take_for_new(self.thread) {
             // Unlike a key, it waits for no place: see `WaitPolicy::ForNoPlace`.
-            let capacity = engine.capacity.max();
+            let capacity = base.capacity.max();
             return Err(AcquireError::CapacityExceeded { capacity });
         }
-        let hash = engine.table.hash(Key::whole(self.space.number));
-        let counter = engine
+        let hash = base.table.hash(Key::whole(self.space.number));
+        let counter = base
             .table
             .next_counter(self.thread, &plain.ask(hash, 0, Mode::Exclusive));
-        let counter = counter.map_err(|refused| Denied::refused(engine, refused, 0, self.now))?;
+        let counter = counter.map_err(|refused| Denied::refused(base, refused, 0, self.now))?;
         let token = match gate {
             None => counter,
             Some(gate) => gate.token(counter).ok_or_else(|| {
@@ -177,7 +177,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             ..RangeLock::new(plain.owner, ask.mode, ask.interval.clone(), deadline)
         };
         if request.upgrade.is_none() && !self.count(&mut lock, 0) {
-            let limit = engine.shards().node().and_then(|it| it.routes.limit);
+            let limit = base.shards().routes().and_then(|routes| routes.limit);
             return Err(AcquireError::ShardFull {
                 limit: limit.unwrap_or(0),
             });
@@ -196,14 +196,14 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     fn deadline(&self, ask: &RangeAsk, ttl: Duration) -> Result<u64, BadTtl> {
         let term = self.term_over(std::slice::from_ref(&ask.interval));
-        self.engine.authority().deadline_within(term, self.now, ttl)
+        self.base.terms().deadline_within(term, self.now, ttl)
     }
 
     /// Grants the locks of the waiters whose turn has come.
     pub(super) fn serve(&mut self) {
         while let Some((waiter, ask)) = self.state.table.next_turn() {
             match self.grant(&waiter.request, &ask) {
-                Err(AcquireError::AuthorityLost) if self.engine.authority().may_return() => {
+                Err(AcquireError::AuthorityLost) if self.base.terms().may_return() => {
                     self.stall();
                 }
                 Err(AcquireError::TokensNotReserved { .. }) => self.stall(),
@@ -222,13 +222,13 @@ impl<L: Layout> LockedSpace<'_, L> {
         self.thread.wakes.extend(waiter.answer(answer));
         self.remove_waiter(waiter, was_granted);
         let time = self.now.saturating_sub(waiter.since);
-        self.engine.metrics.waited(self.thread, time);
+        self.base.metrics.waited(self.thread, time);
     }
 
     fn remove_waiter(&mut self, waiter: &Waiter, was_granted: bool) {
         let gone = self.state.table.remove_waiter(waiter.number(), was_granted);
         // The last reference to a waiter may drop a waker, which must not happen under the lock.
         self.thread.waiters.extend(gone);
-        self.engine.queues().uncount_waiter();
+        self.queues.uncount_waiter();
     }
 }

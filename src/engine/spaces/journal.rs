@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::shards::span_of;
 use super::{LockedSpace, SpaceCore, SpaceHandler};
 use crate::checkpoint::SavedRange;
-use crate::engine::journal::{Core, RangeChange};
+use crate::engine::journal::{Core, RangeChange, note_range};
 use crate::queue::{LockName, RangeLock};
 use crate::routing::{Routing, Span};
 use crate::table::Layout;
@@ -47,7 +47,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         lock: &RangeLock,
         change: impl FnOnce() -> RangeChange,
     ) {
-        if self.engine.table.has_journals() {
+        if self.base.table.has_journals() {
             self.note_slow(name, Some(&lock.whole), &change());
         }
     }
@@ -55,7 +55,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     /// The same for one that is, if there is one.
     #[inline(always)]
     pub(super) fn note_present(&mut self, name: LockName, change: impl FnOnce() -> RangeChange) {
-        if self.engine.table.has_journals() {
+        if self.base.table.has_journals() {
             self.note_slow(name, None, &change());
         }
     }
@@ -64,14 +64,13 @@ impl<L: Layout> LockedSpace<'_, L> {
     #[inline(never)]
     fn note_slow(&mut self, name: LockName, whole: Option<&Interval>, change: &RangeChange) {
         let whole = whole.or_else(|| Some(&self.state.table.get(name)?.whole));
-        let Some((node, whole)) = self.engine.shards().node().zip(whole) else {
+        let Some((routes, whole)) = self.base.shards().routes().zip(whole) else {
             return;
         };
-        let span = match node.routes.routing {
+        let span = match routes.routing {
             Routing::Ranges => span_of(whole),
             slots => Span::from(slots.slot(self.space.name)),
         };
-        node.journals()
-            .note_range(self.thread, (self.space, name), &span, change);
+        note_range(routes, self.thread, (self.space, name), &span, change);
     }
 }

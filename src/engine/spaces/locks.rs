@@ -117,9 +117,9 @@ impl<L: Layout> SpaceHandler<'_, L> {
     pub(crate) fn signal(self, space: &SpaceCore, name: LockName) -> Arc<Signal> {
         let signal = Signal::new();
         self.with(space, |locked| {
-            let authority = self.engine.authority();
+            let terms = self.engine.terms();
             let has_lapsed = |end: u64| {
-                authority
+                terms
                     .confirm_within(end.min(self.engine.time.safe_tick()), 0)
                     .is_none()
             };
@@ -310,8 +310,8 @@ impl<L: Layout> LockedSpace<'_, L> {
     fn served(&mut self, name: LockName) -> Result<&RangeLock, Gone> {
         let Some(lock) = self.state.table.get(name) else {
             self.check_slot().map_err(Gone::NotServed)?;
-            let of_space = self.engine.name(Key::whole(self.space.number), name.1);
-            return Err(Gone::Ended(self.engine.table.over(self.thread, &of_space)));
+            let of_space = self.base.name(Key::whole(self.space.number), name.1);
+            return Err(Gone::Ended(self.base.table.over(self.thread, &of_space)));
         };
         self.check_served(lock)?;
         Ok(lock)
@@ -321,9 +321,9 @@ impl<L: Layout> LockedSpace<'_, L> {
     fn owned(&self, name: LockName, in_part: bool) -> Result<&RangeLock, Gone> {
         loop {
             // A shard opens without the lock of the space. Gates and marks from before and after that make a lock look lost.
-            let before = self.engine.shards().openings();
+            let before = self.base.shards().openings();
             let owned = self.owned_now(name, in_part);
-            if owned.is_ok() || self.engine.shards().openings() == before {
+            if owned.is_ok() || self.base.shards().openings() == before {
                 return owned;
             }
         }

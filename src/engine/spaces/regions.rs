@@ -192,7 +192,7 @@ impl<L: Layout> LockedSpace<'_, L> {
 
     fn replace_regions(&mut self, old: &[Interval], new: &[Interval]) {
         let space = (self.space.number, &mut self.state.regions);
-        self.engine.spaces.regions.replace(space, old, new);
+        self.spaces.regions.replace(space, old, new);
     }
 }
 

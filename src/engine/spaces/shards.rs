@@ -129,7 +129,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// Where a lock on that interval begins among the spans.
     pub(crate) fn position_of(self, space: &SpaceCore, interval: &Interval) -> Vec<u8> {
-        match self.engine.shards().node().map(|it| it.routes.routing) {
+        match self.engine.node().map(|it| it.routes.routing) {
             Some(Routing::Ranges) | None => interval.start.to_vec().unwrap_or_default(),
             Some(slots) => slots.slot(space.name).to_be_bytes().to_vec(),
         }
@@ -141,7 +141,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
         space: &SpaceCore,
         name: LockName,
     ) -> Option<(Vec<u8>, Option<Span>)> {
-        let is_by_range = self.engine.shards().node()?.routes.routing == Routing::Ranges;
+        let is_by_range = self.engine.node()?.routes.routing == Routing::Ranges;
         if !is_by_range {
             return Some((self.position_of(space, &Interval::all()), None));
         }
@@ -161,7 +161,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
     /// Whether this node answers for one of these pieces of a range.
     pub(in crate::engine) fn answers_for(self, pieces: &[Interval]) -> bool {
-        let node = self.engine.shards().node();
+        let node = self.engine.node();
         node.is_some_and(|node| pieces.iter().any(|it| is_here(node.routes, it)))
     }
 
@@ -188,7 +188,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
 
 impl<L: Layout> LockedSpace<'_, L> {
     fn routes(&self) -> Option<Router<'_>> {
-        Some(self.engine.shards().node()?.routes)
+        self.base.shards().routes()
     }
 
     pub(super) fn ranges(&self) -> Option<Router<'_>> {
@@ -282,7 +282,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     pub(super) fn is_exported_in(&self, interval: &Interval) -> bool {
-        let shards = self.engine.shards();
+        let shards = self.base.shards();
         let Some(routes) = self.ranges().filter(|_| shards.has_exported()) else {
             return shards.is_exported(self.space.name) && self.ranges().is_none();
         };
@@ -293,7 +293,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     /// The tick at which the first own term of the shards with these intervals ends.
     #[inline]
     pub(super) fn term_over(&self, intervals: &[Interval]) -> u64 {
-        if self.engine.time.has_shard_terms() {
+        if self.base.time.has_shard_terms() {
             self.term_over_slow(intervals)
         } else {
             ENDLESS
@@ -335,9 +335,9 @@ impl<L: Layout> LockedSpace<'_, L> {
     /// renewed it, and calls have to find the way. False for any other lock.
     pub(super) fn keep_route(&mut self, name: LockName) -> bool {
         let is_needed = |lock: &RangeLock| {
-            self.is_exported(lock) && self.engine.transactions.has(lock.owner, lock.transaction)
+            self.is_exported(lock) && self.transactions.has(lock.owner, lock.transaction)
         };
-        let until = self.engine.time.after(self.thread.now, ROUTE_CHECK);
+        let until = self.base.time.after(self.thread.now, ROUTE_CHECK);
         if until <= self.thread.now || !self.state.table.get(name).is_some_and(is_needed) {
             return false;
         }
@@ -372,7 +372,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     pub(super) fn tell_holders(&mut self, names: &[LockName], loss: Loss) {
         for &name in names {
             if let Some(lock) = self.state.table.get_mut(name) {
-                drop(self.engine.interventions.begin(lock.owner, name.0));
+                drop(self.base.interventions.begin(lock.owner, name.0));
                 self.thread
                     .signal_loss(&std::mem::take(&mut lock.watches), loss);
             }

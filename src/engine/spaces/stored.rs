@@ -72,13 +72,12 @@ impl<L: Layout> SpaceHandler<'_, L> {
     /// Whether a shard with that span could have had the lock.
     pub(in crate::engine) fn fits(self, span: &Span, saved: &SavedRange) -> bool {
         let number = Key::space(saved.space, &self.engine.seed);
-        let is_inside =
-            if let Some((slots, node)) = span.as_slots().zip(self.engine.shards().node()) {
-                saved.parts.is_empty() && slots.contains(&node.routes.routing.slot(saved.space))
-            } else {
-                let is_inside = |it: &Interval| it.within(&positions_of(span)).as_ref() == Some(it);
-                saved.intervals().iter().all(is_inside)
-            };
+        let is_inside = if let Some((slots, node)) = span.as_slots().zip(self.engine.node()) {
+            saved.parts.is_empty() && slots.contains(&node.routes.routing.slot(saved.space))
+        } else {
+            let is_inside = |it: &Interval| it.within(&positions_of(span)).as_ref() == Some(it);
+            saved.intervals().iter().all(is_inside)
+        };
         is_inside && saved.key.space_of_lock() == Some(number)
     }
 
@@ -131,7 +130,7 @@ fn join(lock: &mut RangeLock, other: &RangeLock) {
 
 impl<L: Layout> LockedSpace<'_, L> {
     pub(super) fn save(&self, (key, token): LockName, lock: &RangeLock, now: u64) -> SavedRange {
-        let remaining = self.engine.time.nanos_until(lock.deadline, now);
+        let remaining = self.base.time.nanos_until(lock.deadline, now);
         SavedRange {
             space: self.space.name,
             key,
@@ -165,7 +164,7 @@ impl<L: Layout> LockedSpace<'_, L> {
                 mode: lock.mode,
                 entries: 1,
                 age: lock.granted.map(age),
-                remaining: self.engine.time.until(lock.deadline, self.now),
+                remaining: self.base.time.until(lock.deadline, self.now),
                 in_session: false,
             });
         }
@@ -184,9 +183,9 @@ impl<L: Layout> LockedSpace<'_, L> {
     }
 
     /// Moves the space's strays here; see the head of this file. The caller has postponed wakers.
-    pub(super) fn adopt_strays(&mut self) {
+    pub(super) fn adopt_strays(&mut self, revoke: impl Fn(Key, u64) -> Vec<Seen>) {
         for key in std::mem::take(&mut self.state.strays) {
-            let leases = self.engine.leases().revoke(key, self.now);
+            let leases = revoke(key, self.now);
             let interval = key
                 .as_position()
                 .map_or_else(Interval::all, Interval::of_position);

@@ -105,7 +105,7 @@ fn come_and_go(locks: &LockManager, now: Timestamp) -> FencingToken {
     let is_counted = engine.capacity.is_limited() && engine.capacity.reserve();
     let granted = engine.with(now, |thread| {
         thread.reserved += i64::from(is_counted);
-        engine.grants().grant_and_schedule(thread, &ask)
+        engine.grant_and_schedule(thread, &ask)
     });
     let token = granted.expect("free").token;
     let released = engine

@@ -37,7 +37,7 @@ fn a_lease_that_is_renewed_after_the_wheels_look_still_expires() {
     for observed in [false, true] {
         let clock = ManualClock::new();
         let engine = engine(&clock);
-        let _stream = observed.then(|| engine.events().subscribe(10));
+        let _stream = observed.then(|| engine.subscribe(10));
         let plain = PlainRequest {
             key: Key::from_raw(1),
             owner: 1,

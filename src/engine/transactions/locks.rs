@@ -107,7 +107,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         }
         // A long name is known only once its lease has arrived.
         let is_elsewhere = |refusal: NotServed| match refusal.state {
-            ShardState::Unrouted => shards.node().is_some_and(|it| !it.routes.serves_all_keys()),
+            ShardState::Unrouted => shards
+                .routes()
+                .is_some_and(|routes| !routes.serves_all_keys()),
             state => state == ShardState::Closed,
         };
         if shards.check(key).is_err_and(is_elsewhere) {

@@ -162,7 +162,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let locks = core.locks();
         // Until the next check, for the way to a lock that has left.
         for &(key, _) in &locks {
-            self.engine.shards().keep_name(key, core.ttl);
+            self.engine.keep_name(key, core.ttl);
         }
         let last = locks
             .iter()
@@ -208,7 +208,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
     /// The same for all shards of a lock.
     pub(crate) fn touch_lock(self, id: HolderId, lock: LockName) {
         // A lock whose name or bounds are forgotten is lost. Any shard may have had it.
-        let routing = self.engine.shards().node().map(|node| node.routes.routing);
+        let routing = self.engine.node().map(|node| node.routes.routing);
         let all = || (routing == Some(Routing::Ranges)).then(|| Span::keys("", ""));
         if let Some(span) = self.span_of(lock).or_else(all) {
             self.engine.transactions.parts.touch(id, &span);

@@ -99,7 +99,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
             Phase::Active | Phase::Prepared => renewed,
         };
         for &(key, _) in &away {
-            self.engine.shards().keep_name(key, ttl);
+            self.engine.keep_name(key, ttl);
         }
         let away = away.into_iter().filter(|_| forwards);
         let answers = self

@@ -81,7 +81,7 @@ impl Lease<'_> {
                 .time
                 .renewal(now, ttl)
                 .map_err(|bad| bad_ttl(ttl, bad))?;
-            let deadline = match engine.authority().deadline(self.key(), now, ttl) {
+            let deadline = match engine.terms().deadline(self.key(), now, ttl) {
                 // The term may be back in time, and the lease may be over whatever the term is.
                 Err(BadTtl::NoAuthority) if engine.shards().is_node() => {
                     engine.time.deadline_of(now, ttl)

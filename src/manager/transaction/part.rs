@@ -121,7 +121,7 @@ impl<'n> TransactionPart<'n> {
     pub fn lock(&self, key: impl ToKey, mode: Mode) -> PartLock<'n> {
         let raw = Key::of_name(&key, self.slot, &self.engine.seed);
         let name = self.engine.shards().name_of(raw, &key);
-        let node = self.engine.shards().node();
+        let node = self.engine.node();
         let position = node.and_then(|it| it.routes.at(raw, key.key_bytes(), <[u8]>::to_vec));
         let target = name.map(Target::Named);
         PartLock::new(

@@ -1,0 +1,94 @@
+//! What an operation asks about the term of its key. `lapse.rs` says what a term means for a lease.
+
+use std::time::Duration;
+
+use super::Authority;
+use crate::engine::ticks::{BadTtl, ENDLESS, Timeline};
+use crate::error::AcquireError;
+use crate::sync::Ordering;
+use crate::table::{Layout, Table};
+use crate::types::Key;
+
+/// Reads the terms of an engine and of its shards. It takes no lock.
+#[derive(Clone, Copy)]
+pub(crate) struct TermHandler<'e, L: Layout> {
+    authority: &'e Authority,
+    table: &'e Table<L>,
+    time: &'e Timeline,
+}
+
+impl<'e, L: Layout> TermHandler<'e, L> {
+    #[inline(always)]
+    pub(in crate::engine) fn new(
+        authority: &'e Authority,
+        table: &'e Table<L>,
+        time: &'e Timeline,
+    ) -> Self {
+        Self {
+            authority,
+            table,
+            time,
+        }
+    }
+
+    /// The deadline of a grant or renewal of that key, at the clock reading `now`.
+    #[inline]
+    pub(crate) fn deadline(self, key: Key, now: u64, ttl: Duration) -> Result<u64, BadTtl> {
+        if self.time.has_shard_terms() {
+            return self.deadline_within(self.shard_term(key), now, ttl);
+        }
+        self.time.deadline(now, ttl)
+    }
+
+    /// The same in a shard whose own term ends at that tick.
+    #[inline(never)]
+    pub(crate) fn deadline_within(self, end: u64, now: u64, ttl: Duration) -> Result<u64, BadTtl> {
+        let time = self.time;
+        let deadline = time.deadline_of(now, ttl)?;
+        let stands = time.has_authority(now) && time.tick_of(now) < end;
+        stands.then_some(deadline).ok_or(BadTtl::NoAuthority)
+    }
+
+    /// The tick at which the own term of the key's shard ends. A shard that is not here has none: its gate refuses.
+    #[inline(never)]
+    pub(super) fn shard_term(self, key: Key) -> u64 {
+        let routes = self.table.router();
+        routes
+            .and_then(|routes| routes.term_of(key))
+            .unwrap_or(ENDLESS)
+    }
+
+    pub(crate) fn confirm_within(self, term_end: u64, deadline: u64) -> Option<u64> {
+        let time = self.time;
+        let stands = term_end == ENDLESS || time.tick_of(time.now()) < term_end;
+        stands.then_some(deadline.min(term_end))
+    }
+
+    /// Whether the key's term has lapsed. The caller may hold the lock of its queue.
+    pub(in crate::engine) fn has_lapsed(self, key: Key) -> bool {
+        let time = self.time;
+        let own = time.has_shard_terms().then(|| self.shard_term(key));
+        let end = time.safe_tick().min(own.unwrap_or(ENDLESS));
+        self.confirm_within(end, ENDLESS).is_none()
+    }
+
+    /// Why a table that is shut does not grant the token `wanted`.
+    pub(in crate::engine) fn shut_error(self, wanted: u64, now: u64) -> AcquireError {
+        if self.time.authority(now) == Some(Duration::ZERO) {
+            return AcquireError::AuthorityLost;
+        }
+        // The block is being changed. This is read first: if the table is still shut after it, it is the block
+        // before.
+        let before = self.authority.last_token.load(Ordering::Acquire);
+        let (wanted, last) = match self.table.last_allowed() {
+            0 => (wanted.max(before + 1), before),
+            last => (wanted, last),
+        };
+        AcquireError::TokensNotReserved { wanted, last }
+    }
+
+    /// Whether the authority may come back, so that waiters keep their places without it.
+    pub(in crate::engine) fn may_return(self) -> bool {
+        self.authority.campaigns() || self.table.routes.is_some()
+    }
+}

@@ -1,0 +1,127 @@
+//! The parts of an engine that may be used under the lock of a queue or a space.
+//!
+//! Nothing that [`Base`] reaches takes such a lock or starts an operation. So code that borrows only this can't break
+//! the order of locks (`queue.rs`), and can't run deferred work in the middle of a change.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use crossbeam_utils::CachePadded;
+
+use super::authority::{Authority, TermHandler};
+use super::capacity::Capacity;
+use super::deadlock::Detector;
+use super::expiry::Timers;
+use super::lease::Interventions;
+use super::observe::metrics::Metrics;
+use super::observe::{EventHandler, Observers};
+use super::shards::{ShardHandler, Shards};
+use super::thread_state::ThreadState;
+use super::ticks::Timeline;
+use crate::events::Stream;
+use crate::sync::{AtomicBool, Ordering};
+use crate::table::{Ask, BY_TOKEN, Granted, Layout, Name, Refused, Table};
+use crate::types::{HashSeed, Key};
+
+/// A name stays for so long after its lease would have ended here. The way to the next node is added to the lease.
+const NAME_GRACE: Duration = Duration::from_secs(60);
+
+/// The table, and the parts that record or limit what happens in it.
+#[derive(Debug)]
+pub(crate) struct Base<L: Layout> {
+    pub(crate) seed: HashSeed,
+    pub(crate) time: Timeline,
+    pub(super) table: Table<L>,
+    pub(crate) timers: Timers,
+    pub(crate) observers: Observers,
+    pub(crate) capacity: Capacity,
+    pub(super) shards: Shards,
+    pub(crate) detector: Detector,
+    pub(crate) interventions: Interventions,
+    /// Written by every waiter, and so apart from what the fast paths read.
+    pub(crate) metrics: CachePadded<Metrics>,
+    pub(crate) authority: Authority,
+    pub(super) closed: AtomicBool,
+}
+
+impl<L: Layout> Base<L> {
+    #[inline(always)]
+    pub(crate) fn terms(&self) -> TermHandler<'_, L> {
+        TermHandler::new(&self.authority, &self.table, &self.time)
+    }
+
+    /// The name under which the table and the queues find a lease by its token.
+    #[inline]
+    pub(crate) fn name(&self, key: Key, token: u64) -> Name {
+        Name {
+            key,
+            hash: self.table.hash(key),
+            token,
+            entry: BY_TOKEN,
+        }
+    }
+
+    #[inline(always)]
+    pub(crate) fn events(&self) -> EventHandler<'_, L> {
+        EventHandler::new(&self.observers, &self.metrics, self.shards(), &self.time)
+    }
+
+    #[inline(always)]
+    pub(crate) fn shards(&self) -> ShardHandler<'_, L> {
+        ShardHandler::new(&self.shards, &self.table)
+    }
+
+    /// Makes sure that the wheel looks at a published cell by its deadline. `word` is the cell's wheel word,
+    /// loaded after the cell was published: loaded before, it could show a registration that the wheel has
+    /// used up.
+    #[inline(always)]
+    pub(super) fn schedule(&self, cell: u32, word: u64, deadline: u64) {
+        if !self.timers.wheel().is_linked_by(word, deadline) {
+            self.schedule_slow(cell, word, deadline);
+        }
+    }
+
+    #[cold]
+    #[inline(never)]
+    pub(super) fn schedule_slow(&self, cell: u32, word: u64, deadline: u64) {
+        self.timers.register(&self.table, cell, word, deadline);
+    }
+
+    /// Whether there is a limit on the leases of the engine, or on those of each shard.
+    #[inline]
+    pub(super) fn counts_leases(&self) -> bool {
+        self.capacity.is_limited() | self.table.counts_leases
+    }
+
+    #[inline]
+    pub(crate) fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
+    }
+
+    /// A new stream that buffers so many events.
+    pub(crate) fn subscribe(&self, capacity: usize) -> Arc<Stream> {
+        self.observers.subscribe(capacity, || self.is_closed())
+    }
+
+    /// Grants a lease in the table, and has the wheel look at it by its deadline.
+    #[inline]
+    pub(super) fn grant_and_schedule(
+        &self,
+        thread: &mut ThreadState,
+        ask: &Ask,
+    ) -> Result<Granted, Refused> {
+        let grant = |thread: &mut ThreadState| self.table.grant(thread, ask);
+        let granted = self.shards().within_limit(thread, ask, grant)?;
+        self.schedule(granted.handle.cell(), granted.wheel, ask.deadline);
+        Ok(granted)
+    }
+
+    /// Keeps the name of a key whose lease may last for so long on another node, so that its holder's calls find the way.
+    pub(super) fn keep_name(&self, key: Key, lasting: Duration) {
+        let time = &self.time;
+        let until = || time.after(time.tick_of(time.now()), lasting.saturating_add(NAME_GRACE));
+        if self.table.needs_name(key) && self.table.keep_name_until(key, until()) {
+            self.timers.wake_driver();
+        }
+    }
+}
