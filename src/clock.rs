@@ -8,16 +8,17 @@ mod system;
 mod word;
 
 use std::fmt;
-use std::sync::Arc;
-use std::time::Duration;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
 
-use crate::Timestamp;
-#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
-pub(crate) use boot::BootClock;
 pub(crate) use boot::counting_suspend;
 pub use coarse::CoarseClock;
 pub use manual::ManualClock;
 pub use system::SystemClock;
+
+use crate::Timestamp;
+#[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
+pub(crate) use boot::BootClock;
 
 /// A source of time for a manager.
 ///
@@ -113,4 +114,10 @@ pub trait Clock: fmt::Debug + Send + Sync + 'static {
     fn counting_suspend(&self) -> Option<Arc<dyn Clock>> {
         None
     }
+}
+
+/// The instant from which the system clocks of this process count.
+fn origin() -> Instant {
+    static ORIGIN: OnceLock<Instant> = OnceLock::new();
+    *ORIGIN.get_or_init(Instant::now)
 }

@@ -39,18 +39,25 @@
 mod after_op;
 pub(crate) mod authority;
 mod base;
+mod by_id;
+mod call;
 mod capacity;
 pub(crate) mod checkpoint;
 mod deadlock;
 mod expiry;
+mod exported;
 mod forward;
 mod grant;
 mod identity;
 pub(crate) mod journal;
 mod lease;
+mod lease_times;
+mod moves;
 mod observe;
 mod queued;
 mod registry;
+mod report;
+mod seen;
 mod session;
 mod shards;
 #[cfg(all(test, tenure_shuttle))]
@@ -69,33 +76,34 @@ use crossbeam_utils::CachePadded;
 
 use self::authority::{Authority, AuthorityHandler};
 use self::base::Base;
+pub(crate) use self::call::{Answers, Call, Failure, Member, Op, Outcome, Receipt, Stamp, Verdict};
 use self::capacity::Capacity;
 pub(crate) use self::deadlock::Policy;
 use self::deadlock::{Detector, WaitHandler};
 use self::expiry::{Alarms, ExpiryHandler, Timers};
 pub(crate) use self::expiry::{block_on, driver};
-pub(crate) use self::forward::{
-    Answers, Call, Courier, Failure, Member, Op, Outcome, Receipt, Stamp, Verdict,
-};
+pub(crate) use self::exported::{Exported, Holders, SavedSession, SavedTransaction};
+pub(crate) use self::forward::Courier;
 use self::forward::{ForwardHandler, Outbox};
 use self::grant::GrantHandler;
 pub(crate) use self::grant::{CHUNK, Denied, Located, MAX_AT_LEAST};
 use self::lease::LeaseHandler;
-pub(crate) use self::lease::{Interventions, KeyWatch, Seen, Unraised, Unreleased};
+pub(crate) use self::lease::{Interventions, KeyWatch, Unraised, Unreleased};
+use self::moves::Moves;
+pub(crate) use self::moves::ShardCounts;
 pub(crate) use self::observe::metrics;
 use self::observe::{Observers, Survey};
-pub(crate) use self::queued::Entered;
 use self::queued::{QueueHandler, QueuedKeys};
 use self::registry::Registry;
-pub(crate) use self::session::SavedSession;
+pub(crate) use self::seen::Seen;
 use self::session::{SessionHandler, Sessions};
 use self::shards::Shards;
-pub(crate) use self::shards::{Awaited, Exported, Holders, NodeHandler, ShardCounts};
+pub(crate) use self::shards::{Awaited, NodeHandler};
 pub(crate) use self::spaces::{Gone, SpaceCore, SpaceRequest};
 use self::spaces::{SpaceHandler, Spaces};
 use self::thread_state::{StateOwner, ThreadState};
 use self::ticks::Timeline;
-pub(crate) use self::transactions::{Confirming, Expected, SavedTransaction, Whereabouts};
+pub(crate) use self::transactions::{Confirming, Expected, Whereabouts};
 use self::transactions::{TransactionHandler, Transactions};
 use crate::routing::Routes;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Ordering, wake};
@@ -115,6 +123,7 @@ pub(crate) struct Engine<L: Layout = Wide> {
     sessions: Sessions,
     transactions: Transactions,
     spaces: Spaces,
+    moves: Moves,
     outbox: Outbox,
     pub(crate) threads: Registry,
     /// How far a counter may be raised at once.
@@ -212,6 +221,7 @@ impl<L: Layout> Engine<L> {
             sessions: Sessions::new(),
             transactions: Transactions::new(),
             spaces: Spaces::new(),
+            moves: Moves::default(),
             outbox: Outbox::new(),
             threads: Registry::default(),
             max_raise: options.max_raise,
@@ -441,7 +451,7 @@ impl<L: Layout> StateOwner for Engine<L> {
         self.table.unfill_next(thread);
         while self.table.spill(thread) {}
         wake::wake_all(std::mem::take(&mut thread.wakes));
-        metrics::tell(std::mem::take(&mut thread.reports));
+        report::tell(std::mem::take(&mut thread.reports));
         wake::discard(std::mem::take(&mut thread.waiters));
         let hands_on = self.capacity.account(thread);
         self.capacity.close(thread);

@@ -69,20 +69,93 @@ pub(crate) use self::light::Light;
 use self::line::{Class, Line};
 pub(crate) use self::part::{Part, Steps, fingerprint};
 pub(crate) use self::ranges::{IntervalIndex, LockName, RangeAsk, RangeLock, RangeTable};
-pub(crate) use self::request::{Acquired, PlainRequest, Request, Terms, WaitPolicy};
+pub(crate) use self::request::{Acquired, PlainRequest, Terms, WaitPolicy};
 pub(crate) use self::session_state::SessionCore;
 pub(crate) use self::signal::Signal;
-pub(crate) use self::transaction::{Age, Phase, Published, Rank, TransactionCore, Work};
-pub(crate) use self::waiter::Waiter;
+pub(crate) use self::transaction::{
+    Age, HolderCache, Phase, Published, Rank, TransactionCore, Work,
+};
+pub(crate) use self::waiter::{Entered, Waiter};
 use crate::error::AcquireError;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
-use crate::table::Contents;
+use crate::table::{BY_TOKEN, Contents, Pin, has_room_for};
 use crate::types::{Key, Loss, Mode};
 
 const STRIPES: usize = if MODELLED { 4 } else { 64 };
 
 /// While a queue holds so many leases, it holds further sharers too. With fewer, the key returns to the table.
 const CROWD: usize = 8;
+
+/// Everything that an acquisition asks for.
+#[derive(Clone, Debug)]
+pub(crate) struct Request {
+    pub(crate) plain: PlainRequest,
+    pub(crate) mode: Mode,
+    pub(crate) reentrant: bool,
+    pub(crate) terms: Terms,
+    pub(crate) session: Option<Arc<SessionCore>>,
+    /// The token of the lease that this request upgrades.
+    pub(crate) upgrade: Option<u64>,
+    /// The entry of the guard that asks for the upgrade, or `BY_TOKEN`.
+    pub(crate) entry: u64,
+    /// The lease will have no guard: the caller keeps the token.
+    pub(crate) unguarded: bool,
+    /// The thread was panicking already when it asked.
+    pub(crate) unwinding: bool,
+    /// Keeps the key's name, if the manager wants it.
+    pub(crate) name: Option<Pin>,
+    /// What the acquisition waits for, besides the end of a lease.
+    pub(crate) waits: WaitPolicy,
+    /// The transaction that asks, if it is one.
+    pub(crate) work: Option<Work>,
+}
+
+impl Request {
+    #[inline]
+    pub(crate) fn plain(plain: PlainRequest) -> Self {
+        Self {
+            plain,
+            mode: Mode::Exclusive,
+            reentrant: false,
+            terms: Terms::default(),
+            session: None,
+            upgrade: None,
+            entry: BY_TOKEN,
+            unguarded: false,
+            unwinding: std::thread::panicking(),
+            name: None,
+            waits: WaitPolicy::default(),
+            work: None,
+        }
+    }
+
+    #[inline]
+    pub(crate) fn in_mode(plain: PlainRequest, mode: Mode) -> Self {
+        Self {
+            mode,
+            ..Self::plain(plain)
+        }
+    }
+
+    /// The shared part of the transaction that asks, if it has one.
+    pub(crate) fn core(&self) -> Option<&Arc<TransactionCore>> {
+        self.work.as_ref()?.core.as_ref()
+    }
+
+    pub(crate) fn rank(&self) -> Option<Rank> {
+        Some((self.work.as_ref()?.age.given?, self.plain.owner))
+    }
+
+    pub(crate) fn is_in_space(&self) -> bool {
+        self.work.as_ref().is_some_and(|work| work.is_in_space)
+    }
+
+    /// Whether the table can hold such a lease. All others are held by the key's queue.
+    #[inline]
+    pub(crate) fn fits_table(&self) -> bool {
+        has_room_for(self.mode) && self.terms == Terms::default() && self.session.is_none()
+    }
+}
 
 /// Adds a watch to a list. Watches are dropped now and then when their signal is gone.
 pub(crate) fn add_watch<T>(watches: &mut Vec<T>, watch: T, signal: impl Fn(&T) -> &Weak<Signal>) {

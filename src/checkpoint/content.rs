@@ -16,8 +16,9 @@
 
 use std::time::Duration;
 
+use super::ranges::check_length;
 use super::{RestoreError, SavedRange};
-use crate::clock::limits::{LONGEST_TTL, MAX_TICK, MIN_TICK};
+use crate::clock::limits::{MAX_TICK, MIN_TICK};
 use crate::table::{MOST_SHARERS, has_room_for};
 use crate::types::{
     FencingToken, HashSeed, KINDS, Key, KeyHash, MAX_PERMITS, Mode, are_compatible,
@@ -311,17 +312,6 @@ impl Content {
         }
         Ok(())
     }
-}
-
-pub(super) fn check_length(key: Key, nanos: u64) -> Result<(), RestoreError> {
-    let reason = if nanos == 0 {
-        "has no time left"
-    } else if Duration::from_nanos(nanos) > LONGEST_TTL {
-        "has more time left than any can have"
-    } else {
-        return Ok(());
-    };
-    Err(RestoreError::Lease { key, reason })
 }
 
 /// Returns the mode of a lease with these entries: the strongest.

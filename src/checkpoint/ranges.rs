@@ -1,7 +1,9 @@
 //! The locks of spaces, as checkpoints and exports store them.
 
+use std::time::Duration;
+
 use super::RestoreError;
-use super::content::check_length;
+use crate::clock::limits::LONGEST_TTL;
 use crate::types::{Interval, Key, Mode, Point};
 
 /// The byte strings from `start` on, and before `end` if there is one.
@@ -83,4 +85,15 @@ impl SavedRange {
         };
         Err(RestoreError::Lease { key, reason })
     }
+}
+
+pub(super) fn check_length(key: Key, nanos: u64) -> Result<(), RestoreError> {
+    let reason = if nanos == 0 {
+        "has no time left"
+    } else if Duration::from_nanos(nanos) > LONGEST_TTL {
+        "has more time left than any can have"
+    } else {
+        return Ok(());
+    };
+    Err(RestoreError::Lease { key, reason })
 }

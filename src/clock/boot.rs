@@ -17,7 +17,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use super::{Clock, SystemClock};
+use super::Clock;
 use crate::Timestamp;
 
 /// Returns the clock that measures a term in place of `clock`.
@@ -36,7 +36,7 @@ pub(crate) fn counting_suspend(clock: Arc<dyn Clock>) -> Arc<dyn Clock> {
 }
 
 /// The system's clock that counts suspended time. A reading costs as much as one of
-/// [`SystemClock`].
+/// [`SystemClock`](crate::SystemClock).
 #[derive(Clone, Debug)]
 pub(crate) struct BootClock {
     /// The system's reading at the origin of the other clocks of this process.
@@ -53,7 +53,7 @@ impl BootClock {
         static ORIGIN: OnceLock<Option<Duration>> = OnceLock::new();
         let origin = *ORIGIN.get_or_init(|| {
             let measure = |_| {
-                let now = Duration::from_nanos(SystemClock::new().now().as_nanos());
+                let now = super::origin().elapsed();
                 Some(since_boot()?.saturating_sub(now))
             };
             // A pause between the two readings makes the difference too large.

@@ -1,10 +1,10 @@
 //! The operating system's monotonic clock.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Instant;
 
-use super::Clock;
 use super::boot::BootClock;
+use super::{Clock, origin};
 use crate::Timestamp;
 
 /// The operating system's monotonic clock, read at every call.
@@ -44,10 +44,7 @@ impl SystemClock {
     /// ```
     #[must_use]
     pub fn new() -> Self {
-        static ORIGIN: OnceLock<Instant> = OnceLock::new();
-        Self {
-            origin: *ORIGIN.get_or_init(Instant::now),
-        }
+        Self { origin: origin() }
     }
 }
 

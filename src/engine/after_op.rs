@@ -13,7 +13,7 @@
 use scopeguard::{ScopeGuard, guard};
 
 use super::thread_state::{self, ThreadState};
-use super::{Engine, metrics};
+use super::{Engine, report};
 use crate::sync::failpoint::failpoint;
 use crate::sync::{Ordering, fence, wake};
 use crate::table::{Due, Layout, Moved};
@@ -149,7 +149,7 @@ fn notify(mut state: Box<ThreadState>) {
     // The user's code: it may use the manager.
     drop(wakes);
     if !reports.is_empty() {
-        metrics::tell(reports);
+        report::tell(reports);
     }
 
     wake::discard(waiters);

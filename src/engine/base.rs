@@ -12,15 +12,19 @@ use super::authority::{Authority, TermHandler};
 use super::capacity::Capacity;
 use super::deadlock::Detector;
 use super::expiry::Timers;
+use super::grant::Denied;
 use super::lease::Interventions;
 use super::observe::metrics::Metrics;
 use super::observe::{EventHandler, Observers};
 use super::shards::{ShardHandler, Shards};
 use super::thread_state::ThreadState;
 use super::ticks::Timeline;
+use crate::error::AcquireError;
 use crate::events::Stream;
+use crate::queue::KeyQueue;
+use crate::routing::NoToken;
 use crate::sync::{AtomicBool, Ordering};
-use crate::table::{Ask, BY_TOKEN, Granted, Layout, Name, Refused, Table};
+use crate::table::{Ask, BY_TOKEN, Found, Granted, Layout, MAX_TOKEN, Name, Refused, Table};
 use crate::types::{HashSeed, Key};
 
 /// A name stays for so long after its lease would have ended here. The way to the next node is added to the lease.
@@ -123,5 +127,48 @@ impl<L: Layout> Base<L> {
         if self.table.needs_name(key) && self.table.keep_name_until(key, until()) {
             self.timers.wake_driver();
         }
+    }
+
+    /// The leases of a key that the table holds, with a reading of the clock at which none of them was over, nor was
+    /// any more of the queue's than when the table was read. The flag says whether the key has a mark.
+    pub(super) fn all_in_table(
+        &self,
+        thread: &mut ThreadState,
+        (key, hash): (Key, u64),
+        queue: Option<&KeyQueue>,
+    ) -> (Vec<Found<L>>, bool, u64) {
+        let over_in_queue = |now| queue.map_or(0, |queue| queue.holders.over(now).len());
+        let mut now = thread.refresh_now(&self.time);
+        loop {
+            let before = thread.now;
+            let (found, marked) = self.table.all_live(thread, key, hash);
+            now = now.max(thread.refresh_now(&self.time));
+            let is_over = |it: &Found<L>| it.contents.deadline <= thread.now;
+            if !found.iter().any(is_over) && over_in_queue(before) == over_in_queue(thread.now) {
+                return (found, marked, now);
+            }
+        }
+    }
+    /// What a caller is told if the table has refused. `capacity` is the number of leases to name if there is no room.
+    pub(super) fn denial(&self, refused: Refused, capacity: usize, now: u64) -> Denied {
+        Denied::Other(match refused {
+            Refused::Held(lease) => return Denied::held(&self.time, &lease, now),
+            // The next round finds that the key needs a queue.
+            Refused::Crowded | Refused::InSession => return Denied::Again,
+            Refused::NoToken { wanted } => match self.table.last_allowed() {
+                MAX_TOKEN => AcquireError::TokensExhausted { wanted },
+                // The table is shut.
+                0 => self.terms().shut_error(wanted, now),
+                last => AcquireError::TokensNotReserved { wanted, last },
+            },
+            Refused::Gate(NoToken::NotServed(refusal)) => refusal.into(),
+            Refused::Gate(NoToken::Exhausted(epoch)) => AcquireError::EpochExhausted { epoch },
+            Refused::Gate(NoToken::Lapsed) => AcquireError::AuthorityLost,
+            Refused::Gate(NoToken::Nameless) => AcquireError::Unroutable,
+            Refused::ShardFull(limit) => AcquireError::ShardFull { limit },
+            // `Marked` does not occur here: an acquisition by way of the queue passes the mark, and all others
+            // have gone to the queue by now.
+            Refused::Marked | Refused::NoCell => AcquireError::CapacityExceeded { capacity },
+        })
     }
 }

@@ -39,10 +39,9 @@ use std::collections::VecDeque;
 
 use self::owners::Owners;
 use self::search::{Found, Search};
-use super::observe::metrics;
-use super::{Denied, Engine, Entered};
+use super::{Denied, Engine, report};
 use crate::error::{AcquireError, Cycle};
-use crate::queue::{Age, Request, WaitPolicy, Waiter, Work};
+use crate::queue::{Age, Entered, Request, WaitPolicy, Waiter, Work};
 use crate::sync::wake::postpone;
 use crate::sync::{Arc, MODELLED, Mutex};
 use crate::table::Layout;
@@ -373,7 +372,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
         let has_failed = self.fail(victim, error);
         if has_failed {
             self.engine.detector.keep(cycle);
-            metrics::tell(vec![self.engine.metrics.deadlock(cycle)]);
+            report::tell(vec![self.engine.metrics.deadlock(cycle)]);
         }
         has_failed
     }

@@ -22,7 +22,6 @@
 //!
 //! One mutex guards the calls, and no other lock is taken inside it but that of their answers. The thread that takes a call out answers it.
 
-mod call;
 mod receipts;
 mod receive;
 
@@ -33,10 +32,9 @@ use std::ops::Bound;
 use std::sync::Weak;
 use std::time::Duration;
 
-pub(crate) use self::call::{Answers, Call, Failure, Member, Op, Outcome, Stamp, Verdict};
-pub(crate) use self::receipts::Receipt;
 use self::receipts::Receipts;
 use super::Engine;
+use super::call::{Answers, Call, Failure, Member, Op, Outcome, Verdict};
 use crate::error::TransactionError;
 use crate::queue::{IntervalIndex, LockName, Steps};
 use crate::routing::{NotServed, ShardState, Span};

@@ -52,18 +52,74 @@ mod spans;
 mod takeover;
 mod waits;
 
+use std::collections::{BTreeSet, HashMap};
+
+use self::cut::Round;
 pub(crate) use self::delta::{
     Base, Delta, Header, Holder, HolderChange, Listing, Section, SessionState, Start, Version,
 };
-pub(crate) use self::log::Log;
+use self::image::Image;
+use self::notes::Inbox;
 pub(super) use self::notes::note_range;
 pub(crate) use self::notes::{Core, RangeChange};
 pub(crate) use self::row::{FullRow, Row};
 pub(crate) use self::sequence::Edges;
+use self::sequence::Sequence;
+use self::spans::SpanMap;
 pub(crate) use self::waits::{Commit, Undurable};
 use super::{Engine, NodeHandler};
+use crate::routing::Span;
+use crate::sync::Mutex;
 use crate::table::Layout;
 use crate::types::Key;
+
+/// One journal.
+#[derive(Debug)]
+pub(crate) struct Log {
+    /// Tells its deltas from those of all other journals.
+    origin: u64,
+    state: Mutex<State>,
+    inbox: Mutex<Inbox>,
+}
+
+#[derive(Debug, Default)]
+struct State {
+    images: SpanMap<Image>,
+    /// The spans that have left this log, with their last epochs here. Their late deltas are ignored.
+    forgotten: SpanMap<u64>,
+    /// The versions of the deltas that could not be applied.
+    gaps: SpanMap<Version>,
+    sequence: Sequence,
+    /// An alarm will purge the images.
+    is_purging: bool,
+    led: SpanMap<Led>,
+    /// The shards among those whose epoch no delta has named yet.
+    new: BTreeSet<Span>,
+    cuts: u64,
+    in_flight: Option<InFlight>,
+    round: Option<Round>,
+    /// So many shards are being imported. They are led already, and their keys would look free.
+    takeovers: usize,
+}
+
+/// A shard that the journal leads.
+#[derive(Debug, Default)]
+struct Led {
+    epoch: u64,
+    pins: Pins,
+}
+
+/// Keep the names of the keys in an image, so that the note of a release finds the way (`table/names`).
+type Pins = HashMap<Key, crate::table::Pin, foldhash::fast::RandomState>;
+
+/// The delta of the last cut, until it is applied.
+#[derive(Debug)]
+struct InFlight {
+    /// Those of its sections, as far as they have been led ever since.
+    spans: SpanMap<()>,
+    /// Sorted.
+    keys: Vec<Key>,
+}
 
 /// The operations on the journals of a node.
 #[derive(Clone, Copy)]

@@ -7,13 +7,11 @@ mod change;
 mod fast;
 mod holder;
 mod interventions;
-mod seen;
 
 pub(crate) use self::change::Unraised;
 pub(crate) use self::holder::Unreleased;
 pub(crate) use self::interventions::{Interventions, KeyWatch};
-pub(crate) use self::seen::Seen;
-pub(super) use self::seen::all_in_table;
+use super::seen::Seen;
 use super::thread_state::{self, ThreadState};
 use super::{Engine, after_op};
 use crate::queue::Request;
@@ -215,7 +213,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
                 self.engine
                     .queues()
                     .in_event_order(thread, (key, hash), |thread| {
-                        all_in_table(self.engine, thread, (key, hash), None)
+                        self.engine.all_in_table(thread, (key, hash), None)
                     });
             if marked {
                 self.engine.queues().lock(thread, key, hash).all_live()

@@ -42,14 +42,12 @@ mod sharing;
 mod short_paths;
 mod shortages;
 mod take_over;
-pub(super) mod terms;
 mod upgrade;
 mod waits;
 mod watch;
 
 use std::task::Waker;
 
-pub(crate) use self::enter::Entered;
 use super::observe::Change;
 use super::session::Sessions;
 use super::thread_state::ThreadState;

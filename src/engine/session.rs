@@ -6,28 +6,48 @@ mod leases;
 mod map;
 mod moves;
 
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Weak;
 use std::time::Duration;
 
+use foldhash::fast::RandomState;
 use scopeguard::{ScopeGuard, guard};
 
+use self::deferred::Deferred;
 pub(super) use self::leases::Keeper;
-pub(super) use self::map::Sessions;
 pub(super) use self::moves::EXPIRED;
-pub(crate) use self::moves::SavedSession;
+use super::by_id::ById;
 use super::thread_state::ThreadState;
 use super::ticks::{BadTtl, ENDLESS, nanos};
 use super::{Engine, after_op};
 use crate::error::AcquireError;
 use crate::queue::{PlainRequest, SessionCore};
-use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
+use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex};
 use crate::table::{Due, Layout};
 use crate::types::{Loss, OwnerId};
 
 /// The least number of ticks for which an `acquire_all` keeps its keys without a poll. Its future is woken
 /// three times in that time, and each needs a tick.
 const MIN_POLL_TICKS: u64 = 3;
+
+type Shard = HashMap<u64, Arc<SessionCore>, RandomState>;
+
+/// A power of two. The release of a session's lease locks one of them.
+const SHARDS: usize = 16;
+
+/// The sessions that have not been wound up yet.
+#[derive(Debug)]
+pub(in crate::engine) struct Sessions {
+    shards: [Mutex<Shard>; SHARDS],
+    deferred: Deferred,
+    by_id: ById<SessionCore>,
+    /// The owners and numbers of those of which a lease was exported.
+    exported: Mutex<BTreeSet<(u64, u64)>>,
+    has_exported: AtomicBool,
+    next_id: AtomicU64,
+    is_used: AtomicBool,
+}
 
 /// The operations on sessions and on their leases.
 #[derive(Clone, Copy)]

@@ -1,4 +1,4 @@
-//! The shards of a node: they open, close, split, merge and move.
+//! The states of the shards of a node.
 //!
 //! | state | grants and changes of leases | next state |
 //! |---|---|---|
@@ -9,38 +9,18 @@
 //! | file | job |
 //! |---|---|
 //! | this file | what operations on leases ask: the gate and the limit |
-//! | `epochs.rs` | changes that only rewrite gates: open, split, merge |
-//! | `moves.rs` | changes that touch leases: freeze, thaw, export, import, close |
-//! | `journals.rs` | the same for shards with a journal: take over, hand over, depose |
 //! | `names.rs` | the name of a key, from its caller to the table |
-//! | `scan.rs` | finds the keys of some shards in the table |
 //! | `terms.rs`, `served.rs` | the term of each shard; tasks that wait for a shard |
-//! | `by_id.rs` | the transactions and sessions with an id |
 //!
-//! A freeze closes the gate, and sweeps the table. After that no grant succeeds, and it knows the keys of the shard
-//! (`table/sweep.rs`). An export marks the shard, and reads those keys. After the mark no other change of a lease counts
-//! here (`lease/holder.rs`).
-//!
-//! One thread at a time changes shards, under a lock that comes before all others. No operation on a lease takes it.
-//! Wakers run after it is free again (I10).
+//! `moves.rs` has the changes of state.
 
-mod by_id;
-mod epochs;
-mod journals;
-mod moves;
 mod names;
-mod scan;
 mod served;
 mod terms;
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::task::Waker;
 
-pub(super) use self::by_id::ById;
-use self::moves::Frozen;
-pub(crate) use self::moves::{Exported, Holders};
-pub(crate) use self::scan::ShardCounts;
 pub(crate) use self::served::Awaited;
 use self::served::Awaiting;
 use super::Engine;
@@ -50,7 +30,7 @@ use crate::error::AcquireError;
 use crate::queue::PlainRequest;
 use crate::routing::{NotServed, Router, ShardState, Span};
 use crate::sync::wake::postpone;
-use crate::sync::{AtomicBool, Mutex, Ordering, facade};
+use crate::sync::{AtomicBool, Ordering, facade};
 use crate::table::{Ask, Layout, Refused, Table};
 use crate::types::{Key, ToKey};
 
@@ -62,16 +42,14 @@ facade::thread_local! {
 /// What an engine keeps of its shards, beside their [`Routes`](crate::routing::Routes).
 #[derive(Debug)]
 pub(super) struct Shards {
-    frozen: Mutex<BTreeMap<Span, Frozen>>,
     /// Set before the first shard is marked as exported. Until then no holder has to look for a mark.
-    has_exported: AtomicBool,
+    pub(super) has_exported: AtomicBool,
     awaiting: Awaiting,
 }
 
 impl Shards {
     pub(super) fn new() -> Self {
         Self {
-            frozen: Mutex::new(BTreeMap::new()),
             has_exported: AtomicBool::new(false),
             awaiting: Awaiting::default(),
         }
@@ -93,7 +71,7 @@ pub(crate) struct ShardHandler<'e, L: Layout> {
 /// The changes of a node's shards.
 #[derive(Clone, Copy)]
 pub(crate) struct NodeHandler<'e, L: Layout> {
-    engine: &'e Engine<L>,
+    pub(super) engine: &'e Engine<L>,
     pub(crate) routes: Router<'e>,
 }
 
@@ -102,13 +80,6 @@ impl<'e, L: Layout> NodeHandler<'e, L> {
     pub(super) fn new(engine: &'e Engine<L>) -> Option<Self> {
         let routes = engine.table.router()?;
         Some(Self { engine, routes })
-    }
-
-    /// Runs a change of shards; see the head of this file.
-    fn change<R>(self, change: impl FnOnce(&mut BTreeMap<Span, Frozen>) -> R) -> R {
-        let _postponed = postpone();
-        let mut frozen = self.engine.shards.frozen.lock();
-        change(&mut frozen)
     }
 }
 

@@ -36,7 +36,6 @@ use super::journal::RangeChange;
 use super::observe::{Change, kind_of};
 use super::queued::QueuedKeys;
 use super::thread_state::ThreadState;
-use super::transactions::Transactions;
 use super::{Base, Engine};
 use crate::error::AcquireError;
 use crate::events::EventKind;
@@ -209,12 +208,13 @@ impl<'e, L: Layout> SpaceHandler<'e, L> {
         let state = space.state.lock();
         let has_strays = !state.strays.is_empty();
         _postponed = has_strays.then(postpone);
+        let has_transaction = |owner, number| self.engine.transactions.has(owner, number);
         let mut locked = LockedSpace {
             now: thread.refresh_now(&self.engine.time),
             base: self.engine,
             queues: &self.engine.queues,
             spaces: &self.engine.spaces,
-            transactions: &self.engine.transactions,
+            has_transaction: &has_transaction,
             thread,
             space,
             state,
@@ -319,7 +319,8 @@ struct LockedSpace<'a, L: Layout> {
     base: &'a Base<L>,
     queues: &'a QueuedKeys,
     spaces: &'a Spaces,
-    transactions: &'a Transactions,
+    /// Whether an owner's transaction with that number is open.
+    has_transaction: &'a dyn Fn(u64, u64) -> bool,
     thread: &'a mut ThreadState,
     space: &'a SpaceCore,
     state: MutexGuard<'a, SpaceState>,

@@ -27,7 +27,7 @@ use std::task::Waker;
 use std::thread;
 
 use super::identity::{self, NO_ENGINE, number};
-use super::metrics::Report;
+use super::report::Report;
 use super::ticks::Timeline;
 use crate::queue::{Meetings, SessionCore, Signal, Waiter};
 use crate::sync::hint::unlikely;

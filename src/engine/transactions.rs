@@ -24,15 +24,14 @@ use std::time::Duration;
 use crossbeam_utils::CachePadded;
 
 pub(crate) use self::locks::Whereabouts;
-pub(crate) use self::moves::SavedTransaction;
 pub(crate) use self::parts::{Confirming, Expected};
 pub(super) use self::publishers::Publishers;
 use super::Engine;
-use super::forward::{Answers, Call, Member, Op};
+use super::by_id::ById;
+use super::call::{Answers, Call, Member, Op};
 use super::journal::Commit;
-use super::shards::ById;
 use crate::error::{AcquireError, TransactionError};
-use crate::queue::{LockName, Phase, Published, TransactionCore};
+use crate::queue::{HolderCache, LockName, Phase, Published, TransactionCore};
 use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
 use crate::table::Layout;
 use crate::types::{HolderId, Key, OwnerId};
@@ -84,14 +83,6 @@ impl Transactions {
     fn get(&self, owner: u64, id: u64) -> Option<Arc<TransactionCore>> {
         self.stripe(owner).cores.get(&(owner, id)).cloned()
     }
-}
-
-/// The transactions of one owner that have published a lock on one key, by its token. The sharers of a key are asked for one
-/// after the other, and all may have the same owner.
-#[derive(Debug, Default)]
-pub(super) struct HolderCache {
-    of: Option<(u64, Key)>,
-    holders: Vec<(u64, Arc<TransactionCore>)>,
 }
 
 impl HolderCache {

@@ -27,12 +27,14 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::{Duration, Instant};
 
+use super::engine_ref::EngineRef;
+use super::{Lease, LockManager};
 use crate::engine::block_on::block_on;
-use crate::engine::{Denied, Engine, Entered, Located};
+use crate::engine::{Denied, Engine, Located};
 use crate::error::AcquireError;
-use crate::manager::engine_ref::EngineRef;
-use crate::manager::{Lease, LockManager};
-use crate::queue::{Acquired, PlainRequest, Request, SessionCore, Terms, WaitPolicy, Waiter};
+use crate::queue::{
+    Acquired, Entered, PlainRequest, Request, SessionCore, Terms, WaitPolicy, Waiter,
+};
 use crate::snapshot::Holder;
 use crate::sync::Arc;
 use crate::table::{self, Given, has_room_for};

@@ -9,13 +9,12 @@ use std::mem::ManuallyDrop;
 use std::time::Duration;
 
 use self::confined::{release_slow, unreleased};
+use super::Lost;
+use super::away::{Wait, blocking};
+use super::engine_ref::EngineRef;
 use crate::engine::ticks::{BadTtl, Renewal};
 use crate::engine::{Engine, Located};
 use crate::error::{ReleaseError, RenewError};
-use crate::manager::Lost;
-use crate::manager::Upgrade;
-use crate::manager::away::{Wait, blocking};
-use crate::manager::engine_ref::EngineRef;
 use crate::queue::Acquired;
 use crate::sync::Ordering;
 use crate::sync::facade::AtomicU64;
@@ -483,87 +482,6 @@ impl<'m> Lease<'m> {
         blocking(self.downgrade_with(Wait::Block))
     }
 
-    /// Upgrades a shared lease to an exclusive one, once no other owner shares the key.
-    ///
-    /// Returns an [`Upgrade`]: `.await` it, or block with [`Upgrade::wait`]. The upgrade comes
-    /// before all waiters of the key. The lease gets a new token. It then lasts for `ttl` from the
-    /// upgrade, or until its old deadline if that is later. In a session, it lasts as long as the
-    /// session.
-    ///
-    /// The shared lease stays in force meanwhile, up to its deadline, and the upgrade does not
-    /// prolong it. If the other holders may take longer, renew the lease by its token
-    /// ([`LockManager::renew`](crate::LockManager::renew)), or acquire it with
-    /// [`auto_renew`](crate::Acquire::auto_renew).
-    ///
-    /// The other [entries](Self#entries) of a reentrant lease stay, with their modes and their token.
-    ///
-    /// An exclusive lease stays as it is.
-    ///
-    /// # Errors
-    ///
-    /// [`Deadlock`](crate::AcquireError::Deadlock) if another holder of the key already waits for
-    /// its own upgrade. That upgrade can only proceed once this lease is released.
-    /// [`Lapsed`](crate::AcquireError::Lapsed) if the shared lease is over. After any error, the
-    /// lease is as it was.
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::{LockManager, Mode};
-    ///
-    /// let locks = LockManager::new();
-    /// let ttl = Duration::from_secs(10);
-    /// let mut lease = locks.acquire("a", 1, ttl).shared().try_now()?;
-    /// let shared = lease.token();
-    /// lease.upgrade(ttl).wait()?;
-    /// assert_eq!(lease.mode(), Mode::Exclusive);
-    /// assert!(lease.token() > shared);
-    /// lease.downgrade()?;
-    /// assert_eq!(lease.mode(), Mode::Shared);
-    /// # Ok::<(), Box<dyn std::error::Error>>(())
-    /// ```
-    pub fn upgrade(&mut self, ttl: Duration) -> Upgrade<'_, 'm> {
-        self.upgrade_to(Mode::Exclusive, ttl)
-    }
-
-    /// Upgrades a lease to the weakest mode that covers both its own mode and `mode`.
-    ///
-    /// Like [`upgrade`](Self::upgrade), for the intention modes: a lease that is
-    /// [`Shared`](Mode::Shared) and is asked for [`IntentionExclusive`](Mode::IntentionExclusive)
-    /// becomes [`SharedIntentionExclusive`](Mode::SharedIntentionExclusive). A lease that covers
-    /// `mode` already stays as it is, with its token.
-    ///
-    /// # Errors
-    ///
-    /// See [`upgrade`](Self::upgrade).
-    ///
-    /// # Examples
-    ///
-    /// ```
-    /// use std::time::Duration;
-    /// use tenure::{LockManager, Mode};
-    ///
-    /// let locks = LockManager::new();
-    /// let ttl = Duration::from_secs(10);
-    /// let mut table = locks.acquire("orders", 1, ttl).shared().try_now()?;
-    /// table.upgrade_to(Mode::IntentionExclusive, ttl).wait()?;
-    /// assert_eq!(table.mode(), Mode::SharedIntentionExclusive);
-    /// # Ok::<(), tenure::AcquireError>(())
-    /// ```
-    pub fn upgrade_to(&mut self, mode: Mode, ttl: Duration) -> Upgrade<'_, 'm> {
-        let (engine, lease) = (self.engine.get(), (self.key(), self.token));
-        // A session's lease that has left and come back has a deadline of its own, which follows that of the session.
-        let is_in_session =
-            engine.shards().has_exported() && engine.sessions().has_moved(self.owner.0, lease);
-        let ttl = if is_in_session {
-            engine.time.shortest_ttl()
-        } else {
-            ttl
-        };
-        Upgrade::new(self, mode, ttl)
-    }
-
     /// Returns the number of this guard's entry.
     pub(crate) fn entry(&self) -> u64 {
         self.handle().entry()
@@ -711,5 +629,51 @@ pub(crate) fn release_error(ended: Ended, token: FencingToken) -> ReleaseError {
         // For a queued lease, the engine has asked the queue already.
         Ended::Expired | Ended::Queued => ReleaseError::Expired { token },
         Ended::NeverGranted => ReleaseError::NeverGranted { token },
+    }
+}
+
+impl EngineRef<'_> {
+    /// Returns `true` if the lease that was granted to a waiter is still in force. The waiter may
+    /// take it late. A lease that is not in force is over for good, and there is nothing to
+    /// release.
+    #[inline]
+    pub(crate) fn still_grants(&self, key: Key, acquired: &Acquired) -> bool {
+        let engine = self.get();
+        if acquired.handle.queued_code().is_some()
+            && let Some(deadline) = engine
+                .queues()
+                .light_deadline(acquired.handle, (key, acquired.token))
+            && let now = engine.time.now()
+            && engine.time.is_before(now, deadline)
+            && engine.time.vouches_for_all(now)
+        {
+            return !self.is_closed();
+        }
+        self.still_grants_slow(key, acquired)
+    }
+
+    #[inline(never)]
+    fn still_grants_slow(&self, key: Key, acquired: &Acquired) -> bool {
+        let engine = self.get();
+        // A temporary guard, for this check only. It borrows, so it has nothing to drop but the
+        // lease, which it does not own.
+        let owner = OwnerId::default();
+        let lease = ManuallyDrop::new(Lease::with_engine(
+            EngineRef::Borrowed(self.get(), None),
+            key,
+            owner,
+            acquired,
+        ));
+        // If its shard has left, the lease may be in the export. Only its holder could release it there.
+        let has_moved = || {
+            engine.shards().is_exported(key)
+                && engine.time.is_before(engine.time.now(), acquired.deadline)
+        };
+        let is_here = lease.lasts_by_itself()
+            && engine
+                .authority()
+                .confirm((key, acquired.token), 0)
+                .is_some();
+        !self.is_closed() && (is_here || has_moved())
     }
 }

@@ -34,15 +34,22 @@ pub use self::part_lock::PartLock;
 pub use self::savepoint::Savepoint;
 pub use self::space::{ByteRange, Space, SpaceLock};
 use self::spare::Recycled;
+use super::away::{self, Wait, blocking};
+use super::engine_ref::EngineRef;
+use super::{LockManager, durable};
 use crate::engine::journal::Undurable;
 use crate::engine::{Engine, Op};
 use crate::error::TransactionError;
-use crate::manager::LockManager;
-use crate::manager::away::{self, Wait, blocking};
-use crate::manager::durable;
-use crate::manager::engine_ref::EngineRef;
 use crate::queue::Phase;
 use crate::types::{FencingToken, Key, OwnerId, Timestamp, ToKey};
+
+/// A savepoint, and the lengths of the transaction's lists at it.
+#[derive(Clone, Copy, Debug)]
+struct Mark {
+    savepoint: Savepoint,
+    locks: usize,
+    strengthened: usize,
+}
 
 impl LockManager {
     /// Begins a transaction of `owner`: locks that are taken one by one, and released together.

@@ -5,14 +5,96 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
+use super::Lease;
 use super::acquire::State;
-use crate::engine::Entered;
+use super::away::Wait;
 use crate::engine::block_on::block_on;
 use crate::error::{AcquireError, Remedy};
-use crate::manager::Lease;
-use crate::manager::away::Wait;
-use crate::queue::{Acquired, PlainRequest, Request};
+use crate::queue::{Acquired, Entered, PlainRequest, Request};
 use crate::types::Mode;
+
+impl<'m> Lease<'m> {
+    /// Upgrades a shared lease to an exclusive one, once no other owner shares the key.
+    ///
+    /// Returns an [`Upgrade`]: `.await` it, or block with [`Upgrade::wait`]. The upgrade comes
+    /// before all waiters of the key. The lease gets a new token. It then lasts for `ttl` from the
+    /// upgrade, or until its old deadline if that is later. In a session, it lasts as long as the
+    /// session.
+    ///
+    /// The shared lease stays in force meanwhile, up to its deadline, and the upgrade does not
+    /// prolong it. If the other holders may take longer, renew the lease by its token
+    /// ([`LockManager::renew`](crate::LockManager::renew)), or acquire it with
+    /// [`auto_renew`](crate::Acquire::auto_renew).
+    ///
+    /// The other [entries](Self#entries) of a reentrant lease stay, with their modes and their token.
+    ///
+    /// An exclusive lease stays as it is.
+    ///
+    /// # Errors
+    ///
+    /// [`Deadlock`](crate::AcquireError::Deadlock) if another holder of the key already waits for
+    /// its own upgrade. That upgrade can only proceed once this lease is released.
+    /// [`Lapsed`](crate::AcquireError::Lapsed) if the shared lease is over. After any error, the
+    /// lease is as it was.
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{LockManager, Mode};
+    ///
+    /// let locks = LockManager::new();
+    /// let ttl = Duration::from_secs(10);
+    /// let mut lease = locks.acquire("a", 1, ttl).shared().try_now()?;
+    /// let shared = lease.token();
+    /// lease.upgrade(ttl).wait()?;
+    /// assert_eq!(lease.mode(), Mode::Exclusive);
+    /// assert!(lease.token() > shared);
+    /// lease.downgrade()?;
+    /// assert_eq!(lease.mode(), Mode::Shared);
+    /// # Ok::<(), Box<dyn std::error::Error>>(())
+    /// ```
+    pub fn upgrade(&mut self, ttl: Duration) -> Upgrade<'_, 'm> {
+        self.upgrade_to(Mode::Exclusive, ttl)
+    }
+
+    /// Upgrades a lease to the weakest mode that covers both its own mode and `mode`.
+    ///
+    /// Like [`upgrade`](Self::upgrade), for the intention modes: a lease that is
+    /// [`Shared`](Mode::Shared) and is asked for [`IntentionExclusive`](Mode::IntentionExclusive)
+    /// becomes [`SharedIntentionExclusive`](Mode::SharedIntentionExclusive). A lease that covers
+    /// `mode` already stays as it is, with its token.
+    ///
+    /// # Errors
+    ///
+    /// See [`upgrade`](Self::upgrade).
+    ///
+    /// # Examples
+    ///
+    /// ```
+    /// use std::time::Duration;
+    /// use tenure::{LockManager, Mode};
+    ///
+    /// let locks = LockManager::new();
+    /// let ttl = Duration::from_secs(10);
+    /// let mut table = locks.acquire("orders", 1, ttl).shared().try_now()?;
+    /// table.upgrade_to(Mode::IntentionExclusive, ttl).wait()?;
+    /// assert_eq!(table.mode(), Mode::SharedIntentionExclusive);
+    /// # Ok::<(), tenure::AcquireError>(())
+    /// ```
+    pub fn upgrade_to(&mut self, mode: Mode, ttl: Duration) -> Upgrade<'_, 'm> {
+        let (engine, lease) = (self.engine_ref().get(), (self.key(), self.token().get()));
+        // A session's lease that has left and come back has a deadline of its own, which follows that of the session.
+        let is_in_session =
+            engine.shards().has_exported() && engine.sessions().has_moved(self.owner().0, lease);
+        let ttl = if is_in_session {
+            engine.time.shortest_ttl()
+        } else {
+            ttl
+        };
+        Upgrade::new(self, mode, ttl)
+    }
+}
 
 /// A pending upgrade of a lease to a stronger mode, made by [`Lease::upgrade`] or
 /// [`Lease::upgrade_to`].

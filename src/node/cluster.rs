@@ -59,11 +59,13 @@ mod lookup;
 mod mail;
 mod map;
 mod memory;
+mod orders;
 mod outbox;
 mod parcel;
 mod pending;
 #[cfg(feature = "postgres")]
 mod postgres;
+mod questions;
 mod record;
 mod records;
 #[cfg(any(feature = "etcd", feature = "postgres"))]

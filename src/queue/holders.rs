@@ -10,9 +10,9 @@ pub(crate) use self::numbering::{Numbered, Numbering};
 use super::entries::{Entries, Entry};
 use super::light::{self, Light, Lights};
 use super::waiter::Waiter;
-use crate::queue::{Request, SessionCore, Signal};
+use super::{Request, SessionCore, Signal};
 use crate::sync::Arc;
-use crate::table::{BY_TOKEN, FIRST_ENTRY, MAX_ENTRIES};
+use crate::table::{BY_TOKEN, FIRST_ENTRY, MAX_ENTRIES, UNKNOWN_TIME};
 use crate::types::{KINDS, Loss, Mode, are_compatible};
 
 /// From this many leases on, an index finds what is due. Fewer are searched one by one.
@@ -876,6 +876,17 @@ impl Holders {
             self.iter().map(due).min()
         };
         Some(next.unwrap_or(u64::MAX).min(self.lights.due())).filter(|&tick| tick < u64::MAX)
+    }
+}
+
+impl Light {
+    pub(super) fn inflate(self) -> Holder {
+        let entry = Entry {
+            mode: self.mode.get(),
+            ..Entry::plain(self.deadline)
+        };
+        let granted = Some(self.granted).filter(|&time| time != UNKNOWN_TIME);
+        Holder::new(self.token, self.owner, granted, entry)
     }
 }
 

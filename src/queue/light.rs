@@ -7,8 +7,7 @@
 
 use std::collections::VecDeque;
 
-use super::{Entry, Holder};
-use crate::table::{Contents, UNKNOWN_TIME};
+use crate::table::Contents;
 use crate::types::{Key, Mode, ModeBits};
 
 /// A queue has so many light leases at most, since a release moves up to half of them.
@@ -23,7 +22,7 @@ pub(crate) struct Light {
     pub(crate) deadline: u64,
     pub(crate) mode: ModeBits,
     /// When it was granted, or [`UNKNOWN_TIME`].
-    granted: u64,
+    pub(super) granted: u64,
 }
 
 impl Light {
@@ -46,15 +45,6 @@ impl Light {
             deadline: self.deadline,
             mode: self.mode,
         }
-    }
-
-    pub(super) fn inflate(self) -> Holder {
-        let entry = Entry {
-            mode: self.mode.get(),
-            ..Entry::plain(self.deadline)
-        };
-        let granted = Some(self.granted).filter(|&time| time != UNKNOWN_TIME);
-        Holder::new(self.token, self.owner, granted, entry)
     }
 }
 

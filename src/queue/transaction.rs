@@ -134,3 +134,11 @@ pub(crate) struct Work {
     /// The lock is a position or a range of a space.
     pub(crate) is_in_space: bool,
 }
+
+/// The transactions of one owner that have published a lock on one key, by its token. The sharers of a key are asked for one
+/// after the other, and all may have the same owner.
+#[derive(Debug, Default)]
+pub(crate) struct HolderCache {
+    pub(crate) of: Option<(u64, Key)>,
+    pub(crate) holders: Vec<(u64, Arc<TransactionCore>)>,
+}

@@ -2,10 +2,17 @@
 
 use std::task::{Context, Poll, Waker};
 
+use super::{Acquired, Request};
 use crate::error::AcquireError;
-use crate::queue::{Acquired, Request};
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering, wake};
 use crate::types::Key;
+
+/// The result of an acquisition that may wait.
+#[derive(Debug)]
+pub(crate) enum Entered {
+    Granted(Acquired),
+    Waiting(Arc<Waiter>),
+}
 
 /// The answer to a waiting acquisition.
 #[derive(Debug)]

@@ -7,7 +7,6 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use super::derived;
-use super::observer::Observer;
 use crate::manager::engine_ref::EngineRef;
 use crate::queue::{PlainRequest, Request, WaitPolicy};
 use crate::{
@@ -135,12 +134,6 @@ impl Election {
     #[must_use]
     pub fn leader(&self) -> Option<Leader> {
         self.locks.holder(self.key).map(Leader::from)
-    }
-
-    /// Returns an observer that follows the leader from now on.
-    #[must_use]
-    pub fn observe(&self) -> Observer {
-        Observer::new(self)
     }
 
     /// Ends the term of the current leader, and returns that leader, or `None` if there was none.

@@ -31,6 +31,14 @@ use crate::{AcquireError, FencingToken, Lease, Lost, OwnerId};
 /// The longest time for which an observer relies on its watch, on the manager's clock.
 const RECHECK: Duration = Duration::from_secs(1);
 
+impl Election {
+    /// Returns an observer that follows the leader from now on.
+    #[must_use]
+    pub fn observe(&self) -> Observer {
+        Observer::new(self)
+    }
+}
+
 /// A watch: its end tells the observer to look again.
 #[derive(Debug)]
 struct Watch {

@@ -5,13 +5,15 @@
 
 use std::any::Any;
 use std::borrow::Cow;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashMap};
 use std::ops::Bound;
 use std::sync::Arc;
 
-use super::quota::Quota;
+use foldhash::fast::RandomState;
+
 use super::{Gate, ShardError, ShardState, Span};
-use crate::sync::{AtomicU64, Ordering};
+use crate::sync::{AtomicU64, Mutex, Ordering};
+use crate::types::Key;
 
 /// One shard.
 #[derive(Debug)]
@@ -203,3 +205,19 @@ impl ShardMap {
 fn key_of(span: &Span) -> Position<'static> {
     Position::new(span.start().to_vec())
 }
+
+#[derive(Debug, Default)]
+pub(crate) struct Quota(pub(super) Mutex<Counts>);
+
+#[derive(Debug, Default)]
+pub(super) struct Counts {
+    /// Leases, and the allowances that are not used.
+    pub(super) taken: usize,
+    /// The slots that have an allowance.
+    pub(super) lent: Vec<u32>,
+    /// With the pin of the key's name, by which its shard is found again.
+    pub(super) by_key: Tally<Key, Option<Arc<dyn Any + Send + Sync>>>,
+    pub(super) by_bytes: Tally<Box<[u8]>, ()>,
+}
+
+pub(super) type Tally<K, V> = HashMap<K, (usize, V), RandomState>;

@@ -20,35 +20,15 @@
 //! A quota is locked under the read lock of the map. A split holds the write lock, recalls the allowances, and adds up the
 //! slots of each new shard. So no count goes to a record that is being replaced.
 
-use std::any::Any;
-use std::collections::HashMap;
 use std::hash::Hash;
-use std::sync::Arc;
 
-use foldhash::fast::RandomState;
-
+use super::map::{Counts, Tally};
 use super::{Record, Router, Routes, Routing, ShardMap, Span};
 use crate::sync::shrink::shrink;
-use crate::sync::{AtomicU64, Mutex, Ordering};
+use crate::sync::{AtomicU64, Ordering};
 use crate::types::Key;
 
 const LEASES: u64 = u32::MAX as u64;
-
-#[derive(Debug, Default)]
-pub(crate) struct Quota(Mutex<Counts>);
-
-#[derive(Debug, Default)]
-struct Counts {
-    /// Leases, and the allowances that are not used.
-    taken: usize,
-    /// The slots that have an allowance.
-    lent: Vec<u32>,
-    /// With the pin of the key's name, by which its shard is found again.
-    by_key: Tally<Key, Option<Arc<dyn Any + Send + Sync>>>,
-    by_bytes: Tally<Box<[u8]>, ()>,
-}
-
-type Tally<K, V> = HashMap<K, (usize, V), RandomState>;
 
 /// The word of a slot.
 #[derive(Clone, Copy)]

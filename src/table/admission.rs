@@ -7,31 +7,13 @@
 //!
 //! Under a limit, a lease is counted before its CAS. If that fails, [`Table::withdraw`] takes it off again.
 
-use super::grant::Ask;
+use super::ask::{Ask, Checks};
 use super::layout::Layout;
 use super::local::Local;
 use super::{Cell, Given, Table};
 use crate::routing::{Gate, Router, Routes, SlotGate};
 use crate::sync::hint::unlikely;
 use crate::types::Key;
-
-/// How a grant finds its gate. It is a constant where the grant is inlined.
-///
-/// All but the last make no call, and give up if they would need one. Even a call that is never made would cost the caller
-/// registers.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Checks<'r> {
-    /// The table has no gates.
-    Ungated,
-    /// This is the key's [fast gate](crate::routing::Routes::fast_gate).
-    Gate(SlotGate<'r>),
-    /// The table may have gates.
-    Inlined,
-    /// The same, but the gate of a journal refuses it: for a lease whose end might not be noted (`changes.rs`).
-    Unnoted,
-    /// Like `Inlined`, with a call or a lock if it takes one. Only such a grant labels its cell (rule P).
-    All(Given<'r>),
-}
 
 impl<L: Layout> Table<L> {
     /// Limits the number of leases: a short grant needs a place of its thread's loan. No thread has seen the table yet.

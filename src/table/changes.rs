@@ -30,13 +30,11 @@
 //! journal after its change, and the cut takes that mutex before the notes. So that cut finds them.
 
 use super::layout::Layout;
-use super::local::Local;
+use super::local::{Local, Notes, RING};
 use super::{Ask, Due, Table};
-use crate::sync::{Arc, AtomicBool, AtomicU64, AtomicUsize, MODELLED, Mutex, Ordering};
+use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::types::Key;
 
-/// The places of a ring.
-const RING: usize = if MODELLED { 2 } else { 256 };
 /// A thread with so many notes in its list has them taken at once. So they are bounded even if no time passes.
 const MANY: usize = 4096;
 
@@ -49,30 +47,6 @@ pub(super) struct Changes {
     is_watched: AtomicBool,
     /// Held while notes are taken, until their journals have them.
     threads: Mutex<Vec<Arc<Notes>>>,
-}
-
-/// The notes of one thread.
-#[derive(Debug)]
-#[repr(align(128))]
-pub(super) struct Notes {
-    /// The halves of each key, and its hash.
-    ring: [[AtomicU64; 3]; RING],
-    /// Counts the keys that were put into the ring.
-    tail: AtomicUsize,
-    /// Counts those that were taken out. It changes under the mutex of the list.
-    head: AtomicUsize,
-    list: Mutex<Vec<Key>>,
-}
-
-impl Notes {
-    fn new() -> Self {
-        Self {
-            ring: std::array::from_fn(|_| std::array::from_fn(|_| AtomicU64::new(0))),
-            tail: AtomicUsize::new(0),
-            head: AtomicUsize::new(0),
-            list: Mutex::new(vec![]),
-        }
-    }
 }
 
 impl<L: Layout> Table<L> {

@@ -7,19 +7,10 @@
 use super::Table;
 use super::cell::{Cell, Contents, DEAD, KILLED_EXPIRED, TIMER};
 use super::layout::Layout;
-use super::local::Local;
+use super::local::{Due, Local};
 use super::lookup::{Found, NotFound};
-use super::timer::Due;
+use super::timer::Look;
 use crate::Key;
-
-/// What the wheel is told about a cell.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Look {
-    /// Nothing to watch.
-    Nothing,
-    /// Look again at that tick.
-    At(u64),
-}
 
 impl<L: Layout> Table<L> {
     /// A live lease of the key; if there are several, any of them.

@@ -21,6 +21,7 @@
 use scopeguard::{ScopeGuard, guard};
 
 use super::array::Bucket;
+use super::ask::Ask;
 use super::cell::{Cell, Contents, DEAD, EXCLUSIVE, KILLED_EXPIRED, Stamp, State, has_room_for};
 use super::layout::Layout;
 use super::local::{Local, Moved};
@@ -43,45 +44,6 @@ pub(crate) const MOST_SHARERS: usize = 16;
 
 /// Cells that the short walks pass where a key has several leases: those, some of other keys, and some dead ones.
 pub(super) const MOST_CELLS: usize = 2 * MOST_SHARERS;
-
-/// A request for a grant.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Ask {
-    pub(crate) key: Key,
-    pub(crate) hash: u64,
-    pub(crate) owner: u64,
-    /// In ticks.
-    pub(crate) deadline: u64,
-    /// The least token; 0 for any. In an exact table, the token.
-    pub(crate) at_least: u64,
-    /// The caller holds the lock of the key's queue, and the queue admits the lease. Without this, a key that
-    /// has a queue is refused.
-    pub(crate) admitted: bool,
-    pub(crate) mode: Mode,
-    /// Permits of the key that its queue has granted: they count, like those in the table.
-    pub(crate) permits_out: usize,
-}
-
-impl Ask {
-    #[inline]
-    pub(crate) fn contents(&self, token: u64) -> Contents {
-        Contents {
-            key: self.key,
-            token,
-            owner: self.owner,
-            deadline: self.deadline,
-            mode: self.mode.into(),
-        }
-    }
-
-    /// Whether so many leases of the key, none of which excludes this one, are as many as there may be.
-    pub(super) fn is_one_too_many(&self, others: usize) -> bool {
-        match self.mode {
-            Mode::Permit { of } => others + self.permits_out >= of as usize,
-            _ => false,
-        }
-    }
-}
 
 /// A grant.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

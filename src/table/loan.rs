@@ -12,13 +12,12 @@
 //!
 //! All changes are acquire-release, so the end that frees a place comes before the grant that takes it.
 
-use super::local::Local;
 use crate::sync::{AtomicU64, MODELLED, Ordering};
 
 /// The places that a thread borrows at once, at most.
 pub(crate) const LENT_AT_ONCE: u64 = if MODELLED { 2 } else { 64 };
 /// A loan takes no more back. Otherwise a thread that only ends leases would collect all places.
-const MOST: u64 = 2 * LENT_AT_ONCE;
+pub(super) const MOST: u64 = 2 * LENT_AT_ONCE;
 
 /// See the head of this file.
 #[derive(Debug, Default)]
@@ -42,44 +41,12 @@ impl Loan {
 
     /// Only a recall makes the CAS fail, so it is not repeated.
     #[inline(always)]
-    fn change(&self, new: impl FnOnce(u64) -> Option<u64>) -> bool {
+    pub(super) fn change(&self, new: impl FnOnce(u64) -> Option<u64>) -> bool {
         let word = self.0.load(Ordering::Relaxed);
         new(word).is_some_and(|new| {
             self.0
                 .compare_exchange(word, new, Ordering::AcqRel, Ordering::Relaxed)
                 .is_ok()
         })
-    }
-}
-
-impl Local {
-    /// Takes a place of the loan, for a lease that is about to be granted.
-    #[inline(always)]
-    pub(super) fn take_place(&self) -> bool {
-        let accounted = self.accounted.get();
-        // An attempt that has failed may have left one.
-        if accounted > self.counters.leases() {
-            return true;
-        }
-        let taken = (self.counters.loan).change(|word| (word > 1).then(|| word - 1));
-        if taken {
-            self.accounted.set(accounted + 1);
-        }
-        taken
-    }
-
-    /// Puts the places that the thread has, and no lease needs, into the loan. False if that does not take them.
-    #[inline(always)]
-    pub(super) fn return_places(&self) -> bool {
-        let leases = self.counters.leases();
-        let Ok(spare) = u64::try_from(self.accounted.get() - leases) else {
-            return false;
-        };
-        let fits = |word: u64| (word > 0 && word + spare <= 1 + MOST).then_some(word + spare);
-        let returned = spare == 0 || self.counters.loan.change(fits);
-        if returned {
-            self.accounted.set(leases);
-        }
-        returned
     }
 }

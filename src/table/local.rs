@@ -9,12 +9,10 @@ use std::time::Duration;
 
 use super::array::Array;
 use super::cell::{Contents, Stamp};
-use super::changes::Notes;
-use super::loan::Loan;
-use super::names::{Pin, UNKNOWN_TIME};
-use super::timer::Due;
+use super::loan::{Loan, MOST};
+use super::pins::Pin;
 use crate::routing::LastIndex;
-use crate::sync::{Arc, AtomicU64, Ordering};
+use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, Ordering};
 use crate::types::{Key, Loss, ModeBits};
 
 /// Free cells that a thread keeps at most.
@@ -25,6 +23,26 @@ const _: () = assert!(KEPT < u8::MAX as usize);
 
 /// The index of no cell of any slab.
 const NO_CELL: u32 = u32::MAX;
+
+/// In place of the time of a grant.
+pub(crate) const UNKNOWN_TIME: u64 = u64::MAX;
+
+/// The owner of a timer that is due.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Due {
+    /// The queue of a key.
+    KeyQueue { key: Key, hash: u64 },
+    /// The session of that number.
+    Session(u64),
+    /// The transaction of that owner with that id.
+    Transaction { owner: u64, id: u64 },
+    /// The space of that number.
+    Space(u64),
+    /// The alarms of the engine.
+    Alarm,
+    /// No timer: the thread has noted changes, which an alarm has to take (`changes.rs`).
+    Changes,
+}
 
 /// A small stack of free cells. It has a place for every value of a `u8`, which spares the bounds checks, and
 /// uses the lowest [`KEPT`].
@@ -403,6 +421,65 @@ impl Local {
             spilled: false,
             resized: false,
             wants_block: false,
+        }
+    }
+}
+
+impl Local {
+    /// Takes a place of the loan, for a lease that is about to be granted.
+    #[inline(always)]
+    pub(super) fn take_place(&self) -> bool {
+        let accounted = self.accounted.get();
+        // An attempt that has failed may have left one.
+        if accounted > self.counters.leases() {
+            return true;
+        }
+        let taken = (self.counters.loan).change(|word| (word > 1).then(|| word - 1));
+        if taken {
+            self.accounted.set(accounted + 1);
+        }
+        taken
+    }
+
+    /// Puts the places that the thread has, and no lease needs, into the loan. False if that does not take them.
+    #[inline(always)]
+    pub(super) fn return_places(&self) -> bool {
+        let leases = self.counters.leases();
+        let Ok(spare) = u64::try_from(self.accounted.get() - leases) else {
+            return false;
+        };
+        let fits = |word: u64| (word > 0 && word + spare <= 1 + MOST).then_some(word + spare);
+        let returned = spare == 0 || self.counters.loan.change(fits);
+        if returned {
+            self.accounted.set(leases);
+        }
+        returned
+    }
+}
+
+/// The places of a ring.
+pub(super) const RING: usize = if MODELLED { 2 } else { 256 };
+
+/// The notes of one thread.
+#[derive(Debug)]
+#[repr(align(128))]
+pub(super) struct Notes {
+    /// The halves of each key, and its hash.
+    pub(super) ring: [[AtomicU64; 3]; RING],
+    /// Counts the keys that were put into the ring.
+    pub(super) tail: AtomicUsize,
+    /// Counts those that were taken out. It changes under the mutex of the list.
+    pub(super) head: AtomicUsize,
+    pub(super) list: Mutex<Vec<Key>>,
+}
+
+impl Notes {
+    pub(super) fn new() -> Self {
+        Self {
+            ring: std::array::from_fn(|_| std::array::from_fn(|_| AtomicU64::new(0))),
+            tail: AtomicUsize::new(0),
+            head: AtomicUsize::new(0),
+            list: Mutex::new(vec![]),
         }
     }
 }

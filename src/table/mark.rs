@@ -37,9 +37,10 @@
 
 use scopeguard::{ScopeGuard, guard};
 
+use super::ask::Ask;
 use super::bucket::Head;
 use super::cell::{DEAD, EXCLUSIVE, KILLED_EXPIRED, MARK, State};
-use super::grant::{Ask, DEAD_ALLOWED, Refused};
+use super::grant::{DEAD_ALLOWED, Refused};
 use super::layout::Layout;
 use super::local::Local;
 use super::{BucketWord, Checks, Due, Given, LeaseEnd, Table, WALK_CHECK};

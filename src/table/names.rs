@@ -26,24 +26,21 @@
 //! have one name. A short grant beside a lease compares the names. Any other grant is refused while a cell or a pin has another.
 
 mod labels;
-mod pins;
 
 use std::any::Any;
 use std::sync::Arc;
 
 use self::labels::{Buffer, Labels, Stored};
-pub(crate) use self::pins::Pin;
-use self::pins::Pins;
 use super::array::Array;
+use super::ask::Given;
 use super::bucket::{DONE, FROZEN, UNINIT};
 use super::layout::Layout;
-use super::local::Local;
+use super::local::{Local, UNKNOWN_TIME};
+use super::pins::Pin;
+use super::pins::Pins;
 use super::{Checks, Table, WALK_CHECK};
 use crate::routing::{KeyNames, Router, Routes};
 use crate::types::Key;
-
-/// In place of the time of a grant.
-pub(crate) const UNKNOWN_TIME: u64 = u64::MAX;
 
 /// Under introspection, each change of a lease is reported to a histogram, a recorder or a subscriber.
 pub(crate) const REPORTS_ENDS: bool = cfg!(any(
@@ -51,15 +48,6 @@ pub(crate) const REPORTS_ENDS: bool = cfg!(any(
     feature = "metrics",
     feature = "tracing"
 ));
-
-/// What a grant knows of the name of its key.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Given<'n> {
-    /// If the key has a name, the caller has pinned it.
-    Pinned,
-    Nameless,
-    Bytes(&'n [u8]),
-}
 
 /// The names of a table that keeps any.
 #[derive(Debug)]

@@ -16,10 +16,11 @@
 //! A session's lease is granted like one that may be shared ([`grant_beside`](Table::grant_beside)), but only if the key
 //! has no other. The wheel is not told of it: the session has a timer.
 
+use super::ask::Ask;
 use super::cell::{
     Cell, DEAD, GUARDED_SESSION, KILLED_RELEASED, MARK, PERMITS_SHIFT, SESSION, Stamp, State,
 };
-use super::grant::{Ask, Granted};
+use super::grant::Granted;
 use super::layout::Layout;
 use super::local::Local;
 use super::{BucketWord, Checks, Contents, Given, Handle, Head, Table};

@@ -10,8 +10,9 @@
 use scopeguard::ScopeGuard;
 
 use super::array::Bucket;
+use super::ask::Ask;
 use super::cell::{DEAD, KILLED_EXPIRED, Stamp};
-use super::grant::{Ask, Granted, MOST_CELLS, MOST_SHARERS};
+use super::grant::{Granted, MOST_CELLS, MOST_SHARERS};
 use super::layout::Layout;
 use super::local::Local;
 use super::lookup::Found;

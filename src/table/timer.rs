@@ -4,29 +4,12 @@
 //! another deadline, it is registered like a lease that was renewed: the caller stores the state, then loads
 //! the wheel's word, and the wheel does the opposite (see `Cell::wheel_word`). A resize does not move timers.
 
+use super::Table;
 use super::cell::{DEAD, TIMER};
 use super::layout::Layout;
-use super::local::Local;
-use super::{Look, Table};
+use super::local::{Due, Local};
 use crate::Key;
 use crate::sync::{Ordering, fence};
-
-/// The owner of a timer that is due.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Due {
-    /// The queue of a key.
-    KeyQueue { key: Key, hash: u64 },
-    /// The session of that number.
-    Session(u64),
-    /// The transaction of that owner with that id.
-    Transaction { owner: u64, id: u64 },
-    /// The space of that number.
-    Space(u64),
-    /// The alarms of the engine.
-    Alarm,
-    /// No timer: the thread has noted changes, which an alarm has to take (`changes.rs`).
-    Changes,
-}
 
 /// The kind of a timer's owner, in the cell's word for the owner.
 const OF_QUEUE: u64 = 0;
@@ -34,6 +17,15 @@ const OF_SESSION: u64 = 1;
 const OF_TRANSACTION: u64 = 2;
 const OF_SPACE: u64 = 3;
 const OF_ALARMS: u64 = 4;
+
+/// What the wheel is told about a cell.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Look {
+    /// Nothing to watch.
+    Nothing,
+    /// Look again at that tick.
+    At(u64),
+}
 
 impl<L: Layout> Table<L> {
     /// A new timer, and the wheel's word of it; `None` if there is no cell.

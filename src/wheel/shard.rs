@@ -9,7 +9,7 @@ use std::array;
 
 use scopeguard::{ScopeGuard, guard};
 
-use super::word::Word;
+use super::word::{EARLY_BITS, Word};
 use super::{BLOCK_BITS, Cells};
 use crate::sync::failpoint::failpoint;
 use crate::sync::{AtomicU32, AtomicU64, MODELLED, Ordering, fence, fence_after_rmw};
@@ -45,6 +45,7 @@ pub(super) const EMPTY: Lists = [0; STRANDS];
 /// The horizon is less than `2^HORIZON_BITS` ticks away, and no nearer than a range of the last
 /// level less.
 pub(super) const HORIZON_BITS: u32 = LAST_SHIFT + LAST_BITS;
+const _: () = assert!(HORIZON_BITS <= EARLY_BITS);
 
 /// The level of a slot.
 pub(super) fn level(slot: usize) -> usize {

@@ -17,11 +17,8 @@
 //! A registrar may link an unlinked cell, and make the delta of a linked one larger. Only the thread that
 //! advances changes anything else. So for all other threads the tick of a linked cell is stable.
 
-use super::shard::HORIZON_BITS;
-
 /// A cell is linked within the horizon, so a delta of as many bits says any tick before that.
-const EARLY_BITS: u32 = 21;
-const _: () = assert!(HORIZON_BITS <= EARLY_BITS);
+pub(super) const EARLY_BITS: u32 = 21;
 const EARLY: u64 = (1 << EARLY_BITS) - 1;
 const QUEUED: u64 = 1 << EARLY_BITS;
 const TICK_SHIFT: u32 = EARLY_BITS + 1;

@@ -9,8 +9,8 @@
 use crate::checkpoint::{Content, Kept, Renewal, Saved, SavedRange, Terms};
 use crate::clock::limits::LONGEST_TTL;
 use crate::engine::Engine;
+use crate::engine::lease_times::over_and_kept;
 use crate::engine::observe::Surveyed;
-use crate::engine::queued::terms::over_and_kept;
 use crate::engine::ticks::{Timeline, nanos};
 use crate::queue::{Entry, Holder, Numbering, delayed};
 use crate::table::Layout;

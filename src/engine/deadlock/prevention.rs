@@ -13,9 +13,8 @@
 //! Until then a search of a third thread may find a cycle with the forbidden wait. It applies the rule in their place.
 
 use super::{Ask, Blocker, WaitHandler, waits_of};
-use crate::engine::transactions::HolderCache;
 use crate::error::AcquireError;
-use crate::queue::{Phase, Rank, TransactionCore, Waiter};
+use crate::queue::{HolderCache, Phase, Rank, TransactionCore, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::postpone;
 use crate::table::Layout;

@@ -19,8 +19,7 @@ use std::collections::{HashMap, HashSet};
 use foldhash::fast::RandomState;
 
 use super::{Ask, Blocker, WaitHandler};
-use crate::engine::transactions::HolderCache;
-use crate::queue::Waiter;
+use crate::queue::{HolderCache, Waiter};
 use crate::sync::Arc;
 use crate::table::Layout;
 

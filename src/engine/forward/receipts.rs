@@ -5,21 +5,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Call, Failure, ForwardHandler, Member, Op, PATIENCE};
+use super::{ForwardHandler, PATIENCE};
+use crate::engine::call::{Call, Failure, Member, Op, Receipt};
 use crate::engine::ticks::ENDLESS;
 use crate::routing::Span;
-use crate::sync::Arc;
 use crate::table::Layout;
 
 const LIFE: Duration = PATIENCE.saturating_mul(2);
-
-/// Names a call that has released or downgraded a lock in force.
-#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct Receipt {
-    pub(crate) position: Arc<[u8]>,
-    pub(crate) origin: u64,
-    pub(crate) number: u64,
-}
 
 /// Its mutex is held throughout a release, and so comes before the lock of a call by id and those of queues.
 #[derive(Default)]

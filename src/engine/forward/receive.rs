@@ -5,8 +5,9 @@
 //!
 //! [`ShardHandler::calling`]: crate::engine::shards::ShardHandler::calling
 
-use super::{Call, Failure, ForwardHandler, Member, Op, Stamp, Verdict};
+use super::ForwardHandler;
 use crate::engine::Seen;
+use crate::engine::call::{Call, Failure, Member, Op, Stamp, Verdict};
 use crate::engine::journal::Log;
 use crate::engine::ticks::{ENDLESS, nanos};
 use crate::error::TransactionError;

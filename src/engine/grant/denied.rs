@@ -2,12 +2,10 @@
 
 use std::time::Duration;
 
-use crate::engine::Base;
 use crate::engine::ticks::{BadTtl, Timeline};
 use crate::error::AcquireError;
 use crate::queue::PlainRequest;
-use crate::routing::NoToken;
-use crate::table::{Contents, Layout, MAX_TOKEN, Refused};
+use crate::table::Contents;
 use crate::types::{FencingToken, OwnerId};
 
 /// Why there is no lease.
@@ -39,34 +37,6 @@ impl Denied {
             token: lease.token,
             remaining: time.nanos_until(lease.deadline, now),
         }
-    }
-
-    /// The table has refused. `capacity` is the number of leases to name if there is no room.
-    pub(in crate::engine) fn refused<L: Layout>(
-        base: &Base<L>,
-        refused: Refused,
-        capacity: usize,
-        now: u64,
-    ) -> Self {
-        Self::Other(match refused {
-            Refused::Held(lease) => return Self::held(&base.time, &lease, now),
-            // The next round finds that the key needs a queue.
-            Refused::Crowded | Refused::InSession => return Self::Again,
-            Refused::NoToken { wanted } => match base.table.last_allowed() {
-                MAX_TOKEN => AcquireError::TokensExhausted { wanted },
-                // The table is shut.
-                0 => base.terms().shut_error(wanted, now),
-                last => AcquireError::TokensNotReserved { wanted, last },
-            },
-            Refused::Gate(NoToken::NotServed(refusal)) => refusal.into(),
-            Refused::Gate(NoToken::Exhausted(epoch)) => AcquireError::EpochExhausted { epoch },
-            Refused::Gate(NoToken::Lapsed) => AcquireError::AuthorityLost,
-            Refused::Gate(NoToken::Nameless) => AcquireError::Unroutable,
-            Refused::ShardFull(limit) => AcquireError::ShardFull { limit },
-            // `Marked` does not occur here: an acquisition by way of the queue passes the mark, and all others
-            // have gone to the queue by now.
-            Refused::Marked | Refused::NoCell => AcquireError::CapacityExceeded { capacity },
-        })
     }
 }
 

@@ -125,7 +125,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                 Err(again) => refused = again,
             }
         }
-        Err(Denied::refused(self.engine, refused, L::MAX_LEASES, now))
+        Err(self.engine.denial(refused, L::MAX_LEASES, now))
     }
 
     /// Grants within a limit on the number of leases. Counts the lease before it exists, so that there are
@@ -146,8 +146,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                     self.engine.expiry().advance();
                     continue;
                 }
-                return granted
-                    .map_err(|refused| Denied::refused(self.engine, refused, capacity.max(), now));
+                return granted.map_err(|refused| self.engine.denial(refused, capacity.max(), now));
             }
             self.engine
                 .shards()
@@ -168,12 +167,7 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                 None => {}
             }
             if swept {
-                return Err(Denied::refused(
-                    self.engine,
-                    Refused::NoCell,
-                    capacity.max(),
-                    now,
-                ));
+                return Err(self.engine.denial(Refused::NoCell, capacity.max(), now));
             }
             self.engine.expiry().advance();
             swept = true;

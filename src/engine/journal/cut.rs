@@ -11,13 +11,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use super::JournalHandler;
 use super::delta::{Delta, Holder, Section, Start, Version};
 use super::image::{Image, of_key, range_within};
-use super::log::{InFlight, Led, Log, State};
 use super::notes::{Core, Leaving};
 use super::row::{FullRow, Row};
 use super::spans::SpanMap;
+use super::{InFlight, JournalHandler, Led, Log, State};
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::checkpoint::Saver;
 use crate::engine::observe::Surveyed;

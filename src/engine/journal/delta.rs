@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::time::Duration;
 
 use super::row::Row;
-use crate::checkpoint::{Bounds, Renewal, Saved, SavedRange};
+use crate::checkpoint::{Bounds, SavedRange};
 use crate::queue::{LockName, Phase, Steps};
 use crate::routing::Span;
 use crate::types::{HolderId, Key};
@@ -155,22 +155,6 @@ pub(super) fn shifted(time: u64, shift: i128) -> u64 {
     }
     let shifted = i128::from(time).saturating_add(shift).max(1);
     u64::try_from(shifted).unwrap_or(u64::MAX).min(u64::MAX - 1)
-}
-
-/// Changes each time of an entry.
-pub(super) fn convert_times(entry: &mut Saved, convert: impl Fn(u64) -> u64) {
-    entry.remaining = convert(entry.remaining);
-    if let Some(terms) = &mut entry.terms {
-        if terms.min_hold > 0 {
-            terms.min_hold = convert(terms.min_hold);
-        }
-        terms.max_hold = terms.max_hold.map(&convert);
-        if let Some(renewal) = &mut terms.renewal
-            && renewal.due != Renewal::UNTAKEN
-        {
-            renewal.due = convert(renewal.due);
-        }
-    }
 }
 
 impl Header {

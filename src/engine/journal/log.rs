@@ -11,19 +11,16 @@
 //! | nothing | | it replaces all that is earlier |
 
 use std::any::Any;
-use std::collections::{BTreeSet, HashMap};
 use std::hash::{BuildHasher, RandomState};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::JournalHandler;
-use super::cut::Round;
 use super::delta::{Base, Delta, Section, Start, Version};
 use super::image::{Image, range_within};
 use super::notes::Inbox;
 use super::row::Row;
-use super::sequence::{Edges, Sequence};
-use super::spans::SpanMap;
+use super::sequence::Edges;
+use super::{JournalHandler, Led, Log, State};
 use crate::routing::{NotServed, Record, Router, ShardError, Span};
 use crate::sync::Mutex;
 use crate::sync::wake::postpone;
@@ -32,54 +29,6 @@ use crate::types::Key;
 
 /// The holders without locks are forgotten no more often than this, unless deltas come.
 const PURGE_INTERVAL: Duration = Duration::from_secs(1);
-
-/// One journal.
-#[derive(Debug)]
-pub(crate) struct Log {
-    /// Tells its deltas from those of all other journals.
-    pub(super) origin: u64,
-    pub(super) state: Mutex<State>,
-    pub(super) inbox: Mutex<Inbox>,
-}
-
-#[derive(Debug, Default)]
-pub(super) struct State {
-    pub(super) images: SpanMap<Image>,
-    /// The spans that have left this log, with their last epochs here. Their late deltas are ignored.
-    forgotten: SpanMap<u64>,
-    /// The versions of the deltas that could not be applied.
-    gaps: SpanMap<Version>,
-    pub(super) sequence: Sequence,
-    /// An alarm will purge the images.
-    is_purging: bool,
-    pub(super) led: SpanMap<Led>,
-    /// The shards among those whose epoch no delta has named yet.
-    pub(super) new: BTreeSet<Span>,
-    pub(super) cuts: u64,
-    pub(super) in_flight: Option<InFlight>,
-    pub(super) round: Option<Round>,
-    /// So many shards are being imported. They are led already, and their keys would look free.
-    pub(super) takeovers: usize,
-}
-
-/// A shard that the journal leads.
-#[derive(Debug, Default)]
-pub(super) struct Led {
-    pub(super) epoch: u64,
-    pub(super) pins: Pins,
-}
-
-/// Keep the names of the keys in an image, so that the note of a release finds the way (`table/names`).
-pub(super) type Pins = HashMap<Key, crate::table::Pin, foldhash::fast::RandomState>;
-
-/// The delta of the last cut, until it is applied.
-#[derive(Debug)]
-pub(super) struct InFlight {
-    /// Those of its sections, as far as they have been led ever since.
-    pub(super) spans: SpanMap<()>,
-    /// Sorted.
-    pub(super) keys: Vec<Key>,
-}
 
 /// What a journal has of a shard.
 #[derive(Debug)]

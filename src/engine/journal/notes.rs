@@ -21,13 +21,12 @@ use std::time::Duration;
 
 use foldhash::fast::RandomState;
 
-use super::JournalHandler;
 use super::delta::Holder;
-use super::log::{Log, State};
 use super::waits::Wait;
+use super::{JournalHandler, Log, State};
 use crate::checkpoint::Bounds;
 use crate::engine::thread_state::ThreadState;
-use crate::engine::{Engine, Exported, Holders, SpaceCore};
+use crate::engine::{Engine, Exported, Holders};
 use crate::queue::{LockName, Phase, SessionCore, TransactionCore};
 use crate::routing::{Router, Span};
 use crate::sync::shrink::shrink;
@@ -377,13 +376,13 @@ fn collect<L: Layout>(engine: &Engine<L>) {
 pub(in crate::engine) fn note_range(
     routes: Router<'_>,
     thread: &mut ThreadState,
-    (space, lock): (&SpaceCore, LockName),
+    (space, lock): (Key, LockName),
     span: &Span,
     change: &RangeChange,
 ) {
     for log in logs_in(routes, [span]) {
         let mut inbox = log.inbox.lock();
-        inbox.add_range(space.name, lock, span, change.clone());
+        inbox.add_range(space, lock, span, change.clone());
         thread.wakes.extend(inbox.take_cutters());
     }
 }

@@ -2,8 +2,7 @@
 
 use std::sync::Arc;
 
-use super::delta::convert_times;
-use crate::checkpoint::Saved;
+use crate::checkpoint::{Renewal, Saved};
 use crate::queue::Numbering;
 use crate::types::{Key, Mode};
 
@@ -181,5 +180,21 @@ impl FullRow {
     fn entries_of(&self, token: u64) -> std::ops::Range<usize> {
         let first = self.leases.partition_point(|entry| entry.token < token);
         first..self.leases.partition_point(|entry| entry.token <= token)
+    }
+}
+
+/// Changes each time of an entry.
+pub(super) fn convert_times(entry: &mut Saved, convert: impl Fn(u64) -> u64) {
+    entry.remaining = convert(entry.remaining);
+    if let Some(terms) = &mut entry.terms {
+        if terms.min_hold > 0 {
+            terms.min_hold = convert(terms.min_hold);
+        }
+        terms.max_hold = terms.max_hold.map(&convert);
+        if let Some(renewal) = &mut terms.renewal
+            && renewal.due != Renewal::UNTAKEN
+        {
+            renewal.due = convert(renewal.due);
+        }
     }
 }

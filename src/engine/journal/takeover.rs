@@ -6,12 +6,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::JournalHandler;
-use super::delta::{Header, SessionState, convert_times};
+use super::delta::{Header, SessionState};
 use super::image::{Image, Record};
-use super::log::{Led, Log, Pins};
 use super::notes::RangeChange;
-use super::row::FullRow;
+use super::row::{FullRow, convert_times};
+use super::{JournalHandler, Led, Log, Pins};
 use crate::checkpoint::{Content, Kept, Saved, SavedRange, Terms};
 use crate::clock::limits::LONGEST_TTL;
 use crate::engine::session::EXPIRED;

@@ -17,10 +17,9 @@ use std::sync::{Arc, Weak};
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use super::JournalHandler;
 use super::delta::{Header, Holder, shifted};
 use super::image::Image;
-use super::log::{Log, State};
+use super::{JournalHandler, Log, State};
 use crate::engine::Op;
 use crate::queue::{LockName, Phase};
 use crate::routing::{NotServed, Record, ShardMap, ShardState, Span};

@@ -13,7 +13,7 @@
 //! A release by the word of its grant reads no mark. The freeze has changed that word, so such a release came before it.
 
 use super::LeaseHandler;
-use crate::engine::forward::{Member, Op};
+use crate::engine::call::{Member, Op};
 use crate::table::{Ended, FIRST_ENTRY, Handle, Layout, Name};
 use crate::types::Key;
 

@@ -5,7 +5,7 @@ use std::collections::btree_map::Entry;
 use std::time::Duration;
 
 use super::{Survey, Surveyed};
-use crate::engine::queued::terms;
+use crate::engine::lease_times;
 use crate::queue::KeyQueue;
 use crate::snapshot::{HolderSnapshot, KeySnapshot, WaiterSnapshot};
 use crate::table::{Contents, Layout};
@@ -42,7 +42,7 @@ impl<L: Layout> Survey<'_, L> {
     fn queue_snapshot(self, key: Key, queue: &KeyQueue, now: u64) -> KeySnapshot {
         let tick = self.engine.time.tick_of(now);
         let age = |since: u64| Duration::from_nanos(now.saturating_sub(since));
-        let (over, kept) = terms::over_and_kept(&self.engine.time, queue, tick);
+        let (over, kept) = lease_times::over_and_kept(&self.engine.time, queue, tick);
         let holders = queue.holders.iter();
         let holders = holders.filter(|holder| !over.contains_key(&holder.token));
         let holders = holders.map(|holder| HolderSnapshot {
@@ -51,7 +51,7 @@ impl<L: Layout> Survey<'_, L> {
             mode: holder.mode_at(tick),
             entries: holder.count(tick),
             age: holder.granted.map(age),
-            remaining: Duration::from_nanos(terms::remaining(&self.engine.time, holder, now)),
+            remaining: Duration::from_nanos(lease_times::remaining(&self.engine.time, holder, now)),
             in_session: holder.session.is_some(),
         });
         let waiters = queue.waiters().map(|waiter| WaiterSnapshot {

@@ -4,9 +4,10 @@
 //! the lease of a waiter: more waiters often follow, and then the queue and its mark stay from one holder to the
 //! next. The other is a sharer of a crowded key. The queue holds any other lease too, with a token from the table.
 
-use super::{LockedQueue, terms};
+use super::LockedQueue;
 use crate::engine::capacity::Wanted;
 use crate::engine::grant::Denied;
+use crate::engine::lease_times;
 use crate::engine::observe::Change;
 use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
@@ -99,7 +100,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             permits_out: self.queue.holders.permits(),
             ..plain.ask(self.hash, deadline, request.mode)
         };
-        let refused = |refused| obstacle(Denied::refused(base, refused, base.capacity.max(), now));
+        let refused = |refused| obstacle(base.denial(refused, base.capacity.max(), now));
         let kept = base.capacity.is_limited() && self.find_place(&ask, arrival, now)?;
         if in_table {
             match base.grant_and_schedule(self.thread, &ask) {
@@ -266,7 +267,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             Rival::Queued(holder) => Denied::Held {
                 owner: holder.owner,
                 token: holder.token,
-                remaining: terms::remaining(time, holder, now),
+                remaining: lease_times::remaining(time, holder, now),
             },
             Rival::InTable(lease) => Denied::held(time, lease, now),
         })

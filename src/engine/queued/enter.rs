@@ -15,7 +15,7 @@ use super::{LockedKey, QueueHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
-use crate::queue::{Acquired, KeyQueue, Request, Shortage, WaitPolicy, Waiter};
+use crate::queue::{Acquired, Entered, KeyQueue, Request, Shortage, WaitPolicy, Waiter};
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::table::{Contents, Given, Layout, Marked};
@@ -28,13 +28,6 @@ enum WaitsFor {
     /// The key, but not a place: one may be free once the wheel has been turned.
     Key,
     All,
-}
-
-/// The result of an acquisition that may wait.
-#[derive(Debug)]
-pub(crate) enum Entered {
-    Granted(Acquired),
-    Waiting(Arc<Waiter>),
 }
 
 impl<L: Layout> QueueHandler<'_, L> {

@@ -1,9 +1,10 @@
 //! How an acquisition becomes an entry of a lease that a queue holds, and how the entry is left; see
 //! `queue/entries.rs`.
 
-use super::{LockedQueue, QueueHandler, terms};
-use crate::engine::forward::{Member, Op};
+use super::{LockedQueue, QueueHandler};
+use crate::engine::call::{Member, Op};
 use crate::engine::grant::Denied;
+use crate::engine::lease_times;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, Holder, LeaveOutcome, Request};
 use crate::table::{BY_TOKEN, Handle, Layout, Name};
@@ -95,7 +96,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         now: u64,
         deadline: u64,
     ) -> Holder {
-        let mut entry = terms::entry(&self.base.time, self.thread.now, request, deadline);
+        let mut entry = lease_times::entry(&self.base.time, self.thread.now, request, deadline);
         // As if it came from the table, which does not know of guards.
         entry.unguarded |= request.fits_table();
         let mut holder = Holder::new(token, request.plain.owner, Some(now), entry);
@@ -122,7 +123,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             let capacity = u32::MAX as usize;
             return Err(Denied::Other(AcquireError::CapacityExceeded { capacity }));
         }
-        let mut entry = terms::entry(time, tick, request, deadline);
+        let mut entry = lease_times::entry(time, tick, request, deadline);
         let entered = self.change_holder(token, true, |holder| {
             if let (None, Some(session)) = (&holder.session, &request.session) {
                 // The lease has moved, and has a deadline of its own. The session's heartbeats renew it.

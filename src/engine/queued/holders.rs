@@ -2,9 +2,9 @@
 //!
 //! `sweep` runs each time that a queue is served (`hand_over.rs`).
 
-use super::terms::{self, KEPT_TICKS};
 use super::{LockedKey, LockedQueue};
 use crate::engine::Seen;
+use crate::engine::lease_times::{self, KEPT_TICKS};
 use crate::engine::observe::{Change, kind_of};
 use crate::events::EventKind;
 use crate::queue::{AutoRenewal, Entry, Holder};
@@ -127,7 +127,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         thread.counters.add_end();
         base.table.uncount(|| key);
         thread.vacated += 1;
-        let clean = terms::is_clean(&holder, loss);
+        let clean = lease_times::is_clean(&holder, loss);
         if !clean {
             base.table.keep_name_of_lost(key);
         }
@@ -146,7 +146,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             Loss::Revoked | Loss::Moved => thread.counters.add_revoked(),
             _ => {}
         }
-        if let Some(until) = terms::kept_until(&base.time, &holder, loss, thread.now) {
+        if let Some(until) = lease_times::kept_until(&base.time, &holder, loss, thread.now) {
             self.quarantine_until(until);
         }
         self.thread.signal_loss(holder.watches(), loss);

@@ -3,7 +3,6 @@
 
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::Seen;
-use crate::engine::lease::all_in_table;
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{Holder, LeaveOutcome, Request};
 use crate::table::{BY_TOKEN, Ended, Handle, Layout, Name, Unrenewed};
@@ -159,7 +158,7 @@ impl<L: Layout> LockedKey<'_, L> {
         let (base, key) = (self.base, self.key);
         let found = loop {
             let queue = self.stripe.get(key).map(|queue| &*queue);
-            let (found, ..) = all_in_table(base, self.thread, (key, self.hash), queue);
+            let (found, ..) = base.all_in_table(self.thread, (key, self.hash), queue);
             base.events().emit_ends(self.thread);
             if queue.is_none_or(|queue| queue.holders.over(self.thread.now).is_empty()) {
                 break found;

@@ -6,7 +6,6 @@
 //! Everything else goes the long way.
 
 use super::{LockedKey, QueueHandler};
-use crate::engine::lease::all_in_table;
 use crate::engine::observe::{Change, Surveyed};
 use crate::engine::thread_state::{self, ThreadState};
 use crate::engine::{MAX_AT_LEAST, after_op};
@@ -127,7 +126,7 @@ impl<L: Layout> LockedKey<'_, L> {
     pub(in crate::engine) fn survey(&mut self, look: &mut impl FnMut(Surveyed<'_>, u64)) {
         let (base, key, hash) = (self.base, self.key, self.hash);
         let queue = self.stripe.get(key).map(|queue| &*queue);
-        let (found, _, now) = all_in_table(base, self.thread, (key, hash), queue);
+        let (found, _, now) = base.all_in_table(self.thread, (key, hash), queue);
         base.events().emit_ends(self.thread);
         // After the others, so that it is alone when it is found.
         let in_session = if queue.is_none() && found.is_empty() {

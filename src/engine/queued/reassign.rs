@@ -7,8 +7,9 @@
 use std::time::Duration;
 
 use super::admit::{Arrival, Obstacle};
-use super::{LockedKey, LockedQueue, QueueHandler, terms};
+use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
+use crate::engine::lease_times;
 use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, KeyQueue, Request};
@@ -171,7 +172,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             .holders
             .get(name.token)
             .filter(|it| it.owner != owner);
-        if let Some(deadline) = holder.map(|holder| terms::told_deadline(time, holder))
+        if let Some(deadline) = holder.map(|holder| lease_times::told_deadline(time, holder))
             && let Some(mut holder) = self.queue.holders.remove(name.token)
         {
             self.base.table.keep_name_of_lost(name.key);

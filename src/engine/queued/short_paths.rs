@@ -11,11 +11,11 @@
 //!
 //! An engine that is observed takes none of them. One with a limit on leases grants only by `admit`.
 
-use super::{Entered, LockedKey, LockedQueue, QueueHandler};
+use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::after_op;
 use crate::engine::grant::{Denied, Hindrance};
 use crate::engine::thread_state::ThreadState;
-use crate::queue::{Acquired, Light, PlainRequest, Request, Seat, Waiter};
+use crate::queue::{Acquired, Entered, Light, PlainRequest, Request, Seat, Waiter};
 use crate::routing::Routes;
 use crate::sync::failpoint::failpoint;
 use crate::table::{Ask, FIRST_ENTRY, Given, Handle, Layout};

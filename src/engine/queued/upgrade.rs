@@ -4,14 +4,14 @@
 //! no other lease is in the way and no caller waits for the key, the table does it (`upgrade_in_table` in
 //! `engine/lease`). Otherwise the queue takes the lease over, and the upgrade waits there, before all other waiters.
 
-use super::{Entered, LockedKey, LockedQueue, QueueHandler};
+use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::grant::{Denied, MAX_AT_LEAST};
 use crate::engine::observe::Change;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
 use crate::events::EventKind;
-use crate::queue::{Acquired, Holder, Request, Shortage, Waiter};
+use crate::queue::{Acquired, Entered, Holder, Request, Shortage, Waiter};
 use crate::sync::Arc;
 use crate::table::{Ask, Ended, Handle, Layout, Name, Refused, Unrenewed};
 use crate::types::{FencingToken, Loss, Mode};
@@ -218,13 +218,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             // The table holds leases of others.
             Err(Refused::Held(_)) => return None,
             Err(refused) => {
-                return Some(Err(Denied::refused(
-                    base,
-                    refused,
-                    base.capacity.max(),
-                    now,
-                )
-                .into()));
+                return Some(Err(base.denial(refused, base.capacity.max(), now).into()));
             }
         };
         self.emit_ends();

@@ -3,9 +3,8 @@
 use std::ops::Bound;
 
 use super::{LockedQueue, QueueHandler};
-use crate::engine::Seen;
 use crate::engine::deadlock::{Ask, Blocker};
-use crate::engine::observe::metrics;
+use crate::engine::{Seen, report};
 use crate::error::{AcquireError, Cycle};
 use crate::queue::{KeyQueue, PlainRequest, Rank, Request, Shortage, Waiter};
 use crate::sync::Arc;
@@ -192,7 +191,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             waits: vec![(OwnerId(plain.owner), plain.key)],
         });
         engine.detector.keep(&cycle);
-        metrics::tell(vec![engine.metrics.deadlock(&cycle)]);
+        report::tell(vec![engine.metrics.deadlock(&cycle)]);
         Err(AcquireError::Deadlock { cycle })
     }
 }

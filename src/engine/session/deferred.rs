@@ -34,10 +34,9 @@ use std::time::Duration;
 use crossbeam_utils::CachePadded;
 
 use super::{SessionHandler, Sessions};
-use crate::engine::Base;
 use crate::engine::grant::MAX_AT_LEAST;
-use crate::engine::queued::terms;
 use crate::engine::thread_state::{self, ThreadState};
+use crate::engine::{Base, lease_times};
 use crate::queue::{Acquired, Holder, PlainRequest, SessionCore, Terms, Timer};
 use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
 use crate::table::{Due, Handle, InSession, Layout, Table};
@@ -232,7 +231,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         let time = &self.engine.time;
         self.with_stamp(plain, |thread, now| {
             let deadline = thread.last.stamp.deadline;
-            let due = terms::first_due(time, now, plain.ttl, terms, deadline)?;
+            let due = lease_times::first_due(time, now, plain.ttl, terms, deadline)?;
             let mut lease = [(plain.key, FencingToken::MIN)];
             self.defer(thread, (plain, mode), &mut lease, due, |record, _| {
                 record.kind = Kind::WithTerms {
@@ -550,7 +549,8 @@ impl Sessions {
         {
             *is_read = true;
             let time = &base.time;
-            let mut entry = terms::entry_of(time, time.tick_of(granted), ttl, &terms, deadline);
+            let mut entry =
+                lease_times::entry_of(time, time.tick_of(granted), ttl, &terms, deadline);
             (entry.mode, entry.unwinding) = (mode, unwinding);
             let holder = Holder::new(token, record.owner, Some(granted), entry);
             return Some(Recorded::WithTerms(Box::new(holder)));

@@ -1,35 +1,15 @@
 //! The sessions of a manager, by number.
 
-use std::collections::{BTreeSet, HashMap};
 use std::sync::Weak;
 use std::task::Waker;
 
-use foldhash::fast::RandomState;
-
 use super::deferred::{Deferred, LISTS};
-use crate::engine::shards::ById;
+use super::{SHARDS, Sessions, Shard};
+use crate::engine::by_id::ById;
 use crate::queue::SessionCore;
 use crate::sync::shrink::shrink;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};
 use crate::types::Loss;
-
-type Shard = HashMap<u64, Arc<SessionCore>, RandomState>;
-
-/// A power of two. The release of a session's lease locks one of them.
-const SHARDS: usize = 16;
-
-/// The sessions that have not been wound up yet.
-#[derive(Debug)]
-pub(in crate::engine) struct Sessions {
-    shards: [Mutex<Shard>; SHARDS],
-    pub(super) deferred: Deferred,
-    pub(super) by_id: ById<SessionCore>,
-    /// The owners and numbers of those of which a lease was exported.
-    exported: Mutex<BTreeSet<(u64, u64)>>,
-    has_exported: AtomicBool,
-    next_id: AtomicU64,
-    is_used: AtomicBool,
-}
 
 impl Sessions {
     pub(in crate::engine) fn new() -> Self {

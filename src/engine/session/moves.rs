@@ -10,7 +10,8 @@ use std::time::Duration;
 use super::SessionHandler;
 use crate::checkpoint::{Content, Saved};
 use crate::engine::Engine;
-use crate::engine::forward::{Answers, Member, Op};
+use crate::engine::call::{Answers, Member, Op};
+use crate::engine::exported::SavedSession;
 use crate::engine::ticks::nanos;
 use crate::error::{AcquireError, SessionError};
 use crate::queue::{Holder, LockName, SessionCore};
@@ -22,18 +23,6 @@ use crate::types::{HolderId, Key, Loss};
 
 /// The time that is left of a session that has expired. Unlike a close, that does not end it on other nodes.
 pub(in crate::engine) const EXPIRED: Duration = Duration::from_nanos(1);
-
-/// A session with an id, in an export.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SavedSession {
-    pub(crate) id: HolderId,
-    /// If it is over, for how long it is still remembered.
-    pub(crate) ttl: Duration,
-    /// Zero if it was closed. [`EXPIRED`], without a lease, if it has expired.
-    pub(crate) remaining: Duration,
-    /// Its leases in the shard, sorted.
-    pub(crate) leases: Vec<LockName>,
-}
 
 impl SessionCore {
     fn member(&self) -> Member {

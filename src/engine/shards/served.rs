@@ -19,7 +19,7 @@ pub(crate) type Awaited = (Box<[u8]>, u64);
 pub(super) struct Awaiting(Mutex<BTreeMap<Awaited, Waker>>);
 
 impl Awaiting {
-    pub(super) fn close(&self) -> Vec<Waker> {
+    pub(in crate::engine) fn close(&self) -> Vec<Waker> {
         let all = std::mem::take(&mut *self.0.lock());
         all.into_values().collect()
     }

@@ -69,7 +69,11 @@ impl<L: Layout> NodeHandler<'_, L> {
 
     /// Ends the leases of a shard that gets this epoch during a lapse, unless it is the very next one. Another node may have
     /// had an epoch in between.
-    pub(super) fn end_if_superseded(self, span: &Span, epoch: u64) -> Result<(), ShardError> {
+    pub(in crate::engine) fn end_if_superseded(
+        self,
+        span: &Span,
+        epoch: u64,
+    ) -> Result<(), ShardError> {
         let map = self.routes.map();
         let record = map.get(span, &[ShardState::Open])?;
         let time = &self.engine.time;

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use super::{LockedSpace, SpaceCore, SpaceHandler};
+use crate::engine::Denied;
 use crate::engine::ticks::BadTtl;
-use crate::engine::{Denied, Entered};
 use crate::error::{AcquireError, Remedy};
-use crate::queue::{Acquired, LockName, RangeAsk, RangeLock, Request, Waiter};
+use crate::queue::{Acquired, Entered, LockName, RangeAsk, RangeLock, Request, Waiter};
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::table::{FIRST_ENTRY, Handle, Layout};
@@ -162,7 +162,7 @@ impl<L: Layout> LockedSpace<'_, L> {
         let counter = base
             .table
             .next_counter(self.thread, &plain.ask(hash, 0, Mode::Exclusive));
-        let counter = counter.map_err(|refused| Denied::refused(base, refused, 0, self.now))?;
+        let counter = counter.map_err(|refused| base.denial(refused, 0, self.now))?;
         let token = match gate {
             None => counter,
             Some(gate) => gate.token(counter).ok_or_else(|| {

@@ -71,6 +71,6 @@ impl<L: Layout> LockedSpace<'_, L> {
             Routing::Ranges => span_of(whole),
             slots => Span::from(slots.slot(self.space.name)),
         };
-        note_range(routes, self.thread, (self.space, name), &span, change);
+        note_range(routes, self.thread, (self.space.name, name), &span, change);
     }
 }

@@ -335,7 +335,7 @@ impl<L: Layout> LockedSpace<'_, L> {
     /// renewed it, and calls have to find the way. False for any other lock.
     pub(super) fn keep_route(&mut self, name: LockName) -> bool {
         let is_needed = |lock: &RangeLock| {
-            self.is_exported(lock) && self.transactions.has(lock.owner, lock.transaction)
+            self.is_exported(lock) && (self.has_transaction)(lock.owner, lock.transaction)
         };
         let until = self.base.time.after(self.thread.now, ROUTE_CHECK);
         if until <= self.thread.now || !self.state.table.get(name).is_some_and(is_needed) {

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use crate::engine::checkpoint::save;
 use crate::engine::ticks::Timeline;
-use crate::engine::{Denied, Engine, Entered, Options};
+use crate::engine::{Denied, Engine, Options};
 use crate::error::AcquireError;
-use crate::queue::{Holder, PlainRequest, Request};
+use crate::queue::{Entered, Holder, PlainRequest, Request};
 use crate::reservation::{Memory, Reservation};
 use crate::table::{Ended, Narrow, Unrenewed, Wide};
 use crate::types::Mode;

@@ -6,9 +6,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use crate::engine::ticks::Timeline;
-use crate::engine::{Engine, Entered, Options};
+use crate::engine::{Engine, Options};
 use crate::error::AcquireError;
-use crate::queue::{Acquired, PlainRequest};
+use crate::queue::{Acquired, Entered, PlainRequest};
 use crate::table::{Name, Narrow};
 use crate::{Key, ManualClock};
 

@@ -10,8 +10,7 @@ use std::time::Duration;
 
 use super::TransactionHandler;
 use super::locks::{lost, moved};
-use super::parts::check_not_aborted;
-use crate::engine::forward::{Call, Op};
+use crate::engine::call::{Call, Op};
 use crate::engine::ticks::ENDLESS;
 use crate::error::TransactionError;
 use crate::queue::{LockName, Phase, Published, TransactionCore, Waiter, fingerprint};
@@ -21,6 +20,23 @@ use crate::types::{HolderId, Interval, Key, Mode};
 
 /// A rollback of no further step: it gives a lock the mode of the steps that stand.
 pub(super) const SETTLE: Op = Op::Rollback(0, 0);
+
+pub(super) fn check_running(state: &Published) -> Result<(), TransactionError> {
+    let aborted = state.part.as_ref().and_then(|part| part.aborted);
+    match (state.phase, aborted) {
+        (Phase::Aborted(by), _) | (_, Some(by)) => Err(TransactionError::Aborted { by }),
+        (Phase::Ended, None) => Err(TransactionError::Ended),
+        _ => Ok(()),
+    }
+}
+
+/// The same, but a commit may be repeated.
+pub(super) fn check_not_aborted(state: &Published) -> Result<(), TransactionError> {
+    match check_running(state) {
+        Err(TransactionError::Ended) => Ok(()),
+        checked => checked,
+    }
+}
 
 /// An abort or a rollback does not care whether a lock was in force.
 fn unless_moved(error: TransactionError) -> Result<u64, TransactionError> {

@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::TransactionHandler;
-use crate::engine::forward::Op;
+use crate::engine::call::Op;
 use crate::engine::spaces::{Gone, SpaceCore};
 use crate::engine::ticks::ENDLESS;
 use crate::engine::{Seen, Unreleased};

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
-use std::time::Duration;
 
-use super::parts::check_not_aborted;
+use super::listed::check_not_aborted;
 use super::{Publishers, TransactionHandler};
 use crate::checkpoint::{Bounds, Content};
+use crate::engine::exported::SavedTransaction;
 use crate::engine::ticks::nanos;
 use crate::error::AcquireError;
 use crate::queue::{LockName, Part, Phase, Steps, TransactionCore, fingerprint};
@@ -14,26 +14,6 @@ use crate::routing::Span;
 use crate::sync::Arc;
 use crate::table::Layout;
 use crate::types::{FencingToken, HolderId};
-
-/// A transaction in an export.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct SavedTransaction {
-    pub(crate) id: HolderId,
-    pub(crate) ttl: Duration,
-    pub(crate) age: Option<u64>,
-    pub(crate) phase: Phase,
-    /// For how long the manager renews its locks.
-    pub(crate) renewed_for: Duration,
-    /// For how long it is remembered without a lock and without a further call.
-    pub(crate) kept_for: Duration,
-    /// Its locks in the shard, sorted. Those that the export lacks are lost.
-    pub(crate) locks: Vec<(LockName, Steps)>,
-    pub(crate) undone: Vec<Range<u64>>,
-    /// Sorted; see [`Part::released`](crate::queue::Part). Each with its pieces that may be left.
-    pub(crate) released: Vec<(u64, Vec<Bounds>)>,
-    /// Sorted; see [`Part::earlier`](crate::queue::Part). The bytes of an export have them among the released ones.
-    pub(crate) earlier: Vec<(LockName, Vec<u64>)>,
-}
 
 impl SavedTransaction {
     /// Counts the earlier tokens as released. Without a journal, no upgrade is undone.

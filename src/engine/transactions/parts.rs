@@ -24,9 +24,9 @@ use std::slice;
 use std::time::Duration;
 
 use super::TransactionHandler;
-use super::listed::SETTLE;
+use super::listed::{SETTLE, check_not_aborted, check_running};
 use super::locks::{lost, moved};
-use crate::engine::forward::{Answers, Op};
+use crate::engine::call::{Answers, Op};
 use crate::engine::journal::Commit;
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{LockName, Phase, Published, TransactionCore};
@@ -40,23 +40,6 @@ pub(crate) type Confirming = Result<Arc<Answers>, TransactionError>;
 
 /// A lock that the coordinator counts on, and whether this node would have it.
 pub(crate) type Expected = (LockName, bool);
-
-fn check_running(state: &Published) -> Result<(), TransactionError> {
-    let aborted = state.part.as_ref().and_then(|part| part.aborted);
-    match (state.phase, aborted) {
-        (Phase::Aborted(by), _) | (_, Some(by)) => Err(TransactionError::Aborted { by }),
-        (Phase::Ended, None) => Err(TransactionError::Ended),
-        _ => Ok(()),
-    }
-}
-
-/// The same, but a commit may be repeated.
-pub(super) fn check_not_aborted(state: &Published) -> Result<(), TransactionError> {
-    match check_running(state) {
-        Err(TransactionError::Ended) => Ok(()),
-        checked => checked,
-    }
-}
 
 impl TransactionCore {
     /// Fails if it was aborted, or has ended.

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use super::{ID_BITS, TransactionHandler};
 use crate::engine::Engine;
-use crate::engine::forward::{Answers, Op};
+use crate::engine::call::{Answers, Op};
 use crate::engine::thread_state::ThreadState;
 use crate::error::{AcquireError, TransactionError};
 use crate::queue::{LockName, Phase, Published, TransactionCore, Waiter};

@@ -14,11 +14,12 @@
 //! A wound also reaches other nodes, as a forwarded call or in the record of another shard. There it spares a prepared transaction. If
 //! the wound has taken a lock for good, the `prepare` that names this lock fails, and the coordinator aborts all parts.
 
-use super::parts::check_not_aborted;
-use super::{SavedTransaction, TransactionHandler};
+use super::TransactionHandler;
+use super::listed::check_not_aborted;
 use crate::checkpoint::{Saved, SavedRange};
 use crate::engine::Exported;
-use crate::engine::forward::Op;
+use crate::engine::call::Op;
+use crate::engine::exported::SavedTransaction;
 use crate::queue::{LockName, Phase, TransactionCore};
 use crate::table::Layout;
 use crate::types::OwnerId;

@@ -8,9 +8,7 @@ use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
 use super::Transaction;
-use super::asking::Target;
-use super::part_lock::{PartLock, Wish};
-use super::space::{ByteRange, Shape, Space};
+use super::space::{ByteRange, Space};
 use crate::engine::block_on::block_on;
 use crate::engine::journal::{Commit, Undurable};
 use crate::engine::{Answers, Confirming, Engine, Expected};
@@ -19,7 +17,7 @@ use crate::manager::away::{Wait, blocking};
 use crate::queue::TransactionCore;
 use crate::routing::ShardState;
 use crate::sync::Arc;
-use crate::types::{FencingToken, HolderId, Key, Mode, ToKey};
+use crate::types::{FencingToken, HolderId, Mode, ToKey};
 
 /// The part of a transaction that is on one node, made by [`Node::transaction_by_id`](crate::Node::transaction_by_id).
 ///
@@ -74,7 +72,7 @@ pub struct TransactionPart<'n> {
     pub(super) max_hold: Option<Duration>,
     pub(super) step: u64,
     /// The slot of its names, on a node whose callers route them.
-    slot: Option<u32>,
+    pub(super) slot: Option<u32>,
 }
 
 impl<'n> TransactionPart<'n> {
@@ -111,30 +109,6 @@ impl<'n> TransactionPart<'n> {
         self
     }
 
-    /// Waits until `key` can be locked in that mode, and locks it, like [`Transaction::lock`].
-    ///
-    /// A part asks for one lock at a time; further ones wait for their turn. A repeated request gets the same token.
-    ///
-    /// # Errors
-    ///
-    /// Those of that method. [`Aborted`](AcquireError::Aborted) also if the transaction has ended, or the step was rolled back.
-    pub fn lock(&self, key: impl ToKey, mode: Mode) -> PartLock<'n> {
-        let raw = Key::of_name(&key, self.slot, &self.engine.seed);
-        let name = self.engine.shards().name_of(raw, &key);
-        let node = self.engine.node();
-        let position = node.and_then(|it| it.routes.at(raw, key.key_bytes(), <[u8]>::to_vec));
-        let target = name.map(Target::Named);
-        PartLock::new(
-            *self,
-            Wish {
-                key: raw,
-                mode,
-                target,
-            },
-            position,
-        )
-    }
-
     /// Locks `key` now, or returns why that is not possible. Never waits.
     ///
     /// # Errors
@@ -143,38 +117,6 @@ impl<'n> TransactionPart<'n> {
     /// of the part is under way.
     pub fn try_lock(&self, key: impl ToKey, mode: Mode) -> Result<FencingToken, AcquireError> {
         self.lock(key, mode).now()
-    }
-
-    fn lock_in(&self, space: &Space, shape: Shape, mode: Mode) -> PartLock<'n> {
-        let (key, asked) = space.target(shape);
-        let position = Some(
-            self.engine
-                .spaces()
-                .position_of(&asked.space, &asked.interval),
-        );
-        let target = Some(Target::InSpace(asked));
-        PartLock::new(*self, Wish { key, mode, target }, position)
-    }
-
-    /// Like [`lock`](Self::lock), for a range of a space; see [`Transaction::lock_range`]. The position 5 is `5..=5`.
-    pub fn lock_range(
-        &self,
-        space: &Space,
-        range: impl RangeBounds<u64>,
-        mode: Mode,
-    ) -> PartLock<'n> {
-        self.lock_in(space, Shape::numbers(&range), mode)
-    }
-
-    /// Like [`lock_range`](Self::lock_range), for byte strings.
-    #[expect(clippy::needless_pass_by_value, reason = "a range is written in place")]
-    pub fn lock_byte_range(
-        &self,
-        space: &Space,
-        range: impl ByteRange,
-        mode: Mode,
-    ) -> PartLock<'n> {
-        self.lock_in(space, Shape::strings(&range), mode)
     }
 
     /// Like [`try_lock`](Self::try_lock), for a range of a space.

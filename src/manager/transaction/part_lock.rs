@@ -13,19 +13,79 @@
 
 use std::fmt;
 use std::future::{Future, poll_fn};
+use std::ops::RangeBounds;
 use std::pin::Pin;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
 use super::asking::{Answer, Asking, Paused, Target};
 use super::part::TransactionPart;
+use super::space::{ByteRange, Shape, Space};
 use super::state::State;
 use crate::engine::block_on::block_on;
 use crate::error::AcquireError;
 use crate::queue::{Phase, Published, TransactionCore, Waiter};
 use crate::sync::Arc;
 use crate::sync::wake::wake_all;
-use crate::types::{FencingToken, Key, Mode};
+use crate::types::{FencingToken, Key, Mode, ToKey};
+
+impl<'n> TransactionPart<'n> {
+    /// Waits until `key` can be locked in that mode, and locks it, like [`Transaction::lock`].
+    ///
+    /// A part asks for one lock at a time; further ones wait for their turn. A repeated request gets the same token.
+    ///
+    /// # Errors
+    ///
+    /// Those of that method. [`Aborted`](AcquireError::Aborted) also if the transaction has ended, or the step was rolled back.
+    pub fn lock(&self, key: impl ToKey, mode: Mode) -> PartLock<'n> {
+        let raw = Key::of_name(&key, self.slot, &self.engine.seed);
+        let name = self.engine.shards().name_of(raw, &key);
+        let node = self.engine.node();
+        let position = node.and_then(|it| it.routes.at(raw, key.key_bytes(), <[u8]>::to_vec));
+        let target = name.map(Target::Named);
+        PartLock::new(
+            *self,
+            Wish {
+                key: raw,
+                mode,
+                target,
+            },
+            position,
+        )
+    }
+
+    fn lock_in(&self, space: &Space, shape: Shape, mode: Mode) -> PartLock<'n> {
+        let (key, asked) = space.target(shape);
+        let position = Some(
+            self.engine
+                .spaces()
+                .position_of(&asked.space, &asked.interval),
+        );
+        let target = Some(Target::InSpace(asked));
+        PartLock::new(*self, Wish { key, mode, target }, position)
+    }
+
+    /// Like [`lock`](Self::lock), for a range of a space; see [`Transaction::lock_range`]. The position 5 is `5..=5`.
+    pub fn lock_range(
+        &self,
+        space: &Space,
+        range: impl RangeBounds<u64>,
+        mode: Mode,
+    ) -> PartLock<'n> {
+        self.lock_in(space, Shape::numbers(&range), mode)
+    }
+
+    /// Like [`lock_range`](Self::lock_range), for byte strings.
+    #[expect(clippy::needless_pass_by_value, reason = "a range is written in place")]
+    pub fn lock_byte_range(
+        &self,
+        space: &Space,
+        range: impl ByteRange,
+        mode: Mode,
+    ) -> PartLock<'n> {
+        self.lock_in(space, Shape::strings(&range), mode)
+    }
+}
 
 /// What is asked for.
 #[derive(Debug)]

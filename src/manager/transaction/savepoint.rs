@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use foldhash::fast::RandomState;
 
-use super::Transaction;
 use super::list::Lock;
 use super::state::State;
+use super::{Mark, Transaction};
 use crate::engine::Op;
 use crate::error::TransactionError;
 use crate::queue::Steps;
@@ -28,14 +28,6 @@ impl Savepoint {
     pub fn step(self) -> u64 {
         self.step
     }
-}
-
-/// A savepoint, and the lengths of the transaction's lists at it.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Mark {
-    savepoint: Savepoint,
-    pub(super) locks: usize,
-    strengthened: usize,
 }
 
 impl State {

@@ -14,9 +14,9 @@ use std::time::Duration;
 
 use scopeguard::ScopeGuard;
 
+use super::Mark;
 use super::checks::Away;
 use super::list::{FEW, Lock, LockList};
-use super::savepoint::Mark;
 use crate::engine::{Engine, KeyWatch, Member, Op};
 use crate::error::TransactionError;
 use crate::manager::away::{self, Sent, Wait};

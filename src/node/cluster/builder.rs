@@ -4,11 +4,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{fmt, thread};
 
+use super::orders::Writer;
 use super::pending::channel;
 use super::record::{are_in_order, bounds};
 use super::shared::Shared;
 use super::worker::{Joining, Worker};
-use super::writer::Writer;
 use super::{Cluster, ClusterError, Handle, Hooks, Pending, Store, term};
 use crate::manager::away::never_wait_on_this_thread;
 use crate::node::{Journal, NodeBuilder, Routing, Span};

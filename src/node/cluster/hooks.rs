@@ -9,23 +9,15 @@
 //! | failed | the move is called off | asked again after a pause |
 //! | dropped | asked again after a pause | the same |
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, OnceLock, Weak};
-use std::time::{Duration, Instant};
 use std::{fmt, mem};
 
 use parking_lot::Mutex;
 
-use super::map::Map;
 use super::pending::{Reply, channel};
-use super::record::{Phase, Record};
-use super::shared::Shared;
-use super::{ClusterError, Pending, SessionId};
+use super::{ClusterError, Pending};
 use crate::node::Span;
-
-/// The pause before a hook is asked for again. It doubles with each try.
-const FIRST_PAUSE: Duration = Duration::from_millis(50);
-const DOUBLINGS: u32 = 7;
 
 /// The queue of one member's [`Hook`]s: the steps in which you move your own data with a shard.
 ///
@@ -69,12 +61,17 @@ struct Queue {
 #[derive(Debug)]
 #[must_use = "the shard waits until `complete` is called"]
 pub struct Hook {
-    kind: HookKind,
-    span: Span,
-    epoch: u64,
+    pub(super) kind: HookKind,
+    pub(super) span: Span,
+    pub(super) epoch: u64,
     /// Gone if the member waits no longer.
-    answer: Weak<OnceLock<Answer>>,
-    member: Weak<Shared>,
+    pub(super) answer: Weak<OnceLock<Answer>>,
+    pub(super) member: Weak<dyn Waiting>,
+}
+
+/// The member that waits for the answer to a hook.
+pub(super) trait Waiting: Send + Sync {
+    fn wake(&self);
 }
 
 /// What comes after a [`Hook`].
@@ -136,7 +133,7 @@ impl Hooks {
         !mem::replace(&mut self.0.lock().has_member, true)
     }
 
-    fn push(&self, hook: Hook) {
+    pub(super) fn push(&self, hook: Hook) {
         let mut queue = self.0.lock();
         while let Some(taker) = queue.takers.pop_front() {
             if !taker.is_abandoned() {
@@ -215,7 +212,7 @@ impl Hook {
             .is_some_and(|slot| slot.set(answer).is_ok())
             && let Some(member) = self.member.upgrade()
         {
-            member.update(|_| ());
+            member.wake();
         }
     }
 }
@@ -223,113 +220,5 @@ impl Hook {
 impl Drop for Hook {
     fn drop(&mut self) {
         self.answer(Answer::Dropped);
-    }
-}
-
-/// The hooks that the worker has asked for, one for each shard at most.
-#[derive(Default)]
-pub(super) struct Questions {
-    by_span: BTreeMap<Span, Question>,
-    /// The addresses of the sessions that have handed a shard over, while it is on its way. An outage of the store ends a session,
-    /// but its member still has the data.
-    senders: BTreeMap<SessionId, String>,
-}
-
-struct Question {
-    epoch: u64,
-    is_hand_over: bool,
-    answer: Arc<OnceLock<Answer>>,
-    tries: u32,
-    /// When to ask. `None` while the hook is out.
-    due: Option<Instant>,
-}
-
-impl Questions {
-    /// Forgets the hooks of shards that wait for this session no longer.
-    pub(super) fn follow(&mut self, map: &Map, session: SessionId) {
-        let sender = |record: &Record| {
-            let listed = record
-                .parcel()
-                .and_then(|parcel| map.address_of(parcel.sender));
-            let address = listed.or_else(|| Some(self.senders.get(&record.stream())?));
-            Some((record.stream(), address?.to_owned()))
-        };
-        self.senders = map.shards.unsettled().filter_map(sender).collect();
-        self.by_span.retain(|span, question| {
-            map.shards.get(span).is_some_and(|record| {
-                (record.owner, record.epoch) == (session, question.epoch)
-                    && record.phase != Phase::Served
-            })
-        });
-    }
-
-    /// Whether the embedder is ready for the shard to be served. It asks if need be.
-    pub(super) fn may_serve(&mut self, shared: &Arc<Shared>, map: &Map, record: &Record) -> bool {
-        self.ask(shared, map, record) == Some(Answer::Completed)
-    }
-
-    /// The answer to the hook that the shard's phase needs: `Completed`, or for a hand-over also `Failed`.
-    pub(super) fn ask(
-        &mut self,
-        shared: &Arc<Shared>,
-        map: &Map,
-        record: &Record,
-    ) -> Option<Answer> {
-        let Some(hooks) = &shared.hooks else {
-            return Some(Answer::Completed);
-        };
-        let (epoch, now) = (record.epoch, Instant::now());
-        let is_hand_over = matches!(record.phase, Phase::Departing(_));
-        let new = || Question {
-            epoch,
-            is_hand_over,
-            answer: Arc::default(),
-            tries: 0,
-            due: Some(now),
-        };
-        let question = self.by_span.entry(record.span.clone()).or_insert_with(new);
-        if (question.epoch, question.is_hand_over) != (epoch, is_hand_over) {
-            *question = new();
-        }
-        match question.answer.get() {
-            Some(Answer::Completed) => return Some(Answer::Completed),
-            Some(Answer::Failed) if is_hand_over => return Some(Answer::Failed),
-            Some(_) => {
-                question.due = Some(now + FIRST_PAUSE * (1 << question.tries));
-                question.tries = DOUBLINGS.min(question.tries + 1);
-                question.answer = Arc::default();
-            }
-            None => {}
-        }
-        if question.due.take_if(|due| *due <= now).is_some() {
-            hooks.push(Hook {
-                kind: kind_of(map, &self.senders, record),
-                span: record.span.clone(),
-                epoch,
-                answer: Arc::downgrade(&question.answer),
-                member: Arc::downgrade(shared),
-            });
-        }
-        None
-    }
-}
-
-fn kind_of(map: &Map, senders: &BTreeMap<SessionId, String>, record: &Record) -> HookKind {
-    let address = |session| map.address_of(session).map(str::to_owned);
-    match record.phase {
-        Phase::Departing(target) => HookKind::HandOver {
-            to: address(target).unwrap_or_default(),
-        },
-        Phase::Opening => HookKind::Serve { from: None },
-        _ => HookKind::Serve {
-            from: address(record.stream()).or_else(|| {
-                let is_back = |sender: &&String| {
-                    map.members
-                        .values()
-                        .any(|member| member.address == **sender)
-                };
-                senders.get(&record.stream()).filter(is_back).cloned()
-            }),
-        },
     }
 }

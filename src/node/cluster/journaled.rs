@@ -43,10 +43,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::map::Map;
+use super::orders::{Order, Writer};
 use super::parcel::{self, Blobs};
 use super::record::{Parcel, Phase, Record};
 use super::shared::Shared;
-use super::writer::{Order, Writer};
 use super::{SessionId, Store, StoreError, stream};
 use crate::node::{Journal, Node, ShardError, Span};
 use crate::{DurableError, Flush};

@@ -8,19 +8,27 @@ use std::time::Duration;
 use arc_swap::ArcSwap;
 use parking_lot::{Condvar, Mutex};
 
-use super::hooks::Hooks;
+use super::hooks::{Hooks, Waiting};
 use super::lookup::Lookup;
+use super::orders::Writer;
 use super::outbox::Outbox;
 use super::pending::Reply;
 use super::request::Request;
 use super::routes::Viewer;
-use super::term::Term;
-use super::writer::Writer;
-use super::{ClusterError, Routes, StoreError};
+use super::{ClusterError, Routes, SessionId, StoreError};
 use crate::Timestamp;
 use crate::node::Node;
 
 const IDLE_POLL: Duration = Duration::from_millis(250);
+
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Term {
+    pub(super) session: SessionId,
+    /// When the last call began that the store has confirmed.
+    pub(super) renewed: Timestamp,
+    pub(super) is_lost: bool,
+    pub(super) is_withheld: bool,
+}
 
 pub(super) struct Shared {
     pub(super) node: Node,
@@ -63,6 +71,12 @@ pub(super) struct State {
     /// Counts failed calls of the store, and has the last error.
     pub(super) failures: u64,
     pub(super) last_error: Option<Arc<StoreError>>,
+}
+
+impl Waiting for Shared {
+    fn wake(&self) {
+        self.update(|_| ());
+    }
 }
 
 impl Shared {

@@ -23,7 +23,7 @@
 use std::hash::{BuildHasher, RandomState};
 use std::time::{Duration, Instant};
 
-use super::shared::Shared;
+use super::shared::{Shared, Term};
 use super::{ClusterError, SessionId, Store, StoreError};
 use crate::Timestamp;
 
@@ -33,15 +33,6 @@ const LONGEST_WAIT: Duration = Duration::from_secs(1);
 /// A store that restarts may keep a session for longer than its term. But a member that is cut off must send its waiters
 /// elsewhere in the end. So it gives up so many terms after its last renewal.
 pub(super) const TERMS_TO_TRY: u32 = 3;
-
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Term {
-    pub(super) session: SessionId,
-    /// When the last call began that the store has confirmed.
-    pub(super) renewed: Timestamp,
-    pub(super) is_lost: bool,
-    pub(super) is_withheld: bool,
-}
 
 impl Shared {
     fn end_of_term(&self, renewed: Timestamp) -> Timestamp {

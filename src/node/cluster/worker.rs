@@ -43,11 +43,10 @@ use super::record::{Parcel, Phase, Record};
 use super::request::{self, Request};
 use super::restarts::{Doubts, Restarts};
 use super::session::Session;
-use super::shared::Shared;
+use super::shared::{Shared, Term};
 use super::sweeper::Sweeper;
-use super::term::Term;
-use super::tokens::TokenWatch;
-use super::{Cluster, ClusterError, Routes, SessionId, Store, StoreError, spread, tokens};
+use super::tokens::{self, TokenWatch};
+use super::{Cluster, ClusterError, Routes, SessionId, Store, StoreError, spread};
 use crate::Timestamp;
 use crate::node::Span;
 

@@ -17,16 +17,15 @@ use std::mem;
 use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::task::{Poll, Waker};
+use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use parking_lot::Mutex;
-
+use super::orders::{Order, Writer};
 use super::shared::Shared;
 use super::stream::{Change, Stream};
 use super::{ClusterError, SessionId, Store, StoreError};
 use crate::engine::block_on::block_on;
-use crate::node::{Journal, ShardError, Span};
+use crate::node::ShardError;
 
 /// The pause before an append is repeated. It doubles up to the worker's pause at rest.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
@@ -35,37 +34,6 @@ const FIRST_PAUSE: Duration = Duration::from_millis(2);
 /// the next one. Otherwise they form two groups, and each waits for the append of the other.
 const CROWDED: usize = 1 << 10;
 const LONGEST_LINGER: Duration = Duration::from_micros(300);
-
-/// A member's journal, and what the worker and the writer tell each other.
-pub(super) struct Writer {
-    pub(super) journal: Journal,
-    /// No other lock is taken under this one.
-    desk: Mutex<Desk>,
-}
-
-#[derive(Default)]
-struct Desk {
-    session: Option<SessionId>,
-    /// The last session whose stream has got its first base.
-    begun: Option<SessionId>,
-    is_running: bool,
-    orders: Vec<Order>,
-    is_ended: bool,
-    waker: Option<Waker>,
-}
-
-pub(super) enum Order {
-    /// No member will read that span from this stream. The next base leaves it out.
-    Forget(Span),
-    /// The shard has left. If its next owner dies, another one reads it from this stream.
-    Pause(Span),
-    /// Replaces all that the journal has in the span, pauses it, and sets the flag when the stream has that too.
-    Adopt {
-        span: Span,
-        snapshot: Vec<u8>,
-        is_stored: Arc<AtomicBool>,
-    },
-}
 
 enum Task {
     End,
@@ -78,47 +46,6 @@ enum Task {
 struct GivenUp;
 
 impl Writer {
-    pub(super) fn new(journal: Journal) -> Self {
-        Self {
-            journal,
-            desk: Mutex::default(),
-        }
-    }
-
-    fn tell(&self, change: impl FnOnce(&mut Desk)) {
-        let mut desk = self.desk.lock();
-        change(&mut desk);
-        let waker = desk.waker.take();
-        drop(desk);
-        if let Some(waker) = waker {
-            waker.wake();
-        }
-    }
-
-    /// Gives up the present stream, begins that session's, and pauses.
-    pub(super) fn begin(&self, session: SessionId) {
-        self.tell(|desk| (desk.session, desk.is_running) = (Some(session), false));
-    }
-
-    pub(super) fn has_begun(&self, session: SessionId) -> bool {
-        self.desk.lock().begun == Some(session)
-    }
-
-    pub(super) fn resume(&self) {
-        self.tell(|desk| desk.is_running = true);
-    }
-
-    pub(super) fn order(&self, orders: impl IntoIterator<Item = Order>) {
-        let orders: Vec<_> = orders.into_iter().collect();
-        if !orders.is_empty() {
-            self.tell(|desk| desk.orders.extend(orders));
-        }
-    }
-
-    pub(super) fn end(&self) {
-        self.tell(|desk| desk.is_ended = true);
-    }
-
     /// The body of the thread.
     pub(super) fn run(&self, shared: &Shared, store: &dyn Store) {
         // If the store panics, the worker has to stop too.

@@ -1,8 +1,7 @@
 use std::task::{Context, Wake, Waker};
 
 use super::*;
-use crate::engine::Entered;
-use crate::queue::{PlainRequest, Request, WaitPolicy};
+use crate::queue::{Entered, PlainRequest, Request, WaitPolicy};
 use crate::{LockManager, ManualClock};
 
 const SECOND: Duration = Duration::from_secs(1);

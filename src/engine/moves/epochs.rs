@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use super::NodeHandler;
 use crate::engine::journal::Log;
+use crate::engine::shards::NodeHandler;
 use crate::routing::{Gate, Record, ShardError, ShardMap, ShardState, Span};
 use crate::table::Layout;
 

@@ -1,4 +1,18 @@
-//! Changes of shards that touch their leases: freeze, thaw, export, import and close.
+//! Changes of shards: they open, close, split, merge and move.
+//!
+//! | file | job |
+//! |---|---|
+//! | this file | changes that touch leases: freeze, thaw, export, import, close |
+//! | `epochs.rs` | changes that only rewrite gates: open, split, merge |
+//! | `journals.rs` | the same for shards with a journal: take over, hand over, depose |
+//! | `scan.rs` | finds the keys of some shards in the table |
+//!
+//! A freeze closes the gate, and sweeps the table. After that no grant succeeds, and it knows the keys of the shard
+//! (`table/sweep.rs`). An export marks the shard, and reads those keys. After the mark no other change of a lease counts
+//! here (`lease/holder.rs`).
+//!
+//! One thread at a time changes shards, under a lock that comes before all others. No operation on a lease takes it.
+//! Wakers run after it is free again (I10).
 //!
 //! # Why no export can be used twice
 //!
@@ -6,26 +20,33 @@
 //! thaws above that epoch only. So all exports for one epoch are of one freeze. And if an export is imported although
 //! the move was called off, the thawed shard has the higher tokens.
 
+mod epochs;
+mod journals;
+mod scan;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::NodeHandler;
-use crate::checkpoint::{Content, Saved, SavedRange};
-use crate::engine::checkpoint::{Saver, import};
-use crate::engine::journal::Log;
-use crate::engine::observe::Surveyed;
-use crate::engine::transactions::Publishers;
-use crate::engine::{Receipt, SavedSession, SavedTransaction};
+pub(crate) use self::scan::ShardCounts;
+use super::SavedTransaction;
+use super::checkpoint::{Saver, import};
+use super::exported::{Exported, Holders};
+use super::journal::Log;
+use super::observe::Surveyed;
+use super::shards::NodeHandler;
+use super::transactions::Publishers;
+use crate::checkpoint::{Saved, SavedRange};
 use crate::queue::{LockName, Numbering};
 use crate::routing::{Gate, NotServed, ShardError, ShardState, Span};
-use crate::sync::Ordering;
+use crate::sync::wake::postpone;
+use crate::sync::{Mutex, Ordering};
 use crate::table::Layout;
 use crate::types::{HolderId, Key, Loss, Mode};
 
 /// What the freeze of a shard has found. No other key of it can get a lease or a queue.
 #[derive(Debug, Default)]
-pub(super) struct Frozen {
+struct Frozen {
     keys: Vec<Key>,
     /// For how long the lease of each exported key with a name may last.
     lasting: Vec<(Key, Duration)>,
@@ -35,33 +56,6 @@ pub(super) struct Frozen {
     publishers: Option<Arc<Publishers>>,
     /// The sweep has ended.
     has_all_keys: bool,
-}
-
-/// The leases of a shard, on their way to another node.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Exported {
-    pub(crate) span: Span,
-    /// The epoch that the shard had, and the one that it gets.
-    pub(crate) epochs: (u64, u64),
-    pub(crate) content: Content,
-    /// The names of the keys that need one to be routed, sorted by key.
-    pub(crate) names: Vec<(Key, Arc<[u8]>)>,
-    /// The leases that were transferred, sorted by key and token. If one comes back to the node of its transaction, that
-    /// must still count it as lost.
-    pub(crate) transferred: Vec<(Key, u64)>,
-    pub(crate) holders: Holders,
-}
-
-/// What an export knows of the holders of its leases. Each list is sorted.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Holders {
-    /// The names that introspection shows, of the keys that need none to be routed.
-    pub(crate) labels: Vec<(Key, Arc<[u8]>)>,
-    pub(crate) transactions: Vec<SavedTransaction>,
-    pub(crate) sessions: Vec<SavedSession>,
-    /// For the leases that were entered more than once.
-    pub(crate) entries: Vec<(LockName, Numbering)>,
-    pub(crate) receipts: Vec<(Receipt, Duration)>,
 }
 
 impl Holders {
@@ -79,7 +73,18 @@ impl Holders {
     }
 }
 
+/// The shards that are frozen. Its lock is held for every change of shards.
+#[derive(Debug, Default)]
+pub(super) struct Moves(Mutex<BTreeMap<Span, Frozen>>);
+
 impl<L: Layout> NodeHandler<'_, L> {
+    /// Runs a change of shards; see the head of this file.
+    fn change<R>(self, change: impl FnOnce(&mut BTreeMap<Span, Frozen>) -> R) -> R {
+        let _postponed = postpone();
+        let mut frozen = self.engine.moves.0.lock();
+        change(&mut frozen)
+    }
+
     /// The spans in their order, each once, if all are shards in one of these states.
     fn sorted(self, spans: &[Span], states: &[ShardState]) -> Result<Vec<Span>, ShardError> {
         let map = self.routes.map();

@@ -1,10 +1,8 @@
 //! A lease as a caller sees it, wherever it stands.
 
-use crate::engine::Base;
-use crate::engine::queued::terms::told_deadline;
-use crate::engine::thread_state::ThreadState;
-use crate::engine::ticks::Timeline;
-use crate::queue::{Holder, KeyQueue};
+use super::lease_times::told_deadline;
+use super::ticks::Timeline;
+use crate::queue::Holder;
 use crate::table::{Contents, FIRST_ENTRY, Found, Handle, Layout};
 use crate::types::{Key, Mode};
 
@@ -51,26 +49,5 @@ impl Seen {
     /// The same with the deadline that other callers are told.
     pub(in crate::engine) fn told(time: &Timeline, key: Key, holder: &Holder) -> Self {
         Self::queued(key, holder, told_deadline(time, holder))
-    }
-}
-
-/// The leases of a key that the table holds, with a reading of the clock at which none of them was over, nor was
-/// any more of the queue's than when the table was read. The flag says whether the key has a mark.
-pub(in crate::engine) fn all_in_table<L: Layout>(
-    base: &Base<L>,
-    thread: &mut ThreadState,
-    (key, hash): (Key, u64),
-    queue: Option<&KeyQueue>,
-) -> (Vec<Found<L>>, bool, u64) {
-    let over_in_queue = |now| queue.map_or(0, |queue| queue.holders.over(now).len());
-    let mut now = thread.refresh_now(&base.time);
-    loop {
-        let before = thread.now;
-        let (found, marked) = base.table.all_live(thread, key, hash);
-        now = now.max(thread.refresh_now(&base.time));
-        let is_over = |it: &Found<L>| it.contents.deadline <= thread.now;
-        if !found.iter().any(is_over) && over_in_queue(before) == over_in_queue(thread.now) {
-            return (found, marked, now);
-        }
     }
 }

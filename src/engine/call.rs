@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::task::{Context, Poll, Waker};
 use std::time::Duration;
 
-use crate::engine::ticks::ENDLESS;
+use super::ticks::ENDLESS;
 use crate::queue::{LockName, Steps};
 use crate::sync::wake::wake_one;
 use crate::sync::{Arc, Mutex};
@@ -225,4 +225,12 @@ impl Answers {
         drop(old);
         self.outcome().map_or(Poll::Pending, Poll::Ready)
     }
+}
+
+/// Names a call that has released or downgraded a lock in force.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct Receipt {
+    pub(crate) position: Arc<[u8]>,
+    pub(crate) origin: u64,
+    pub(crate) number: u64,
 }

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
-use super::{Exported, NodeHandler};
+use crate::engine::exported::Exported;
 use crate::engine::journal::{JournalHandler, Log};
+use crate::engine::shards::NodeHandler;
 use crate::routing::{Record, ShardError, ShardState, Span};
 use crate::table::Layout;
 

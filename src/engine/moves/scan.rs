@@ -1,8 +1,8 @@
 //! Finds the keys of some shards: in the table's index by shard if it has one, and otherwise among all of its cells.
 
-use super::NodeHandler;
 use crate::engine::observe::Surveyed;
 use crate::engine::queued::LockedKey;
+use crate::engine::shards::NodeHandler;
 use crate::routing::{Routing, ShardError, Span};
 use crate::table::{CHUNK, Layout};
 use crate::types::Key;
@@ -29,7 +29,11 @@ impl<L: Layout> NodeHandler<'_, L> {
     /// For each of these sorted spans, its keys that have a lease or a queue. If the scan `stops` grants, the caller has
     /// closed the gates. Then no grant in these spans succeeds any more, and the bucket of each key has a higher version
     /// (`table/sweep.rs`).
-    pub(super) fn scan(self, spans: &[Span], stops: bool) -> Result<Vec<Vec<Key>>, ShardError> {
+    pub(in crate::engine) fn scan(
+        self,
+        spans: &[Span],
+        stops: bool,
+    ) -> Result<Vec<Vec<Key>>, ShardError> {
         let routes = self.routes;
         let mut keys = if routes.indexes_shards {
             self.look_up(spans, stops)

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::engine::ticks::{Timeline, nanos};
+use super::ticks::{Timeline, nanos};
 use crate::queue::{AutoRenewal, Entry, Holder, KeyQueue, Request, Terms, delayed};
 use crate::types::Loss;
 
@@ -24,7 +24,7 @@ pub(super) fn entry(time: &Timeline, tick: u64, request: &Request, deadline: u64
 
 /// The same for an exclusive lease with a guard, outside of a session.
 #[inline]
-pub(in crate::engine) fn entry_of(
+pub(super) fn entry_of(
     time: &Timeline,
     tick: u64,
     ttl: Duration,
@@ -57,7 +57,7 @@ pub(in crate::engine) fn entry_of(
 /// A tick that is not after the first renewal or the end of a lease, which is granted at the clock reading `now`. `None` if
 /// its terms may give it another deadline than that one.
 #[inline]
-pub(in crate::engine) fn first_due(
+pub(super) fn first_due(
     time: &Timeline,
     now: u64,
     ttl: Duration,
@@ -79,7 +79,7 @@ pub(in crate::engine) fn first_due(
 /// session has been closed since the lease was found live, it is the deadline that the session had. If
 /// the lease is one of an unfinished `acquire_all`, its time begins with the last key, so it is told as
 /// if that were granted now.
-pub(in crate::engine) fn told_deadline(time: &Timeline, holder: &Holder) -> u64 {
+pub(super) fn told_deadline(time: &Timeline, holder: &Holder) -> u64 {
     let deadline = holder.deadline();
     match &holder.session {
         Some(session) if deadline >= time.last_tick() => time
@@ -90,7 +90,7 @@ pub(in crate::engine) fn told_deadline(time: &Timeline, holder: &Holder) -> u64 
 }
 
 /// How long the lease lasts, in nanoseconds, as other callers are told.
-pub(in crate::engine) fn remaining(time: &Timeline, holder: &Holder, now: u64) -> u64 {
+pub(super) fn remaining(time: &Timeline, holder: &Holder, now: u64) -> u64 {
     time.nanos_until(told_deadline(time, holder), now)
 }
 
@@ -115,7 +115,7 @@ pub(super) fn kept_until(time: &Timeline, holder: &Holder, loss: Loss, now: u64)
 
 /// The queue's leases that are over at that tick, swept or not, and the tick until which the key is kept
 /// free.
-pub(in crate::engine) fn over_and_kept(
+pub(super) fn over_and_kept(
     time: &Timeline,
     queue: &KeyQueue,
     tick: u64,

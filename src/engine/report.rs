@@ -1,0 +1,88 @@
+//! Reports for metrics recorders and tracing subscribers, which are the user's code.
+//!
+//! They are kept in the thread's state, and delivered after the operation, with no lock held.
+
+#[cfg(feature = "metrics")]
+use std::time::Duration;
+
+use crate::error::Cycle;
+use crate::events::Event;
+use crate::sync::wake::call_each;
+use crate::types::Key;
+
+/// A report for recorders and subscribers.
+#[derive(Clone, Debug)]
+#[cfg_attr(
+    not(all(feature = "metrics", feature = "tracing")),
+    allow(dead_code, reason = "each feature hears of some of it")
+)]
+pub(crate) enum Report {
+    /// A waiting acquisition got its answer after so many nanoseconds.
+    Waited(u64),
+    /// An acquisition has left its queue with nothing.
+    GaveUp,
+    /// A lease has ended that was held for so many nanoseconds.
+    Held(u64),
+    Deadlock(Box<Cycle>),
+    /// The manager stops renewing a lease, which has reached its `max_hold`.
+    AutoRenewalEnded(Key, u64),
+    Event(Event),
+}
+
+impl Report {
+    fn tell(&self) {
+        #[cfg(feature = "metrics")]
+        self.record();
+        #[cfg(feature = "tracing")]
+        self.trace();
+        let _ = self;
+    }
+
+    #[cfg(feature = "metrics")]
+    fn record(&self) {
+        use metrics::{counter, histogram};
+        match self {
+            Self::Waited(nanos) => {
+                histogram!("tenure_wait_seconds").record(Duration::from_nanos(*nanos));
+            }
+            Self::GaveUp => counter!("tenure_waits_given_up").increment(1),
+            Self::Held(nanos) => {
+                histogram!("tenure_hold_seconds").record(Duration::from_nanos(*nanos));
+            }
+            Self::Deadlock(_) => counter!("tenure_deadlocks").increment(1),
+            Self::AutoRenewalEnded(..) => counter!("tenure_keepers_given_up").increment(1),
+            Self::Event(event) => {
+                counter!("tenure_events", "kind" => event.kind.name()).increment(1);
+            }
+        }
+    }
+
+    #[cfg(feature = "tracing")]
+    fn trace(&self) {
+        match self {
+            Self::Waited(_) | Self::GaveUp | Self::Held(_) => {}
+            Self::Deadlock(cycle) => tracing::warn!(target: "tenure", %cycle, "deadlock"),
+            Self::AutoRenewalEnded(key, token) => tracing::warn!(
+                target: "tenure",
+                %key,
+                token,
+                "not renewed any more: held for as long as it may"
+            ),
+            Self::Event(event) => tracing::debug!(
+                target: "tenure",
+                kind = event.kind.name(),
+                key = %event.key,
+                name = event.name.as_deref(),
+                owner = event.owner.0,
+                token = event.token.get(),
+                mode = %event.mode,
+            ),
+        }
+    }
+}
+
+/// Delivers reports to recorders and subscribers. If one of them panics, the others get theirs all the same.
+/// The caller holds no lock, or has postponed the user's code.
+pub(crate) fn tell(reports: Vec<Report>) {
+    call_each(reports, |report| report.tell());
+}

@@ -1,0 +1,129 @@
+//! The hooks that the worker has asked for, and waits on.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, OnceLock};
+use std::time::{Duration, Instant};
+
+use super::SessionId;
+use super::hooks::{Answer, Hook, HookKind};
+use super::map::Map;
+use super::record::{Phase, Record};
+use super::shared::Shared;
+use crate::node::Span;
+
+/// The pause before a hook is asked for again. It doubles with each try.
+pub(super) const FIRST_PAUSE: Duration = Duration::from_millis(50);
+
+pub(super) const DOUBLINGS: u32 = 7;
+
+/// The hooks that the worker has asked for, one for each shard at most.
+#[derive(Default)]
+pub(super) struct Questions {
+    pub(super) by_span: BTreeMap<Span, Question>,
+    /// The addresses of the sessions that have handed a shard over, while it is on its way. An outage of the store ends a session,
+    /// but its member still has the data.
+    pub(super) senders: BTreeMap<SessionId, String>,
+}
+
+impl Questions {
+    /// Forgets the hooks of shards that wait for this session no longer.
+    pub(super) fn follow(&mut self, map: &Map, session: SessionId) {
+        let sender = |record: &Record| {
+            let listed = record
+                .parcel()
+                .and_then(|parcel| map.address_of(parcel.sender));
+            let address = listed.or_else(|| Some(self.senders.get(&record.stream())?));
+            Some((record.stream(), address?.to_owned()))
+        };
+        self.senders = map.shards.unsettled().filter_map(sender).collect();
+        self.by_span.retain(|span, question| {
+            map.shards.get(span).is_some_and(|record| {
+                (record.owner, record.epoch) == (session, question.epoch)
+                    && record.phase != Phase::Served
+            })
+        });
+    }
+
+    /// Whether the embedder is ready for the shard to be served. It asks if need be.
+    pub(super) fn may_serve(&mut self, shared: &Arc<Shared>, map: &Map, record: &Record) -> bool {
+        self.ask(shared, map, record) == Some(Answer::Completed)
+    }
+
+    /// The answer to the hook that the shard's phase needs: `Completed`, or for a hand-over also `Failed`.
+    pub(super) fn ask(
+        &mut self,
+        shared: &Arc<Shared>,
+        map: &Map,
+        record: &Record,
+    ) -> Option<Answer> {
+        let Some(hooks) = &shared.hooks else {
+            return Some(Answer::Completed);
+        };
+        let (epoch, now) = (record.epoch, Instant::now());
+        let is_hand_over = matches!(record.phase, Phase::Departing(_));
+        let new = || Question {
+            epoch,
+            is_hand_over,
+            answer: Arc::default(),
+            tries: 0,
+            due: Some(now),
+        };
+        let question = self.by_span.entry(record.span.clone()).or_insert_with(new);
+        if (question.epoch, question.is_hand_over) != (epoch, is_hand_over) {
+            *question = new();
+        }
+        match question.answer.get() {
+            Some(Answer::Completed) => return Some(Answer::Completed),
+            Some(Answer::Failed) if is_hand_over => return Some(Answer::Failed),
+            Some(_) => {
+                question.due = Some(now + FIRST_PAUSE * (1 << question.tries));
+                question.tries = DOUBLINGS.min(question.tries + 1);
+                question.answer = Arc::default();
+            }
+            None => {}
+        }
+        if question.due.take_if(|due| *due <= now).is_some() {
+            hooks.push(Hook {
+                kind: kind_of(map, &self.senders, record),
+                span: record.span.clone(),
+                epoch,
+                answer: Arc::downgrade(&question.answer),
+                member: Arc::<Shared>::downgrade(shared),
+            });
+        }
+        None
+    }
+}
+
+pub(super) struct Question {
+    pub(super) epoch: u64,
+    pub(super) is_hand_over: bool,
+    pub(super) answer: Arc<OnceLock<Answer>>,
+    pub(super) tries: u32,
+    /// When to ask. `None` while the hook is out.
+    pub(super) due: Option<Instant>,
+}
+
+pub(super) fn kind_of(
+    map: &Map,
+    senders: &BTreeMap<SessionId, String>,
+    record: &Record,
+) -> HookKind {
+    let address = |session| map.address_of(session).map(str::to_owned);
+    match record.phase {
+        Phase::Departing(target) => HookKind::HandOver {
+            to: address(target).unwrap_or_default(),
+        },
+        Phase::Opening => HookKind::Serve { from: None },
+        _ => HookKind::Serve {
+            from: address(record.stream()).or_else(|| {
+                let is_back = |sender: &&String| {
+                    map.members
+                        .values()
+                        .any(|member| member.address == **sender)
+                };
+                senders.get(&record.stream()).filter(is_back).cloned()
+            }),
+        },
+    }
+}

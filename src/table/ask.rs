@@ -1,0 +1,71 @@
+//! The arguments of a grant.
+
+use super::cell::Contents;
+use crate::routing::SlotGate;
+use crate::types::{Key, Mode};
+
+/// A request for a grant.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Ask {
+    pub(crate) key: Key,
+    pub(crate) hash: u64,
+    pub(crate) owner: u64,
+    /// In ticks.
+    pub(crate) deadline: u64,
+    /// The least token; 0 for any. In an exact table, the token.
+    pub(crate) at_least: u64,
+    /// The caller holds the lock of the key's queue, and the queue admits the lease. Without this, a key that
+    /// has a queue is refused.
+    pub(crate) admitted: bool,
+    pub(crate) mode: Mode,
+    /// Permits of the key that its queue has granted: they count, like those in the table.
+    pub(crate) permits_out: usize,
+}
+
+impl Ask {
+    #[inline]
+    pub(crate) fn contents(&self, token: u64) -> Contents {
+        Contents {
+            key: self.key,
+            token,
+            owner: self.owner,
+            deadline: self.deadline,
+            mode: self.mode.into(),
+        }
+    }
+
+    /// Whether so many leases of the key, none of which excludes this one, are as many as there may be.
+    pub(super) fn is_one_too_many(&self, others: usize) -> bool {
+        match self.mode {
+            Mode::Permit { of } => others + self.permits_out >= of as usize,
+            _ => false,
+        }
+    }
+}
+
+/// What a grant knows of the name of its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Given<'n> {
+    /// If the key has a name, the caller has pinned it.
+    Pinned,
+    Nameless,
+    Bytes(&'n [u8]),
+}
+
+/// How a grant finds its gate. It is a constant where the grant is inlined.
+///
+/// All but the last make no call, and give up if they would need one. Even a call that is never made would cost the caller
+/// registers.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Checks<'r> {
+    /// The table has no gates.
+    Ungated,
+    /// This is the key's [fast gate](crate::routing::Routes::fast_gate).
+    Gate(SlotGate<'r>),
+    /// The table may have gates.
+    Inlined,
+    /// The same, but the gate of a journal refuses it: for a lease whose end might not be noted (`changes.rs`).
+    Unnoted,
+    /// Like `Inlined`, with a call or a lock if it takes one. Only such a grant labels its cell (rule P).
+    All(Given<'r>),
+}
