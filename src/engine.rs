@@ -1,27 +1,14 @@
 //! The engine: everything behind a [`LockManager`](crate::LockManager).
 //!
-//! [`Engine`] has the fast paths, and wires its parts together. Each part keeps its state in private fields, which
-//! only its own module can reach. An operation that needs several parts is a method of the module's *handler*, which
-//! borrows the engine. So the field `engine.queues` is the state, and the method `engine.queues()` gives the handler.
+//! [`Engine`] has the fast paths, and wires its parts together. Each part keeps its state in private fields. An
+//! operation that needs several parts is a method of the part's *handler*. So the field `engine.queues` is the state, and
+//! `engine.queues()` gives the handler. `docs/architecture.md` lists the parts.
 //!
-//! | module | state | handler | job |
-//! |---|---|---|---|
-//! | `grant/` | | `grants()` | grants by the table; the handler has the slow paths |
-//! | `lease/` | `Interventions` | `leases()` | renews, releases, revokes and finds leases |
-//! | `queued/` | `QueuedKeys` | `queues()`, `LockedKey` | everything under the lock of a key's queue |
-//! | `session/` | `Sessions` | `sessions()` | sessions, and the leases that last as long as one |
-//! | `capacity.rs` | `Capacity` | | the limit on the number of leases |
-//! | `transactions/` | `Transactions` | `transactions()` | what other threads see of transactions: renewal and abort |
-//! | `spaces/` | `Spaces` | `spaces()` | locks on positions and ranges |
-//! | `deadlock/` | `Detector` | `waits()` | cycles of waiters; wait-die and wound-wait |
-//! | `observe/` | `Observers`, `Metrics` | `events()`, `survey()` | events, snapshots and counts |
-//! | `authority/` | `Authority` | `authority()` | terms, and tokens under a reservation |
-//! | `expiry/` | `Timers`, `Alarms` | `expiry()` | the wheel, and the threads that turn it |
-//! | `checkpoint/` | | | saves and restores all leases |
-//! | `shards/` | `Shards` | `shards()` | opens, closes, moves, splits and merges the shards of a node |
-//! | `forward/` | `Outbox` | `forward()` | takes the calls of a holder to the node that has its lock |
-//! | `journal/` | `Log`, one for each journal | `journals()` | cuts and applies deltas, and takes shards over |
-//! | `registry.rs` | `Registry` | | the counters of all threads |
+//! There are two kinds of handlers:
+//!
+//! - Some run *within* an operation, perhaps under a lock: `events()`, `shards()`, `terms()`, and a locked key, queue or
+//!   space. They borrow only the parts that they use, at most the [`Base`].
+//! - The others *start* operations. They borrow the whole engine, because step 4 below may serve any part.
 //!
 //! # How an operation runs
 //!
@@ -88,11 +75,11 @@ use self::forward::{ForwardHandler, Outbox};
 use self::grant::GrantHandler;
 pub(crate) use self::grant::{CHUNK, Denied, Located, MAX_AT_LEAST};
 use self::lease::LeaseHandler;
-pub(crate) use self::lease::{Interventions, KeyWatch, Unraised, Unreleased};
+pub(crate) use self::lease::{Interventions, KeyWatch, RaiseFailure, ReleaseFailure};
 use self::moves::Moves;
 pub(crate) use self::moves::ShardCounts;
 pub(crate) use self::observe::metrics;
-use self::observe::{Observers, Survey};
+use self::observe::{Observers, Scan};
 use self::queued::{QueueHandler, QueuedKeys};
 use self::registry::Registry;
 pub(crate) use self::seen::Seen;
@@ -103,7 +90,7 @@ pub(crate) use self::spaces::{Gone, SpaceCore, SpaceRequest};
 use self::spaces::{SpaceHandler, Spaces};
 use self::thread_state::{StateOwner, ThreadState};
 use self::ticks::Timeline;
-pub(crate) use self::transactions::{Confirming, Expected, Whereabouts};
+pub(crate) use self::transactions::{Confirming, Expected, Location};
 use self::transactions::{TransactionHandler, Transactions};
 use crate::routing::Routes;
 use crate::sync::{Arc, AtomicBool, AtomicUsize, Ordering, wake};
@@ -191,7 +178,7 @@ impl<L: Layout> Engine<L> {
         let table = table
             .with_routes(options.routes)
             .with_names(options.introspection);
-        let table = table.with_places(options.max_leases.is_some());
+        let table = table.with_capacity_limit(options.max_leases.is_some());
         let is_node = table.routes.is_some();
         let identity = identity::Identity::new()?;
         let id = identity.id();
@@ -265,8 +252,8 @@ impl<L: Layout> Engine<L> {
     }
 
     #[inline(always)]
-    pub(crate) fn survey(&self) -> Survey<'_, L> {
-        Survey::new(self)
+    pub(crate) fn scan(&self) -> Scan<'_, L> {
+        Scan::new(self)
     }
 
     #[inline(always)]
@@ -335,11 +322,11 @@ impl<L: Layout> Engine<L> {
         thread.last_end = None;
         thread.vacated = 0;
         let result = f(thread);
-        if thread.has_chores() {
-            after_op::chores(self, thread);
+        if thread.has_deferred_work() {
+            after_op::do_deferred_work(self, thread);
         }
         if self.capacity.account(thread) {
-            self.queues().hand_on_places(thread);
+            self.queues().hand_on_slots(thread);
         }
         after_op::put(state);
         result
@@ -359,7 +346,7 @@ impl<L: Layout> Engine<L> {
     #[inline(never)]
     fn finish_slow(&self, state: Box<ThreadState>, now: u64) {
         // With chores, the thread keeps its spare places for the queues that it serves.
-        if state.has_chores() || !self.table.settle(&state) {
+        if state.has_deferred_work() || !self.table.settle(&state) {
             self.with_state(state, now, |_| ());
         } else {
             thread_state::put_back(state);
@@ -441,14 +428,14 @@ impl<L: Layout> StateOwner for Engine<L> {
     }
 
     fn wind_up(&self, thread: &mut ThreadState) {
-        after_op::chores(self, thread);
+        after_op::do_deferred_work(self, thread);
         if self.capacity.account(thread) {
-            self.queues().hand_on_places(thread);
+            self.queues().hand_on_slots(thread);
         }
     }
 
     fn close(&self, thread: &mut ThreadState) {
-        self.table.unfill_next(thread);
+        self.table.reset_next(thread);
         while self.table.spill(thread) {}
         wake::wake_all(std::mem::take(&mut thread.wakes));
         report::tell(std::mem::take(&mut thread.reports));

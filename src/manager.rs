@@ -290,6 +290,8 @@ impl LockManager {
     /// Acquires a lease like [`try_acquire`](Self::try_acquire), with a token of at least
     /// `at_least`.
     ///
+    /// The option [`Acquire::at_least`](crate::Acquire::at_least) does the same, and also works with waiting and the other options.
+    ///
     /// Use it where fencing reaches beyond this process. A replicated state machine passes its log
     /// index, a restarted node the start of its reserved block, and a quorum of managers the
     /// highest token that any of them has seen.
@@ -483,7 +485,7 @@ impl LockManager {
                 // The term may come back. Until then the renewals keep the lease, as those of a guard do.
                 let _ = self.renew_slow(&name, deadline, now);
             }
-            self.unrenewed(named, ttl, bad)
+            self.failure(named, ttl, bad)
         })?;
         let deadline = match space {
             Some(space) => space.renew(deadline)?,
@@ -507,7 +509,7 @@ impl LockManager {
     }
 
     /// A caller that should ask another node is told that, whatever the term of this one is.
-    fn unrenewed(&self, named: &impl ToKey, ttl: Duration, bad: BadTtl) -> RenewError {
+    fn failure(&self, named: &impl ToKey, ttl: Duration, bad: BadTtl) -> RenewError {
         let (shards, key) = (self.engine.shards(), self.key(named));
         let _pin = shards.pin(key, named);
         let refusal = shards

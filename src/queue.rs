@@ -47,7 +47,7 @@ mod line;
 mod part;
 mod ranges;
 mod request;
-mod session_places;
+mod session_slots;
 mod session_state;
 mod signal;
 mod transaction;
@@ -69,7 +69,7 @@ pub(crate) use self::light::Light;
 use self::line::{Class, Line};
 pub(crate) use self::part::{Part, Steps, fingerprint};
 pub(crate) use self::ranges::{IntervalIndex, LockName, RangeAsk, RangeLock, RangeTable};
-pub(crate) use self::request::{Acquired, PlainRequest, Terms, WaitPolicy};
+pub(crate) use self::request::{Acquired, LeaseOptions, PlainRequest, WaitPolicy};
 pub(crate) use self::session_state::SessionCore;
 pub(crate) use self::signal::Signal;
 pub(crate) use self::transaction::{
@@ -78,7 +78,7 @@ pub(crate) use self::transaction::{
 pub(crate) use self::waiter::{Entered, Waiter};
 use crate::error::AcquireError;
 use crate::sync::{Arc, AtomicU64, AtomicUsize, MODELLED, Mutex, MutexGuard, Ordering};
-use crate::table::{BY_TOKEN, Contents, Pin, has_room_for};
+use crate::table::{BY_TOKEN, Contents, Pin, table_can_hold};
 use crate::types::{Key, Loss, Mode};
 
 const STRIPES: usize = if MODELLED { 4 } else { 64 };
@@ -92,7 +92,7 @@ pub(crate) struct Request {
     pub(crate) plain: PlainRequest,
     pub(crate) mode: Mode,
     pub(crate) reentrant: bool,
-    pub(crate) terms: Terms,
+    pub(crate) options: LeaseOptions,
     pub(crate) session: Option<Arc<SessionCore>>,
     /// The token of the lease that this request upgrades.
     pub(crate) upgrade: Option<u64>,
@@ -117,7 +117,7 @@ impl Request {
             plain,
             mode: Mode::Exclusive,
             reentrant: false,
-            terms: Terms::default(),
+            options: LeaseOptions::default(),
             session: None,
             upgrade: None,
             entry: BY_TOKEN,
@@ -153,7 +153,9 @@ impl Request {
     /// Whether the table can hold such a lease. All others are held by the key's queue.
     #[inline]
     pub(crate) fn fits_table(&self) -> bool {
-        has_room_for(self.mode) && self.terms == Terms::default() && self.session.is_none()
+        table_can_hold(self.mode)
+            && self.options == LeaseOptions::default()
+            && self.session.is_none()
     }
 }
 
@@ -186,7 +188,7 @@ pub(crate) struct Timer {
 pub(crate) enum Shortage {
     /// A place within the limit on the number of leases. The waiter stands in line for it
     /// (`engine/capacity.rs`).
-    Place,
+    Capacity,
     /// The manager's authority. The queue is served when that is back.
     Authority,
     /// The next block of tokens: `wanted` would have had to be granted, and `last` is the last token that may
@@ -216,7 +218,7 @@ pub(crate) struct KeyQueue {
     has_lapsed_upgrader: bool,
     /// The tick until which the key is in quarantine: kept free after a lease. It counts as a lease then, for
     /// the limit on these.
-    pub(crate) quarantine: Option<u64>,
+    pub(crate) delayed_until: Option<u64>,
     /// The signals of guards that watch for the end of a plain lease, with its token.
     watches: Vec<(u64, Weak<Signal>)>,
     pub(crate) timer: Option<Timer>,
@@ -239,7 +241,7 @@ impl KeyQueue {
         self.holders.is_empty()
             && self.waiters.is_empty()
             && self.upgraders.is_empty()
-            && self.quarantine.is_none()
+            && self.delayed_until.is_none()
             && self.watches.is_empty()
             && self.lanes.is_none()
     }
@@ -365,7 +367,7 @@ impl KeyQueue {
         !self.has_waiters()
             && self.timer.is_none_or(|timer| timer.set_to > now)
             && !self.holders.has_sessions()
-            && self.quarantine.is_none()
+            && self.delayed_until.is_none()
             && self.watches.is_empty()
     }
 
@@ -375,7 +377,7 @@ impl KeyQueue {
     pub(crate) fn plain_head(&self) -> Option<&Arc<Waiter>> {
         let is_calm = !self.has_upgraders()
             && !self.has_reentrants()
-            && self.quarantine.is_none()
+            && self.delayed_until.is_none()
             && self.wants.is_none();
         self.head().filter(|head| {
             let request = &head.request;
@@ -402,9 +404,9 @@ impl KeyQueue {
     #[inline]
     pub(crate) fn next_due(&self) -> Option<u64> {
         let holders = self.holders.next_due().into_iter();
-        let lanes = self.lanes.as_ref().map(|lanes| lanes.terms.until);
+        let lanes = self.lanes.as_ref().map(|lanes| lanes.options.until);
         holders
-            .chain(self.quarantine)
+            .chain(self.delayed_until)
             .chain(self.retry)
             .chain(lanes)
             .min()
@@ -460,8 +462,8 @@ impl KeyQueue {
 
     /// Keeps the key free until that tick. Returns whether it was not kept free before.
     pub(crate) fn keep_until(&mut self, tick: u64) -> bool {
-        let new = self.quarantine.is_none();
-        self.quarantine = self.quarantine.max(Some(tick));
+        let new = self.delayed_until.is_none();
+        self.delayed_until = self.delayed_until.max(Some(tick));
         new
     }
 

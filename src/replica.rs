@@ -128,6 +128,8 @@ use crate::types::{HashSeed, Key, Timestamp, ToKey};
 
 /// A lock manager as a deterministic state machine; see the [module](self).
 ///
+/// To replicate locks through a log, prefer a [`Journal`](crate::node::Journal), unless each replica has to compute each answer.
+///
 /// ```
 /// use std::time::Duration;
 /// use tenure::replica::{Command, Outcome, Refusal, Replica};

@@ -6,7 +6,7 @@
 //! resource that has seen one of the next owner's tokens rejects the previous owner's.
 //!
 //! Some backends also have *authority* over the shard. It lasts for a term and has to be kept alive, like an etcd lease.
-//! Then no lease of the manager lasts longer than the authority did when the lease was granted or renewed. The manager
+//! A lease lasts for its TTL while the authority is kept alive, and ends if the authority is lost. The manager
 //! stops granting a safety margin before the authority could have lapsed. From then on it answers `AuthorityLost`, and
 //! campaigns anew.
 //!

@@ -125,7 +125,7 @@ use self::array::Array;
 pub(crate) use self::ask::{Ask, Checks, Given};
 use self::bucket::{BucketWord, Head};
 use self::cell::State;
-pub(crate) use self::cell::{Cell, Contents, Stamp, has_room_for};
+pub(crate) use self::cell::{Cell, Contents, Stamp, table_can_hold};
 pub(crate) use self::fetch::{CHUNK, Turned};
 pub(crate) use self::grant::{ChainGrant, FEW, Granted, MOST_SHARERS, Refused};
 pub(crate) use self::growth::buckets_for;
@@ -138,13 +138,13 @@ pub(crate) use self::lookup::{Collected, Found};
 pub(crate) use self::mark::Marked;
 pub(crate) use self::names::REPORTS_ENDS;
 pub(crate) use self::pins::Pin;
-pub(crate) use self::raise::Unraised;
+pub(crate) use self::raise::RaiseFailure;
 pub(crate) use self::release::Ended;
-pub(crate) use self::renew::{Unrenewed, Wanted};
+pub(crate) use self::renew::{RenewalFailure, Wanted};
 pub(crate) use self::restore::Origin;
 pub(crate) use self::session::{InSession, SessionLease};
 use self::slab::Slab;
-pub(crate) use self::timer::Look;
+pub(crate) use self::timer::Visit;
 use self::token_limit::TokenLimit;
 pub(crate) use self::token_limit::{GROUPS_A_STEP, Steps};
 use crate::routing::Routes;
@@ -330,7 +330,7 @@ pub(crate) struct Table<L: Layout> {
     /// The shards have a limit on their leases.
     pub(crate) counts_leases: bool,
     /// The engine has a limit on its leases (`loan.rs`).
-    needs_places: bool,
+    needs_slots: bool,
     names: Option<Box<names::Names<L>>>,
     notes: sweep::Notes,
     changes: changes::Changes,
@@ -356,7 +356,7 @@ impl<L: Layout> Table<L> {
             expired: None,
             routes: None,
             counts_leases: false,
-            needs_places: false,
+            needs_slots: false,
             names: None,
             notes: sweep::Notes::new(),
             changes: changes::Changes::default(),
@@ -368,7 +368,7 @@ impl<L: Layout> Table<L> {
     pub(crate) fn local(&self, counters: Arc<Counters>) -> Local {
         let mut local = Local::new(self.newest(), counters);
         local.counter_mask = self.routes.as_ref().map_or(u64::MAX, Routes::counter_mask);
-        local.is_limited = self.needs_places || self.counts_leases;
+        local.is_limited = self.needs_slots || self.counts_leases;
         local
     }
 

@@ -147,7 +147,7 @@ pub(crate) trait Cells {
 #[must_use]
 pub(crate) struct Advanced {
     /// How often a cell was looked at.
-    pub(crate) looks: u64,
+    pub(crate) visits: u64,
     /// Whether a sleeping driver must be woken.
     pub(crate) wake: bool,
 }
@@ -190,7 +190,7 @@ impl Wheel {
     pub(crate) fn covers(&self, word: u64, tick: u64) -> bool {
         debug_assert!(tick >= self.start, "tick {tick} is before the wheel's time");
         debug_assert!(tick < u64::MAX, "an unlinked cell covers no tick");
-        Word(word).first_look() <= tick.wrapping_sub(self.start)
+        Word(word).first_visit() <= tick.wrapping_sub(self.start)
     }
 
     /// Whether the cell is linked at that tick or before: the cheap half of
@@ -234,7 +234,7 @@ impl Wheel {
         loop {
             let position = shard.position.load(Ordering::Acquire);
             let tick = tick.max(position);
-            if seen.first_look() <= tick {
+            if seen.first_visit() <= tick {
                 return false;
             }
             let new = if seen.is_linked() {
@@ -263,26 +263,26 @@ impl Wheel {
         visit < self.sleep_until.load(Ordering::Relaxed)
     }
 
-    /// Turns the wheel to `now`, and calls `look` for each cell that is due. `None` if another thread is
+    /// Turns the wheel to `now`, and calls `visit` for each cell that is due. `None` if another thread is
     /// turning it: then that thread goes on to `now` before it returns. A `now` behind the wheel's position
     /// is taken for that position.
     ///
-    /// `look` gets the cell and the tick that the wheel is being turned to. That is later than `now` if
-    /// another thread wanted a later one. `look` does what is due by that tick, and returns the tick of the
+    /// `visit` gets the cell and the tick that the wheel is being turned to. That is later than `now` if
+    /// another thread wanted a later one. `visit` does what is due by that tick, and returns the tick of the
     /// cell's next look, or `None` if there is nothing to wait for. A tick that is not after `now` means the
     /// next advance.
     ///
-    /// `look` is called at least twice for each cell. It may register cells, and may even advance (which does
+    /// `visit` is called at least twice for each cell. It may register cells, and may even advance (which does
     /// nothing).
     pub(crate) fn advance_to(
         &self,
         cells: &impl Cells,
         now: u64,
-        mut look: impl FnMut(u32, u64) -> Option<u64>,
+        mut visit: impl FnMut(u32, u64) -> Option<u64>,
     ) -> Option<Advanced> {
         let start = self.start;
-        let mut look = |cell, now| {
-            let next = look(cell, start + now);
+        let mut visit = |cell, now| {
+            let next = visit(cell, start + now);
             next.map(|tick: u64| tick.saturating_sub(start))
         };
         // A wheel at its end stands still instead of wrapping.
@@ -299,11 +299,11 @@ impl Wheel {
                 return advanced;
             };
             let now = self.wanted.load(Ordering::Acquire);
-            let pass = self.turn_to(&mut kept, cells, now, &mut look);
+            let pass = self.turn_to(&mut kept, cells, now, &mut visit);
             drop(kept);
-            let before = advanced.map_or((0, false), |before| (before.looks, before.wake));
+            let before = advanced.map_or((0, false), |before| (before.visits, before.wake));
             advanced = Some(Advanced {
-                looks: before.0 + pass.looks,
+                visits: before.0 + pass.visits,
                 wake: before.1 | pass.wake,
             });
             fence(Ordering::SeqCst);
@@ -318,10 +318,10 @@ impl Wheel {
         kept: &mut [Kept],
         cells: &impl Cells,
         now: u64,
-        look: &mut impl FnMut(u32, u64) -> Option<u64>,
+        visit: &mut impl FnMut(u32, u64) -> Option<u64>,
     ) -> Advanced {
         let mut tally = Tally {
-            looks: 0,
+            visits: 0,
             earliest: u64::MAX,
             wake: false,
         };
@@ -330,7 +330,7 @@ impl Wheel {
                 wheel: self,
                 shard,
                 cells,
-                look,
+                visit,
                 now,
                 kept,
                 tally: &mut tally,
@@ -347,7 +347,7 @@ impl Wheel {
         // queued again.
         fence(Ordering::SeqCst);
         Advanced {
-            looks: tally.looks,
+            visits: tally.visits,
             wake: tally.wake | self.asleep_at(tally.earliest),
         }
     }

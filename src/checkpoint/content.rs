@@ -19,7 +19,7 @@ use std::time::Duration;
 use super::ranges::check_length;
 use super::{RestoreError, SavedRange};
 use crate::clock::limits::{MAX_TICK, MIN_TICK};
-use crate::table::{MOST_SHARERS, has_room_for};
+use crate::table::{MOST_SHARERS, table_can_hold};
 use crate::types::{
     FencingToken, HashSeed, KINDS, Key, KeyHash, MAX_PERMITS, Mode, are_compatible,
 };
@@ -55,7 +55,7 @@ pub(crate) struct Content {
     /// Sorted by key and token. The entries of a lease are in the order of their arrival.
     pub(crate) leases: Vec<Saved>,
     /// Keys that are kept free for a while; sorted.
-    pub(crate) kept: Vec<Kept>,
+    pub(crate) kept: Vec<SavedDelay>,
     /// Sorted by key and token.
     #[cfg_attr(feature = "serde", serde(default))]
     pub(crate) ranges: Vec<SavedRange>,
@@ -83,13 +83,13 @@ pub(crate) struct Saved {
     /// The number of identical entries. More than one only in format 1.
     pub(crate) entries: u32,
     pub(crate) remaining: u64,
-    pub(crate) terms: Option<Terms>,
+    pub(crate) terms: Option<SavedOptions>,
 }
 
 /// The options of an entry; not all zero.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub(crate) struct Terms {
+pub(crate) struct SavedOptions {
     /// After an unclean end, the key is kept free for so long.
     pub(crate) lock_delay: u64,
     /// The key is granted to no other acquisition for so long from `now`.
@@ -117,7 +117,7 @@ impl Renewal {
 /// A key that is kept free after its last lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub(crate) struct Kept {
+pub(crate) struct SavedDelay {
     pub(crate) key: Key,
     pub(crate) remaining: u64,
 }
@@ -125,8 +125,9 @@ pub(crate) struct Kept {
 impl Saved {
     /// Returns `true` if the table can hold all of these, the leases of one key, without a queue.
     pub(crate) fn fit_table(leases: &[Self]) -> bool {
-        let fits =
-            |lease: &Self| has_room_for(lease.mode) && lease.entries == 1 && lease.terms.is_none();
+        let fits = |lease: &Self| {
+            table_can_hold(lease.mode) && lease.entries == 1 && lease.terms.is_none()
+        };
         let single = leases.is_sorted_by(|one, next| one.token < next.token);
         leases.len() <= MOST_SHARERS && single && leases.iter().all(fits)
     }
@@ -144,7 +145,11 @@ impl Saved {
 
 impl Content {
     /// Sorted leases, kept keys and ranges alone, as the export of a shard has them.
-    pub(crate) fn of_leases(leases: Vec<Saved>, kept: Vec<Kept>, ranges: Vec<SavedRange>) -> Self {
+    pub(crate) fn of_leases(
+        leases: Vec<Saved>,
+        kept: Vec<SavedDelay>,
+        ranges: Vec<SavedRange>,
+    ) -> Self {
         Self {
             format: Self::format_of(&leases, &ranges, KeyHash::SipHash),
             seed: HashSeed::new(0),
@@ -245,7 +250,7 @@ impl Content {
         for lease in &self.leases {
             self.check_lease(lease)?;
         }
-        for &Kept { key, remaining } in &self.kept {
+        for &SavedDelay { key, remaining } in &self.kept {
             check_length(key, remaining)?;
         }
         for range in &self.ranges {
@@ -279,7 +284,7 @@ impl Content {
         let Some(terms) = &lease.terms else {
             return Ok(());
         };
-        if *terms == Terms::default() {
+        if *terms == SavedOptions::default() {
             return bad("has terms that say nothing");
         }
         if terms.max_hold.is_some_and(|most| most < lease.remaining) {

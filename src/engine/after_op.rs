@@ -4,8 +4,8 @@
 //! moved cells, leases that ended, timers that have fired, and wakers of waiters that were granted a lease. At
 //! the end of the operation these functions do it, in this order:
 //!
-//! 1. [`chores`] registers the moved cells with the wheel, and gives a resize its share of time.
-//! 2. [`follow_ends`], called by `chores`, goes through the keys of the leases that have ended. It locks the queue of
+//! 1. [`do_deferred_work`] registers the moved cells with the wheel, and gives a resize its share of time.
+//! 2. [`follow_ends`], called by `do_deferred_work`, goes through the keys of the leases that have ended. It locks the queue of
 //!    each key, and serves it (`queued/hand_over.rs`). [`follow_timers`] does the same for timers that are due.
 //! 3. [`notify`] puts the thread's state back, and then wakes the waiters. No lock is held: a waker
 //!    is the user's code, and may call the manager.
@@ -23,8 +23,8 @@ const WAKES_AT_ONCE: usize = 64;
 
 /// Does everything that the thread's state has noted, and what follows from that in turn.
 #[cold]
-pub(super) fn chores<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
-    while thread.has_chores() {
+pub(super) fn do_deferred_work<L: Layout>(engine: &Engine<L>, thread: &mut ThreadState) {
+    while thread.has_deferred_work() {
         schedule_moved(engine, thread);
         if std::mem::take(&mut thread.spilled) {
             engine.table.keep_sized(thread);

@@ -39,7 +39,7 @@ use std::time::Duration;
 use parking_lot::{Condvar, Mutex, MutexGuard};
 
 pub(super) use self::handler::AuthorityHandler;
-pub(crate) use self::keeper::{Keeper, KeeperThread, end, step, tend};
+pub(crate) use self::keeper::{Keeper, KeeperThread, end, maintain, step};
 pub(super) use self::term::TermHandler;
 use crate::engine::ticks::ENDLESS;
 use crate::queue::{Request, WaitPolicy};
@@ -57,7 +57,7 @@ pub(crate) struct Authority {
     /// Calls the backend. A thread holds this lock while it does the keeper's work.
     keeper: Mutex<Option<Keeper>>,
     /// The thread that holds that lock.
-    tended_by: Mutex<Option<ThreadId>>,
+    maintained_by: Mutex<Option<ThreadId>>,
     /// The keeper's own thread, if it has one.
     thread: OnceLock<Thread>,
     /// [`wake`](Self::wake) was called since the keeper's thread last began a step.
@@ -86,7 +86,7 @@ impl Default for Authority {
         Self {
             exists: AtomicBool::default(),
             keeper: Mutex::default(),
-            tended_by: Mutex::default(),
+            maintained_by: Mutex::default(),
             thread: OnceLock::new(),
             woken: AtomicBool::default(),
             wants_block: AtomicBool::default(),
@@ -133,16 +133,16 @@ impl Status {
 
 /// Exclusive use of the keeper. The wakers of the operations that run meanwhile are called when the keeper is
 /// free again.
-struct Tending<'a> {
+struct Maintenance<'a> {
     keeper: MutexGuard<'a, Option<Keeper>>,
-    tended_by: &'a Mutex<Option<ThreadId>>,
+    maintained_by: &'a Mutex<Option<ThreadId>>,
     /// The last field, and so dropped after the lock of the keeper.
     _postponed: Postponed,
 }
 
-impl Drop for Tending<'_> {
+impl Drop for Maintenance<'_> {
     fn drop(&mut self) {
-        *self.tended_by.lock() = None;
+        *self.maintained_by.lock() = None;
     }
 }
 
@@ -155,16 +155,16 @@ impl Authority {
 
     /// Waits until no other thread uses the keeper. `None` if this thread uses it already: it is in a call of
     /// the backend, which has called the manager.
-    fn tend(&self) -> Option<Tending<'_>> {
+    fn maintain(&self) -> Option<Maintenance<'_>> {
         let me = thread::current().id();
-        if *self.tended_by.lock() == Some(me) {
+        if *self.maintained_by.lock() == Some(me) {
             return None;
         }
         let keeper = self.keeper.lock();
-        *self.tended_by.lock() = Some(me);
-        Some(Tending {
+        *self.maintained_by.lock() = Some(me);
+        Some(Maintenance {
             keeper,
-            tended_by: &self.tended_by,
+            maintained_by: &self.maintained_by,
             _postponed: postpone(),
         })
     }
@@ -188,7 +188,7 @@ impl Authority {
         let me = thread::current().id();
         let is_keeper = self.thread.get().is_some_and(|thread| thread.id() == me);
         // In a call of the backend, the step is under way.
-        is_keeper && *self.tended_by.lock() != Some(me)
+        is_keeper && *self.maintained_by.lock() != Some(me)
     }
 
     /// Called by the keeper's thread before each step: what was wanted before is seen in this step.
@@ -254,7 +254,7 @@ impl Authority {
         let elsewhere = self.is_elsewhere.load(Ordering::Acquire);
         let waits = match request.waits {
             WaitPolicy::Always => true,
-            WaitPolicy::ForAll | WaitPolicy::ForNoPlace => !elsewhere,
+            WaitPolicy::ForAll | WaitPolicy::ForNoSlot => !elsewhere,
             WaitPolicy::ForKey => false,
         };
         waits && self.campaigns()

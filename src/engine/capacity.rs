@@ -201,7 +201,7 @@ impl Capacity {
 
     /// Counts `by` more keys that are kept free after a lease. Each takes the place of a lease: that of one
     /// which this operation has ended, if there is one.
-    pub(super) fn count_kept(&self, thread: &mut Local, by: i64) {
+    pub(super) fn count_delayed(&self, thread: &mut Local, by: i64) {
         if self.is_limited {
             *thread.accounted.get_mut() -= by;
             thread.vacated -= by;

@@ -243,7 +243,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
                 Err(error) => _ = self.fail(&waiter, error),
             }
         }
-        if !self.refuse_place(&waiter) {
+        if !self.refuse_slot(&waiter) {
             self.break_cycles(&waiter);
         }
         drop(postponed);
@@ -255,9 +255,9 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
 
     /// Fails a transaction that has a lock and would wait for a place, behind another waiter. The places may all be those of
     /// waiting transactions, and no search would see that cycle.
-    pub(super) fn refuse_place(self, waiter: &Arc<Waiter>) -> bool {
+    pub(super) fn refuse_slot(self, waiter: &Arc<Waiter>) -> bool {
         let capacity = self.engine.capacity.max();
-        waiter.request.waits == WaitPolicy::ForNoPlace
+        waiter.request.waits == WaitPolicy::ForNoSlot
             && self.engine.queues().is_behind_full(waiter)
             && self.fail(waiter, AcquireError::CapacityExceeded { capacity })
     }
@@ -314,7 +314,7 @@ impl<'e, L: Layout> WaitHandler<'e, L> {
     /// Whether a waiter other than this one may wait for that lock.
     fn is_awaited(self, lock: (Key, u64), own: &Arc<Waiter>) -> bool {
         match self.engine.spaces().of(lock.0) {
-            Some(space) => !self.engine.spaces().kept_out_by(&space, lock, 1).is_empty(),
+            Some(space) => !self.engine.spaces().blocked_by(&space, lock, 1).is_empty(),
             None => self.engine.queues().is_awaited(lock.0, own),
         }
     }

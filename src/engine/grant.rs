@@ -367,7 +367,7 @@ impl<L: Layout> Engine<L> {
         &self,
         plain: &PlainRequest,
         given: Given<'_>,
-    ) -> Result<Acquired, Hindrance> {
+    ) -> Result<Acquired, Conflict> {
         let Some(mut state) = self.take_for(plain, self.observers.fast_id()) else {
             return self.grant_general(plain, Mode::Exclusive, given);
         };
@@ -376,7 +376,7 @@ impl<L: Layout> Engine<L> {
         match self.conclude(state, answer, false) {
             Ok(answer) => answer
                 .map(|(acquired, _)| acquired)
-                .map_err(|_| Hindrance::Held),
+                .map_err(|_| Conflict::Held),
             Err(state) => self.explain(state, (plain, hash), Mode::Exclusive, given),
         }
     }
@@ -388,7 +388,7 @@ impl<L: Layout> Engine<L> {
         plain: &PlainRequest,
         mode: Mode,
         given: Given<'_>,
-    ) -> Result<Acquired, Hindrance> {
+    ) -> Result<Acquired, Conflict> {
         let Some(mut state) = self.take_for(plain, self.observers.fast_id()) else {
             return self.grant_general(plain, mode, given);
         };
@@ -411,7 +411,7 @@ impl<L: Layout> Engine<L> {
         asked: (&PlainRequest, u64),
         mode: Mode,
         given: Given<'_>,
-    ) -> Result<Acquired, Hindrance> {
+    ) -> Result<Acquired, Conflict> {
         let (thread, mut wants_lanes) = (&mut *state, false);
         let may_join = || {
             wants_lanes = mode.is_intention() && !self.counts_leases() && thread.meetings.count();
@@ -419,7 +419,7 @@ impl<L: Layout> Engine<L> {
         };
         let answer = match self.try_beside(&mut thread.local, asked, (mode, given), may_join) {
             Some(acquired) => Ok(acquired),
-            None if wants_lanes => Err(Hindrance::Shared),
+            None if wants_lanes => Err(Conflict::Shared),
             None => return self.explain(state, asked, mode, given),
         };
         self.give_up(state);
@@ -435,15 +435,15 @@ impl<L: Layout> Engine<L> {
         (plain, hash): (&PlainRequest, u64),
         mode: Mode,
         given: Given<'_>,
-    ) -> Result<Acquired, Hindrance> {
+    ) -> Result<Acquired, Conflict> {
         let is_queued = self.table.has_mark(&mut state, plain.key, hash);
         self.give_up(state);
         match mode {
             _ if !is_queued => self.grant_general(plain, mode, given),
             Mode::Shared | Mode::IntentionShared | Mode::IntentionExclusive => {
-                Err(Hindrance::Shared)
+                Err(Conflict::Shared)
             }
-            _ => Err(Hindrance::Queued),
+            _ => Err(Conflict::Queued),
         }
     }
 
@@ -454,18 +454,18 @@ impl<L: Layout> Engine<L> {
         plain: &PlainRequest,
         mode: Mode,
         given: Given<'_>,
-    ) -> Result<Acquired, Hindrance> {
+    ) -> Result<Acquired, Conflict> {
         if let Given::Bytes(_) = given {
-            return Err(Hindrance::Other);
+            return Err(Conflict::Other);
         }
         let granted = self.grants().grant(plain, mode);
-        granted.map_err(|_| Hindrance::Other)
+        granted.map_err(|_| Conflict::Other)
     }
 }
 
 /// Why the table has not granted a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Hindrance {
+pub(crate) enum Conflict {
     /// The request is valid, and a live lease is in the way.
     Held,
     /// The request is valid, and the key has a queue.

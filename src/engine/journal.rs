@@ -66,7 +66,7 @@ pub(crate) use self::row::{FullRow, Row};
 pub(crate) use self::sequence::Edges;
 use self::sequence::Sequence;
 use self::spans::SpanMap;
-pub(crate) use self::waits::{Commit, Undurable};
+pub(crate) use self::waits::{Commit, CommitFailure};
 use super::{Engine, NodeHandler};
 use crate::routing::Span;
 use crate::sync::Mutex;

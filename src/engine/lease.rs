@@ -8,14 +8,14 @@ mod fast;
 mod holder;
 mod interventions;
 
-pub(crate) use self::change::Unraised;
-pub(crate) use self::holder::Unreleased;
+pub(crate) use self::change::RaiseFailure;
+pub(crate) use self::holder::ReleaseFailure;
 pub(crate) use self::interventions::{Interventions, KeyWatch};
 use super::seen::Seen;
 use super::thread_state::{self, ThreadState};
 use super::{Engine, after_op};
 use crate::queue::Request;
-use crate::table::{BY_TOKEN, Contents, Ended, FIRST_ENTRY, Handle, Layout, Name, Unrenewed};
+use crate::table::{BY_TOKEN, Contents, Ended, FIRST_ENTRY, Handle, Layout, Name, RenewalFailure};
 use crate::types::Key;
 
 /// The operations on leases that exist, without the fast paths.
@@ -35,7 +35,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
         name: &Name,
         deadline: u64,
         now: u64,
-    ) -> Result<(u64, Handle), Unrenewed> {
+    ) -> Result<(u64, Handle), RenewalFailure> {
         self.engine.with(now, |thread| {
             let renewed =
                 self.engine
@@ -48,7 +48,7 @@ impl<'e, L: Layout> LeaseHandler<'e, L> {
                         renewed
                     });
             match renewed {
-                Err(Unrenewed::Ended(Ended::Queued)) => {
+                Err(RenewalFailure::Ended(Ended::Queued)) => {
                     self.engine.queues().renew(thread, name, deadline)
                 }
                 renewed => renewed,

@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::ticks::{Timeline, nanos};
-use crate::queue::{AutoRenewal, Entry, Holder, KeyQueue, Request, Terms, delayed};
+use crate::queue::{AutoRenewal, Entry, Holder, KeyQueue, LeaseOptions, Request, delayed};
 use crate::types::Loss;
 
 /// The least length of a lease that the manager renews, in ticks: one tick for each third.
-pub(super) const KEPT_TICKS: u64 = 3;
+pub(super) const MIN_RENEWED_TICKS: u64 = 3;
 
 /// What the request asks of its lease, counted from `tick`.
 pub(super) fn entry(time: &Timeline, tick: u64, request: &Request, deadline: u64) -> Entry {
-    let mut entry = entry_of(time, tick, request.plain.ttl, &request.terms, deadline);
+    let mut entry = entry_of(time, tick, request.plain.ttl, &request.options, deadline);
     entry.mode = request.mode;
     (entry.unguarded, entry.unwinding) = (request.unguarded, request.unwinding);
     if request.session.is_some() {
@@ -28,23 +28,23 @@ pub(super) fn entry_of(
     time: &Timeline,
     tick: u64,
     ttl: Duration,
-    terms: &Terms,
+    options: &LeaseOptions,
     deadline: u64,
 ) -> Entry {
     let after = |length| time.after(tick + 1, length);
     let mut entry = Entry {
-        lock_delay: terms.lock_delay,
+        lock_delay: options.lock_delay,
         unguarded: false,
         ..Entry::plain(deadline)
     };
-    if !terms.min_hold.is_zero() {
-        entry.min_until = after(terms.min_hold);
+    if !options.min_hold.is_zero() {
+        entry.min_until = after(options.min_hold);
     }
-    if let Some(max_hold) = terms.max_hold {
+    if let Some(max_hold) = options.max_hold {
         entry.cap = after(max_hold);
         // Long enough for at least one tick between a renewal and the end.
-        if deadline < tick + KEPT_TICKS {
-            entry.deadline = deadline.max((tick + KEPT_TICKS).min(time.last_tick()));
+        if deadline < tick + MIN_RENEWED_TICKS {
+            entry.deadline = deadline.max((tick + MIN_RENEWED_TICKS).min(time.last_tick()));
         }
         entry.deadline = entry.deadline.min(entry.cap);
         let next = time.part(tick, ttl, 3);
@@ -61,17 +61,17 @@ pub(super) fn first_due(
     time: &Timeline,
     now: u64,
     ttl: Duration,
-    terms: &Terms,
+    options: &LeaseOptions,
     deadline: u64,
 ) -> Option<u64> {
-    let Some(max_hold) = terms.max_hold else {
+    let Some(max_hold) = options.max_hold else {
         return Some(deadline);
     };
     let tick = time.tick_of(now);
     let left = deadline.saturating_sub(tick);
     // A quarter, since it takes no division.
     let part = time.tick_of(nanos(ttl) / 4).min(left / 4).max(1);
-    (left >= KEPT_TICKS && nanos(max_hold) >= time.nanos_until(deadline, now))
+    (left >= MIN_RENEWED_TICKS && nanos(max_hold) >= time.nanos_until(deadline, now))
         .then_some(tick + part)
 }
 
@@ -95,7 +95,7 @@ pub(super) fn remaining(time: &Timeline, holder: &Holder, now: u64) -> u64 {
 }
 
 /// The tick until which the key is kept free after a lease that has ended in that way.
-pub(super) fn kept_until(time: &Timeline, holder: &Holder, loss: Loss, now: u64) -> Option<u64> {
+pub(super) fn delayed_until(time: &Timeline, holder: &Holder, loss: Loss, now: u64) -> Option<u64> {
     let end = match loss {
         _ if is_clean(holder, loss) => None,
         // The lease ended in the middle of this tick.
@@ -109,13 +109,13 @@ pub(super) fn kept_until(time: &Timeline, holder: &Holder, loss: Loss, now: u64)
         let delayed = lapsed.or(end).map(|end| delayed(entry, end, after));
         delayed.unwrap_or(0).max(entry.min_until)
     };
-    let until = holder.taken().map(by_entry).chain([holder.kept_until]);
+    let until = holder.taken().map(by_entry).chain([holder.delayed_until]);
     until.max().filter(|&until| until > now)
 }
 
 /// The queue's leases that are over at that tick, swept or not, and the tick until which the key is kept
 /// free.
-pub(super) fn over_and_kept(
+pub(super) fn over_and_delayed(
     time: &Timeline,
     queue: &KeyQueue,
     tick: u64,
@@ -123,10 +123,10 @@ pub(super) fn over_and_kept(
     let over: BTreeMap<u64, Loss> = queue.holders.over(tick).into_iter().collect();
     let left_by = |(&token, &loss)| {
         let holder = queue.holders.get(token)?;
-        kept_until(time, holder, loss, tick)
+        delayed_until(time, holder, loss, tick)
     };
     // A lease that is not swept yet keeps the key free as it will when it is swept.
-    let kept = over.iter().filter_map(left_by).chain(queue.quarantine);
+    let kept = over.iter().filter_map(left_by).chain(queue.delayed_until);
     let kept = kept.filter(|&until| until > tick).max();
     (over, kept)
 }

@@ -33,7 +33,7 @@ use super::SavedTransaction;
 use super::checkpoint::{Saver, import};
 use super::exported::{Exported, Holders};
 use super::journal::Log;
-use super::observe::Surveyed;
+use super::observe::Scanned;
 use super::shards::NodeHandler;
 use super::transactions::Publishers;
 use crate::checkpoint::{Saved, SavedRange};
@@ -236,10 +236,10 @@ impl<L: Layout> NodeHandler<'_, L> {
                 .flatten();
             let label = shown.map(|text| (key, text.as_bytes().into()));
             let pin = engine.shards().pin(key, &key);
-            let add = |part: &Surveyed<'_>, seen| {
+            let add = |part: &Scanned<'_>, seen| {
                 match part {
-                    Surveyed::Lease(lease) => last = last.max(lease.deadline),
-                    Surveyed::Queue(_, queue) => {
+                    Scanned::Lease(lease) => last = last.max(lease.deadline),
+                    Scanned::Queue(_, queue) => {
                         for holder in queue.holders.iter() {
                             last = last.max(holder.may_last_until());
                             sessions.extend(holder.session.clone().map(|it| (it.id, it)));
@@ -290,7 +290,7 @@ impl<L: Layout> NodeHandler<'_, L> {
     }
 
     /// The same during a change of shards.
-    pub(super) fn close_within(
+    fn close_within(
         self,
         all: &mut BTreeMap<Span, Frozen>,
         spans: &[Span],
@@ -366,7 +366,7 @@ impl<L: Layout> NodeHandler<'_, L> {
     pub(crate) fn import(self, export: &Exported) -> Result<(), ShardError> {
         self.check_content(export)?;
         self.change(|_| {
-            self.check_news(export)?;
+            self.check_stale(export)?;
             self.put_export(export, None)
         })
     }
@@ -458,7 +458,7 @@ impl<L: Layout> NodeHandler<'_, L> {
     }
 
     /// Fails if this node has the export already, or knows of something later.
-    fn check_news(self, export: &Exported) -> Result<(), ShardError> {
+    fn check_stale(self, export: &Exported) -> Result<(), ShardError> {
         let (span, (source_epoch, epoch)) = (&export.span, export.epochs);
         let map = self.routes.map();
         for record in map.overlapping(span) {

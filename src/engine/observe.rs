@@ -12,13 +12,13 @@
 
 mod events;
 pub(crate) mod metrics;
+mod scan;
 mod snapshot;
-mod survey;
 
 use std::task::Waker;
 
 pub(super) use self::events::{Change, EventHandler, kind_of};
-pub(super) use self::survey::{Survey, Surveyed};
+pub(super) use self::scan::{Scan, Scanned};
 use crate::events::{Event, Stream};
 use crate::queue::add_weak;
 use crate::sync::{Arc, AtomicBool, AtomicU64, Mutex, Ordering};

@@ -338,7 +338,7 @@ impl<'e, L: Layout> ShardHandler<'e, L> {
             return Ok(());
         }
         // A caller that would not get the key anyway is told that, or waits. This also ends the key's expired leases.
-        table.check_room(thread, ask)?;
+        table.check_admissible(thread, ask)?;
         let gate = routes.gate(ask.key);
         if !gate.is_open() {
             return Err(Refused::Gate(gate.no_token()));

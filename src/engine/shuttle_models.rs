@@ -99,6 +99,7 @@
 //! | `no_cut_falls_between_a_range_and_its_upgrade` | a cut of a space | its notes are taken before the space is locked |
 
 mod blocks;
+mod capacity;
 mod deferred;
 mod endings;
 mod following;
@@ -111,7 +112,6 @@ mod late;
 mod light;
 mod modes;
 mod names;
-mod places;
 mod ranges;
 mod resizes;
 mod telling;

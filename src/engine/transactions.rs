@@ -23,7 +23,7 @@ use std::time::Duration;
 
 use crossbeam_utils::CachePadded;
 
-pub(crate) use self::locks::Whereabouts;
+pub(crate) use self::locks::Location;
 pub(crate) use self::parts::{Confirming, Expected};
 pub(super) use self::publishers::Publishers;
 use super::Engine;

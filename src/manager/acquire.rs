@@ -33,11 +33,11 @@ use crate::engine::block_on::block_on;
 use crate::engine::{Denied, Engine, Located};
 use crate::error::AcquireError;
 use crate::queue::{
-    Acquired, Entered, PlainRequest, Request, SessionCore, Terms, WaitPolicy, Waiter,
+    Acquired, Entered, LeaseOptions, PlainRequest, Request, SessionCore, WaitPolicy, Waiter,
 };
 use crate::snapshot::Holder;
 use crate::sync::Arc;
-use crate::table::{self, Given, has_room_for};
+use crate::table::{self, Given, table_can_hold};
 use crate::types::{FencingToken, Key, Mode, OwnerId, ToKey};
 
 impl LockManager {
@@ -139,28 +139,28 @@ impl LockManager {
 /// Returns the options of a request whose key has a name.
 #[cold]
 #[inline(never)]
-fn named(engine: &Engine, key: Key, named: &impl ToKey) -> Option<Box<Options>> {
+fn named(engine: &Engine, key: Key, named: &impl ToKey) -> Option<Box<Extras>> {
     let shards = engine.shards();
     shards.with_name(key, named, |given| {
-        let options = match given {
+        let extras = match given {
             Given::Bytes(name) => match Short::new(name) {
-                Some(short) => Options::Name(short),
-                None => Options::pinned(key, shards.pin_given(key, given)),
+                Some(short) => Extras::Name(short),
+                None => Extras::pinned(key, shards.pin_given(key, given)),
             },
-            _ => Options::pinned(key, Some(shards.pin_given(key, given)?)),
+            _ => Extras::pinned(key, Some(shards.pin_given(key, given)?)),
         };
-        Some(Box::new(options))
+        Some(Box::new(extras))
     })
 }
 
 /// What few acquisitions need.
-enum Options {
+enum Extras {
     /// The name of the key, until a short grant has failed.
     Name(Short),
     Request(Request),
 }
 
-impl Options {
+impl Extras {
     /// [`Acquire::enter`] fills in the rest of the request.
     fn pinned(key: Key, name: Option<table::Pin>) -> Self {
         let plain = PlainRequest {
@@ -242,12 +242,12 @@ pub struct Acquire<'m> {
     mode: Mode,
     waits: WaitPolicy,
     reentrant: bool,
-    terms: Option<Terms>,
+    options: Option<LeaseOptions>,
     // `drop` empties the last three. So its inlined part is one test, and no call.
     session: ManuallyDrop<Option<Arc<SessionCore>>>,
     /// All other options, if there are any. Its copies of the fields above are out of date until
     /// [`enter`](Self::enter) is called.
-    options: ManuallyDrop<Option<Box<Options>>>,
+    extras: ManuallyDrop<Option<Box<Extras>>>,
     state: ManuallyDrop<State>,
 }
 
@@ -262,16 +262,16 @@ pub(super) enum State {
 
 impl<'m> Acquire<'m> {
     #[inline(always)]
-    fn new(engine: EngineRef<'m>, plain: PlainRequest, options: Option<Box<Options>>) -> Self {
+    fn new(engine: EngineRef<'m>, plain: PlainRequest, extras: Option<Box<Extras>>) -> Self {
         Self {
             engine,
             plain,
             mode: Mode::Exclusive,
             waits: WaitPolicy::default(),
             reentrant: false,
-            terms: None,
+            options: None,
             session: ManuallyDrop::new(None),
-            options: ManuallyDrop::new(options),
+            extras: ManuallyDrop::new(extras),
             state: ManuallyDrop::new(State::New),
         }
     }
@@ -284,13 +284,13 @@ impl<'m> Acquire<'m> {
         plain: PlainRequest,
         key: &impl ToKey,
     ) -> Self {
-        let options = if engine.shards().wants_names() {
+        let extras = if engine.shards().wants_names() {
             named(engine, plain.key, key)
         } else {
             None
         };
         // Only now: across that call, the reference would have to be in memory.
-        Self::new(hold(engine), plain, options)
+        Self::new(hold(engine), plain, extras)
     }
 
     pub(crate) fn of_request(engine: EngineRef<'m>, mut request: Request) -> Self {
@@ -300,9 +300,9 @@ impl<'m> Acquire<'m> {
             mode: request.mode,
             waits: request.waits,
             reentrant: request.reentrant,
-            terms: Some(request.terms).filter(|terms| *terms != Terms::default()),
+            options: Some(request.options).filter(|options| *options != LeaseOptions::default()),
             session: ManuallyDrop::new(request.session.take()),
-            options: ManuallyDrop::new(Some(Box::new(Options::Request(request)))),
+            extras: ManuallyDrop::new(Some(Box::new(Extras::Request(request)))),
             state: ManuallyDrop::new(State::New),
         }
     }
@@ -312,7 +312,7 @@ impl<'m> Acquire<'m> {
     pub(super) fn in_session(mut self, session: &Arc<SessionCore>, lock_delay: Duration) -> Self {
         *self.session = Some(Arc::clone(session));
         if !lock_delay.is_zero() {
-            self.terms().lock_delay = lock_delay;
+            self.options().lock_delay = lock_delay;
         }
         self
     }
@@ -326,37 +326,37 @@ impl<'m> Acquire<'m> {
             mode: self.mode,
             waits: self.waits,
             reentrant: self.reentrant,
-            terms: self.terms,
+            options: self.options,
             session: ManuallyDrop::new(self.session.take()),
-            options: ManuallyDrop::new(self.options.take()),
+            extras: ManuallyDrop::new(self.extras.take()),
             state: ManuallyDrop::new(std::mem::replace(&mut *self.state, State::Done)),
         }
     }
 
     #[inline(always)]
-    fn terms(&mut self) -> &mut Terms {
-        self.terms.get_or_insert_default()
+    fn options(&mut self) -> &mut LeaseOptions {
+        self.options.get_or_insert_default()
     }
 
     /// Returns `true` if the acquisition has not begun, and has nothing to drop but its reference to the engine.
     #[inline(always)]
     fn is_bare(&self) -> bool {
-        self.options.is_none() && self.session.is_none() && matches!(*self.state, State::New)
+        self.extras.is_none() && self.session.is_none() && matches!(*self.state, State::New)
     }
 
     /// Grants the lease if its key is not in use.
     #[inline(always)]
     fn grant_fast(&self, engine: &'m Engine) -> Option<Located<'m>> {
         let (plain, mode) = (self.plain, self.mode);
-        if !self.is_bare() || !has_room_for(mode) {
+        if !self.is_bare() || !table_can_hold(mode) {
             return None;
         }
-        let Some(terms) = self.terms else {
+        let Some(options) = self.options else {
             return engine.grant_if_idle(plain, mode);
         };
         // Copies: the originals stay in registers.
         let sessions = engine.sessions();
-        Some(engine.locate(sessions.grant_with_terms(&{ plain }, mode, &{ terms })?))
+        Some(engine.locate(sessions.grant_with_options(&{ plain }, mode, &{ options })?))
     }
 
     /// Answers by [`grant_fast`](Self::grant_fast), or else by `slow`.
@@ -387,26 +387,26 @@ impl<'m> Acquire<'m> {
     #[inline(always)]
     fn enter(&mut self, may_wait: bool) -> Result<Entered, Denied> {
         let (engine, mode) = (self.engine.get(), self.mode);
-        if let Some(options) = self.options.as_deref_mut()
-            && let Options::Name(name) = options
+        if let Some(extras) = self.extras.as_deref_mut()
+            && let Extras::Name(name) = extras
         {
             // A reentrant sharer may have to enter a lease that it would stand beside.
             let is_plain = self.session.is_none()
-                && self.terms.is_none()
-                && has_room_for(mode)
+                && self.options.is_none()
+                && table_can_hold(mode)
                 && (!self.reentrant || mode == Mode::Exclusive);
             if is_plain
                 && let Ok(acquired) = engine.queues().grant_plain(&self.plain, mode, name.given())
             {
                 return Ok(Entered::Granted(acquired));
             }
-            *options = Options::pinned(
+            *extras = Extras::pinned(
                 self.plain.key,
                 engine.shards().pin_given(self.plain.key, name.given()),
             );
         }
-        let is_plain = !self.reentrant && self.options.is_none() && has_room_for(mode);
-        match (&*self.session, &self.terms) {
+        let is_plain = !self.reentrant && self.extras.is_none() && table_can_hold(mode);
+        match (&*self.session, &self.options) {
             (Some(session), None) => {
                 if let Some(acquired) = engine.sessions().grant(session, &self.plain, mode) {
                     return Ok(Entered::Granted(acquired));
@@ -422,7 +422,7 @@ impl<'m> Acquire<'m> {
             _ => {}
         }
         let mut plain;
-        let request = if let Some(Options::Request(request)) = self.options.as_deref_mut() {
+        let request = if let Some(Extras::Request(request)) = self.extras.as_deref_mut() {
             request.plain = self.plain;
             request
         } else {
@@ -430,7 +430,7 @@ impl<'m> Acquire<'m> {
             &mut plain
         };
         (request.mode, request.waits) = (self.mode, self.waits);
-        (request.reentrant, request.terms) = (self.reentrant, self.terms.unwrap_or_default());
+        (request.reentrant, request.options) = (self.reentrant, self.options.unwrap_or_default());
         request.session.clone_from(&*self.session);
         engine.queues().enter(request, may_wait)
     }
@@ -464,6 +464,8 @@ impl<'m> Acquire<'m> {
 
     /// Acquires a lease in that mode: exclusive, shared, a permit, or one of the intention modes
     /// for locks at several levels.
+    ///
+    /// For a shared lease or a permit, [`shared`](Self::shared) and [`permit`](Self::permit) are shorter.
     ///
     /// # Examples
     ///
@@ -576,7 +578,7 @@ impl<'m> Acquire<'m> {
     /// lock-delay of Chubby and Consul.
     #[inline(always)]
     pub fn lock_delay(mut self, delay: Duration) -> Self {
-        self.terms().lock_delay = delay;
+        self.options().lock_delay = delay;
         self
     }
 
@@ -588,7 +590,7 @@ impl<'m> Acquire<'m> {
     /// hold. This is the `lockAtLeastFor` of ShedLock.
     #[inline(always)]
     pub fn min_hold(mut self, length: Duration) -> Self {
-        self.terms().min_hold = length;
+        self.options().min_hold = length;
         self
     }
 
@@ -603,11 +605,13 @@ impl<'m> Acquire<'m> {
     /// kept alive anyway, only the limit `max_hold` applies.
     #[inline(always)]
     pub fn auto_renew(mut self, max_hold: Duration) -> Self {
-        self.terms().max_hold = Some(max_hold);
+        self.options().max_hold = Some(max_hold);
         self
     }
 
     /// Acquires the lease now, or returns why that is not possible. Never waits.
+    ///
+    /// For an exclusive lease without options, call [`LockManager::try_acquire`](crate::LockManager::try_acquire).
     ///
     /// # Errors
     ///
@@ -618,9 +622,9 @@ impl<'m> Acquire<'m> {
     pub fn try_now(self) -> Result<Lease<'m>, AcquireError> {
         if let EngineRef::Borrowed(engine, _) = self.engine
             && self.is_bare()
-            && self.terms.is_none()
+            && self.options.is_none()
             && !self.reentrant
-            && has_room_for(self.mode)
+            && table_can_hold(self.mode)
         {
             let (plain, mode) = (self.plain, self.mode);
             // It has nothing to drop.
@@ -808,7 +812,7 @@ impl<'m> Acquire<'m> {
     /// Leaves the queue, and drops the options.
     #[inline(never)]
     fn give_up(&mut self) {
-        let _options = (self.session.take(), self.options.take());
+        let _extras = (self.session.take(), self.extras.take());
         if let State::Waiting(waiter) = std::mem::replace(&mut *self.state, State::Done)
             && !self.engine.is_closed()
         {
@@ -859,8 +863,8 @@ impl<'m> Acquire<'m> {
             }
             let answer = ready!(waiter.poll(context));
             *self.state = State::Done;
-            return Poll::Ready(match (answer, self.terms) {
-                (Ok(acquired), Some(terms)) if terms.max_hold.is_some() => {
+            return Poll::Ready(match (answer, self.options) {
+                (Ok(acquired), Some(options)) if options.max_hold.is_some() => {
                     Ok(self.start_renewal(&acquired))
                 }
                 (answer, _) => answer,
@@ -917,7 +921,7 @@ impl Drop for Acquire<'_> {
     #[inline(always)]
     fn drop(&mut self) {
         let waits = matches!(*self.state, State::Waiting(_));
-        if waits || self.session.is_some() || self.options.is_some() {
+        if waits || self.session.is_some() || self.extras.is_some() {
             self.give_up();
         }
     }

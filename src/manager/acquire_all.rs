@@ -316,7 +316,7 @@ impl<'m> AcquireAll<'m> {
         let mut request = Request::plain(self.plain(key));
         request.name = name.map(|at| self.names[at].1.clone());
         request.session = Some(Arc::clone(session.core()));
-        request.waits = WaitPolicy::ForNoPlace;
+        request.waits = WaitPolicy::ForNoSlot;
         Acquire::of_request(self.engine.clone(), request)
     }
 

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use super::away::{Wait, may_wait};
 use crate::engine::block_on::block_on;
-use crate::engine::journal::{Commit, Undurable};
+use crate::engine::journal::{Commit, CommitFailure};
 use crate::engine::{Answers, Engine, Failure, Member, Op, Outcome};
 use crate::error::{DurableError, TransactionError};
 use crate::queue::LockName;
@@ -56,20 +56,22 @@ pub(super) enum Losses {
 #[must_use = "it says whether the changes are durable"]
 pub struct Flush(Durable);
 
-impl From<Undurable> for DurableError {
-    fn from(why: Undurable) -> Self {
+impl From<CommitFailure> for DurableError {
+    fn from(why: CommitFailure) -> Self {
         match why {
-            Undurable::Lost((_, token)) => Self::Lost {
+            CommitFailure::Lost((_, token)) => Self::Lost {
                 token: FencingToken::granted(token),
             },
-            Undurable::NotServed(NotServed { state, epoch }, _) => Self::NotServed { state, epoch },
-            Undurable::Stalled => Self::Stalled,
-            Undurable::NoJournal => Self::NoJournal,
+            CommitFailure::NotServed(NotServed { state, epoch }, _) => {
+                Self::NotServed { state, epoch }
+            }
+            CommitFailure::Stalled => Self::Stalled,
+            CommitFailure::NoJournal => Self::NoJournal,
         }
     }
 }
 
-impl Undurable {
+impl CommitFailure {
     /// The error of a `prepare`.
     pub(super) fn of_transaction(self) -> TransactionError {
         let named = |(key, token): LockName| (key, FencingToken::granted(token));
@@ -92,7 +94,7 @@ pub(super) async fn outcome(
     engine: &Engine,
     commit: &Commit,
     wait: Wait,
-) -> Result<u64, Undurable> {
+) -> Result<u64, CommitFailure> {
     let answer = poll_fn(|context| commit.poll(context));
     let answer = match wait {
         Wait::Block if may_wait() => commit
@@ -101,7 +103,7 @@ pub(super) async fn outcome(
         Wait::Yield => Some(answer.await),
         _ => commit.now(),
     };
-    answer.unwrap_or(Err(Undurable::Stalled))
+    answer.unwrap_or(Err(CommitFailure::Stalled))
 }
 
 impl Durable {
@@ -167,7 +169,7 @@ impl Durable {
 
     fn answer(
         &self,
-        here: impl FnOnce(&Commit) -> Poll<Result<u64, Undurable>>,
+        here: impl FnOnce(&Commit) -> Poll<Result<u64, CommitFailure>>,
         elsewhere: impl FnOnce(&Answers) -> Poll<Outcome>,
     ) -> Poll<Result<Timestamp, DurableError>> {
         let mut until = ready!(here(self.commit.as_ref().map_err(|error| *error)?))?;
@@ -219,10 +221,12 @@ impl Away {
             Ok(until) => Ok(engine
                 .time
                 .nanos_until(until.min(engine.time.last_tick()), 0)),
-            Err((lease, Failure::Unanswered)) => {
-                Err(Undurable::NotServed(engine.forward().refusal(&outcome, lease.0), None).into())
-            }
-            Err((lease, _)) => Err(Undurable::Lost(lease).into()),
+            Err((lease, Failure::Unanswered)) => Err(CommitFailure::NotServed(
+                engine.forward().refusal(&outcome, lease.0),
+                None,
+            )
+            .into()),
+            Err((lease, _)) => Err(CommitFailure::Lost(lease).into()),
         }
     }
 }

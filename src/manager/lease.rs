@@ -18,7 +18,7 @@ use crate::error::{ReleaseError, RenewError};
 use crate::queue::Acquired;
 use crate::sync::Ordering;
 use crate::sync::facade::AtomicU64;
-use crate::table::{Ended, Handle, Name, Unrenewed, Wanted, Wide};
+use crate::table::{Ended, Handle, Name, RenewalFailure, Wanted, Wide};
 use crate::types::{FencingToken, Key, Mode, OwnerId, Timestamp};
 
 /// A lease on a key, as a guard: dropping it releases the lease.
@@ -601,7 +601,7 @@ pub(super) fn renew_by_key(
     now: u64,
 ) -> Result<(u64, Handle), RenewError> {
     let renewed = engine.leases().renew_by_key(name, deadline, now);
-    renewed.map_err(|unrenewed| renew_error(unrenewed, FencingToken::granted(name.token)))
+    renewed.map_err(|failure| renew_error(failure, FencingToken::granted(name.token)))
 }
 
 #[cold]
@@ -614,12 +614,12 @@ pub(crate) fn bad_ttl(ttl: Duration, bad: BadTtl) -> RenewError {
 }
 
 #[cold]
-pub(crate) fn renew_error(unrenewed: Unrenewed, token: FencingToken) -> RenewError {
-    match unrenewed {
-        Unrenewed::Ended(Ended::Expired | Ended::Queued) => RenewError::Expired { token },
-        Unrenewed::Ended(Ended::NeverGranted) => RenewError::NeverGranted { token },
-        Unrenewed::InSession => RenewError::InSession { token },
-        Unrenewed::NoMemory => RenewError::OutOfMemory,
+pub(crate) fn renew_error(failure: RenewalFailure, token: FencingToken) -> RenewError {
+    match failure {
+        RenewalFailure::Ended(Ended::Expired | Ended::Queued) => RenewError::Expired { token },
+        RenewalFailure::Ended(Ended::NeverGranted) => RenewError::NeverGranted { token },
+        RenewalFailure::InSession => RenewError::InSession { token },
+        RenewalFailure::NoMemory => RenewError::OutOfMemory,
     }
 }
 

@@ -101,12 +101,14 @@ impl LockManager {
 
     /// Returns an iterator over the live leases, in no particular order.
     ///
+    /// To list the waiters too, call [`snapshot`](Self::snapshot).
+    ///
     /// A lease that is live from the first call of `next` to the last is returned exactly once. A
     /// lease that starts or ends meanwhile may or may not be returned.
     ///
     /// Holds no lock between two calls of `next`. Takes time in the number of buckets.
     pub fn iter(&self) -> impl Iterator<Item = Holder> + '_ {
-        let bits = self.engine.survey().class_bits();
+        let bits = self.engine.scan().class_bits();
         let mut class = 0;
         let mut ready = VecDeque::new();
         std::iter::from_fn(move || {
@@ -114,7 +116,7 @@ impl LockManager {
                 // Before the look: a lease may be renewed after it, so a later reading can't tell that it is over.
                 let now = self.engine.time.now();
                 let found = match class >> bits {
-                    0 => self.engine.survey().collect(class, bits),
+                    0 => self.engine.scan().collect(class, bits),
                     _ => self.engine.spaces().all_live(),
                 };
                 class += 1;
@@ -146,7 +148,7 @@ impl LockManager {
     /// ```
     #[must_use]
     pub fn snapshot(&self) -> Vec<KeySnapshot> {
-        self.engine.survey().snapshot()
+        self.engine.scan().snapshot()
     }
 
     /// Subscribes to the events of all leases, with a buffer for `room` events.

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use super::{LockManager, renew_error};
-use crate::engine::Unraised;
+use crate::engine::RaiseFailure;
 use crate::error::{AcquireError, RenewError};
 use crate::manager::Lease;
 use crate::queue::{PlainRequest, Request};
-use crate::table::Unrenewed;
+use crate::table::RenewalFailure;
 use crate::types::{FencingToken, OwnerId, Timestamp, ToKey};
 
 impl LockManager {
@@ -48,7 +48,7 @@ impl LockManager {
         let name = engine.name(self.key(&key), token.get());
         let term = engine.authority().term_end(name.key, name.token);
         let deadline = engine.terms().deadline_within(term, time.now(), ttl);
-        let deadline = deadline.map_err(|bad| self.unrenewed(&key, ttl, bad))?;
+        let deadline = deadline.map_err(|bad| self.failure(&key, ttl, bad))?;
         let deadline = match self.in_space(name.key, token) {
             Some(lock) => lock.set_deadline(deadline),
             None => self.in_shard(name.key, &key, || {
@@ -104,8 +104,8 @@ impl LockManager {
         self.in_shard(name.key, &key, || {
             let raised = engine.leases().raise(&name, at_least.get());
             raised.map_err(|unraised| match unraised {
-                Unraised::Ended(ended) => renew_error(Unrenewed::Ended(ended), token),
-                Unraised::Other(error) => error,
+                RaiseFailure::Ended(ended) => renew_error(RenewalFailure::Ended(ended), token),
+                RaiseFailure::Other(error) => error,
             })?;
             self.renew(name.key, token, ttl)
         })

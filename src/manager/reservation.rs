@@ -4,7 +4,7 @@ use std::panic::resume_unwind;
 use std::time::Duration;
 
 use super::LockManager;
-use crate::engine::authority::{Keeper, tend};
+use crate::engine::authority::{Keeper, maintain};
 use crate::error::BuildError;
 use crate::reservation::{ReservationError, Standing};
 
@@ -72,7 +72,7 @@ impl LockManager {
         reason = "a caller may have a schedule of its own"
     )]
     pub fn tend_reservation(&self, timeout: Duration) -> Option<Duration> {
-        let next = tend(&self.engine, timeout).unwrap_or_else(|panic| resume_unwind(panic));
+        let next = maintain(&self.engine, timeout).unwrap_or_else(|panic| resume_unwind(panic));
         // If there is a thread as well, the time that it waits for may have changed.
         self.engine.authority.wake();
         next

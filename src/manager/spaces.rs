@@ -5,7 +5,7 @@ use super::{LockManager, Lost};
 use crate::engine::{Engine, Gone, Seen, SpaceCore};
 use crate::error::{ReleaseError, RenewError, ValidateError};
 use crate::sync::Arc;
-use crate::table::{Ended, Unrenewed};
+use crate::table::{Ended, RenewalFailure};
 use crate::types::{FencingToken, Key, OwnerId};
 
 /// The name of a lock in a space.
@@ -34,9 +34,9 @@ impl InSpace<'_> {
         (self.key, self.token.get())
     }
 
-    fn unrenewed(&self, gone: Gone) -> RenewError {
+    fn failure(&self, gone: Gone) -> RenewError {
         match gone {
-            Gone::Ended(ended) => renew_error(Unrenewed::Ended(ended), self.token),
+            Gone::Ended(ended) => renew_error(RenewalFailure::Ended(ended), self.token),
             Gone::NotServed(refusal) => refusal.into(),
         }
     }
@@ -47,7 +47,7 @@ impl InSpace<'_> {
             .engine
             .spaces()
             .renew(&self.space, self.name(), deadline);
-        renewed.map_err(|it| self.unrenewed(it))
+        renewed.map_err(|it| self.failure(it))
     }
 
     pub(super) fn set_deadline(self, deadline: u64) -> Result<u64, RenewError> {
@@ -55,7 +55,7 @@ impl InSpace<'_> {
             .engine
             .spaces()
             .set_deadline(&self.space, self.name(), deadline);
-        set.map_err(|it| self.unrenewed(it))
+        set.map_err(|it| self.failure(it))
     }
 
     pub(super) fn transfer(self, owner: OwnerId) -> Result<(), RenewError> {
@@ -63,7 +63,7 @@ impl InSpace<'_> {
             .engine
             .spaces()
             .transfer(&self.space, self.name(), owner.0);
-        let is_position = transferred.map_err(|it| self.unrenewed(it))?;
+        let is_position = transferred.map_err(|it| self.failure(it))?;
         is_position
             .then_some(())
             .ok_or(RenewError::OfRange { token: self.token })

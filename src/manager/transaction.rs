@@ -37,7 +37,7 @@ use self::spare::Recycled;
 use super::away::{self, Wait, blocking};
 use super::engine_ref::EngineRef;
 use super::{LockManager, durable};
-use crate::engine::journal::Undurable;
+use crate::engine::journal::CommitFailure;
 use crate::engine::{Engine, Op};
 use crate::error::TransactionError;
 use crate::queue::Phase;
@@ -435,7 +435,7 @@ impl Transaction<'_> {
         };
         match durable::outcome(engine, &commit, wait).await {
             // The next leader knows whether the locks have survived.
-            Err(Undurable::NotServed(..)) if engine.forward().is_on() => {
+            Err(CommitFailure::NotServed(..)) if engine.forward().is_on() => {
                 Box::pin(self.prepare_with(wait)).await
             }
             outcome => outcome

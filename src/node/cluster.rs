@@ -196,7 +196,9 @@ impl Cluster {
         self.shared().own_routes()
     }
 
-    /// The key's shard and its owner's address: where to go after a `NotServed` error.
+    /// The key's shard and its owner's address.
+    ///
+    /// After a `NotServed` error, prefer [`serving`](Self::serving), which waits until a member serves the key.
     ///
     /// `None` if no shard has the key. If the caller routes the keys, use [`Routes::find`] with the slot.
     pub fn owner_of(&self, key: impl ToKey) -> Option<Route> {

@@ -29,7 +29,7 @@ use std::sync::Arc;
 
 use super::bytes::{MODES, Reader, Writer, index_of};
 use super::{ShardError, Span};
-use crate::checkpoint::{Bounds, Content, Kept, Renewal, Saved, SavedRange, Terms};
+use crate::checkpoint::{Bounds, Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::engine::{Exported, Holders, Receipt, SavedSession, SavedTransaction};
 use crate::queue::{Numbered, Numbering, Phase};
 use crate::types::Key;
@@ -320,7 +320,7 @@ impl Reader<'_> {
         }
         let kept = self.list(|it| {
             let (key, remaining) = (it.key()?, it.number()?);
-            Some(Kept { key, remaining })
+            Some(SavedDelay { key, remaining })
         })?;
         let names = self.list(Self::name)?;
         let ranges = if format >= 2 {
@@ -462,8 +462,8 @@ impl Reader<'_> {
         })
     }
 
-    fn terms(&mut self) -> Option<Terms> {
-        Some(Terms {
+    fn terms(&mut self) -> Option<SavedOptions> {
+        Some(SavedOptions {
             lock_delay: self.number()?,
             min_hold: self.number()?,
             max_hold: self.option(Self::number)?,

@@ -192,6 +192,8 @@ impl Journal {
 
     /// Returns the next delta: what has changed in all shards that the journal leads.
     ///
+    /// Prefer [`next`](Self::next), which waits for a delta. This call is for a loop that polls.
+    ///
     /// Returns `None` if nothing has, and while the last delta has not been applied. So changes gather while the log is busy.
     /// Propose each delta until it has committed, again if need be, or else [`resign`](Self::resign).
     ///

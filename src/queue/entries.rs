@@ -113,7 +113,7 @@ pub(crate) struct Summary {
     /// The lease ends at the cap of an entry.
     pub(crate) capped: bool,
     /// The next tick at which an entry has to be renewed, or the mode gets weaker.
-    pub(crate) look: Option<u64>,
+    pub(crate) visit: Option<u64>,
 }
 
 /// All entries of a lease. A single entry takes no list. With more, each operation takes time in the
@@ -177,7 +177,7 @@ impl Many {
             mode,
             deadline,
             capped: longest.is_some_and(|entry| entry.deadline >= entry.cap),
-            look: renewal.into_iter().chain(weaker).min(),
+            visit: renewal.into_iter().chain(weaker).min(),
         }
     }
 }
@@ -189,7 +189,7 @@ impl Entries {
                 mode: entry.mode,
                 deadline: entry.deadline,
                 capped: entry.deadline >= entry.cap,
-                look: entry.renewal(),
+                visit: entry.renewal(),
             },
             Self::Many(many) => many.summary(now),
         }

@@ -36,8 +36,8 @@ pub(crate) struct Holder {
     capped: bool,
     /// It has had another owner than the one to which it was granted.
     pub(crate) was_transferred: bool,
-    /// The next tick at which [`tend`](Self::tend) has something to do.
-    look: Option<u64>,
+    /// The next tick at which [`maintain`](Self::maintain) has something to do.
+    visit: Option<u64>,
     pub(crate) session: Option<Arc<SessionCore>>,
     entries: Entries,
     next_number: u64,
@@ -47,7 +47,7 @@ pub(crate) struct Holder {
     former: BTreeMap<u64, u64>,
     /// The tick until which the key is kept free after this lease, because of entries that were left or have
     /// lapsed.
-    pub(crate) kept_until: u64,
+    pub(crate) delayed_until: u64,
     /// The signals of guards that watch for the end of the lease, with the numbers of their entries.
     watches: Vec<(u64, Weak<Signal>)>,
     /// The signals of guards that have lost the lease because their entries were forgotten, and have yet to
@@ -78,13 +78,13 @@ impl Holder {
             deadline: entry.deadline,
             capped: false,
             was_transferred: false,
-            look: None,
+            visit: None,
             session: None,
             entries: Entries::One(FIRST_ENTRY, entry),
             next_number: FIRST_ENTRY + 1,
             has_skipped: false,
             former: BTreeMap::new(),
-            kept_until: 0,
+            delayed_until: 0,
             watches: vec![],
             gone: vec![],
             offered: vec![],
@@ -102,13 +102,13 @@ impl Holder {
         }
         self.deadline = summary.deadline;
         self.capped = summary.capped;
-        self.look = summary.look;
+        self.visit = summary.visit;
     }
 
     /// The lease's mode at a tick, even if the lease has not been tended by then.
     pub(crate) fn mode_at(&self, now: u64) -> Mode {
-        match self.look {
-            Some(look) if look <= now && self.deadline > now => self.entries.summary(now).mode,
+        match self.visit {
+            Some(visit) if visit <= now && self.deadline > now => self.entries.summary(now).mode,
             _ => self.mode,
         }
     }
@@ -250,7 +250,7 @@ impl Holder {
                 let gone = self.watches.extract_if(.., |watch| watch.0 == number);
                 self.gone.extend(gone.map(|watch| watch.1));
                 let until = delayed(&lapsed, lapsed.deadline, &after);
-                self.kept_until = self.kept_until.max(until).max(lapsed.min_until);
+                self.delayed_until = self.delayed_until.max(until).max(lapsed.min_until);
             }
         }
         // See `session_entries`.
@@ -274,7 +274,7 @@ impl Holder {
             // Its lock-delay began when it lapsed.
             return LeaveOutcome::Lapsed;
         };
-        self.kept_until = self.kept_until.max(entry.min_until);
+        self.delayed_until = self.delayed_until.max(entry.min_until);
         if entry.times > 1 {
             self.entries.change(number, |entry| entry.times -= 1);
             return LeaveOutcome::StillHeld;
@@ -298,7 +298,7 @@ impl Holder {
         {
             // The entry ended in the middle of this tick.
             let until = delayed(entry, now + 1, after);
-            self.kept_until = self.kept_until.max(until);
+            self.delayed_until = self.delayed_until.max(until);
         }
     }
 
@@ -414,7 +414,10 @@ impl Holder {
             } else if !self.is_offered(other) {
                 // The lock-delay of an entry that has lapsed has begun already.
                 let delay = (entry.deadline <= now).then(|| delayed(entry, entry.deadline, &after));
-                self.kept_until = self.kept_until.max(entry.min_until).max(delay.unwrap_or(0));
+                self.delayed_until = self
+                    .delayed_until
+                    .max(entry.min_until)
+                    .max(delay.unwrap_or(0));
             }
         }
         let alone = former.is_empty();
@@ -429,7 +432,7 @@ impl Holder {
     /// Calls `renew` for the entries that the manager has to renew by that tick, and updates the mode. An
     /// entry that its waiter has not taken yet is not renewed, but checked again later: the waiter may never
     /// take it.
-    pub(crate) fn tend(&mut self, now: u64, renew: impl Fn(&mut Entry)) {
+    pub(crate) fn maintain(&mut self, now: u64, renew: impl Fn(&mut Entry)) {
         for number in self.entries.to_renew(now) {
             if self.is_offered(number) {
                 self.entries
@@ -499,7 +502,7 @@ impl Holder {
     }
 
     fn renewal(&self) -> Option<u64> {
-        self.look
+        self.visit
     }
 
     /// Whether the request enters this lease instead of waiting for its end.
@@ -557,7 +560,7 @@ struct HolderIndex {
     owners: BTreeSet<(u64, u64)>,
     /// Deadlines and tokens, for each kind of mode.
     deadlines: [BTreeSet<(u64, u64)>; KINDS],
-    /// Ticks of [`Holder::tend`], and tokens.
+    /// Ticks of [`Holder::maintain`], and tokens.
     renewals: BTreeSet<(u64, u64)>,
 }
 
@@ -832,12 +835,12 @@ impl Holders {
     /// The leases that are over at that tick. Takes time in their number, and in that of all leases if some
     /// are in sessions.
     pub(crate) fn over(&self, now: u64) -> Vec<(u64, Loss)> {
-        let look = |holder: &Holder| Some((holder.token, holder.over(now)?));
+        let visit = |holder: &Holder| Some((holder.token, holder.over(now)?));
         let Some(index) = &self.index else {
-            return self.iter().filter_map(look).collect();
+            return self.iter().filter_map(visit).collect();
         };
         if self.in_sessions > 0 {
-            return self.iter().filter_map(look).collect();
+            return self.iter().filter_map(visit).collect();
         }
         let of_kinds = index.deadlines.iter();
         let mut over: Vec<_> = of_kinds
@@ -845,12 +848,12 @@ impl Holders {
             .collect();
         over.sort_unstable();
         let over = over.into_iter();
-        over.filter_map(|&(_, token)| look(self.get(token)?))
+        over.filter_map(|&(_, token)| visit(self.get(token)?))
             .collect()
     }
 
-    /// The leases that need [`Holder::tend`] by that tick.
-    pub(crate) fn to_tend(&self, now: u64) -> Vec<u64> {
+    /// The leases that need [`Holder::maintain`] by that tick.
+    pub(crate) fn to_maintain(&self, now: u64) -> Vec<u64> {
         if let Some(index) = &self.index {
             let renewals = index.renewals.range(..=(now, u64::MAX));
             return renewals.map(|&(_, token)| token).collect();

@@ -67,7 +67,7 @@ pub(crate) struct Lane(HashMap<Key, OpenKey, RandomState>);
 /// One key in one lane.
 #[derive(Debug)]
 pub(crate) struct OpenKey {
-    pub(crate) terms: Sharing,
+    pub(crate) sharing: Sharing,
     /// The name that routes the key, if it needs one.
     pub(crate) name: Option<Box<[u8]>>,
     /// A seat without a lease has the token 0, and the place of the next such seat as its deadline.
@@ -96,7 +96,7 @@ impl Sharing {
 /// What a queue knows of its open lanes.
 #[derive(Debug)]
 pub(crate) struct OpenLanes {
-    pub(crate) terms: Sharing,
+    pub(crate) sharing: Sharing,
     all: Arc<Lanes>,
     /// A bit for each.
     open: u32,
@@ -157,7 +157,7 @@ impl Lane {
     #[inline(always)]
     pub(crate) fn open_for(&mut self, key: Key, mode: Mode, deadline: u64) -> Option<&mut OpenKey> {
         let has_room = |open: &OpenKey| open.free < SEATS;
-        (self.0.get_mut(&key)).filter(|open| open.terms.allows(mode, deadline) && has_room(open))
+        (self.0.get_mut(&key)).filter(|open| open.sharing.allows(mode, deadline) && has_room(open))
     }
 }
 
@@ -178,10 +178,10 @@ impl OpenKey {
 
 impl OpenLanes {
     /// With no lane yet.
-    pub(crate) fn new(all: &Arc<Lanes>, terms: Sharing) -> Self {
+    pub(crate) fn new(all: &Arc<Lanes>, sharing: Sharing) -> Self {
         let all = Arc::clone(all);
         Self {
-            terms,
+            sharing,
             all,
             open: 0,
         }
@@ -191,7 +191,7 @@ impl OpenLanes {
     pub(crate) fn open(&mut self, key: Key, lane: u32, name: Option<Box<[u8]>>) {
         self.open |= 1 << lane;
         self.all.lock(lane).0.entry(key).or_insert(OpenKey {
-            terms: self.terms,
+            sharing: self.sharing,
             name,
             seats: vec![],
             free: 0,

@@ -198,11 +198,11 @@ impl RangeTable {
         self.deadlines.first().copied()
     }
 
-    /// Shows the locks of other transactions that exclude the request, until `look` returns something.
+    /// Shows the locks of other transactions that exclude the request, until `visit` returns something.
     pub(crate) fn find_conflict<'t, R>(
         &'t self,
         ask: &RangeAsk,
-        mut look: impl FnMut(LockName, &'t RangeLock) -> Option<R>,
+        mut visit: impl FnMut(LockName, &'t RangeLock) -> Option<R>,
     ) -> Option<R> {
         if self.sole == ask.transaction {
             return None;
@@ -212,7 +212,7 @@ impl RangeTable {
                 let other = self
                     .get(name)
                     .filter(|it| it.transaction != ask.transaction);
-                look(name, other?)
+                visit(name, other?)
             })
     }
 }

@@ -26,7 +26,7 @@ pub(crate) struct Acquired {
 
 /// What an acquisition asks of its lease besides key, mode and TTL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Terms {
+pub(crate) struct LeaseOptions {
     /// After an unclean end, no caller is granted the key for this time.
     pub(crate) lock_delay: Duration,
     /// No other owner is granted the key for this time, even if the lease is released before.
@@ -47,7 +47,7 @@ pub(crate) enum WaitPolicy {
     Always,
     /// For the authority, as `ForAll`, but not for a place. For a caller that needs several keys together,
     /// and has some already: the leases that have the places may be its own, or wait for one of its keys.
-    ForNoPlace,
+    ForNoSlot,
     /// For nothing else: the acquisition fails at once.
     ForKey,
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use foldhash::fast::RandomState;
 
-use super::session_places::Places;
+use super::session_slots::Slots;
 use super::{Signal, Waiter, add_weak};
 use crate::routing::Span;
 use crate::sync::{Arc, AtomicU64, Mutex, Ordering};
@@ -46,7 +46,7 @@ pub(crate) struct Book {
     /// Its leases that queues hold, by key and token, with the hashes of the keys.
     held: HashMap<(Key, u64), u64, RandomState>,
     /// Its leases that the table holds.
-    pub(crate) in_table: Places,
+    pub(crate) in_table: Slots,
     /// Its acquisitions that may wait. Those that have ended are dropped now and then.
     pub(crate) waiters: Vec<Weak<Waiter>>,
     /// The signals that are set when the session ends.

@@ -10,7 +10,7 @@ use super::{Command, Outcome, Refusal, Replica};
 use crate::engine::{Denied, Seen};
 use crate::error::AcquireError;
 use crate::queue::{Acquired, PlainRequest, Request};
-use crate::table::Unrenewed;
+use crate::table::RenewalFailure;
 use crate::types::{FencingToken, Key, MAX_PERMITS, Mode, OwnerId, Timestamp};
 
 /// The reason why a command did not do what it asks for.
@@ -103,8 +103,8 @@ impl Replica {
             // Entering a lease is not a grant, and needs no token.
             request.plain.at_least = log_index;
         }
-        request.terms.lock_delay = lock_delay;
-        request.terms.min_hold = min_hold;
+        request.options.lock_delay = lock_delay;
+        request.options.min_hold = min_hold;
         let acquired = self.engine().queues().enter_now(&request);
         if enters && matches!(acquired, Err(Denied::Held { .. })) {
             return Err(Failed::OutOfMemory);
@@ -131,8 +131,8 @@ impl Replica {
             Ok((deadline, _)) => Ok(Outcome::Renewed {
                 deadline: engine.time.start_of(deadline),
             }),
-            Err(Unrenewed::NoMemory) => Err(Failed::OutOfMemory),
-            Err(Unrenewed::Ended(_) | Unrenewed::InSession) => Err(Failed::NotHeld),
+            Err(RenewalFailure::NoMemory) => Err(Failed::OutOfMemory),
+            Err(RenewalFailure::Ended(_) | RenewalFailure::InSession) => Err(Failed::NotHeld),
         }
     }
 

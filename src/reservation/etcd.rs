@@ -19,6 +19,8 @@ const SECOND: Duration = Duration::from_secs(1);
 
 /// Authority over one shard by an election in etcd, and its tokens by compare-and-swap under that authority.
 ///
+/// It is for one manager with one shard. For many shards in one process, use a [`Cluster`](crate::node::cluster::Cluster).
+///
 /// The holder has the key `<prefix>/<shard>/leader` under an etcd lease; `<prefix>/<shard>/mark` is the
 /// highest token that was handed out, in decimal digits. A transaction raises the mark only if both keys are as its
 /// sender has read them. So blocks rise even if processes, connections and single servers fail.

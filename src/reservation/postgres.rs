@@ -23,6 +23,8 @@ const TABLE: &str = "tenure_reservations";
 
 /// Authority over one shard, and its tokens, from one row in `PostgreSQL`.
 ///
+/// It is for one manager with one shard. For many shards in one process, use a [`Cluster`](crate::node::cluster::Cluster).
+///
 /// The row has the name of the shard's holder, the end of its authority by the server's clock, and the highest token that
 /// was handed out. Every change is one conditional `UPDATE` of its own. So the database never holds a lock while it waits
 /// for a client, and blocks rise even if processes and connections fail.
@@ -162,6 +164,8 @@ impl PostgresOptions {
 
     /// Connects as [`connect`](Self::connect) does, with TLS from a crate like `postgres-native-tls` or
     /// `tokio-postgres-rustls`.
+    ///
+    /// With the feature `postgres-tls`, prefer `tls` and [`connect`](Self::connect).
     ///
     /// The configuration's `sslmode` says whether TLS is demanded.
     ///

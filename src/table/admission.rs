@@ -17,8 +17,8 @@ use crate::types::Key;
 
 impl<L: Layout> Table<L> {
     /// Limits the number of leases: a short grant needs a place of its thread's loan. No thread has seen the table yet.
-    pub(crate) fn with_places(mut self, needs_places: bool) -> Self {
-        self.needs_places = needs_places;
+    pub(crate) fn with_capacity_limit(mut self, needs_slots: bool) -> Self {
+        self.needs_slots = needs_slots;
         self
     }
 
@@ -101,7 +101,7 @@ impl<L: Layout> Table<L> {
         }
         // Once the lease is counted, only the CAS may fail. If its shard is full, the thread keeps the place until it
         // settles.
-        if local.free.peek().is_none() || self.needs_places && !local.take_place() {
+        if local.free.peek().is_none() || self.needs_slots && !local.take_slot() {
             return false;
         }
         match (checks, &self.routes) {
@@ -179,7 +179,7 @@ impl<L: Layout> Table<L> {
     #[cold]
     #[inline(never)]
     pub(super) fn withdraw(&self, local: &Local) {
-        self.unfill_next(local);
+        self.reset_next(local);
         self.uncount(|| self.cell(local.free.top()).key());
     }
 
@@ -203,7 +203,7 @@ impl<L: Layout> Table<L> {
     /// take them, and the engine has to account for them.
     #[inline]
     pub(crate) fn settle(&self, local: &Local) -> bool {
-        !self.needs_places || local.return_places()
+        !self.needs_slots || local.return_slots()
     }
 
     /// Takes a lease off the counts that rule G has just released from that cell, as far as that needs no lock. After an
@@ -215,7 +215,7 @@ impl<L: Layout> Table<L> {
             Some(routes) if self.counts_leases && !routes.uncount_fast(cell.key()) => {
                 Err(Some(cell.key()))
             }
-            _ if self.needs_places && !local.return_places() => Err(None),
+            _ if self.needs_slots && !local.return_slots() => Err(None),
             _ => Ok(()),
         }
     }

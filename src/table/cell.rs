@@ -242,7 +242,7 @@ const MOST_PERMITS: u32 = (1 << PERMIT_BITS) - 1;
 
 /// Whether the table can hold a lease in that mode.
 #[inline(always)]
-pub(crate) fn has_room_for(mode: Mode) -> bool {
+pub(crate) fn table_can_hold(mode: Mode) -> bool {
     match mode {
         Mode::Permit { of } => (1..=MOST_PERMITS).contains(&of),
         _ => true,
@@ -319,7 +319,7 @@ impl Stamp {
     /// The same for a lease in that mode.
     #[inline(always)]
     pub(crate) fn of_mode(mut self, mode: Mode) -> Self {
-        // Not `has_room_for`: a slow thread may copy a cell that has been freed, and read 0 permits.
+        // Not `table_can_hold`: a slow thread may copy a cell that has been freed, and read 0 permits.
         debug_assert!(!matches!(mode, Mode::Permit { of } if of > MOST_PERMITS));
         self.state_and_carry += mode.kind() << KIND_SHIFT;
         self.link |= permits(mode);

@@ -1,6 +1,6 @@
 //! Rule C: how leases expire.
 //!
-//! Two kinds of threads end a lease after its deadline: the one that turns the wheel ([`Table::look`]), and
+//! Two kinds of threads end a lease after its deadline: the one that turns the wheel ([`Table::visit`]), and
 //! any that comes upon the lease by its key. Both do it by a kill (`kill.rs`), one CAS on the exact state, so
 //! a renewal that comes first saves the lease.
 
@@ -9,7 +9,7 @@ use super::cell::{Cell, Contents, DEAD, KILLED_EXPIRED, TIMER};
 use super::layout::Layout;
 use super::local::{Due, Local};
 use super::lookup::{Found, NotFound};
-use super::timer::Look;
+use super::timer::Visit;
 use crate::Key;
 
 impl<L: Layout> Table<L> {
@@ -49,24 +49,24 @@ impl<L: Layout> Table<L> {
     /// The wheel keeps a cell registered across its lives. So the cell may be private, free, or hold another
     /// lease than the one that was registered. It is killed only once it has been found in its key's bucket.
     #[inline(always)]
-    pub(crate) fn look(&self, local: &mut Local, at: u32) -> Look {
+    pub(crate) fn visit(&self, local: &mut Local, at: u32) -> Visit {
         let cell = self.cell(at);
         // The second look at a cell most often finds this.
         if cell.state_in_order::<L>().tag() == DEAD {
-            return Look::Nothing;
+            return Visit::Nothing;
         }
-        self.look_at_used(local, at, cell)
+        self.visit_used(local, at, cell)
     }
 
     #[inline(never)]
-    fn look_at_used(&self, local: &mut Local, at: u32, cell: Cell<'_>) -> Look {
+    fn visit_used(&self, local: &mut Local, at: u32, cell: Cell<'_>) -> Visit {
         loop {
             let state = cell.state_in_order::<L>();
             if state.tag() == TIMER {
-                return self.look_at_timer(local, at).unwrap_or(Look::Nothing);
+                return self.visit_timer(local, at).unwrap_or(Visit::Nothing);
             }
             if !state.is_lease() {
-                return Look::Nothing;
+                return Visit::Nothing;
             }
             let contents = cell.contents(state);
             // The contents are those of one life only if the state still stands.
@@ -78,13 +78,13 @@ impl<L: Layout> Table<L> {
                 // it watched, and this cell is of no more interest.
                 let hash = self.hash(contents.key);
                 if local.array.bucket(hash).load::<L>().is_normal() {
-                    return Look::Nothing;
+                    return Visit::Nothing;
                 }
                 self.help_bucket(local, hash);
                 continue;
             }
             if contents.deadline > local.now {
-                return Look::At(contents.deadline);
+                return Visit::At(contents.deadline);
             }
             let hash = self.hash(contents.key);
             let bucket = local.array.bucket(hash);
@@ -99,14 +99,14 @@ impl<L: Layout> Table<L> {
                         key: contents.key,
                         hash,
                     });
-                    return Look::At(local.now + 1);
+                    return Visit::At(local.now + 1);
                 }
                 // Publishes the expiry. If a renewal, a freeze or another end comes first, this fails. The next round
                 // reads the state in either case, and tells the wheel what is left to watch.
                 self.kill_seen(local, hash, (at, cell), state, &contents, KILLED_EXPIRED);
             } else if bucket.load::<L>() == word && cell.state::<L>() == state {
                 // Filled in, but not published yet; or unlinked, and about to be `DEAD`.
-                return Look::At(local.now + 1);
+                return Visit::At(local.now + 1);
             }
         }
     }

@@ -61,7 +61,7 @@ impl<L: Layout> Table<L> {
     /// may be filled in already, and must not be `HELD` when it is free (rule C).
     #[cold]
     #[inline(never)]
-    pub(crate) fn unfill_next(&self, local: &Local) {
+    pub(crate) fn reset_next(&self, local: &Local) {
         if let Some(next) = local.free.peek() {
             self.set_dead(next);
         }

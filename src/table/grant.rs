@@ -22,7 +22,7 @@ use scopeguard::{ScopeGuard, guard};
 
 use super::array::Bucket;
 use super::ask::Ask;
-use super::cell::{Cell, Contents, DEAD, EXCLUSIVE, KILLED_EXPIRED, Stamp, State, has_room_for};
+use super::cell::{Cell, Contents, DEAD, EXCLUSIVE, KILLED_EXPIRED, Stamp, State, table_can_hold};
 use super::layout::Layout;
 use super::local::{Local, Moved};
 use super::{BucketWord, Checks, Given, Handle, Head, MAX_TOKEN, Table, WALK_CHECK};
@@ -110,7 +110,7 @@ impl ChainGrant<'_> {
 pub(super) type ShortWalk = Result<Head, Option<Contents>>;
 
 /// A chain in which no lease is in the way of a new one.
-pub(super) struct Room {
+pub(super) struct Opening {
     /// The part of the chain that has to stay linked.
     pub(super) keep: Head,
     /// So many dead cells stay behind live ones that the bucket should be rebuilt.
@@ -122,7 +122,7 @@ pub(super) struct Room {
 
 /// The result of a walk along the chain.
 pub(super) enum Walk<L: Layout> {
-    Free(Room),
+    Free(Opening),
     /// A live lease of the key that is in the way, in a bucket that has not changed since.
     Held(Contents),
     /// A lease of the key with a deadline that has passed.
@@ -210,7 +210,7 @@ impl<L: Layout> Table<L> {
         walk: impl FnOnce(&Local, Bucket<'_>, BucketWord<L>) -> ShortWalk,
     ) -> ChainGrant<'_> {
         debug_assert!(!self.exact, "no short path leads here");
-        debug_assert!(has_room_for(ask.mode));
+        debug_assert!(table_can_hold(ask.mode));
         let array = &*local.array;
         let bucket = array.bucket(ask.hash);
         let word = bucket.load::<L>();
@@ -348,7 +348,7 @@ impl<L: Layout> Table<L> {
         let mut with = guard(&mut *local, |local| self.return_unused(local, new));
         let (granted, word, room) = loop {
             let local = &mut **with;
-            let (word, room) = self.find_room(local, ask)?;
+            let (word, room) = self.find_opening(local, ask)?;
             if room.marked && !ask.admitted {
                 return Err(Refused::Marked);
             }
@@ -366,7 +366,7 @@ impl<L: Layout> Table<L> {
                 return Err(self.unlabelled(ask.key));
             }
             let cell = self.cell(new);
-            debug_assert!(has_room_for(ask.mode));
+            debug_assert!(table_can_hold(ask.mode));
             let state = cell.prepare::<L>(&ask.contents(token), room.keep);
             let hinted = Head::over(room.keep, new, ask.hash);
             // Rule M: the end of a lease in front of its key's mark has to find that mark.
@@ -399,11 +399,11 @@ impl<L: Layout> Table<L> {
     /// A `NORMAL` word of the key's bucket, under which no lease is in the way of `ask`. Ends the key's leases that are
     /// over, and helps a bucket that is being copied. The answer counts only if a CAS on that word succeeds.
     #[inline(always)]
-    pub(super) fn find_room(
+    pub(super) fn find_opening(
         &self,
         local: &mut Local,
         ask: &Ask,
-    ) -> Result<(BucketWord<L>, Room), Refused> {
+    ) -> Result<(BucketWord<L>, Opening), Refused> {
         loop {
             let word = local.array.bucket(ask.hash).load::<L>();
             if !word.is_normal() {
@@ -467,7 +467,7 @@ impl<L: Layout> Table<L> {
     /// The duties of the thread whose CAS has replaced `word`, and kept only `room.keep` of its chain: rule 6, then
     /// rule 12.
     #[inline(always)]
-    pub(super) fn tidy(&self, local: &mut Local, hash: u64, word: BucketWord<L>, room: &Room) {
+    pub(super) fn tidy(&self, local: &mut Local, hash: u64, word: BucketWord<L>, room: &Opening) {
         if word.cell() != room.keep.cell() {
             self.free_skipped(local, word.cell(), room.keep.cell());
         }
@@ -542,15 +542,15 @@ impl<L: Layout> Table<L> {
 
     /// The live lease that keeps `ask` out, if there is one. Ends those that are over.
     pub(crate) fn in_the_way(&self, local: &mut Local, ask: &Ask) -> Option<Contents> {
-        match self.find_room(local, ask) {
+        match self.find_opening(local, ask) {
             Err(Refused::Held(held)) => Some(held),
             _ => None,
         }
     }
 
     /// Fails as [`grant`](Self::grant) would for the leases and the mark of the key, but grants nothing.
-    pub(crate) fn check_room(&self, local: &mut Local, ask: &Ask) -> Result<(), Refused> {
-        let (_, room) = self.find_room(local, ask)?;
+    pub(crate) fn check_admissible(&self, local: &mut Local, ask: &Ask) -> Result<(), Refused> {
+        let (_, room) = self.find_opening(local, ask)?;
         (!room.marked || ask.admitted)
             .then_some(())
             .ok_or(Refused::Marked)
@@ -625,7 +625,7 @@ impl<L: Layout> Table<L> {
                 Walk::Again
             };
         }
-        Walk::Free(Room {
+        Walk::Free(Opening {
             keep,
             crowded: dead > live + DEAD_ALLOWED,
             marked,

@@ -371,7 +371,7 @@ impl Local {
 
     /// Whether the operation has left something to do after it.
     #[inline]
-    pub(crate) fn has_chores(&self) -> bool {
+    pub(crate) fn has_deferred_work(&self) -> bool {
         self.spilled
             | self.resized
             | self.wants_block
@@ -383,7 +383,7 @@ impl Local {
     /// Whether a short path may have left something to do: chores, or places to settle.
     #[inline(always)]
     pub(crate) fn may_be_unfinished(&self) -> bool {
-        self.has_chores() | self.is_limited
+        self.has_deferred_work() | self.is_limited
     }
 
     /// Remembers a timer that is due. (The wheel looks at each one twice.)
@@ -428,7 +428,7 @@ impl Local {
 impl Local {
     /// Takes a place of the loan, for a lease that is about to be granted.
     #[inline(always)]
-    pub(super) fn take_place(&self) -> bool {
+    pub(super) fn take_slot(&self) -> bool {
         let accounted = self.accounted.get();
         // An attempt that has failed may have left one.
         if accounted > self.counters.leases() {
@@ -443,7 +443,7 @@ impl Local {
 
     /// Puts the places that the thread has, and no lease needs, into the loan. False if that does not take them.
     #[inline(always)]
-    pub(super) fn return_places(&self) -> bool {
+    pub(super) fn return_slots(&self) -> bool {
         let leases = self.counters.leases();
         let Ok(spare) = u64::try_from(self.accounted.get() - leases) else {
             return false;

@@ -179,7 +179,7 @@ impl Hand {
         self.grant(raw, deadline).expect("the key is free")
     }
 
-    fn renew(&mut self, lease: &Lease, deadline: u64) -> Result<(u64, Lease), Unrenewed> {
+    fn renew(&mut self, lease: &Lease, deadline: u64) -> Result<(u64, Lease), RenewalFailure> {
         let name = self.name(lease);
         let Self { table, local, path } = self;
         let (deadline, handle) = match path {
@@ -251,8 +251,8 @@ impl Hand {
     }
 
     /// The wheel's look at the cell of a lease.
-    fn look(&mut self, lease: &Lease) -> Look {
-        self.table.look(&mut self.local, lease.handle.cell())
+    fn visit(&mut self, lease: &Lease) -> Visit {
+        self.table.visit(&mut self.local, lease.handle.cell())
     }
 
     fn help(&mut self) {

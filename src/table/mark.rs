@@ -134,7 +134,7 @@ impl<L: Layout> Table<L> {
             return Marked::Full;
         };
         loop {
-            let Ok((word, room)) = self.find_room(local, ask) else {
+            let Ok((word, room)) = self.find_opening(local, ask) else {
                 self.return_unused(local, new);
                 return Marked::Yes;
             };
@@ -314,7 +314,7 @@ impl<L: Layout> Table<L> {
         let mut with = guard(&mut *local, |local| self.return_unused(local, new));
         loop {
             let local = &mut **with;
-            let (word, room) = self.find_room(local, ask)?;
+            let (word, room) = self.find_opening(local, ask)?;
             let Some(version) = self.version_with_token(local, word, ask)? else {
                 continue;
             };

@@ -365,8 +365,8 @@ impl<L: Layout> Table<L> {
 }
 
 impl<L: Layout> KeyNames for Table<L> {
-    fn read(&self, key: Key, look: &mut dyn FnMut(&[u8])) {
-        self.with_name(key, look);
+    fn read(&self, key: Key, visit: &mut dyn FnMut(&[u8])) {
+        self.with_name(key, visit);
     }
 
     fn hold(&self, key: Key) -> Option<Arc<dyn Any + Send + Sync>> {

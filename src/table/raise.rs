@@ -12,7 +12,7 @@ use super::{Ask, BucketWord, MAX_TOKEN, Refused, Table};
 
 /// Why a counter was not raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unraised {
+pub(crate) enum RaiseFailure {
     /// That is more than the caller allows.
     TooFar,
     /// The token is not reserved yet, or the table is shut. The next block is asked to reach that far.
@@ -45,7 +45,7 @@ impl<L: Layout> Table<L> {
         hash: u64,
         to: u64,
         most: u64,
-    ) -> Result<(), Unraised> {
+    ) -> Result<(), RaiseFailure> {
         loop {
             let bucket = local.array.bucket(hash);
             let word = bucket.load::<L>();
@@ -58,7 +58,7 @@ impl<L: Layout> Table<L> {
                 return Ok(());
             }
             if to - last > most || to > MAX_TOKEN {
-                return Err(Unraised::TooFar);
+                return Err(RaiseFailure::TooFar);
             }
             let version = to - local.array.base;
             if version > local.array.grant_limit() {
@@ -67,7 +67,7 @@ impl<L: Layout> Table<L> {
                 }
                 self.token_limit.want(to);
                 local.wants_block = true;
-                return Err(Unraised::NotReserved);
+                return Err(RaiseFailure::NotReserved);
             }
             // Publishes the counter. Decides against a grant: if that comes first, this fails, and the next round
             // starts from its token; if this comes first, the grant fails, and gets a token above this one.

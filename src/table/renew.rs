@@ -27,7 +27,7 @@ use crate::sync::failpoint::failpoint;
 
 /// Why a renewal was refused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unrenewed {
+pub(crate) enum RenewalFailure {
     Ended(Ended),
     /// The lease lasts as long as its session.
     InSession,
@@ -119,7 +119,7 @@ impl<L: Layout> Table<L> {
         handle: Handle,
         name: &Name,
         deadline: u64,
-    ) -> Result<(u64, Handle), Unrenewed> {
+    ) -> Result<(u64, Handle), RenewalFailure> {
         match self.renew_fast(handle, name, &(local.now, deadline)) {
             Some(renewed) => Ok(renewed),
             None => self.renew_by_key(local, name, deadline),
@@ -160,20 +160,20 @@ impl<L: Layout> Table<L> {
         local: &mut Local,
         name: &Name,
         deadline: u64,
-    ) -> Result<(u64, Handle), Unrenewed> {
+    ) -> Result<(u64, Handle), RenewalFailure> {
         // The cell and its life when this call first asked for a rebuild.
         let mut asked_in = None;
         loop {
             let found = match self.find_named(local, name) {
                 Ok(found) => found,
-                Err(gone) => return Err(Unrenewed::Ended(gone.ended(name.token))),
+                Err(gone) => return Err(RenewalFailure::Ended(gone.ended(name.token))),
             };
             let old = found.contents.deadline;
             if old <= local.now {
                 // `Expired` is only said of a lease that is dead: no later renewal may succeed. If a renewal with an
                 // earlier reading of the clock wins, or another end, the next round finds that.
                 if self.kill(local, name.hash, found.cell, found.state, KILLED_EXPIRED) {
-                    return Err(Unrenewed::Ended(Ended::Expired));
+                    return Err(RenewalFailure::Ended(Ended::Expired));
                 }
                 continue;
             }
@@ -204,7 +204,7 @@ impl<L: Layout> Table<L> {
                 None => {
                     let here = (found.cell, found.state.life());
                     if *asked_in.get_or_insert(here) != here || !self.shed_dead(local, name.hash) {
-                        return Err(Unrenewed::NoMemory);
+                        return Err(RenewalFailure::NoMemory);
                     }
                 }
             }

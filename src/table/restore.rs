@@ -49,7 +49,7 @@ impl<L: Layout> Table<L> {
         contents: &Contents,
         hash: u64,
     ) -> Result<Granted, Refused> {
-        debug_assert!(super::has_room_for(contents.mode.get()));
+        debug_assert!(super::table_can_hold(contents.mode.get()));
         let prepare = |cell: Cell<'_>, _, next| (cell.prepare::<L>(contents, next), next);
         let (new, (state, next)) = self.place(local, (contents.key, hash), prepare)?;
         local.counters.add_grant();

@@ -183,12 +183,12 @@ impl<L: Layout> Slab<L> {
         self.fresh.load(Ordering::Relaxed)
     }
 
-    /// Shows all cells that were ever used to `look`, with their indices, in the order of their memory.
+    /// Shows all cells that were ever used to `visit`, with their indices, in the order of their memory.
     #[inline(always)]
-    pub(super) fn for_each(&self, mut look: impl FnMut(u32, Cell<'_>)) {
+    pub(super) fn for_each(&self, mut visit: impl FnMut(u32, Cell<'_>)) {
         let used = self.used() as usize;
         for (at, line) in (0..).zip(&*self.first).take(used).skip(1) {
-            look(at, Cell(&line.0));
+            visit(at, Cell(&line.0));
         }
         for first in (FIRST.ilog2()..L::CELL_BITS).map(|level| 1_u32 << level) {
             let Some(chunk) = self.chunks[chunk_of(first)].get() else {
@@ -201,7 +201,7 @@ impl<L: Layout> Slab<L> {
                 if let Some(ahead) = cells.get(at + AHEAD) {
                     Cell(ahead).prefetch();
                 }
-                look(first + at as u32, Cell(cell));
+                visit(first + at as u32, Cell(cell));
             }
         }
     }

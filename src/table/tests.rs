@@ -61,7 +61,7 @@ impl Bench {
         self.table.release(&mut self.local, granted.handle, &name)
     }
 
-    fn renew(&mut self, key: u128, granted: &mut Granted, ttl: u64) -> Result<u64, Unrenewed> {
+    fn renew(&mut self, key: u128, granted: &mut Granted, ttl: u64) -> Result<u64, RenewalFailure> {
         let name = self.name(key, granted.token);
         let deadline = self.local.now + ttl;
         let (deadline, handle) =
@@ -294,17 +294,17 @@ fn the_wheels_look_ends_what_is_over_and_spares_the_rest() {
     let first = bench.grant(1, 10);
     let second = bench.grant(2, 20);
     assert_eq!(
-        bench.table.look(&mut bench.local, first.handle.cell()),
-        Look::At(10)
+        bench.table.visit(&mut bench.local, first.handle.cell()),
+        Visit::At(10)
     );
     bench.local.now = 10;
     assert_eq!(
-        bench.table.look(&mut bench.local, first.handle.cell()),
-        Look::Nothing
+        bench.table.visit(&mut bench.local, first.handle.cell()),
+        Visit::Nothing
     );
     assert_eq!(
-        bench.table.look(&mut bench.local, second.handle.cell()),
-        Look::At(20)
+        bench.table.visit(&mut bench.local, second.handle.cell()),
+        Visit::At(20)
     );
     assert_eq!(bench.leases(), 1);
     // A cell that is filled in and not published is not ended, however old.
@@ -320,7 +320,7 @@ fn the_wheels_look_ends_what_is_over_and_spares_the_rest() {
         .table
         .cell(private)
         .prepare::<Narrow>(&contents, Head::EMPTY);
-    assert_eq!(bench.table.look(&mut bench.local, private), Look::At(11));
+    assert_eq!(bench.table.visit(&mut bench.local, private), Visit::At(11));
     assert_eq!(bench.leases(), 1);
 }
 
@@ -497,13 +497,13 @@ fn a_lease_is_still_watched_before_its_bucket_has_moved() {
     bench.local.see(bench.table.newest());
     bench.grant(moved, 100);
     bench.local.now = 10;
-    let looked = bench.table.look(&mut bench.local, granted.handle.cell());
-    assert_eq!(looked, Look::Nothing);
+    let visited = bench.table.visit(&mut bench.local, granted.handle.cell());
+    assert_eq!(visited, Visit::Nothing);
     let copies = std::mem::take(&mut bench.local.moved);
     assert_eq!(copies.len(), 1, "the copy has to be watched");
     assert_eq!(
-        bench.table.look(&mut bench.local, copies[0].cell),
-        Look::Nothing
+        bench.table.visit(&mut bench.local, copies[0].cell),
+        Visit::Nothing
     );
     assert_eq!(bench.leases(), 1, "I8");
 }

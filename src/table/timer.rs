@@ -20,7 +20,7 @@ const OF_ALARMS: u64 = 4;
 
 /// What the wheel is told about a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Look {
+pub(crate) enum Visit {
     /// Nothing to watch.
     Nothing,
     /// Look again at that tick.
@@ -63,7 +63,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// The wheel's look at a cell that may be a timer; `None` if it is none.
-    pub(super) fn look_at_timer(&self, local: &mut Local, at: u32) -> Option<Look> {
+    pub(super) fn visit_timer(&self, local: &mut Local, at: u32) -> Option<Visit> {
         let cell = self.cell(at);
         loop {
             let state = cell.state_in_order::<L>();
@@ -75,7 +75,7 @@ impl<L: Layout> Table<L> {
                 continue;
             }
             if deadline > local.now {
-                return Some(Look::At(deadline));
+                return Some(Visit::At(deadline));
             }
             let due = match kind {
                 OF_QUEUE => Due::KeyQueue {
@@ -91,7 +91,7 @@ impl<L: Layout> Table<L> {
                 _ => Due::Space(key.as_raw() as u64),
             };
             local.add_due(due);
-            return Some(Look::Nothing);
+            return Some(Visit::Nothing);
         }
     }
 }

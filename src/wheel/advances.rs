@@ -25,11 +25,11 @@ impl Advances {
         self.ended.fetch_add(1, Ordering::Release);
     }
 
-    /// The result of `look`; `None` if an advance may have had cells in hand meanwhile, which `look` can't
+    /// The result of `visit`; `None` if an advance may have had cells in hand meanwhile, which `visit` can't
     /// see.
-    pub(crate) fn unless_under_way<R>(&self, look: impl FnOnce() -> R) -> Option<R> {
+    pub(crate) fn unless_under_way<R>(&self, visit: impl FnOnce() -> R) -> Option<R> {
         let ended = self.ended.load(Ordering::Acquire);
-        let seen = look();
+        let seen = visit();
         // Partner: the fence in `Wheel::advance_to`. If ours comes first, that advance had taken no cells out
         // of their slots when we looked. If the advance's does, we see that it has begun.
         fence(Ordering::SeqCst);

@@ -30,7 +30,7 @@ impl Deadlines {
     }
 
     /// The look of an engine: ends what is due.
-    pub(super) fn look(&self, cell: u32, now: u64) -> Option<u64> {
+    pub(super) fn visit(&self, cell: u32, now: u64) -> Option<u64> {
         let state = self.of(cell);
         let due = |deadline| (deadline <= now).then_some(Self::FREE);
         let ended = state.fetch_update(Ordering::SeqCst, Ordering::SeqCst, due);
@@ -154,7 +154,7 @@ fn a_jump_into_a_range_that_is_being_moved_fires_what_is_due_in_it() {
             assert!(!lease(&wheel, &memory, cell, deadline));
         }
         let turn = |now| {
-            let advanced = wheel.advance_to(&memory, now, |cell, now| deadlines.look(cell, now));
+            let advanced = wheel.advance_to(&memory, now, |cell, now| deadlines.visit(cell, now));
             let _ = advanced.expect("no other thread advances");
             let out = deadlines.0.iter().map(|state| state.load(Ordering::SeqCst));
             let out: Vec<_> = out.filter(|&state| state != Deadlines::FREE).collect();
@@ -227,12 +227,12 @@ fn a_look_that_panics_leaves_no_slot_behind() {
     let now = 127 * FAR_RANGE;
     let (mut panics, mut seen) = (0, [0; 10]);
     for _ in 0..2 {
-        let mut look = |cell: u32, _| {
+        let mut visit = |cell: u32, _| {
             assert!(panics > 0, "the first look");
             seen[cell as usize] += 1;
             None
         };
-        let pass = AssertUnwindSafe(|| wheel.advance_to(&memory, now, &mut look));
+        let pass = AssertUnwindSafe(|| wheel.advance_to(&memory, now, &mut visit));
         panics += i32::from(catch_unwind(pass).is_err());
     }
     assert_eq!((panics, &seen[..cells]), (1, &[2; 9][..]));
@@ -244,20 +244,20 @@ fn a_look_that_panics_leaves_no_slot_behind() {
 fn a_second_look_that_panics_is_repeated_in_the_next_tick() {
     let (wheel, memory) = (Wheel::new(1, 0), Memory::new(1));
     assert!(!lease(&wheel, &memory, 0, 5));
-    let mut looks = 0;
+    let mut visits = 0;
     let pass = AssertUnwindSafe(|| {
         wheel.advance_to(&memory, 5, |_, _| {
-            looks += 1;
-            assert!(looks < 2, "the second look");
+            visits += 1;
+            assert!(visits < 2, "the second look");
             None
         })
     });
     assert!(catch_unwind(pass).is_err());
     let again = wheel.advance_to(&memory, 5, |_, _| panic!("not yet"));
-    assert_eq!(again.map(|advanced| advanced.looks), Some(0));
+    assert_eq!(again.map(|advanced| advanced.visits), Some(0));
     assert_eq!(wheel.next_due(), Some(6));
     let next = wheel.advance_to(&memory, 6, |_, _| None);
-    assert_eq!(next.map(|advanced| advanced.looks), Some(2));
+    assert_eq!(next.map(|advanced| advanced.visits), Some(2));
     assert_eq!(wheel.next_due(), None);
 }
 
@@ -307,10 +307,10 @@ fn a_cell_that_hurries_again_brings_no_other_along() {
         assert!(!lease(&wheel, &memory, cell, 1_000));
         assert!(!lease(&wheel, &memory, cell, 100));
     }
-    let mut looks = vec![];
+    let mut visits = vec![];
     let mut turn = |now| {
         let _ = wheel.advance_to(&memory, now, |cell, now| {
-            looks.push((cell, now));
+            visits.push((cell, now));
             None
         });
     };
@@ -319,7 +319,7 @@ fn a_cell_that_hurries_again_brings_no_other_along() {
     turn(2);
     turn(50);
     turn(100);
-    assert_eq!(looks, [(0, 50), (0, 50), (1, 100), (1, 100)]);
+    assert_eq!(visits, [(0, 50), (0, 50), (1, 100), (1, 100)]);
 }
 
 /// I9: among many cells that are wanted early, too.
@@ -366,7 +366,7 @@ fn many_cells_that_are_wanted_early_are_not_looked_through() {
     let turn = |now: u64| {
         memory.1.set(0);
         let advanced = wheel.advance_to(&memory, now, |_, _| Some(500_000));
-        assert_eq!(advanced.expect("no other thread advances").looks, 0);
+        assert_eq!(advanced.expect("no other thread advances").visits, 0);
         memory.1.get()
     };
     (0..CELLS / 2).for_each(early);

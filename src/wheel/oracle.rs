@@ -54,7 +54,7 @@ pub(super) struct Oracle {
     until: u64,
     leases: u64,
     advances: u64,
-    looks: u64,
+    visits: u64,
 }
 
 impl Oracle {
@@ -71,7 +71,7 @@ impl Oracle {
             until: u64::MAX,
             leases: 0,
             advances: 0,
-            looks: 0,
+            visits: 0,
         }
     }
 
@@ -145,7 +145,7 @@ impl Oracle {
         });
         let advanced = advanced.expect("no other thread advances");
         assert!(!advanced.wake, "the driver is awake");
-        self.looks += advanced.looks;
+        self.visits += advanced.visits;
         // I8: what is due fires in the first advance that reaches it.
         let later = self.sorted.split_off(&(now + 1, 0));
         assert_eq!(fired, std::mem::replace(&mut self.sorted, later));
@@ -170,7 +170,7 @@ impl Oracle {
         // they find that it has changed; what lies beyond the horizon is looked at on the way.
         let on_the_way = (self.advances).min((self.now - self.start) / 1_032_193);
         let most = 8 * self.leases + 2 * on_the_way * self.deadlines.len() as u64;
-        assert!(self.looks <= most, "{} looks, not {most}", self.looks);
+        assert!(self.visits <= most, "{} looks, not {most}", self.visits);
     }
 
     /// Each cell is on exactly the lists that its word says.

@@ -272,7 +272,7 @@ impl Shard {
             // with this fence we see the word with the earlier tick.
             fence(Ordering::Acquire);
             let word = Word(cells.wheel(cell).load(Ordering::Acquire));
-            tick = tick.min(word.first_look());
+            tick = tick.min(word.first_visit());
         }
         // Publishes the tick; of several registrars the earliest counts. Races with the reset in `Turn::take_early`,
         // its partner. If this comes first, that turn takes the stack with our push in it. If not, the tick stands.

@@ -15,7 +15,7 @@ fn an_idle_wheel_is_never_due_and_never_looks() {
     assert_eq!(
         advanced,
         Some(Advanced {
-            looks: 0,
+            visits: 0,
             wake: false
         })
     );
@@ -46,7 +46,7 @@ fn every_ttl_about_a_level_or_a_span_fires_on_its_tick() {
                         fired = (start + ttl <= now).then_some(now);
                         fired.is_none().then_some(start + ttl)
                     });
-                    assert!(advanced.is_some_and(|advanced| advanced.looks <= 2));
+                    assert!(advanced.is_some_and(|advanced| advanced.visits <= 2));
                 }
                 assert_eq!(fired, Some(start + ttl), "a TTL of {ttl} from {start}");
                 assert_eq!(wheel.next_due(), None);
@@ -63,18 +63,18 @@ fn a_far_deadline_is_looked_at_a_few_times_on_the_way_and_not_with_all_others() 
     for cell in 0..CELLS {
         assert!(!lease(&wheel, &memory, cell, deadline));
     }
-    let mut looks = 0;
+    let mut visits = 0;
     while let Some(now) = wheel.next_due() {
         let advanced = wheel.advance_to(&memory, now, |_, _| (now < deadline).then_some(deadline));
         let advanced = advanced.expect("no other thread advances");
         assert!(
-            now >= deadline || advanced.looks <= 64,
+            now >= deadline || advanced.visits <= 64,
             "{} looks",
-            advanced.looks
+            advanced.visits
         );
-        looks += advanced.looks;
+        visits += advanced.visits;
     }
-    let each = looks / u64::from(CELLS) / 2;
+    let each = visits / u64::from(CELLS) / 2;
     assert!((11..=21).contains(&each), "{each} looks for each cell");
 }
 
@@ -99,13 +99,13 @@ fn a_shorter_deadline_than_the_registered_one_fires_on_time() {
 #[test]
 fn a_renewed_lease_is_visited_once_for_each_ttl_and_not_for_each_renewal() {
     let (wheel, memory) = (Wheel::new(1, 0), Memory::new(1));
-    let mut looks = 0;
+    let mut visits = 0;
     for now in 0..10_000 {
         assert!(!lease(&wheel, &memory, 0, now + 1_000));
         let advanced = wheel.advance_to(&memory, now, |_, _| Some(now + 1_000));
-        looks += advanced.expect("no other thread advances").looks;
+        visits += advanced.expect("no other thread advances").visits;
     }
-    assert_eq!(looks, 2 * 9);
+    assert_eq!(visits, 2 * 9);
 }
 
 #[test]
@@ -154,7 +154,7 @@ fn a_clock_that_goes_backwards_fires_nothing_and_loses_nothing() {
         assert!(advanced.is_some());
     }
     let advanced = wheel.advance_to(&memory, 1_005, |_, _| None);
-    assert_eq!(advanced.map(|advanced| advanced.looks), Some(2));
+    assert_eq!(advanced.map(|advanced| advanced.visits), Some(2));
 }
 
 #[test]
@@ -185,7 +185,7 @@ fn a_look_that_asks_for_the_past_is_repeated_at_the_next_advance_only() {
     assert!(!lease(&wheel, &memory, 0, 5));
     for now in 5..9 {
         let advanced = wheel.advance_to(&memory, now, |_, _| Some(1));
-        assert_eq!(advanced.map(|advanced| advanced.looks), Some(2));
+        assert_eq!(advanced.map(|advanced| advanced.visits), Some(2));
         assert_eq!(wheel.next_due(), Some(now + 1));
     }
 }
@@ -254,7 +254,7 @@ fn a_nested_advance_to_a_later_tick_is_made_up_for_by_the_outer_one() {
         assert_eq!(wheel.advance_to(&memory, 9, |_, _| panic!("nested")), None);
         None
     });
-    assert_eq!(advanced.map(|advanced| advanced.looks), Some(4));
+    assert_eq!(advanced.map(|advanced| advanced.visits), Some(4));
     assert_eq!(seen, [(0, 1), (0, 1), (1, 9), (1, 9)]);
 }
 
@@ -337,7 +337,7 @@ fn the_last_tick_is_reached_and_nothing_wraps() {
                 seen.push(cell);
                 (cell == 1).then_some(u64::MAX - 1)
             });
-            advanced.expect("no other thread advances").looks
+            advanced.expect("no other thread advances").visits
         };
         assert!(turn(last) >= 2);
         // The wheel stands still from here on: late, never early.
@@ -351,13 +351,13 @@ fn a_word_says_when_the_next_look_is_and_keeps_its_mark() {
     let most = SPAN - 1;
     let linked = Word::linked_at(most + 3_617);
     let early = linked.with_early(3_617).with_queued();
-    assert_eq!(Word::UNLINKED.first_look(), u64::MAX);
-    assert_eq!(Word::UNLINKED.with_queued().first_look(), u64::MAX);
+    assert_eq!(Word::UNLINKED.first_visit(), u64::MAX);
+    assert_eq!(Word::UNLINKED.with_queued().first_visit(), u64::MAX);
     assert!(!Word::UNLINKED.with_queued().is_linked());
     let ticks = (0..42).map(|bit| (1 << bit) - 1);
     assert!(ticks.map(Word::linked_at).all(Word::is_linked));
     assert_eq!(Word::linked_at(word::LAST_TICK).tick(), word::LAST_TICK);
-    assert_eq!((linked.first_look(), linked.early()), (most + 3_617, None));
+    assert_eq!((linked.first_visit(), linked.early()), (most + 3_617, None));
     assert_eq!((early.tick(), early.early()), (most + 3_617, Some(3_617)));
     assert_eq!(early.with_early(most + 3_617), linked.with_queued());
     assert_eq!(Word(early.0 & Word::NOT_QUEUED).early(), Some(3_617));
@@ -457,8 +457,8 @@ fn no_cell_is_missed_while_threads_register_and_the_wheel_turns() {
         working.fetch_sub(1, Ordering::SeqCst);
     };
     let turn = |now| {
-        let look = |cell, now| deadlines.look(cell, now);
-        let _ = (wheel.advance_to(&memory, now, look)).expect("no other thread advances");
+        let visit = |cell, now| deadlines.visit(cell, now);
+        let _ = (wheel.advance_to(&memory, now, visit)).expect("no other thread advances");
     };
 
     for round in 0..ROUNDS {

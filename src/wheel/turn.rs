@@ -59,20 +59,20 @@ impl Kept {
 /// What an advance has done so far.
 #[derive(Debug)]
 pub(super) struct Tally {
-    pub(super) looks: u64,
+    pub(super) visits: u64,
     /// The first tick for which this advance itself has queued anything.
     pub(super) earliest: u64,
     /// Whether a registration on the way found the driver asleep for too long.
     pub(super) wake: bool,
 }
 
-/// The state of an advance in one shard. When it is dropped, at the end or by a panic of `look`, it puts back
+/// The state of an advance in one shard. When it is dropped, at the end or by a panic of `visit`, it puts back
 /// all that is still in hand.
 pub(super) struct Turn<'a, C: Cells, L: FnMut(u32, u64) -> Option<u64>> {
     pub(super) wheel: &'a Wheel,
     pub(super) shard: &'a Shard,
     pub(super) cells: &'a C,
-    pub(super) look: &'a mut L,
+    pub(super) visit: &'a mut L,
     pub(super) now: u64,
     pub(super) kept: &'a mut Kept,
     pub(super) tally: &'a mut Tally,
@@ -332,9 +332,9 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
 
     #[inline(always)]
     fn look_at(&mut self, cell: u32) -> Option<u64> {
-        self.tally.looks += 1;
+        self.tally.visits += 1;
         // A tick in the past would keep this advance busy for ever. The next advance is soon enough.
-        (self.look)(cell, self.now).map(|tick| tick.max(self.now + 1))
+        (self.visit)(cell, self.now).map(|tick| tick.max(self.now + 1))
     }
 
     /// Looks once more at a cell after its registration has become later or been dropped, which was a
@@ -353,7 +353,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         ScopeGuard::into_inner(unseen);
         if let Some(tick) = wanted {
             let word = self.cells.wheel(cell).load(Ordering::Acquire);
-            if Word(word).first_look() > tick {
+            if Word(word).first_visit() > tick {
                 self.tally.wake |= self.wheel.register_at(self.cells, cell, tick);
             }
         }
@@ -362,7 +362,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
 
 impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Drop for Turn<'_, C, L> {
     fn drop(&mut self) {
-        // After a panic of `look`: puts the lists in hand back into their slots.
+        // After a panic of `visit`: puts the lists in hand back into their slots.
         for mut head in std::mem::take(&mut self.lists) {
             while let Some(cell) = head.checked_sub(1) {
                 let (word, links) = self.cells.words(cell);

@@ -67,14 +67,14 @@ impl Word {
 
     /// The tick of the next look, `u64::MAX` if there will be none.
     #[inline]
-    pub(super) fn first_look(self) -> u64 {
+    pub(super) fn first_visit(self) -> u64 {
         // An unlinked word has no delta either: it wraps to the maximum, without a branch.
         ((self.0 >> TICK_SHIFT) - (self.0 & EARLY)).wrapping_sub(1)
     }
 
     /// The tick of the look before the linked one, if there is one.
     pub(super) fn early(self) -> Option<u64> {
-        (self.0 & EARLY != 0).then(|| self.first_look())
+        (self.0 & EARLY != 0).then(|| self.first_visit())
     }
 
     /// The same registration, looked at no later than `tick`.

@@ -1,4 +1,5 @@
 use super::*;
+use crate::SystemClock;
 
 #[test]
 fn readings_agree_with_the_other_clocks_until_the_machine_is_suspended() {

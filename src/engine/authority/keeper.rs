@@ -9,7 +9,7 @@
 //! | resigning | no lease is held | no grants |
 //! | resigned | for ever | no grants |
 //!
-//! [`Keeper::tend`] runs one step. It calls `campaign` without authority, and `keep` with it. `keep` renews
+//! [`Keeper::maintain`] runs one step. It calls `campaign` without authority, and `keep` with it. `keep` renews
 //! the term (`ask_term`), and then calls `open` for the first block of a term, or `keep_supplied` for the
 //! next one.
 //!
@@ -97,17 +97,17 @@ impl Keeper {
 
     /// Does what is due, and waits for the authority for up to `timeout`. Returns how soon it has to be
     /// called again; `None` if only when the thread is woken.
-    fn tend(&mut self, engine: &Engine, timeout: Duration) -> Option<Duration> {
+    fn maintain(&mut self, engine: &Engine, timeout: Duration) -> Option<Duration> {
         self.resumes = std::mem::take(&mut self.paused);
         if engine.authority.is_resigning() {
             return self.resign(engine);
         }
-        let tended = match self.state {
+        let maintained = match self.state {
             KeeperState::Resigned => return None,
             KeeperState::Without => self.campaign(engine, timeout),
             KeeperState::With { term, open } => self.keep(engine, term, open),
         };
-        let next = match tended {
+        let next = match maintained {
             Ok(next) => next,
             Err(error) => {
                 let retry = match error {
@@ -423,10 +423,10 @@ fn keep(engine: &Engine) {
 pub(crate) fn step(engine: &Engine) -> Option<Duration> {
     let began = Instant::now();
     engine.authority.start_step();
-    let tended = tend(engine, CAMPAIGN_TIMEOUT);
+    let maintained = maintain(engine, CAMPAIGN_TIMEOUT);
     // If this runs within a waker, the step has only noted which tasks to wake.
     wake_before_blocking();
-    match tended {
+    match maintained {
         // A waker may park this thread, and so use up an unpark, but not the flag.
         Ok(_) if engine.authority.is_woken() => Some(Duration::ZERO),
         Ok(next) => next.map(|next| engine.time.nap(next)),
@@ -441,23 +441,23 @@ pub(crate) fn step(engine: &Engine) -> Option<Duration> {
 
 /// Runs a step of the keeper, and wakes the tasks that it has news for. Returns how soon to call this again;
 /// `None` if only when the keeper's thread is woken. The error is a panic of the backend.
-pub(crate) fn tend(engine: &Engine, timeout: Duration) -> thread::Result<Option<Duration>> {
+pub(crate) fn maintain(engine: &Engine, timeout: Duration) -> thread::Result<Option<Duration>> {
     loop {
-        let Some(mut tending) = engine.authority.tend() else {
+        let Some(mut maintenance) = engine.authority.maintain() else {
             return Ok(Some(Duration::ZERO));
         };
-        let Some(keeper) = tending.keeper.as_mut() else {
+        let Some(keeper) = maintenance.keeper.as_mut() else {
             return Ok(None);
         };
         // Caught here, so that the wakers do not run while the thread panics: a guard that they drop would end
         // uncleanly.
         let next = panic::catch_unwind(AssertUnwindSafe(|| {
-            let next = keeper.tend(engine, timeout);
+            let next = keeper.maintain(engine, timeout);
             engine.authority().serve_waiters();
             next
         }));
         let paused = keeper.paused;
-        drop(tending);
+        drop(maintenance);
         if !paused || next.is_err() {
             return next;
         }
@@ -466,7 +466,10 @@ pub(crate) fn tend(engine: &Engine, timeout: Duration) -> thread::Result<Option<
 
 /// Drops the backend, and gives the authority up if no lease is held.
 pub(crate) fn end(engine: &Engine) {
-    let keeper = engine.authority.tend().and_then(|mut it| it.keeper.take());
+    let keeper = engine
+        .authority
+        .maintain()
+        .and_then(|mut it| it.keeper.take());
     if let Some(keeper) = keeper {
         let _ = panic::catch_unwind(AssertUnwindSafe(|| keeper.finish(engine)));
     }

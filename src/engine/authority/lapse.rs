@@ -19,7 +19,7 @@
 //! - *The end of all leases* against *the next term* of a reservation. Both hold `Authority::ending`.
 
 use super::AuthorityHandler;
-use crate::engine::observe::Surveyed;
+use crate::engine::observe::Scanned;
 use crate::engine::ticks::ENDLESS;
 use crate::queue::SessionCore;
 use crate::routing::Span;
@@ -124,9 +124,9 @@ impl<L: Layout> AuthorityHandler<'_, L> {
             return;
         }
         let mut keys = vec![];
-        engine.survey().all(|part, _| match part {
-            Surveyed::Lease(lease) => keys.push(lease.key),
-            Surveyed::Queue(key, _) => keys.push(key),
+        engine.scan().all(|part, _| match part {
+            Scanned::Lease(lease) => keys.push(lease.key),
+            Scanned::Queue(key, _) => keys.push(key),
         });
         engine.sessions().expire_all();
         self.expire(&keys, None, end);

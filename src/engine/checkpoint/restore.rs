@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::checkpoint::{Content, Kept, Renewal, RestoreError, Saved};
+use crate::checkpoint::{Content, Renewal, RestoreError, Saved, SavedDelay};
 use crate::engine::Engine;
 use crate::engine::observe::Change;
 use crate::engine::ticks::nanos;
@@ -77,7 +77,7 @@ fn put_all<L: Layout>(restorer: Restorer<'_, L>, content: &Content) -> Result<()
         }
     }
     let held = |key| content.leases.binary_search_by_key(&key, |it| it.key);
-    for &Kept { key, remaining } in &content.kept {
+    for &SavedDelay { key, remaining } in &content.kept {
         if held(key).is_err() {
             restorer.restore_queue(key, &[], Some(remaining))?;
         }

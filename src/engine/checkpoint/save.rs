@@ -1,16 +1,16 @@
 //! Takes a checkpoint while other threads go on.
 //!
-//! `observe/survey.rs` says why no lease is missed, and why each key is saved as it was at one moment.
+//! `observe/scan.rs` says why no lease is missed, and why each key is saved as it was at one moment.
 //!
 //! The highest token is read last. Tokens only rise, so it is above every token that was granted before, and
 //! above the tokens of all leases that were seen. The remaining time of each lease counts from the reading of
 //! the clock at the start, before which none of them was over.
 
-use crate::checkpoint::{Content, Kept, Renewal, Saved, SavedRange, Terms};
+use crate::checkpoint::{Content, Renewal, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::clock::limits::LONGEST_TTL;
 use crate::engine::Engine;
-use crate::engine::lease_times::over_and_kept;
-use crate::engine::observe::Surveyed;
+use crate::engine::lease_times::over_and_delayed;
+use crate::engine::observe::Scanned;
 use crate::engine::ticks::{Timeline, nanos};
 use crate::queue::{Entry, Holder, Numbering, delayed};
 use crate::table::Layout;
@@ -19,7 +19,7 @@ use crate::types::Key;
 /// The content of a checkpoint of this moment; see the head of this file.
 pub(crate) fn save<L: Layout>(engine: &Engine<L>) -> Content {
     let mut saver = Saver::new(engine, false);
-    engine.survey().all(|part, seen| saver.add(&part, seen));
+    engine.scan().all(|part, seen| saver.add(&part, seen));
     saver.ranges = engine.spaces().save(saver.now);
     let newest = engine.shards().highest_token();
     Content {
@@ -37,7 +37,7 @@ pub(in crate::engine) struct Saver<'e, L: Layout> {
     /// The holders are still there after a move. So what the manager would renew for them is saved too.
     is_export: bool,
     leases: Vec<Saved>,
-    kept: Vec<Kept>,
+    kept: Vec<SavedDelay>,
     /// Sorted.
     pub(in crate::engine) ranges: Vec<SavedRange>,
     /// The keys and tokens of the leases that were transferred. Only an export has them.
@@ -61,10 +61,10 @@ impl<'e, L: Layout> Saver<'e, L> {
     }
 
     /// Adds a part that was seen at the clock reading `seen`.
-    pub(in crate::engine) fn add(&mut self, part: &Surveyed<'_>, seen: u64) {
+    pub(in crate::engine) fn add(&mut self, part: &Scanned<'_>, seen: u64) {
         let (time, now) = (&self.engine.time, self.now);
         match *part {
-            Surveyed::Lease(lease) => self.leases.push(Saved {
+            Scanned::Lease(lease) => self.leases.push(Saved {
                 key: lease.key,
                 owner: lease.owner,
                 token: lease.token,
@@ -73,10 +73,10 @@ impl<'e, L: Layout> Saver<'e, L> {
                 remaining: remaining(time, lease.deadline, now),
                 terms: None,
             }),
-            Surveyed::Queue(key, queue) => {
+            Scanned::Queue(key, queue) => {
                 let tick = time.tick_of(seen);
-                let (over, until) = over_and_kept(time, queue, tick);
-                self.kept.extend(until.map(|until| Kept {
+                let (over, until) = over_and_delayed(time, queue, tick);
+                self.kept.extend(until.map(|until| SavedDelay {
                     key,
                     remaining: remaining(time, until, now),
                 }));
@@ -111,11 +111,11 @@ impl<'e, L: Layout> Saver<'e, L> {
         // The lock-delays and minimum holds of lapsed entries are saved with the first entry that lasts.
         let after = |tick, length| time.after(tick, length);
         let kept = |entry: &Entry| delayed(entry, entry.deadline, after).max(entry.min_until);
-        let mut kept = lapsed.map(kept).fold(holder.kept_until, u64::max);
+        let mut kept = lapsed.map(kept).fold(holder.delayed_until, u64::max);
         let save = |(number, entry): (u64, &Entry)| {
             let is_untaken = holder.is_offered(number)
                 || entry.auto_renewal.is_some_and(|it| it.next == u64::MAX);
-            let terms = Terms {
+            let terms = SavedOptions {
                 lock_delay: nanos(entry.lock_delay),
                 min_hold: left(entry.min_until.max(std::mem::take(&mut kept))),
                 max_hold: (entry.cap < u64::MAX).then(|| left(entry.cap)),
@@ -135,7 +135,7 @@ impl<'e, L: Layout> Saver<'e, L> {
                 mode: entry.mode,
                 entries: entry.times,
                 remaining: remaining(time, entry.deadline.min(ends), now),
-                terms: (terms != Terms::default()).then_some(terms),
+                terms: (terms != SavedOptions::default()).then_some(terms),
             }
         };
         self.leases.extend(lasting.map(save));
@@ -165,7 +165,7 @@ fn remaining(time: &Timeline, tick: u64, now: u64) -> u64 {
 
 /// A token such that no token granted before the call is above it.
 fn newest_token<L: Layout>(engine: &Engine<L>) -> u64 {
-    let bits = engine.survey().class_bits();
+    let bits = engine.scan().class_bits();
     let newest = |class| {
         engine.with(engine.time.now(), |thread| {
             engine.table.newest_token(thread, class, bits)

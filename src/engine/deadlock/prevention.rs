@@ -82,8 +82,8 @@ impl<L: Layout> WaitHandler<'_, L> {
         };
         let _postponed = postpone();
         let waiters = match self.engine.spaces().of(lock.0) {
-            Some(space) => self.engine.spaces().kept_out_by(&space, lock, usize::MAX),
-            None => self.engine.queues().kept_out_by(lock, rule, rank),
+            Some(space) => self.engine.spaces().blocked_by(&space, lock, usize::MAX),
+            None => self.engine.queues().blocked_by(lock, rule, rank),
         };
         self.allow_all(rule, &waiters, core);
     }

@@ -2,9 +2,9 @@
 //!
 //! 1. The driver thread, a blocked thread, or the user calls [`ExpiryHandler::advance`].
 //! 2. `turn` has the wheel go on to the present tick. The wheel calls back for each cell that is due by then.
-//! 3. `Table::look` ends the lease of that cell if its deadline has passed, or returns the tick of its later
+//! 3. `Table::visit` ends the lease of that cell if its deadline has passed, or returns the tick of its later
 //!    deadline.
-//! 4. If the key has a queue, `chores` (`after_op.rs`) passes the key on to the next waiter.
+//! 4. If the key has a queue, `do_deferred_work` (`after_op.rs`) passes the key on to the next waiter.
 //!
 //! `advance` also moves a share of a resize that is under way. On a node, it drops names that are no longer needed
 //! (`trim.rs`).
@@ -14,7 +14,7 @@ use scopeguard::guard;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::{Engine, after_op};
 use crate::sync::Ordering;
-use crate::table::{GROUPS_A_STEP, Layout, Look};
+use crate::table::{GROUPS_A_STEP, Layout, Visit};
 
 /// Number of cells that a turn looks at between two readings of the clock. Each look takes some hundred
 /// nanoseconds.
@@ -46,12 +46,12 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
                 self.engine.table.help_resize(thread, GROUPS_A_STEP);
             }
             // The chores may have registered leases that are due already.
-            while thread.has_chores() {
-                after_op::chores(self.engine, thread);
+            while thread.has_deferred_work() {
+                after_op::do_deferred_work(self.engine, thread);
                 self.turn(thread);
             }
             // Hands on the places of a thread that died of a second panic before it could.
-            self.engine.queues().hand_on_places(thread);
+            self.engine.queues().hand_on_slots(thread);
             let ended = thread.counters.expired.load(Ordering::Relaxed) - before;
             (ended, self.engine.table.catch_up(thread))
         });
@@ -64,7 +64,7 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
     pub(in crate::engine) fn turn(self, thread: &mut ThreadState) {
         let now = thread.now;
         let turned = self.engine.table.turned_by(thread);
-        let mut looks = LOOKS_A_READING;
+        let mut visits = LOOKS_A_READING;
         let advanced = self
             .engine
             .timers
@@ -72,14 +72,14 @@ impl<'e, L: Layout> ExpiryHandler<'e, L> {
             .advance_to(&turned, now, |cell, tick| {
                 // Another thread has asked this turn to go on to a later tick, and left the rest to it.
                 thread.now = thread.now.max(tick);
-                looks -= 1;
-                if looks == 0 {
-                    looks = LOOKS_A_READING;
+                visits -= 1;
+                if visits == 0 {
+                    visits = LOOKS_A_READING;
                     self.read_clock(thread);
                 }
-                match self.engine.table.look(thread, cell) {
-                    Look::Nothing => None,
-                    Look::At(tick) => Some(tick),
+                match self.engine.table.visit(thread, cell) {
+                    Visit::Nothing => None,
+                    Visit::At(tick) => Some(tick),
                 }
             });
         if advanced.is_some_and(|advanced| advanced.wake) {

@@ -13,7 +13,7 @@ use crate::engine::ticks::{ENDLESS, nanos};
 use crate::error::TransactionError;
 use crate::queue::LockName;
 use crate::routing::{Routing, ShardState};
-use crate::table::{BY_TOKEN, Layout, Name, Unrenewed};
+use crate::table::{BY_TOKEN, Layout, Name, RenewalFailure};
 
 impl<L: Layout> ForwardHandler<'_, L> {
     pub(crate) fn receive(self, call: &Call) -> Verdict {
@@ -163,10 +163,10 @@ impl<L: Layout> ForwardHandler<'_, L> {
                 let wanted = engine.time.resumed(now, nanos(ttl))?;
                 match leases.renew_by_key(&name, wanted, now) {
                     Ok((until, _)) => Ok(until),
-                    Err(Unrenewed::Ended(ended)) => Err(ended),
+                    Err(RenewalFailure::Ended(ended)) => Err(ended),
                     // The shard has thawed, and the session holds the lease again.
-                    Err(Unrenewed::InSession) => deadline(),
-                    Err(Unrenewed::NoMemory) => return None,
+                    Err(RenewalFailure::InSession) => deadline(),
+                    Err(RenewalFailure::NoMemory) => return None,
                 }
             }
             Op::Weaken(mode) => {

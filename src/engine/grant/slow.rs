@@ -157,7 +157,8 @@ impl<'e, L: Layout> GrantHandler<'e, L> {
                 let held = self.engine.table.in_the_way(thread, ask);
                 let marked = held.is_none()
                     && (self.engine.table.has_mark(thread, ask.key, ask.hash)
-                        || self.engine.table.check_room(thread, ask) == Err(Refused::InSession));
+                        || self.engine.table.check_admissible(thread, ask)
+                            == Err(Refused::InSession));
                 held.map(Some).or_else(|| marked.then_some(None))
             });
             match held {

@@ -19,7 +19,7 @@ use super::spans::SpanMap;
 use super::{InFlight, JournalHandler, Led, Log, State};
 use crate::checkpoint::{Bounds, SavedRange};
 use crate::engine::checkpoint::Saver;
-use crate::engine::observe::Surveyed;
+use crate::engine::observe::Scanned;
 use crate::queue::{LockName, SessionCore};
 use crate::routing::Span;
 use crate::sync::MODELLED;
@@ -313,7 +313,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         let engine = self.engine;
         let (mut saver, mut sessions) = (Saver::new(engine, true), vec![]);
         engine.queues().read_for_journal(key, &mut |part, seen| {
-            if let Surveyed::Queue(_, queue) = &part {
+            if let Scanned::Queue(_, queue) = &part {
                 let holders = queue.holders.iter();
                 sessions.extend(
                     holders.filter_map(|holder| Some((holder.token, holder.session.clone()?))),

@@ -11,7 +11,7 @@ use super::image::{Image, Record};
 use super::notes::RangeChange;
 use super::row::{FullRow, convert_times};
 use super::{JournalHandler, Led, Log, Pins};
-use crate::checkpoint::{Content, Kept, Saved, SavedRange, Terms};
+use crate::checkpoint::{Content, Saved, SavedDelay, SavedOptions, SavedRange};
 use crate::clock::limits::LONGEST_TTL;
 use crate::engine::session::EXPIRED;
 use crate::engine::ticks::nanos;
@@ -27,7 +27,7 @@ struct Parts {
     /// In the times of the image.
     now: u64,
     leases: Vec<Saved>,
-    kept: Vec<Kept>,
+    kept: Vec<SavedDelay>,
     ranges: Vec<SavedRange>,
     names: Vec<(Key, Arc<[u8]>)>,
     transferred: Vec<LockName>,
@@ -216,7 +216,9 @@ impl Parts {
                     .max(terms.min_hold);
             }
         }
-        let kept = self.left(kept).map(|remaining| Kept { key, remaining });
+        let kept = self
+            .left(kept)
+            .map(|remaining| SavedDelay { key, remaining });
         self.kept.extend(kept);
         self.over.extend(has_changed.then_some(key));
         if let Some(name) = row
@@ -239,7 +241,9 @@ impl Parts {
         if let Some(terms) = &mut entry.terms {
             terms.max_hold = terms.max_hold.map(|most| most.max(entry.remaining));
         }
-        entry.terms = entry.terms.filter(|terms| *terms != Terms::default());
+        entry.terms = entry
+            .terms
+            .filter(|terms| *terms != SavedOptions::default());
         entry
     }
 

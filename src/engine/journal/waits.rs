@@ -30,7 +30,7 @@ use crate::types::{HolderId, Key};
 
 /// Why a wait has failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Undurable {
+pub(crate) enum CommitFailure {
     Lost(LockName),
     /// With a lock in that shard, if the wait has one.
     NotServed(NotServed, Option<LockName>),
@@ -46,7 +46,7 @@ pub(crate) struct Commit(Mutex<Answer>);
 struct Answer {
     /// The number of journals that have yet to answer.
     missing: usize,
-    result: Result<u64, Undurable>,
+    result: Result<u64, CommitFailure>,
     waker: Option<Waker>,
 }
 
@@ -88,7 +88,7 @@ impl Wanted {
 
 impl Wait {
     /// The caller wakes the result.
-    fn answer(&self, result: Result<u64, Undurable>) -> Option<Waker> {
+    fn answer(&self, result: Result<u64, CommitFailure>) -> Option<Waker> {
         let commit = self.commit.upgrade()?;
         let waker = commit.answer(result);
         // The last reference drops a waker, which must not happen under a lock.
@@ -98,7 +98,7 @@ impl Wait {
 }
 
 impl Commit {
-    fn new(missing: usize, result: Result<u64, Undurable>) -> Arc<Self> {
+    fn new(missing: usize, result: Result<u64, CommitFailure>) -> Arc<Self> {
         Arc::new(Self(Mutex::new(Answer {
             missing,
             result,
@@ -106,12 +106,12 @@ impl Commit {
         })))
     }
 
-    pub(crate) fn failed(why: Undurable) -> Arc<Self> {
+    pub(crate) fn failed(why: CommitFailure) -> Arc<Self> {
         Self::new(0, Err(why))
     }
 
     /// The caller wakes the result.
-    fn answer(&self, result: Result<u64, Undurable>) -> Option<Waker> {
+    fn answer(&self, result: Result<u64, CommitFailure>) -> Option<Waker> {
         let answer = &mut *self.0.lock();
         if answer.missing == 0 {
             return None;
@@ -125,12 +125,12 @@ impl Commit {
         answer.waker.take_if(|_| answer.missing == 0)
     }
 
-    pub(crate) fn now(&self) -> Option<Result<u64, Undurable>> {
+    pub(crate) fn now(&self) -> Option<Result<u64, CommitFailure>> {
         let answer = self.0.lock();
         (answer.missing == 0).then_some(answer.result)
     }
 
-    pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Result<u64, Undurable>> {
+    pub(crate) fn poll(&self, context: &Context<'_>) -> Poll<Result<u64, CommitFailure>> {
         // Wakers are cloned and dropped outside of the lock.
         let mut waker = Some(context.waker().clone());
         let mut answer = self.0.lock();
@@ -153,7 +153,7 @@ impl Log {
         inbox.is_stalled = false;
         inbox.waits.retain(|wait| {
             let closed = wait.wanted.iter().find(|wanted| wanted.overlaps(span));
-            let failure = closed.map(|wanted| Undurable::NotServed(refusal, wanted.lock()));
+            let failure = closed.map(|wanted| CommitFailure::NotServed(refusal, wanted.lock()));
             wakers.extend(failure.and_then(|why| wait.answer(Err(why))));
             failure.is_none()
         });
@@ -165,7 +165,7 @@ impl Log {
 impl<L: Layout> JournalHandler<'_, L> {
     /// Waits for locks, each of which needs a shard here with a journal. The answer is no later than the reading `until`.
     pub(crate) fn wait_for_all(self, locks: &[LockName], until: u64) -> Arc<Commit> {
-        let locate = |&lock: &LockName| self.locate(lock).ok_or(Undurable::Lost(lock));
+        let locate = |&lock: &LockName| self.locate(lock).ok_or(CommitFailure::Lost(lock));
         match locks.iter().map(locate).collect() {
             Ok(wanted) => self.wait(wanted, until, true),
             Err(why) => Commit::failed(why),
@@ -255,7 +255,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         wanted: Wanted,
         is_strict: bool,
         mut add: impl FnMut(Arc<Log>, Wanted),
-    ) -> Result<(), Undurable> {
+    ) -> Result<(), CommitFailure> {
         let (routes, lock) = (self.node.routes, wanted.lock());
         let is_served = |record: &&Record| record.gate.state() != ShardState::Closed;
         // With a token of a later epoch, this node has been deposed, and does not know it yet.
@@ -279,7 +279,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         for record in records() {
             match Log::of(record).zip(span.within(&record.span)) {
                 Some((log, part)) => add(log, Wanted::In(part, lock)),
-                None if is_strict => return Err(Undurable::NoJournal),
+                None if is_strict => return Err(CommitFailure::NoJournal),
                 None => {}
             }
         }
@@ -312,7 +312,7 @@ impl<L: Layout> JournalHandler<'_, L> {
             let mut inbox = log.inbox.lock();
             inbox.add_keys(wanted.iter().filter_map(|wanted| Some(wanted.lock()?.0)));
             if inbox.is_stalled {
-                commit.answer(Err(Undurable::Stalled));
+                commit.answer(Err(CommitFailure::Stalled));
             } else {
                 let (round, commit) = (inbox.rounds + 1, Arc::downgrade(&commit));
                 if inbox.waits.len() == inbox.waits.capacity() {
@@ -351,7 +351,7 @@ impl<L: Layout> JournalHandler<'_, L> {
         let due = |wait: &Wait| time.after(wait.since.max(committed_at) + 1, timeout);
         while inbox.waits.front().is_some_and(|wait| due(wait) <= tick) {
             let wait = inbox.waits.pop_front();
-            wakers.extend(wait.and_then(|wait| wait.answer(Err(Undurable::Stalled))));
+            wakers.extend(wait.and_then(|wait| wait.answer(Err(CommitFailure::Stalled))));
             inbox.is_stalled = true;
         }
         let next = inbox.waits.front().map(due);
@@ -405,13 +405,13 @@ fn lasts(image: &Image, lock: LockName, until: u64) -> bool {
     deadline.is_some_and(|deadline| shifted(deadline, image.offset) >= until)
 }
 
-fn closed(epoch: u64, lock: Option<LockName>) -> Undurable {
+fn closed(epoch: u64, lock: Option<LockName>) -> CommitFailure {
     let state = ShardState::Closed;
-    Undurable::NotServed(NotServed { state, epoch }, lock)
+    CommitFailure::NotServed(NotServed { state, epoch }, lock)
 }
 
 /// Until when the images have a lock.
-fn judge(state: &State, wanted: &Wanted, now: u64) -> Result<u64, Undurable> {
+fn judge(state: &State, wanted: &Wanted, now: u64) -> Result<u64, CommitFailure> {
     let lock = wanted.lock();
     match wanted {
         Wanted::At(position, _) => {
@@ -431,7 +431,7 @@ fn judge_by<'s>(
     is_led: bool,
     lock: Option<LockName>,
     now: u64,
-) -> Result<u64, Undurable> {
+) -> Result<u64, CommitFailure> {
     if !is_led {
         let epoch = images.map(|(_, image)| image.version.epoch).max();
         return Err(closed(epoch.unwrap_or(0), lock));
@@ -442,5 +442,5 @@ fn judge_by<'s>(
     let deadlines = images.map(|(_, image)| Some(shifted(image.deadline(lock)?, image.offset)));
     // `None` is the least.
     let first = deadlines.min().flatten().filter(|&deadline| deadline > now);
-    first.ok_or(Undurable::Lost(lock))
+    first.ok_or(CommitFailure::Lost(lock))
 }

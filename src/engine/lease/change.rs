@@ -7,12 +7,12 @@ use super::LeaseHandler;
 use crate::engine::MAX_AT_LEAST;
 use crate::error::{AcquireError, RenewError};
 use crate::queue::{Acquired, Request};
-use crate::table::{Ended, Handle, Layout, Name, Unraised as Refused, Unrenewed};
+use crate::table::{Ended, Handle, Layout, Name, RaiseFailure as Refused, RenewalFailure};
 use crate::types::{FencingToken, Mode};
 
 /// Why a counter was not raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unraised {
+pub(crate) enum RaiseFailure {
     Ended(Ended),
     Other(RenewError),
 }
@@ -20,7 +20,7 @@ pub(crate) enum Unraised {
 impl<L: Layout> LeaseHandler<'_, L> {
     /// Gives a lease a weaker mode, with the same token and deadline. If its mode does not cover that one, it
     /// stays as it is. No other owner has held the key in between.
-    pub(crate) fn weaken(self, name: &Name, mode: Mode) -> Result<Handle, Unrenewed> {
+    pub(crate) fn weaken(self, name: &Name, mode: Mode) -> Result<Handle, RenewalFailure> {
         self.engine.with(self.engine.time.now(), |thread| {
             let weaker =
                 self.engine
@@ -39,7 +39,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
             match weaker {
                 Ok((found, _)) => Ok(found.handle()),
                 Err(Ended::Queued) => self.engine.queues().weaken(thread, name, mode),
-                Err(ended) => Err(Unrenewed::Ended(ended)),
+                Err(ended) => Err(RenewalFailure::Ended(ended)),
             }
         })
     }
@@ -76,7 +76,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
     }
 
     /// Gives a live lease another deadline, and returns it. Its token stays.
-    pub(crate) fn set_deadline(self, name: &Name, deadline: u64) -> Result<u64, Unrenewed> {
+    pub(crate) fn set_deadline(self, name: &Name, deadline: u64) -> Result<u64, RenewalFailure> {
         let engine = self.engine;
         let _intervention = self.intervene(name);
         engine.with(engine.time.now(), |thread| {
@@ -101,14 +101,14 @@ impl<L: Layout> LeaseHandler<'_, L> {
 
     /// Has all later grants of the key get a higher token than `to`, if the lease is live. It may have ended by the
     /// time that this returns: only a renewal afterwards shows that it lasted so long.
-    pub(crate) fn raise(self, name: &Name, to: u64) -> Result<(), Unraised> {
+    pub(crate) fn raise(self, name: &Name, to: u64) -> Result<(), RaiseFailure> {
         let now = self.engine.time.now();
         // A caller without a lease must not use up tokens.
-        self.validate(name, now).map_err(Unraised::Ended)?;
+        self.validate(name, now).map_err(RaiseFailure::Ended)?;
         if self.engine.shards().is_node() {
             // The counters of a node are never raised: that would use up the epochs of other shards.
             let wanted = FencingToken::granted(to);
-            let too_far = Unraised::Other(RenewError::RaiseTooFar { wanted, most: 0 });
+            let too_far = RaiseFailure::Other(RenewError::RaiseTooFar { wanted, most: 0 });
             return (to <= name.token).then_some(()).ok_or(too_far);
         }
         let most = if to > MAX_AT_LEAST {
@@ -121,7 +121,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
         });
         raised.map_err(|refused| {
             let wanted = FencingToken::granted(to);
-            Unraised::Other(match refused {
+            RaiseFailure::Other(match refused {
                 Refused::TooFar => RenewError::RaiseTooFar {
                     wanted,
                     most: self.engine.max_raise,

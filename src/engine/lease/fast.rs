@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use super::Unreleased;
+use super::ReleaseFailure;
 use crate::engine::Engine;
 use crate::engine::thread_state::{self, ThreadState};
 use crate::sync::hint::unlikely;
@@ -130,7 +130,7 @@ impl<L: Layout> Engine<L> {
         deadline: u64,
         key: Key,
         token: u64,
-    ) -> Result<(), Unreleased> {
+    ) -> Result<(), ReleaseFailure> {
         let now = self.time.now_for(deadline);
         if !handle.is_in_session() && handle.queued_code().is_none() {
             if !self.time.is_coarse()
@@ -144,7 +144,7 @@ impl<L: Layout> Engine<L> {
                 && self.release_in_place(handle, token, now)
             {
                 let is_released = self.leases().released_in_table(key, token);
-                return is_released.then_some(()).ok_or(Unreleased::Exported);
+                return is_released.then_some(()).ok_or(ReleaseFailure::Exported);
             }
         }
         self.release_any(handle, key, token, now, false)
@@ -158,7 +158,7 @@ impl<L: Layout> Engine<L> {
         deadline: u64,
         key: Key,
         token: u64,
-    ) -> Result<(), Unreleased> {
+    ) -> Result<(), ReleaseFailure> {
         if self.release_simple(located, deadline, token) {
             return Ok(());
         }
@@ -319,7 +319,7 @@ impl<L: Layout> Engine<L> {
         key: Key,
         token: u64,
         now: u64,
-    ) -> Result<(), Unreleased> {
+    ) -> Result<(), ReleaseFailure> {
         self.release_any(handle, key, token, now, false)
     }
 
@@ -331,12 +331,12 @@ impl<L: Layout> Engine<L> {
         token: u64,
         now: u64,
         dropped: bool,
-    ) -> Result<(), Unreleased> {
+    ) -> Result<(), ReleaseFailure> {
         let leases = self.leases();
         if dropped && !leases.may_be_taken_over(key) || leases.is_sure(key, now) {
             match leases.release_slow(handle, key, token, now, dropped) {
                 Err(_) if self.shards().has_exported() => {}
-                released => return released.map_err(Unreleased::Ended),
+                released => return released.map_err(ReleaseFailure::Ended),
             }
         }
         leases.release_in_doubt(handle, (key, token), dropped)
@@ -382,7 +382,7 @@ impl<L: Layout> Engine<L> {
         deadline: u64,
         key: Key,
         token: u64,
-    ) -> Result<(), Unreleased> {
+    ) -> Result<(), ReleaseFailure> {
         if self.time.vouches_for_all(*now)
             && self.release_fast(*now, (handle, cell), deadline, (key, token))
         {

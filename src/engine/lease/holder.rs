@@ -19,7 +19,7 @@ use crate::types::Key;
 
 /// Why a holder's release has not found its lease in force.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Unreleased {
+pub(crate) enum ReleaseFailure {
     Ended(Ended),
     /// It is released, but its term had lapsed.
     Lapsed,
@@ -71,7 +71,7 @@ impl<L: Layout> LeaseHandler<'_, L> {
         self,
         key: Key,
         release: impl Fn() -> Result<(), Ended>,
-    ) -> Result<(), Unreleased> {
+    ) -> Result<(), ReleaseFailure> {
         let (engine, shards) = (self.engine, self.engine.shards());
         loop {
             let before = shards.openings();
@@ -80,13 +80,13 @@ impl<L: Layout> LeaseHandler<'_, L> {
                 if !engine.forward().is_on() {
                     let _ = release();
                 }
-                return Err(Unreleased::Exported);
+                return Err(ReleaseFailure::Exported);
             }
             let has_lapsed = engine.terms().has_lapsed(key);
             match release() {
-                Ok(()) if has_lapsed => return Err(Unreleased::Lapsed),
+                Ok(()) if has_lapsed => return Err(ReleaseFailure::Lapsed),
                 Err(_) if shards.openings() != before => {}
-                released => return released.map_err(Unreleased::Ended),
+                released => return released.map_err(ReleaseFailure::Ended),
             }
         }
     }
@@ -99,12 +99,12 @@ impl<L: Layout> LeaseHandler<'_, L> {
         handle: Handle,
         (key, token): (Key, u64),
         dropped: bool,
-    ) -> Result<(), Unreleased> {
+    ) -> Result<(), ReleaseFailure> {
         let release = || self.release_slow(handle, key, token, self.engine.time.now(), dropped);
         let _pin = self.engine.shards().pin(key, &key);
         let released = self.release_here(key, release);
-        if dropped && released == Err(Unreleased::Exported)
-            || released == Err(Unreleased::Lapsed) && self.engine.forward().repeats_lapsed()
+        if dropped && released == Err(ReleaseFailure::Exported)
+            || released == Err(ReleaseFailure::Lapsed) && self.engine.forward().repeats_lapsed()
         {
             let unclean = dropped && std::thread::panicking();
             self.forward_release((key, token), handle.entry(), unclean);

@@ -1,6 +1,6 @@
 //! Finds the keys of some shards: in the table's index by shard if it has one, and otherwise among all of its cells.
 
-use crate::engine::observe::Surveyed;
+use crate::engine::observe::Scanned;
 use crate::engine::queued::LockedKey;
 use crate::engine::shards::NodeHandler;
 use crate::routing::{Routing, ShardError, Span};
@@ -104,7 +104,7 @@ impl<L: Layout> NodeHandler<'_, L> {
 
     fn sweep_all(self) -> Result<(), ShardError> {
         let engine = self.engine;
-        let bits = engine.survey().class_bits();
+        let bits = engine.scan().class_bits();
         for first in (0..1 << bits).step_by(STEP) {
             let classes = first..(first + STEP).min(1 << bits);
             let swept = engine.with(engine.time.now(), |thread| {
@@ -142,16 +142,16 @@ impl<L: Layout> NodeHandler<'_, L> {
         let count = |(keys, span): (Vec<Key>, &Span)| {
             let (leases, waiters) = self.engine.spaces().count(span);
             let mut counts = ShardCounts { leases, waiters };
-            let mut look = |part: Surveyed<'_>, now| match part {
-                Surveyed::Lease(_) => counts.leases += 1,
-                Surveyed::Queue(_, queue) => {
+            let mut visit = |part: Scanned<'_>, now| match part {
+                Scanned::Lease(_) => counts.leases += 1,
+                Scanned::Queue(_, queue) => {
                     let tick = self.engine.time.tick_of(now);
                     counts.leases += queue.holders.len() - queue.holders.over(tick).len();
                     counts.waiters += queue.waiters().count();
                 }
             };
             for key in keys {
-                self.with_key(key, |locked| locked.survey(&mut look));
+                self.with_key(key, |locked| locked.scan(&mut visit));
             }
             counts
         };

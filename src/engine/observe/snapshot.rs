@@ -4,21 +4,21 @@ use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 use std::time::Duration;
 
-use super::{Survey, Surveyed};
+use super::{Scan, Scanned};
 use crate::engine::lease_times;
 use crate::queue::KeyQueue;
 use crate::snapshot::{HolderSnapshot, KeySnapshot, WaiterSnapshot};
 use crate::table::{Contents, Layout};
 use crate::types::{FencingToken, Key, OwnerId};
 
-impl<L: Layout> Survey<'_, L> {
+impl<L: Layout> Scan<'_, L> {
     /// Snapshots of all keys that are held, waited for or kept free, in their order.
     pub(crate) fn snapshot(self) -> Vec<KeySnapshot> {
         let mut keys: BTreeMap<Key, KeySnapshot> = BTreeMap::new();
         self.all(|part, now| {
             let found = match part {
-                Surveyed::Lease(lease) => self.plain_snapshot(lease, now),
-                Surveyed::Queue(key, queue) => self.queue_snapshot(key, queue, now),
+                Scanned::Lease(lease) => self.plain_snapshot(lease, now),
+                Scanned::Queue(key, queue) => self.queue_snapshot(key, queue, now),
             };
             match keys.entry(found.key) {
                 Entry::Vacant(entry) => _ = entry.insert(found),
@@ -42,7 +42,7 @@ impl<L: Layout> Survey<'_, L> {
     fn queue_snapshot(self, key: Key, queue: &KeyQueue, now: u64) -> KeySnapshot {
         let tick = self.engine.time.tick_of(now);
         let age = |since: u64| Duration::from_nanos(now.saturating_sub(since));
-        let (over, kept) = lease_times::over_and_kept(&self.engine.time, queue, tick);
+        let (over, kept) = lease_times::over_and_delayed(&self.engine.time, queue, tick);
         let holders = queue.holders.iter();
         let holders = holders.filter(|holder| !over.contains_key(&holder.token));
         let holders = holders.map(|holder| HolderSnapshot {

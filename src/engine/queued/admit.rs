@@ -12,7 +12,7 @@ use crate::engine::observe::Change;
 use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
 use crate::events::EventKind;
-use crate::queue::{Acquired, Holder, Request, Shortage, Terms};
+use crate::queue::{Acquired, Holder, LeaseOptions, Request, Shortage};
 use crate::sync::failpoint::failpoint;
 use crate::table::{Ask, Contents, FIRST_ENTRY, Layout, Refused};
 use crate::types::Mode;
@@ -82,7 +82,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         arrival: Arrival,
     ) -> Result<Acquired, Obstacle> {
         let (base, plain) = (self.base, &request.plain);
-        if self.queue.quarantine.is_some() || !self.queue.holders.admit(request.mode) {
+        if self.queue.delayed_until.is_some() || !self.queue.holders.admit(request.mode) {
             return Err(self.busy(request, now));
         }
         let obstacle = |denied| Obstacle::of(denied, request);
@@ -119,7 +119,7 @@ impl<L: Layout> LockedQueue<'_, L> {
                 Err(cause) => return Err(refused(cause)),
             }
         }
-        if request.session.is_none() || request.terms != Terms::default() {
+        if request.session.is_none() || request.options != LeaseOptions::default() {
             // Now, because a lease that is granted must not fail later because there is no timer.
             if let Err(cause) = self.need_timer() {
                 // A caller that would not get the key anyway is told that, or waits.
@@ -178,7 +178,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     fn find_place(&mut self, ask: &Ask, arrival: Arrival, now: u64) -> Result<bool, Obstacle> {
         let (base, thread) = (self.base, &mut *self.thread);
         let held = |lease: Contents| Obstacle::Denied(Denied::held(&base.time, &lease, now));
-        let no_place = Obstacle::Wants(Shortage::Place);
+        let no_place = Obstacle::Wants(Shortage::Capacity);
         if base.capacity.has_vacated(thread) {
             return Ok(true);
         }
@@ -208,13 +208,13 @@ impl<L: Layout> LockedQueue<'_, L> {
             return denied.into();
         }
         // If the first waiter is tried again at a tick, this caller is not granted the key before that either.
-        let kept = self.queue.quarantine.max(self.queue.retry);
+        let kept = self.queue.delayed_until.max(self.queue.retry);
         match (kept, self.queue.wants) {
             (Some(until), _) => {
                 // Another thread may have ended a rival by a later reading of the clock. The answer is of that time.
                 let now = self.refresh_now();
                 let remaining = self.base.time.nanos_until(until, now);
-                let is_over = self.queue.quarantine == kept && until <= self.thread.now;
+                let is_over = self.queue.delayed_until == kept && until <= self.thread.now;
                 Obstacle::Denied(if is_over {
                     Denied::Again
                 } else {

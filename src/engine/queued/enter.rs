@@ -73,7 +73,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             |waits_for| self.with_key(plain.key, hash, |locked| locked.enter(request, waits_for));
         let (first, second) = match may_wait {
             false => (WaitsFor::Nothing, WaitsFor::Nothing),
-            true if matches!(request.waits, WaitPolicy::ForKey | WaitPolicy::ForNoPlace) => {
+            true if matches!(request.waits, WaitPolicy::ForKey | WaitPolicy::ForNoSlot) => {
                 (WaitsFor::Key, WaitsFor::Key)
             }
             true => (WaitsFor::Key, WaitsFor::All),
@@ -189,7 +189,7 @@ impl<L: Layout> LockedKey<'_, L> {
     fn waits_out(&self, want: Shortage, request: &Request, waits_for: WaitsFor) -> bool {
         let may_wait = waits_for != WaitsFor::Nothing;
         match want {
-            Shortage::Place => waits_for == WaitsFor::All,
+            Shortage::Capacity => waits_for == WaitsFor::All,
             Shortage::Authority => may_wait && self.base.authority.is_awaited_by(request),
             Shortage::Tokens { .. } => may_wait && request.waits != WaitPolicy::ForKey,
             // The other waiters hold no memory that they could give back.

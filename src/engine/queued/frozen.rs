@@ -14,7 +14,7 @@
 //! the mark. So it finds the mark, or it validates again at its next grant.
 
 use super::{LockedKey, LockedQueue, QueueHandler};
-use crate::engine::observe::Surveyed;
+use crate::engine::observe::Scanned;
 use crate::error::AcquireError;
 use crate::queue::{Numbering, SessionCore};
 use crate::routing::NotServed;
@@ -28,7 +28,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(in crate::engine) fn read_for_journal(
         self,
         key: Key,
-        look: &mut impl FnMut(Surveyed<'_>, u64),
+        visit: &mut impl FnMut(Scanned<'_>, u64),
     ) {
         let (engine, table) = (self.engine, &self.engine.table);
         engine.with(engine.time.now(), |thread| {
@@ -37,11 +37,11 @@ impl<L: Layout> QueueHandler<'_, L> {
             }
             let (mut locked, mut tokens) =
                 (self.lock_unnoted(thread, key, table.hash(key)), vec![]);
-            locked.survey(&mut |part, now| {
-                if let Surveyed::Lease(lease) = part {
+            locked.scan(&mut |part, now| {
+                if let Scanned::Lease(lease) = part {
                     tokens.push(lease.token);
                 }
-                look(part, now);
+                visit(part, now);
             });
             drop(locked);
             let is_watched = tokens.is_empty()
@@ -76,13 +76,13 @@ impl<L: Layout> LockedKey<'_, L> {
     }
 
     /// Shows the leases of a key whose shard has just been marked as exported, and tells their holders.
-    pub(in crate::engine) fn export(&mut self, mut look: impl FnMut(&Surveyed<'_>, u64)) {
+    pub(in crate::engine) fn export(&mut self, mut visit: impl FnMut(&Scanned<'_>, u64)) {
         let (base, key) = (self.base, self.key);
         let mut signals = vec![];
-        self.survey(&mut |part, now| {
+        self.scan(&mut |part, now| {
             match part {
-                Surveyed::Lease(lease) => drop(base.interventions.begin(lease.owner, key)),
-                Surveyed::Queue(_, queue) => {
+                Scanned::Lease(lease) => drop(base.interventions.begin(lease.owner, key)),
+                Scanned::Queue(_, queue) => {
                     signals.extend(queue.signals().cloned());
                     for holder in queue.holders.iter() {
                         drop(base.interventions.begin(holder.owner, key));
@@ -92,7 +92,7 @@ impl<L: Layout> LockedKey<'_, L> {
                     }
                 }
             }
-            look(&part, now);
+            visit(&part, now);
         });
         self.thread.signal_loss(&signals, Loss::Moved);
     }
@@ -142,7 +142,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 let _intervention = base.interventions.begin(owner, key);
                 queued.end_holder(token, loss);
             }
-            queued.end_quarantine();
+            queued.end_lock_delay();
         }
         self.revoke_in_table();
         self.serve();

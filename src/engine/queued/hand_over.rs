@@ -18,7 +18,7 @@ use super::{LockedKey, LockedQueue};
 use crate::engine::grant::Denied;
 use crate::engine::ticks::BadTtl;
 use crate::error::AcquireError;
-use crate::queue::{Acquired, Holder, Shortage, Terms, Timer, Waiter};
+use crate::queue::{Acquired, Holder, LeaseOptions, Shortage, Timer, Waiter};
 use crate::routing::ShardState;
 use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
@@ -187,7 +187,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         now: u64,
     ) {
         if let Ok(acquired) = &answer
-            && waiter.request.terms != Terms::default()
+            && waiter.request.options != LeaseOptions::default()
             && waiter.request.upgrade.is_none()
         {
             let entry = acquired.handle.entry();

@@ -4,7 +4,7 @@
 
 use super::{LockedKey, LockedQueue};
 use crate::engine::Seen;
-use crate::engine::lease_times::{self, KEPT_TICKS};
+use crate::engine::lease_times::{self, MIN_RENEWED_TICKS};
 use crate::engine::observe::{Change, kind_of};
 use crate::events::EventKind;
 use crate::queue::{AutoRenewal, Entry, Holder};
@@ -35,7 +35,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         if self.queue.holders.lights().due() <= self.thread.now {
             self.queue.holders.inflate();
         }
-        if !self.queue.holders.are_light() || self.queue.quarantine.is_some() {
+        if !self.queue.holders.are_light() || self.queue.delayed_until.is_some() {
             self.sweep_slow(now);
         }
     }
@@ -46,21 +46,21 @@ impl<L: Layout> LockedQueue<'_, L> {
             failpoint!("queue/sweeping");
             self.end_holder(token, loss);
         }
-        for token in self.queue.holders.to_tend(self.thread.now) {
-            self.tend_holder(token, now);
+        for token in self.queue.holders.to_maintain(self.thread.now) {
+            self.maintain_holder(token, now);
         }
         if self
             .queue
-            .quarantine
+            .delayed_until
             .is_some_and(|until| until <= self.thread.now)
         {
-            self.end_quarantine();
+            self.end_lock_delay();
         }
     }
 
     /// Renews the entries that the manager renews, and updates the lease's mode and deadline after entries
     /// have lapsed.
-    fn tend_holder(&mut self, token: u64, now: u64) {
+    fn maintain_holder(&mut self, token: u64, now: u64) {
         let (time, key, tick) = (&self.base.time, self.key, self.thread.now);
         let renew = |entry: &mut Entry| {
             let Some(AutoRenewal { ttl, .. }) = entry.auto_renewal else {
@@ -68,7 +68,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             };
             // Also while the shard is frozen or the term has lapsed: no holder is told of it before they are back.
             let deadline = time.deadline_of(now, ttl).unwrap_or(u64::MAX);
-            entry.extend(deadline.max(tick + KEPT_TICKS).min(time.last_tick()));
+            entry.extend(deadline.max(tick + MIN_RENEWED_TICKS).min(time.last_tick()));
             entry.renew_next(tick, time.part(tick, ttl, 3));
             if entry.deadline >= entry.cap {
                 entry.auto_renewal = None;
@@ -76,7 +76,7 @@ impl<L: Layout> LockedQueue<'_, L> {
         };
         let given_up = self.change_holder(token, false, |holder| {
             let kept = holder.is_auto_renewed();
-            holder.tend(tick, renew);
+            holder.maintain(tick, renew);
             let given_up = Change::of_holder(EventKind::GivenUp, key, holder);
             (kept && !holder.is_auto_renewed()).then_some(given_up)
         });
@@ -146,8 +146,8 @@ impl<L: Layout> LockedQueue<'_, L> {
             Loss::Revoked | Loss::Moved => thread.counters.add_revoked(),
             _ => {}
         }
-        if let Some(until) = lease_times::kept_until(&base.time, &holder, loss, thread.now) {
-            self.quarantine_until(until);
+        if let Some(until) = lease_times::delayed_until(&base.time, &holder, loss, thread.now) {
+            self.delay_until(until);
         }
         self.thread.signal_loss(holder.watches(), loss);
         if let Some(session) = &holder.session {
@@ -164,16 +164,16 @@ impl<L: Layout> LockedQueue<'_, L> {
     }
 
     /// Keeps the key free until that tick. Meanwhile it takes the place of a lease.
-    pub(super) fn quarantine_until(&mut self, tick: u64) {
+    pub(super) fn delay_until(&mut self, tick: u64) {
         if self.queue.keep_until(tick) {
-            self.base.capacity.count_kept(self.thread, 1);
+            self.base.capacity.count_delayed(self.thread, 1);
         }
     }
 
     /// Returns the tick until which the key would have been kept free.
-    pub(super) fn end_quarantine(&mut self) -> Option<u64> {
-        let until = self.queue.quarantine.take()?;
-        self.base.capacity.count_kept(self.thread, -1);
+    pub(super) fn end_lock_delay(&mut self) -> Option<u64> {
+        let until = self.queue.delayed_until.take()?;
+        self.base.capacity.count_delayed(self.thread, -1);
         Some(until)
     }
 }

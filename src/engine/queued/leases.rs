@@ -5,7 +5,7 @@ use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::Seen;
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{Holder, LeaveOutcome, Request};
-use crate::table::{BY_TOKEN, Ended, Handle, Layout, Name, Unrenewed};
+use crate::table::{BY_TOKEN, Ended, Handle, Layout, Name, RenewalFailure};
 use crate::types::Loss;
 
 impl<L: Layout> QueueHandler<'_, L> {
@@ -102,21 +102,23 @@ impl<L: Layout> QueueHandler<'_, L> {
         thread: &mut ThreadState,
         name: &Name,
         deadline: u64,
-    ) -> Result<(u64, Handle), Unrenewed> {
+    ) -> Result<(u64, Handle), RenewalFailure> {
         let renewed = self.with_holder(thread, name, |queued| {
             let tick = queued.thread.now;
             let holder = queued.queue.holders.get(name.token);
             if holder.is_some_and(|holder| holder.session.is_some()) {
-                return Err(Unrenewed::InSession);
+                return Err(RenewalFailure::InSession);
             }
             let good = holder.is_some_and(|holder| holder.is_good(name.entry, tick));
             let renewed = queued.change_holder(name.token, good, |holder| {
                 let until = holder.renew(name.entry, deadline, tick)?;
                 Some((until, Handle::queued(holder.mode.code(), name.entry)))
             });
-            renewed.flatten().ok_or(Unrenewed::Ended(Ended::Expired))
+            renewed
+                .flatten()
+                .ok_or(RenewalFailure::Ended(Ended::Expired))
         });
-        renewed.unwrap_or_else(|| Err(Unrenewed::Ended(self.engine.table.over(thread, name))))
+        renewed.unwrap_or_else(|| Err(RenewalFailure::Ended(self.engine.table.over(thread, name))))
     }
 
     /// The queue's lease with that token.

@@ -6,7 +6,7 @@
 //! Everything else goes the long way.
 
 use super::{LockedKey, QueueHandler};
-use crate::engine::observe::{Change, Surveyed};
+use crate::engine::observe::{Change, Scanned};
 use crate::engine::thread_state::{self, ThreadState};
 use crate::engine::{MAX_AT_LEAST, after_op};
 use crate::events::EventKind;
@@ -122,8 +122,8 @@ impl<L: Layout> QueueHandler<'_, L> {
 }
 
 impl<L: Layout> LockedKey<'_, L> {
-    /// Shows all leases of the key to `look`, with the reading of the clock that they are of. Serves no waiter.
-    pub(in crate::engine) fn survey(&mut self, look: &mut impl FnMut(Surveyed<'_>, u64)) {
+    /// Shows all leases of the key to `visit`, with the reading of the clock that they are of. Serves no waiter.
+    pub(in crate::engine) fn scan(&mut self, visit: &mut impl FnMut(Scanned<'_>, u64)) {
         let (base, key, hash) = (self.base, self.key, self.hash);
         let queue = self.stripe.get(key).map(|queue| &*queue);
         let (found, _, now) = base.all_in_table(self.thread, (key, hash), queue);
@@ -135,10 +135,10 @@ impl<L: Layout> LockedKey<'_, L> {
             None
         };
         for found in &found {
-            look(Surveyed::Lease(&found.contents), now);
+            visit(Scanned::Lease(&found.contents), now);
         }
         if let Some(queue) = queue.or(in_session.as_ref()) {
-            look(Surveyed::Queue(key, queue), now);
+            visit(Scanned::Queue(key, queue), now);
         }
     }
 

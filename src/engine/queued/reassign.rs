@@ -13,7 +13,7 @@ use crate::engine::lease_times;
 use crate::engine::thread_state::ThreadState;
 use crate::error::AcquireError;
 use crate::queue::{Acquired, KeyQueue, Request};
-use crate::table::{Contents, Ended, Layout, Name, Unrenewed};
+use crate::table::{Contents, Ended, Layout, Name, RenewalFailure};
 use crate::types::{Key, Loss};
 
 impl<L: Layout> QueueHandler<'_, L> {
@@ -23,22 +23,22 @@ impl<L: Layout> QueueHandler<'_, L> {
         thread: &mut ThreadState,
         name: &Name,
         deadline: u64,
-    ) -> Result<u64, Unrenewed> {
+    ) -> Result<u64, RenewalFailure> {
         self.change_in_queue(thread, name, |queued| {
             let (holder, tick) = (queued.queue.holders.get(name.token), queued.thread.now);
             if holder.is_some_and(|holder| holder.session.is_some()) {
-                return Err(Unrenewed::InSession);
+                return Err(RenewalFailure::InSession);
             }
             let changed = queued.change_holder(name.token, true, |holder| {
                 holder.set_deadline(deadline, tick);
                 holder.deadline()
             });
-            changed.ok_or(Unrenewed::Ended(Ended::Expired))
+            changed.ok_or(RenewalFailure::Ended(Ended::Expired))
         })
     }
 
     /// Gives a live lease another owner. Its token and its deadline stay.
-    pub(crate) fn transfer(self, name: &Name, owner: u64) -> Result<(), Unrenewed> {
+    pub(crate) fn transfer(self, name: &Name, owner: u64) -> Result<(), RenewalFailure> {
         let _intervention = self.engine.leases().intervene(name);
         self.engine.with(self.engine.time.now(), |thread| {
             self.change_in_queue(thread, name, |queued| {
@@ -58,25 +58,25 @@ impl<L: Layout> QueueHandler<'_, L> {
         self,
         thread: &mut ThreadState,
         name: &Name,
-        change: impl FnOnce(&mut LockedQueue<'_, L>) -> Result<R, Unrenewed>,
-    ) -> Result<R, Unrenewed> {
+        change: impl FnOnce(&mut LockedQueue<'_, L>) -> Result<R, RenewalFailure>,
+    ) -> Result<R, RenewalFailure> {
         let (table, key, hash) = (&self.engine.table, name.key, name.hash);
         loop {
             // If it is over, that event comes before any other of the key.
             match self.in_event_order(thread, (key, hash), |thread| table.validate(thread, name)) {
                 Err(Ended::Queued) => break,
-                Err(ended) => return Err(Unrenewed::Ended(ended)),
+                Err(ended) => return Err(RenewalFailure::Ended(ended)),
                 Ok(_) => {
                     let mut locked = self.lock(thread, key, hash);
                     locked.serve();
                     if !locked.take_over(|lease: &Contents| lease.token == name.token) {
-                        return Err(Unrenewed::NoMemory);
+                        return Err(RenewalFailure::NoMemory);
                     }
                 }
             }
         }
         let changed = self.with_holder(thread, name, change);
-        changed.unwrap_or_else(|| Err(Unrenewed::Ended(table.over(thread, name))))
+        changed.unwrap_or_else(|| Err(RenewalFailure::Ended(table.over(thread, name))))
     }
 
     /// Ends all leases of the key, and grants it to the request, in one step: no waiter and no other caller is granted
@@ -110,7 +110,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             // The delay of a lease that is over but not swept yet starts here, so that it can be lifted too.
             locked.serve();
             // Before the waiters are served: the first of them may need that place.
-            let until = locked.queue()?.end_quarantine()?;
+            let until = locked.queue()?.end_lock_delay()?;
             let lifted = time.until(until, time.now());
             locked.serve();
             Some(lifted)
@@ -133,7 +133,7 @@ impl<L: Layout> LockedKey<'_, L> {
                 locked.thread.vacated = locked.thread.vacated.max(i64::from(!ended.is_empty()));
                 let now = locked.refresh_now();
                 if let Some(mut queued) = locked.queue() {
-                    queued.end_quarantine();
+                    queued.end_lock_delay();
                     queued.admit(request, now, Arrival::Alone)
                 } else {
                     locked
@@ -164,9 +164,9 @@ impl<L: Layout> LockedKey<'_, L> {
 
 impl<L: Layout> LockedQueue<'_, L> {
     /// Gives a lease of the queue another owner. It leaves its session, and keeps the deadline that it has there.
-    fn change_owner(&mut self, name: &Name, owner: u64) -> Result<(), Unrenewed> {
+    fn change_owner(&mut self, name: &Name, owner: u64) -> Result<(), RenewalFailure> {
         let time = &self.base.time;
-        self.need_timer().map_err(|_| Unrenewed::NoMemory)?;
+        self.need_timer().map_err(|_| RenewalFailure::NoMemory)?;
         let holder = self
             .queue
             .holders

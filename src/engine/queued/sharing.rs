@@ -30,7 +30,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         let (table, deadline) = (&self.engine.table, thread.last.stamp.deadline);
         let mut lane = self.engine.queues.0.lanes.lock(thread.lane);
         let open = lane.open_for(plain.key, mode, deadline)?;
-        if !(self.engine.time).is_before(thread.last.now, open.terms.until) {
+        if !(self.engine.time).is_before(thread.last.now, open.sharing.until) {
             return None;
         }
         // Rule P: the gate goes by the caller's name.
@@ -86,7 +86,7 @@ impl<L: Layout> LockedKey<'_, L> {
     fn open_lane(&mut self, mode: Mode, deadline: u64) -> Option<()> {
         let (base, key) = (self.base, self.key);
         let open = self.stripe.get_open(key).and_then(|it| it.lanes.as_ref());
-        if !open.is_some_and(|lanes| lanes.terms.allows(mode, deadline)) {
+        if !open.is_some_and(|lanes| lanes.sharing.allows(mode, deadline)) {
             let is_new = !self.has_queue();
             if is_new
                 && (self.stripe.is_closed() || !matches!(self.mark(), Marked::Yes | Marked::Ended))

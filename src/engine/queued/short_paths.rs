@@ -13,7 +13,7 @@
 
 use super::{LockedKey, LockedQueue, QueueHandler};
 use crate::engine::after_op;
-use crate::engine::grant::{Denied, Hindrance};
+use crate::engine::grant::{Conflict, Denied};
 use crate::engine::thread_state::ThreadState;
 use crate::queue::{Acquired, Entered, Light, PlainRequest, Request, Seat, Waiter};
 use crate::routing::Routes;
@@ -43,7 +43,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             None
         };
         drop(locked);
-        if state.has_chores() || engine.counts_leases() {
+        if state.has_deferred_work() || engine.counts_leases() {
             engine.with_state(state, now, |_| ());
         } else {
             after_op::put(state);
@@ -75,7 +75,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         plain: &PlainRequest,
         mode: Mode,
         given: Given<'_>,
-    ) -> Result<Acquired, Hindrance> {
+    ) -> Result<Acquired, Conflict> {
         match mode {
             Mode::Exclusive => self.engine.grant_exclusive_or_wait(plain, given),
             _ => self.share(plain, mode, given),
@@ -89,9 +89,9 @@ impl<L: Layout> QueueHandler<'_, L> {
         plain: &PlainRequest,
         mode: Mode,
         given: Given<'_>,
-    ) -> Result<Acquired, Hindrance> {
+    ) -> Result<Acquired, Conflict> {
         match self.engine.grant_shared_or_wait(plain, mode, given) {
-            Err(Hindrance::Shared) => self.share_slow(plain, mode, given),
+            Err(Conflict::Shared) => self.share_slow(plain, mode, given),
             answer => answer,
         }
     }
@@ -103,12 +103,12 @@ impl<L: Layout> QueueHandler<'_, L> {
         plain: &PlainRequest,
         mode: Mode,
         given: Given<'_>,
-    ) -> Result<Acquired, Hindrance> {
+    ) -> Result<Acquired, Conflict> {
         if !self.open_lane(plain, mode) {
-            return Err(Hindrance::Queued);
+            return Err(Conflict::Queued);
         }
         let answer = self.engine.grant_shared_or_wait(plain, mode, given);
-        answer.map_err(|_| Hindrance::Other)
+        answer.map_err(|_| Conflict::Other)
     }
 
     /// [`enter`](Self::enter) for a plain lease and a caller that may wait. The whole `request` is made only if it has to.
@@ -119,12 +119,12 @@ impl<L: Layout> QueueHandler<'_, L> {
         mode: Mode,
         request: impl Fn() -> Request,
     ) -> Result<Entered, Denied> {
-        let hindrance = match self.grant_plain(plain, mode, Given::Pinned) {
+        let conflict = match self.grant_plain(plain, mode, Given::Pinned) {
             Ok(acquired) => return Ok(Entered::Granted(acquired)),
-            Err(Hindrance::Other) => return self.enter_slow(&request(), true),
-            Err(hindrance) => hindrance,
+            Err(Conflict::Other) => return self.enter_slow(&request(), true),
+            Err(conflict) => conflict,
         };
-        self.join_plain(plain, (mode, hindrance), request)
+        self.join_plain(plain, (mode, conflict), request)
     }
 
     /// The rest of that, after [`grant_plain`](Self::grant_plain) has met that hindrance.
@@ -132,11 +132,11 @@ impl<L: Layout> QueueHandler<'_, L> {
     pub(crate) fn join_plain(
         self,
         plain: &PlainRequest,
-        (mode, hindrance): (Mode, Hindrance),
+        (mode, conflict): (Mode, Conflict),
         request: impl Fn() -> Request,
     ) -> Result<Entered, Denied> {
         let joined = self.with_key_fast(plain.key, |locked, now| {
-            let has_to_wait = locked.keeps_out(plain, mode, hindrance);
+            let has_to_wait = locked.keeps_out(plain, mode, conflict);
             let waiter = has_to_wait.then(|| Waiter::new(request(), locked.hash, now))?;
             let joined = locked.join(&waiter, false);
             joined.map(|waits| waits.then_some(waiter)).transpose()
@@ -187,12 +187,12 @@ impl<L: Layout> QueueHandler<'_, L> {
 impl<L: Layout> LockedKey<'_, L> {
     /// Whether a new request has to wait, even if the queue is served.
     #[inline(always)]
-    fn keeps_out(&mut self, plain: &PlainRequest, mode: Mode, hindrance: Hindrance) -> bool {
+    fn keeps_out(&mut self, plain: &PlainRequest, mode: Mode, conflict: Conflict) -> bool {
         let first = match self.stripe.get_light(self.key) {
             Some(queue) if queue.is_closed_to(mode, self.thread.now) => return true,
             Some(queue) if queue.has_upgraders() || queue.has_reentrants() => return false,
             Some(queue) => queue.head().map_or(mode, |head| head.request.mode),
-            None if hindrance == Hindrance::Held => return !self.stripe.is_closed(),
+            None if conflict == Conflict::Held => return !self.stripe.is_closed(),
             None => return false,
         };
         // The leases that came before the first waiter are still in the table.

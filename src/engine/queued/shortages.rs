@@ -2,7 +2,7 @@
 //!
 //! | shortage | the queue is served again by |
 //! |---|---|
-//! | a place | the thread that frees one: [`QueueHandler::hand_on_places`] |
+//! | a place | the thread that frees one: [`QueueHandler::hand_on_slots`] |
 //! | the authority | the keeper: [`QueueHandler::serve_for_keeper`] |
 //! | tokens | the keeper, and the timer at the next tick |
 //! | memory | the timer at the next tick |
@@ -34,7 +34,7 @@ impl Shortage {
     /// The error for an acquisition that does not wait.
     pub(super) fn error(self, capacity: &Capacity) -> AcquireError {
         match self {
-            Self::Place | Self::Memory => AcquireError::CapacityExceeded {
+            Self::Capacity | Self::Memory => AcquireError::CapacityExceeded {
                 capacity: capacity.max(),
             },
             Self::Authority => AcquireError::AuthorityLost,
@@ -47,7 +47,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     /// Hands free places to the waiters in line, in their order.
     #[cold]
     #[inline(never)]
-    pub(in crate::engine) fn hand_on_places(self, thread: &mut ThreadState) {
+    pub(in crate::engine) fn hand_on_slots(self, thread: &mut ThreadState) {
         let (engine, capacity) = (self.engine, &self.engine.capacity);
         if !capacity.is_limited() {
             return;
@@ -58,7 +58,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         while let Some((number, Wanted { key, hash })) = capacity.next() {
             let mut locked = self.lock(thread, key, hash);
             let stands_by = |queue: &mut KeyQueue| {
-                queue.in_line.is_some() && queue.wants != Some(Shortage::Place)
+                queue.in_line.is_some() && queue.wants != Some(Shortage::Capacity)
             };
             if served == Some(number) && locked.stripe.get(key).is_some_and(stands_by) {
                 // So do all others. When the manager grants again, the keeper hands the places on. This must be
@@ -75,8 +75,8 @@ impl<L: Layout> QueueHandler<'_, L> {
             }
             drop(locked);
             after_op::between_keys(engine, thread);
-            if thread.has_chores() {
-                after_op::chores(engine, thread);
+            if thread.has_deferred_work() {
+                after_op::do_deferred_work(engine, thread);
             }
             capacity.account(thread);
         }
@@ -109,7 +109,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             });
         }
         // Those that wait for a place only may have been left where they stand in line.
-        engine.with(engine.time.now(), |thread| self.hand_on_places(thread));
+        engine.with(engine.time.now(), |thread| self.hand_on_slots(thread));
     }
 }
 
@@ -121,7 +121,7 @@ impl<L: Layout> LockedQueue<'_, L> {
 
     /// Notes what the first waiter waits for, after the queue was served.
     pub(super) fn set_wants(&mut self, wants: Option<Shortage>) {
-        let is_told = matches!(wants, None | Some(Shortage::Place | Shortage::Authority));
+        let is_told = matches!(wants, None | Some(Shortage::Capacity | Shortage::Authority));
         self.queue.retry = (!is_told).then_some(self.thread.now + 1);
         self.queue.wants = wants;
         if self.base.capacity.is_limited() {
@@ -132,7 +132,7 @@ impl<L: Layout> LockedQueue<'_, L> {
     /// Updates the queue's entry in the line for places.
     fn keep_in_line(&mut self) {
         let stands_by = match self.queue.wants {
-            Some(Shortage::Place) => return,
+            Some(Shortage::Capacity) => return,
             Some(Shortage::Authority) => true,
             // If the table is open and lacks just this token, it may have lower ones for other keys.
             Some(Shortage::Tokens { wanted, .. }) => {

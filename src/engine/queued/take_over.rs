@@ -75,7 +75,7 @@ impl<L: Layout> LockedKey<'_, L> {
                     }
                     // Without a cell for a timer, the record stays, and has the queue served.
                     Keeper::Record if queued.need_timer().is_err() => {}
-                    Keeper::Record => self.sessions.forget_terms(lease.holder, name),
+                    Keeper::Record => self.sessions.forget_options(lease.holder, name),
                 }
                 return;
             }
@@ -113,7 +113,7 @@ impl<L: Layout> LockedKey<'_, L> {
             queued.queue.holders.insert(holder);
         }
         if let Some(until) = kept {
-            queued.quarantine_until(until);
+            queued.delay_until(until);
         }
         self.tidy();
         Ok(())

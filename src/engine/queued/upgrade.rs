@@ -13,7 +13,7 @@ use crate::error::AcquireError;
 use crate::events::EventKind;
 use crate::queue::{Acquired, Entered, Holder, Request, Shortage, Waiter};
 use crate::sync::Arc;
-use crate::table::{Ask, Ended, Handle, Layout, Name, Refused, Unrenewed};
+use crate::table::{Ask, Ended, Handle, Layout, Name, Refused, RenewalFailure};
 use crate::types::{FencingToken, Loss, Mode};
 
 /// What became of the upgrades that wait for a key.
@@ -38,7 +38,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         thread: &mut ThreadState,
         name: &Name,
         mode: Mode,
-    ) -> Result<Handle, Unrenewed> {
+    ) -> Result<Handle, RenewalFailure> {
         let weaker = |old: Mode| if old.covers(mode) { mode } else { old };
         let weakened = self.with_holder(thread, name, |queued| {
             let tick = queued.thread.now;
@@ -49,8 +49,8 @@ impl<L: Layout> QueueHandler<'_, L> {
         });
         match weakened.flatten() {
             Some((true, handle)) => Ok(handle),
-            Some((false, _)) => Err(Unrenewed::Ended(Ended::Expired)),
-            None => Err(Unrenewed::Ended(self.engine.table.over(thread, name))),
+            Some((false, _)) => Err(RenewalFailure::Ended(Ended::Expired)),
+            None => Err(RenewalFailure::Ended(self.engine.table.over(thread, name))),
         }
     }
 
@@ -99,7 +99,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             if let Some(denied) = queued.rival(request.mode, token, now) {
                 return Err(denied);
             }
-            let until = queued.queue.quarantine.unwrap_or(queued.thread.now);
+            let until = queued.queue.delayed_until.unwrap_or(queued.thread.now);
             Err(Denied::Delayed {
                 remaining: engine.time.nanos_until(until, now),
             })
@@ -202,7 +202,7 @@ impl<L: Layout> LockedQueue<'_, L> {
             return lapsed;
         }
         let mode = old.mode.join(request.mode);
-        if self.queue.quarantine.is_some() || self.queue.holders.is_in_the_way(token, mode) {
+        if self.queue.delayed_until.is_some() || self.queue.holders.is_in_the_way(token, mode) {
             return None;
         }
         let deadline = match base.terms().deadline(self.key, now, plain.ttl) {

@@ -80,10 +80,10 @@ impl<L: Layout> QueueHandler<'_, L> {
 
     /// Whether the waiter stands behind one that waits for a place within the limit on leases.
     pub(in crate::engine) fn is_behind_full(self, waiter: &Waiter) -> bool {
-        let wants_place = |queue: &KeyQueue| queue.wants == Some(Shortage::Place);
+        let wants_slot = |queue: &KeyQueue| queue.wants == Some(Shortage::Capacity);
         self.engine.capacity.is_limited()
             && waiter.request.upgrade.is_none()
-            && self.read_queue(waiter.key(), wants_place) == Some(true)
+            && self.read_queue(waiter.key(), wants_slot) == Some(true)
     }
 
     /// The waiters behind this one that the rule forbids to wait for it.
@@ -102,7 +102,7 @@ impl<L: Layout> QueueHandler<'_, L> {
     }
 
     /// The same for the waiters that a lease excludes, or that are behind such a one.
-    pub(in crate::engine) fn kept_out_by(
+    pub(in crate::engine) fn blocked_by(
         self,
         (key, token): (Key, u64),
         rule: Prevention,
@@ -112,7 +112,7 @@ impl<L: Layout> QueueHandler<'_, L> {
         if self.read_queue(key, KeyQueue::has_waiters) != Some(true) {
             return vec![];
         }
-        let kept_out = self.with_queue(key, |queued| {
+        let blocked = self.with_queue(key, |queued| {
             queued.queue.ranked(ranks).next()?;
             let in_table = queued
                 .plain_leases()
@@ -120,10 +120,10 @@ impl<L: Layout> QueueHandler<'_, L> {
                 .find(|it| it.token == token);
             let in_queue = queued.queue.holders.get(token).map(|it| it.mode);
             let kind = in_queue.or(in_table.map(|it| it.mode.get()))?.kind();
-            let is_kept_out =
+            let is_blocked =
                 |it: &Arc<Waiter>| queued.excluded_by(&it.request, true).0 >> kind & 1 == 1;
             let excludes = |it: &&Arc<Waiter>| {
-                is_kept_out(it) || queued.queue.firsts_ahead_of(it).any(is_kept_out)
+                is_blocked(it) || queued.queue.firsts_ahead_of(it).any(is_blocked)
             };
             Some(
                 queued
@@ -135,7 +135,7 @@ impl<L: Layout> QueueHandler<'_, L> {
                     .collect(),
             )
         });
-        kept_out.unwrap_or_default()
+        blocked.unwrap_or_default()
     }
 
     /// The key's waiter with that number.

@@ -3,7 +3,7 @@
 use super::{LockedKey, QueueHandler};
 use crate::queue::{Holder, KeyQueue, Signal};
 use crate::sync::Arc;
-use crate::table::{Layout, Marked, Name, Unrenewed};
+use crate::table::{Layout, Marked, Name, RenewalFailure};
 use crate::types::Loss;
 
 impl<L: Layout> QueueHandler<'_, L> {
@@ -31,7 +31,7 @@ impl<L: Layout> QueueHandler<'_, L> {
             });
             let loss = match watched {
                 Ok(Some(false)) => Loss::Revoked,
-                Err(Unrenewed::NoMemory) => Loss::Unwatched,
+                Err(RenewalFailure::NoMemory) => Loss::Unwatched,
                 _ => return,
             };
             thread.wakes.extend(signal.set(loss));

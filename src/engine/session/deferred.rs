@@ -6,10 +6,10 @@
 //!
 //! | the record | event | result |
 //! |---|---|---|
-//! | `Unfinished` | all its keys are granted | `WithTerms` or `Set` |
+//! | `Unfinished` | all its keys are granted | `WithOptions` or `Set` |
 //! | `Unfinished` | a key is in use | its cells end; `Free` |
-//! | `WithTerms` and unread, or `Set` without a session | its guard releases it in time | its cells end; `Free` |
-//! | `WithTerms` | a thread locks the key's queue, or the record is due | the queue holds the lease; `Free` once that has a timer |
+//! | `WithOptions` and unread, or `Set` without a session | its guard releases it in time | its cells end; `Free` |
+//! | `WithOptions` | a thread locks the key's queue, or the record is due | the queue holds the lease; `Free` once that has a timer |
 //! | `Set` without a session | a thread locks the queue of a key, the guard needs the session, or the record is due | `Set` with a session |
 //! | `Set` with a session | its guard has ended the session | `Free` |
 //!
@@ -37,7 +37,7 @@ use super::{SessionHandler, Sessions};
 use crate::engine::grant::MAX_AT_LEAST;
 use crate::engine::thread_state::{self, ThreadState};
 use crate::engine::{Base, lease_times};
-use crate::queue::{Acquired, Holder, PlainRequest, SessionCore, Terms, Timer};
+use crate::queue::{Acquired, Holder, LeaseOptions, PlainRequest, SessionCore, Timer};
 use crate::sync::{Arc, MODELLED, Mutex, MutexGuard};
 use crate::table::{Due, Handle, InSession, Layout, Table};
 use crate::types::{FencingToken, Key, Mode};
@@ -84,10 +84,10 @@ enum Kind {
     Free,
     /// Another thread sees this only if a panic has interrupted the grant.
     Unfinished,
-    WithTerms {
+    WithOptions {
         ttl: Duration,
         deadline: u64,
-        terms: Terms,
+        options: LeaseOptions,
         mode: Mode,
         /// In nanoseconds of the manager's clock.
         granted: u64,
@@ -117,7 +117,7 @@ struct InTable {
 
 /// What a record has for a queue that takes over one of its leases.
 pub(super) enum Recorded {
-    WithTerms(Box<Holder>),
+    WithOptions(Box<Holder>),
     /// With the lease's place in the book of the session.
     InSet(Arc<SessionCore>, u32),
 }
@@ -160,7 +160,7 @@ impl Deferred {
 impl List {
     /// The place of a record that is free, and no longer counts as such.
     #[inline]
-    fn take_place(&mut self) -> Option<u32> {
+    fn take_slot(&mut self) -> Option<u32> {
         self.free.pop().or_else(|| self.grow())
     }
 
@@ -203,7 +203,7 @@ impl Record {
     #[inline]
     fn deadline(&self) -> Option<u64> {
         match &self.kind {
-            Kind::WithTerms { deadline, .. }
+            Kind::WithOptions { deadline, .. }
             | Kind::Set {
                 deadline,
                 session: None,
@@ -217,27 +217,27 @@ impl Record {
 impl<L: Layout> SessionHandler<'_, L> {
     /// Grants a lease with those terms, if the key has no other lease and no queue. `None` if the case is not that simple.
     #[inline(never)]
-    pub(crate) fn grant_with_terms(
+    pub(crate) fn grant_with_options(
         self,
         plain: &PlainRequest,
         mode: Mode,
-        terms: &Terms,
+        options: &LeaseOptions,
     ) -> Option<Acquired> {
         // A minimum hold needs the queue even after a release.
-        let is_plain = terms.max_hold.is_none() && terms.lock_delay.is_zero();
-        if is_plain || !terms.min_hold.is_zero() || matches!(mode, Mode::Permit { .. }) {
+        let is_plain = options.max_hold.is_none() && options.lock_delay.is_zero();
+        if is_plain || !options.min_hold.is_zero() || matches!(mode, Mode::Permit { .. }) {
             return None;
         }
         let time = &self.engine.time;
         self.with_stamp(plain, |thread, now| {
             let deadline = thread.last.stamp.deadline;
-            let due = lease_times::first_due(time, now, plain.ttl, terms, deadline)?;
+            let due = lease_times::first_due(time, now, plain.ttl, options, deadline)?;
             let mut lease = [(plain.key, FencingToken::MIN)];
             self.defer(thread, (plain, mode), &mut lease, due, |record, _| {
-                record.kind = Kind::WithTerms {
+                record.kind = Kind::WithOptions {
                     ttl: plain.ttl,
                     deadline,
-                    terms: *terms,
+                    options: *options,
                     mode,
                     granted: now,
                     unwinding: std::thread::panicking(),
@@ -325,7 +325,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         if list.timer.is_none_or(|timer| timer.set_to > due) {
             self.set_list_timer(thread, (&mut list, number), due)?;
         }
-        let place = list.take_place()?;
+        let place = list.take_slot()?;
         let name = InSession {
             session: number,
             place,
@@ -400,7 +400,7 @@ impl<L: Layout> SessionHandler<'_, L> {
 
     /// Releases a lease with terms that is live, and that no queue has looked at. False if it is not such a lease.
     #[inline]
-    pub(super) fn release_with_terms(
+    pub(super) fn release_with_options(
         self,
         thread: &mut ThreadState,
         name: InSession,
@@ -410,9 +410,9 @@ impl<L: Layout> SessionHandler<'_, L> {
         let mut list = self.engine.sessions.deferred.lock(name.session);
         let Some(Record {
             kind:
-                Kind::WithTerms {
+                Kind::WithOptions {
                     deadline,
-                    terms,
+                    options,
                     is_read: false,
                     ..
                 },
@@ -425,7 +425,7 @@ impl<L: Layout> SessionHandler<'_, L> {
         // A panic may begin the lock-delay.
         let releases = (leases[0].key, leases[0].token) == (key, token)
             && self.engine.time.is_before(now, *deadline)
-            && (terms.lock_delay.is_zero() || !std::thread::panicking());
+            && (options.lock_delay.is_zero() || !std::thread::panicking());
         if releases {
             self.end_unread(thread, &leases[0]);
             list.give_place(name.place);
@@ -467,7 +467,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     }
 
     /// The deadline of a lease with terms. It counts only if the lease still stands in its cell afterwards.
-    pub(super) fn deadline_with_terms(self, name: InSession, lease: (Key, u64)) -> Option<u64> {
+    pub(super) fn deadline_with_options(self, name: InSession, lease: (Key, u64)) -> Option<u64> {
         let mut list = self.engine.sessions.deferred.lock(name.session);
         list.find(name.place, lease)?.0.deadline()
     }
@@ -505,7 +505,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             let is_timed = |it: &InTable| engine.queues().lock(thread, it.key, it.hash).take_due();
             if leases.iter().all(is_timed) {
                 let session = number;
-                self.engine.sessions.forget_terms(
+                self.engine.sessions.forget_options(
                     InSession { session, place },
                     (leases[0].key, leases[0].token),
                 );
@@ -537,10 +537,10 @@ impl Sessions {
     ) -> Option<Recorded> {
         let mut list = self.deferred.lock(name.session);
         let (record, at) = list.find(name.place, (key, token))?;
-        if let Kind::WithTerms {
+        if let Kind::WithOptions {
             ttl,
             deadline,
-            terms,
+            options,
             mode,
             granted,
             unwinding,
@@ -550,16 +550,16 @@ impl Sessions {
             *is_read = true;
             let time = &base.time;
             let mut entry =
-                lease_times::entry_of(time, time.tick_of(granted), ttl, &terms, deadline);
+                lease_times::entry_of(time, time.tick_of(granted), ttl, &options, deadline);
             (entry.mode, entry.unwinding) = (mode, unwinding);
             let holder = Holder::new(token, record.owner, Some(granted), entry);
-            return Some(Recorded::WithTerms(Box::new(holder)));
+            return Some(Recorded::WithOptions(Box::new(holder)));
         }
         Some(Recorded::InSet(self.session_of(base, record)?, at as u32))
     }
 
     /// Frees the record of a lease that a queue with a timer has taken over, or that has ended.
-    pub(in crate::engine) fn forget_terms(&self, name: InSession, lease: (Key, u64)) {
+    pub(in crate::engine) fn forget_options(&self, name: InSession, lease: (Key, u64)) {
         let mut list = self.deferred.lock(name.session);
         let found = list.find(name.place, lease);
         if found.is_some_and(|it| !matches!(it.0.kind, Kind::Set { .. })) {

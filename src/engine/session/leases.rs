@@ -39,7 +39,9 @@ use super::{SessionHandler, Sessions};
 use crate::engine::Base;
 use crate::engine::thread_state::ThreadState;
 use crate::engine::ticks::nanos;
-use crate::queue::{Acquired, Entry, Holder, KeyQueue, PlainRequest, Request, SessionCore, Terms};
+use crate::queue::{
+    Acquired, Entry, Holder, KeyQueue, LeaseOptions, PlainRequest, Request, SessionCore,
+};
 use crate::sync::Arc;
 use crate::table::{Contents, Handle, InSession, Layout, Name, SessionLease};
 use crate::types::{Key, Mode};
@@ -60,8 +62,10 @@ impl<L: Layout> SessionHandler<'_, L> {
             return None;
         }
         match &request.session {
-            None => self.grant_with_terms(plain, mode, &request.terms),
-            Some(session) if request.terms == Terms::default() => self.grant(session, plain, mode),
+            None => self.grant_with_options(plain, mode, &request.options),
+            Some(session) if request.options == LeaseOptions::default() => {
+                self.grant(session, plain, mode)
+            }
             Some(_) => None,
         }
     }
@@ -172,7 +176,7 @@ impl<L: Layout> SessionHandler<'_, L> {
             return false;
         };
         if is_list(holder.session) {
-            let ended = self.release_with_terms(&mut state, holder, (key, token), now);
+            let ended = self.release_with_options(&mut state, holder, (key, token), now);
             self.engine.finish(state, now);
             return ended;
         }
@@ -221,7 +225,7 @@ impl<L: Layout> SessionHandler<'_, L> {
     pub(in crate::engine) fn deadline_of(self, handle: Handle, name: &Name) -> Option<u64> {
         let holder = self.engine.table.session_of(handle, name.key, name.token)?;
         let until = if is_list(holder.session) {
-            self.deadline_with_terms(holder, (name.key, name.token))?
+            self.deadline_with_options(holder, (name.key, name.token))?
         } else {
             self.engine.sessions.get(holder.session)?.until()
         };
@@ -281,7 +285,7 @@ impl Sessions {
         let InSession { session, place } = lease.holder;
         let (session, place) = if is_list(session) {
             match self.recorded(base, lease.holder, (key, lease.token))? {
-                Recorded::WithTerms(holder) => return Some((Keeper::Record, *holder)),
+                Recorded::WithOptions(holder) => return Some((Keeper::Record, *holder)),
                 Recorded::InSet(session, place) => (session, place),
             }
         } else {

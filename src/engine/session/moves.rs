@@ -18,7 +18,7 @@ use crate::queue::{Holder, LockName, SessionCore};
 use crate::routing::Span;
 use crate::sync::Arc;
 use crate::sync::wake::wake_all;
-use crate::table::{BY_TOKEN, Ended, Layout, Unrenewed};
+use crate::table::{BY_TOKEN, Ended, Layout, RenewalFailure};
 use crate::types::{HolderId, Key, Loss};
 
 /// The time that is left of a session that has expired. Unlike a close, that does not end it on other nodes.
@@ -193,8 +193,10 @@ impl<L: Layout> SessionHandler<'_, L> {
             let apply = || match op {
                 Op::Close { unclean } => leases
                     .release_session_entries(&name, unclean)
-                    .map_err(Unrenewed::Ended),
-                _ if leases.owned_until(&name).is_none() => Err(Unrenewed::Ended(Ended::Expired)),
+                    .map_err(RenewalFailure::Ended),
+                _ if leases.owned_until(&name).is_none() => {
+                    Err(RenewalFailure::Ended(Ended::Expired))
+                }
                 Op::Renew(_) => leases.renew_by_key(&name, core.deadline(), now).map(drop),
                 _ => Ok(()),
             };
@@ -213,8 +215,8 @@ impl<L: Layout> SessionHandler<'_, L> {
                     away.extend(engine.shards().is_exported(key).then_some(lease));
                 }
                 // The shard has thawed, and the session holds the lease again.
-                Some(Err(Unrenewed::InSession)) => _ = core.book.lock().moved.remove(&lease),
-                Some(Err(Unrenewed::Ended(_))) => core.lose_moved(lease),
+                Some(Err(RenewalFailure::InSession)) => _ = core.book.lock().moved.remove(&lease),
+                Some(Err(RenewalFailure::Ended(_))) => core.lose_moved(lease),
                 Some(_) => {}
             }
         }

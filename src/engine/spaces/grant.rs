@@ -154,7 +154,7 @@ impl<L: Layout> LockedSpace<'_, L> {
             let token = FencingToken::granted(token);
             deadline = deadline.max(old.ok_or(AcquireError::Lapsed { token })?.deadline);
         } else if base.capacity.is_limited() && !base.capacity.take_for_new(self.thread) {
-            // Unlike a key, it waits for no place: see `WaitPolicy::ForNoPlace`.
+            // Unlike a key, it waits for no place: see `WaitPolicy::ForNoSlot`.
             let capacity = base.capacity.max();
             return Err(AcquireError::CapacityExceeded { capacity });
         }

@@ -76,7 +76,7 @@ impl<L: Layout> SpaceHandler<'_, L> {
     }
 
     /// Waiters of other transactions that the lock keeps out, but no more than `most`.
-    pub(in crate::engine) fn kept_out_by(
+    pub(in crate::engine) fn blocked_by(
         self,
         space: &SpaceCore,
         name: LockName,

@@ -12,7 +12,7 @@ use crate::engine::{Denied, Engine, Options};
 use crate::error::AcquireError;
 use crate::queue::{Entered, Holder, PlainRequest, Request};
 use crate::reservation::{Memory, Reservation};
-use crate::table::{Ended, Narrow, Unrenewed, Wide};
+use crate::table::{Ended, Narrow, RenewalFailure, Wide};
 use crate::types::Mode;
 use crate::{Key, LockManager, ManualClock};
 
@@ -111,7 +111,7 @@ fn quarantined_keys_are_within_the_limit() {
             ttl: MS,
             at_least: 0,
         });
-        request.terms.lock_delay = Duration::from_secs(3600);
+        request.options.lock_delay = Duration::from_secs(3600);
         let _ = engine.queues().enter_now(&request);
         clock.advance(MS);
         engine.expiry().advance();
@@ -246,7 +246,7 @@ fn a_full_table_ends_in_time_each_lease_that_it_grants() {
         granted += i64::from(engine.queues().enter_now(&request).is_ok());
         request.plain.key = Key::from_raw(u128::from(leases + 100 + key));
         request.session = Some(Arc::clone(&session));
-        request.terms.lock_delay = 100 * MS;
+        request.options.lock_delay = 100 * MS;
         granted += i64::from(engine.queues().enter_now(&request).is_ok());
     }
     assert!(granted > 0);
@@ -412,8 +412,8 @@ fn a_walk_passes_over_leases_of_a_session_that_is_over() {
     let mut request = Request::plain(plain(1, 500));
     request.session = Some(Arc::clone(&session));
     engine.queues().enter_now(&request).expect("free");
-    let bits = engine.survey().class_bits();
-    let walked = || (0..1 << bits).map(|class| engine.survey().collect(class, bits).len());
+    let bits = engine.scan().class_bits();
+    let walked = || (0..1 << bits).map(|class| engine.scan().collect(class, bits).len());
     let walked = || walked().sum::<usize>();
     assert_eq!(walked(), 1);
     assert!(session.close());
@@ -504,7 +504,7 @@ fn a_full_table_downgrades_and_refuses_to_wait() {
     }
     clock.advance(500 * MS);
     let over = engine.leases().weaken(&name, Mode::Shared);
-    assert_eq!(over, Err(Unrenewed::Ended(Ended::Expired)));
+    assert_eq!(over, Err(RenewalFailure::Ended(Ended::Expired)));
 }
 
 /// I4: if a caller is not told of a lease, a thread that read the clock before must not be able to renew it.
@@ -515,16 +515,16 @@ fn a_lease_that_a_view_of_all_keys_lacks_is_over() {
     let views: [fn(&Engine<Wide>) -> bool; 3] = [
         |engine| save(engine).leases.is_empty(),
         |engine| {
-            (0..1 << engine.survey().class_bits()).all(|it| {
+            (0..1 << engine.scan().class_bits()).all(|it| {
                 engine
-                    .survey()
-                    .collect(it, engine.survey().class_bits())
+                    .scan()
+                    .collect(it, engine.scan().class_bits())
                     .is_empty()
             })
         },
         |engine| {
             engine
-                .survey()
+                .scan()
                 .snapshot()
                 .iter()
                 .all(|it| it.holders.is_empty())
@@ -562,7 +562,7 @@ fn a_lock_delay_begins_at_the_deadline_of_the_session() {
     let session = session.expect("there is room");
     let mut request = Request::plain(plain(1, 50));
     request.session = Some(Arc::clone(&session));
-    request.terms.lock_delay = 10 * MS;
+    request.options.lock_delay = 10 * MS;
     engine.queues().enter_now(&request).expect("free");
     clock.advance(49 * MS);
     assert!(session.is_over(session.deadline()));

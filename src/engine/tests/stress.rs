@@ -142,7 +142,7 @@ impl World {
                 .engine
                 .leases()
                 .release_by_key(&name, self.engine.time.now())
-                .map_err(crate::engine::Unreleased::Ended),
+                .map_err(crate::engine::ReleaseFailure::Ended),
         };
         assert_eq!(released, Ok(()), "I3: ended early");
     }

@@ -40,9 +40,9 @@ fn use_it(locks: &LockManager, key: u64) {
 fn a_waker_to_be_woken_is_news_and_no_chore() {
     let locks = manager(ManualClock::new());
     let mut state = thread_state::take(locks.engine());
-    assert!(!state.has_news() && !state.has_chores());
+    assert!(!state.has_news() && !state.has_deferred_work());
     state.wakes.push(Waker::noop().clone());
-    assert!(state.has_news() && !state.has_chores());
+    assert!(state.has_news() && !state.has_deferred_work());
 }
 
 #[test]

@@ -8,16 +8,16 @@ use super::TransactionHandler;
 use crate::engine::call::Op;
 use crate::engine::spaces::{Gone, SpaceCore};
 use crate::engine::ticks::ENDLESS;
-use crate::engine::{Seen, Unreleased};
+use crate::engine::{ReleaseFailure, Seen};
 use crate::error::TransactionError;
 use crate::queue::{LockName, TransactionCore};
 use crate::routing::{NotServed, ShardState};
-use crate::table::{Ended, FIRST_ENTRY, Handle, Layout, Name, Unrenewed, Wanted};
+use crate::table::{Ended, FIRST_ENTRY, Handle, Layout, Name, RenewalFailure, Wanted};
 use crate::types::{FencingToken, Interval, Key, Mode};
 
 /// Where a lock is, on a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Whereabouts {
+pub(crate) enum Location {
     /// In an open or a frozen shard, or over.
     Here,
     LeftInPart,
@@ -124,30 +124,30 @@ impl<L: Layout> TransactionHandler<'_, L> {
     }
 
     /// Finds out where a lock is. If a range has left in part, the transaction of that owner goes on with the rest.
-    pub(crate) fn take_moved(self, key: Key, token: u64, owner: u64) -> Whereabouts {
+    pub(crate) fn take_moved(self, key: Key, token: u64, owner: u64) -> Location {
         let (spaces, name) = (self.engine.spaces(), (key, token));
         let has_left = |refusal: NotServed| refusal.state != ShardState::Frozen;
         let Some(space) = spaces.of(key) else {
             let shards = self.engine.shards();
             return if shards.refusal(key).is_some_and(has_left) && shards.is_exported(key) {
-                Whereabouts::Left
+                Location::Left
             } else if shards.has_exported() && shards.has_forgotten(key) {
                 // It is lost, in a shard that can't be told. Both halves of the transaction have to fail.
-                Whereabouts::LeftInPart
+                Location::LeftInPart
             } else {
-                Whereabouts::Here
+                Location::Here
             };
         };
         if spaces.is_whole_for_holder(&space, name) {
-            return Whereabouts::Here;
+            return Location::Here;
         }
         match spaces.accept_part(&space, name, owner) {
-            Ok(_) => Whereabouts::LeftInPart,
+            Ok(_) => Location::LeftInPart,
             Err(Gone::NotServed(refusal)) if has_left(refusal) => {
                 spaces.forget_left(&space, name);
-                Whereabouts::Left
+                Location::Left
             }
-            Err(_) => Whereabouts::Here,
+            Err(_) => Location::Here,
         }
     }
 
@@ -240,7 +240,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         leases.owned_until(name).ok_or(lost)?;
         match leases.renew_by_key(name, deadline, now) {
             Ok((deadline, _)) => Ok(deadline),
-            Err(Unrenewed::NoMemory) => Err(TransactionError::OutOfMemory),
+            Err(RenewalFailure::NoMemory) => Err(TransactionError::OutOfMemory),
             Err(_) => Err(lost),
         }
     }
@@ -311,9 +311,9 @@ impl<L: Layout> TransactionHandler<'_, L> {
         };
         let released = engine.leases().release_here(key, release);
         released.map_err(|unreleased| match unreleased {
-            Unreleased::Ended(_) => lost(key, token),
-            Unreleased::Lapsed => TransactionError::AuthorityLost,
-            Unreleased::Exported => self.left(key, token),
+            ReleaseFailure::Ended(_) => lost(key, token),
+            ReleaseFailure::Lapsed => TransactionError::AuthorityLost,
+            ReleaseFailure::Exported => self.left(key, token),
         })
     }
 

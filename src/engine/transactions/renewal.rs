@@ -28,7 +28,7 @@ struct Renewal<L: Layout> {
 impl<L: Layout> Wake for Renewal<L> {
     fn wake(self: Arc<Self>) {
         if let Some(engine) = self.engine.upgrade().filter(|it| !it.is_closed()) {
-            engine.transactions().tend(&self.core);
+            engine.transactions().maintain(&self.core);
         }
     }
 }
@@ -50,7 +50,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let was_cut_short = state.was_cut_short;
         drop(state);
         if needs_timer && is_due || was_cut_short {
-            self.tend(core);
+            self.maintain(core);
         } else if needs_timer {
             self.set_timer(core);
         }
@@ -118,13 +118,13 @@ impl<L: Layout> TransactionHandler<'_, L> {
         state.forwards_renewals = !state.locks.is_empty();
         drop(state);
         self.note_all(core);
-        self.tend(core);
+        self.maintain(core);
     }
 
     /// Renews the locks now. Some have just arrived, whose renewal may have been due.
     pub(crate) fn renew_now(self, core: &TransactionCore) {
         core.state.lock().renew_at = 0;
-        self.tend(core);
+        self.maintain(core);
     }
 
     /// Takes notice of locks that an import has brought. They may have less than a third of the TTL left.
@@ -176,7 +176,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         let needs_timer = state.timer.is_none() && state.renew_until > 0;
         drop(state);
         if needs_timer {
-            self.tend(core);
+            self.maintain(core);
         }
     }
 
@@ -189,7 +189,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
     }
 
     /// Renews the locks if that is due, and sets the timer for the next time.
-    fn tend(self, core: &TransactionCore) {
+    fn maintain(self, core: &TransactionCore) {
         let time = &self.engine.time;
         let now = time.now();
         let tick = time.tick_of(now);
@@ -241,7 +241,7 @@ impl<L: Layout> TransactionHandler<'_, L> {
         };
         match (waiter, lost) {
             (Some(waiter), Some(error)) => _ = self.engine.waits().fail(waiter, error),
-            (Some(waiter), None) if !self.engine.waits().refuse_place(waiter) && has_permit => {
+            (Some(waiter), None) if !self.engine.waits().refuse_slot(waiter) && has_permit => {
                 self.engine.waits().break_knot(waiter);
             }
             _ => {}

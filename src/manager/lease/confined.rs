@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::{Lease, bad_ttl, release_error, renew_error};
 use crate::engine::ticks::BadTtl;
-use crate::engine::{Engine, Failure, Member, Op, Unreleased};
+use crate::engine::{Engine, Failure, Member, Op, ReleaseFailure};
 use crate::error::{DurableError, ReleaseError, RenewError};
 use crate::manager::away::{self, Sent, Wait, blocking};
 use crate::manager::durable::{Durable, Losses};
@@ -254,11 +254,11 @@ pub(super) enum Release {
 
 impl Release {
     /// What follows a release that has not found its lease in force here.
-    fn after(engine: &Engine, lease: LockName, why: Unreleased, member: Member) -> Self {
+    fn after(engine: &Engine, lease: LockName, why: ReleaseFailure, member: Member) -> Self {
         Self::Done(Err(match why {
-            Unreleased::Ended(ended) => release_error(ended, FencingToken::granted(lease.1)),
-            Unreleased::Lapsed => ReleaseError::AuthorityLost,
-            Unreleased::Exported => {
+            ReleaseFailure::Ended(ended) => release_error(ended, FencingToken::granted(lease.1)),
+            ReleaseFailure::Lapsed => ReleaseError::AuthorityLost,
+            ReleaseFailure::Exported => {
                 let op = Op::Release { unclean: false };
                 return Self::Forwarded(away::send(engine, &[lease], op, member));
             }
@@ -305,7 +305,7 @@ pub(super) fn release_slow(
 pub(super) fn unreleased(
     engine: &Engine,
     lease: LockName,
-    why: Unreleased,
+    why: ReleaseFailure,
     member: Member,
 ) -> Result<(), ReleaseError> {
     blocking(Release::after(engine, lease, why, member).result(engine, Wait::Block))

@@ -1,7 +1,7 @@
 //! A lease as the lock of a leader or of an idempotent operation. Unlike a guard of the user's, a lock is lost by a transfer.
 
 use super::{Lease, unreleased};
-use crate::engine::{Member, Op, Unreleased};
+use crate::engine::{Member, Op, ReleaseFailure};
 use crate::error::ReleaseError;
 use crate::manager::Lost;
 use crate::manager::away::Wait;
@@ -42,7 +42,7 @@ impl Lease<'_> {
                 .ok_or(Ended::Expired)
         };
         match leases.release_here(name.key, release) {
-            Err(Unreleased::Exported) if dropped => {
+            Err(ReleaseFailure::Exported) if dropped => {
                 engine
                     .forward()
                     .ask([lock], Op::Release { unclean: false }, Member::Owner);

@@ -25,7 +25,7 @@ use crate::manager::away::{Wait, blocking};
 use crate::queue::{Acquired, Entered, PlainRequest, RangeAsk, Request, WaitPolicy, Waiter, Work};
 use crate::sync::Arc;
 use crate::sync::hint::unlikely;
-use crate::table::{FIRST_ENTRY, Given, Pin, has_room_for};
+use crate::table::{FIRST_ENTRY, Given, Pin, table_can_hold};
 use crate::types::{FencingToken, Interval, Key, Mode, ToKey};
 
 pub(super) type Answer = Result<FencingToken, AcquireError>;
@@ -160,7 +160,7 @@ impl State {
     /// out. Only the locks of spaces are in no bucket.
     #[inline(always)]
     fn lock_fast(&mut self, engine: &Engine, key: Key, mode: Mode) -> Option<Answer> {
-        if !self.is_plain() || key.space_of_lock().is_some() || !has_room_for(mode) {
+        if !self.is_plain() || key.space_of_lock().is_some() || !table_can_hold(mode) {
             return None;
         }
         match engine.grant_if_idle(self.plain(key), mode) {
@@ -238,7 +238,7 @@ impl State {
             .is_some_and(|rare| rare.is_prepared || !rare.away.is_empty());
         // As in `lock_fast`, an exclusive lease is granted only if the transaction has none.
         let is_new = mode == Mode::Exclusive && self.is_plain() && key.space_of_lock().is_none();
-        if is_special || !has_room_for(mode) || !is_new && self.locks.has(key) {
+        if is_special || !table_can_hold(mode) || !is_new && self.locks.has(key) {
             return None;
         }
         let given = if is_spelled {
@@ -573,7 +573,7 @@ impl<'t> Asking<'t> {
             matches!(*self.target, Some(Target::InSpace(_))),
         );
         if locks > 0 {
-            request.waits = WaitPolicy::ForNoPlace;
+            request.waits = WaitPolicy::ForNoSlot;
             if may_wait {
                 state.publish(engine)?;
             }

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use super::Transaction;
 use super::space::{ByteRange, Space};
 use crate::engine::block_on::block_on;
-use crate::engine::journal::{Commit, Undurable};
+use crate::engine::journal::{Commit, CommitFailure};
 use crate::engine::{Answers, Confirming, Engine, Expected};
 use crate::error::{AcquireError, TransactionError};
 use crate::manager::away::{Wait, blocking};
@@ -317,7 +317,12 @@ impl Confirmation {
             Err(error) => Err(*error),
         };
         match self.commit.as_ref().filter(|_| confirmed.is_ok()) {
-            Some(commit) => Some(commit.now()?.map(drop).map_err(Undurable::of_transaction)),
+            Some(commit) => Some(
+                commit
+                    .now()?
+                    .map(drop)
+                    .map_err(CommitFailure::of_transaction),
+            ),
             None => Some(confirmed),
         }
     }
@@ -356,7 +361,7 @@ impl Confirmation {
         match &self.commit {
             Some(commit) => commit
                 .poll(context)
-                .map(|outcome| outcome.map(drop).map_err(Undurable::of_transaction)),
+                .map(|outcome| outcome.map(drop).map_err(CommitFailure::of_transaction)),
             None => Poll::Ready(Ok(())),
         }
     }

@@ -3,7 +3,7 @@
 use super::Transaction;
 use super::list::Lock;
 use super::state::State;
-use crate::engine::{Engine, Whereabouts};
+use crate::engine::{Engine, Location};
 use crate::error::TransactionError;
 use crate::queue::{Phase, TransactionCore};
 use crate::sync::Arc;
@@ -85,14 +85,14 @@ impl Transaction<'_> {
         let mut moved = std::mem::take(&mut state.rare().moved);
         let names: Vec<_> = state.locks.from(0).map(Lock::name).collect();
         for (key, token) in names {
-            let whereabouts = engine.transactions().take_moved(key, token, state.owner);
-            if whereabouts != Whereabouts::Here {
+            let location = engine.transactions().take_moved(key, token, state.owner);
+            if location != Location::Here {
                 moved.push((key, token));
             }
             if let Some(place) = state
                 .locks
                 .place_of(key)
-                .filter(|_| whereabouts == Whereabouts::Left)
+                .filter(|_| location == Location::Left)
             {
                 state.forget(place);
             }

@@ -126,13 +126,13 @@ fn remove<V>(node: &mut Node<V>, interval: &Interval, serial: u64) {
 fn find<V: Copy, R>(
     node: &[Entry<V>],
     wanted: &Interval,
-    look: &mut impl FnMut(V) -> Option<R>,
+    visit: &mut impl FnMut(V) -> Option<R>,
 ) -> Option<R> {
     let not_before = node.iter().filter(|it| it.interval.end > wanted.start);
     let mut overlapping = not_before.take_while(|it| it.interval.start < wanted.end);
     overlapping.find_map(|entry| match &entry.below {
-        Below::Value(value) => look(*value),
-        Below::Node(child) => find(child, wanted, look),
+        Below::Value(value) => visit(*value),
+        Below::Node(child) => find(child, wanted, visit),
     })
 }
 
@@ -183,17 +183,17 @@ impl<V: Copy> Index<V> {
         found
     }
 
-    /// Shows the values of the intervals that overlap this one, in these kinds of modes, until `look` returns something.
+    /// Shows the values of the intervals that overlap this one, in these kinds of modes, until `visit` returns something.
     pub(crate) fn find<R>(
         &self,
         kinds: u64,
         interval: &Interval,
-        mut look: impl FnMut(V) -> Option<R>,
+        mut visit: impl FnMut(V) -> Option<R>,
     ) -> Option<R> {
         if interval.is_empty() {
             return None;
         }
         let mut roots = (0..).zip(&self.0).filter(|it| kinds >> it.0 & 1 == 1);
-        roots.find_map(|(_, root)| find(root, interval, &mut look))
+        roots.find_map(|(_, root)| find(root, interval, &mut visit))
     }
 }

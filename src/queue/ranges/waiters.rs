@@ -84,17 +84,17 @@ impl Waiters {
         self.groups.is_empty()
     }
 
-    /// Shows the groups that exclude that interval and mode, until `look` returns something.
+    /// Shows the groups that exclude that interval and mode, until `visit` returns something.
     fn find<'w, R>(
         &'w self,
         (interval, mode): (&Interval, Mode),
-        mut look: impl FnMut(u64, &'w Group) -> Option<R>,
+        mut visit: impl FnMut(u64, &'w Group) -> Option<R>,
     ) -> Option<R> {
         if self.is_empty() {
             return None;
         }
-        let look = |id| look(id, self.groups.get(&id)?);
-        self.index.find(mode.excluded_kinds(), interval, look)
+        let visit = |id| visit(id, self.groups.get(&id)?);
+        self.index.find(mode.excluded_kinds(), interval, visit)
     }
 
     fn excluding(&self, what: (&Interval, Mode)) -> Vec<(u64, &Group)> {
@@ -185,9 +185,9 @@ impl RangeTable {
             let own = own.flat_map(|lock| lock.intervals().iter().map(|it| (it, lock.mode)));
             return own.flat_map(|it| self.waiters.excluding(it)).collect();
         }
-        let is_kept_out = |it: &Group| self.has_lock_against(transaction, (&it.interval, it.mode));
+        let is_blocked = |it: &Group| self.has_lock_against(transaction, (&it.interval, it.mode));
         let all = groups.iter().map(|(&id, group)| (id, group));
-        all.filter(|it| is_kept_out(it.1)).collect()
+        all.filter(|it| is_blocked(it.1)).collect()
     }
 
     /// The number of waiters for the same interval in the same mode.

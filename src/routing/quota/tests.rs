@@ -1,3 +1,6 @@
+use std::any::Any;
+use std::sync::Arc;
+
 use super::*;
 use crate::routing::{Gate, KeyNames};
 

@@ -99,9 +99,12 @@ fn of_a_release_and_an_expiry_exactly_one_reports() {
         let (mut a, b) = (Hand::new(&table, path, 9), Hand::new(&table, path, 10));
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| {
-            let looked = b.look(&held);
+            let visited = b.visit(&held);
             // Unlinked by the releaser, and not `DEAD` yet: the wheel comes back.
-            assert!(matches!(looked, Look::Nothing | Look::At(11)), "{looked:?}");
+            assert!(
+                matches!(visited, Visit::Nothing | Visit::At(11)),
+                "{visited:?}"
+            );
         });
         let released = a.release(&held);
         let ((), mut b) = other.join().unwrap();
@@ -127,7 +130,7 @@ fn the_lease_behind_a_release_and_an_expiry_stays() {
         let (mut a, b) = (Hand::new(&table, path, 9), Hand::new(&table, path, 10));
         let behind = a.lease(2, 20);
         let held = a.lease(1, 10);
-        let other = spawn(b, move |b| b.look(&held));
+        let other = spawn(b, move |b| b.visit(&held));
         let _ = a.release(&held);
         let (_, mut b) = other.join().unwrap();
         assert_eq!(b.validate(&behind), Ok(20));
@@ -238,7 +241,7 @@ fn an_expiry_races_a_grant_that_skips_the_cell() {
         let top = a.lease(2, 20);
         a.release(&top).expect("held");
         let other = spawn(b, |b| b.lease(3, 20));
-        assert_eq!(a.look(&deep), Look::Nothing);
+        assert_eq!(a.visit(&deep), Visit::Nothing);
         let (pushed, mut b) = other.join().unwrap();
         assert_eq!(b.release(&pushed), Ok(()));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(0, 1, 0));
@@ -260,7 +263,7 @@ fn an_expiry_of_a_deep_cell_races_the_release_that_finds_it_first() {
         let mut c = Hand::new(&table, path, 9);
         let deep = a.lease(1, 10);
         let top = c.lease(2, 20);
-        let wheel = spawn(b, move |b| b.look(&deep));
+        let wheel = spawn(b, move |b| b.visit(&deep));
         let holder = spawn(a, move |a| a.release(&deep));
         assert_eq!(c.release(&top), Ok(()));
         let (_, mut b) = wheel.join().unwrap();
@@ -282,7 +285,7 @@ fn an_expiry_of_a_deep_cell_races_the_releases_of_both() {
         let (mut a, b) = (Hand::new(&table, path, 9), Hand::new(&table, path, 10));
         let deep = a.lease(1, 10);
         let top = a.lease(2, 20);
-        let wheel = spawn(b, move |b| b.look(&deep));
+        let wheel = spawn(b, move |b| b.visit(&deep));
         assert_eq!(a.release(&top), Ok(()));
         let released = a.release(&deep);
         let (_, mut b) = wheel.join().unwrap();

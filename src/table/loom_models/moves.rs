@@ -218,7 +218,7 @@ fn an_expiry_survives_a_move() {
         let stays = a.lease(2, 20);
         start_resize(&table, 2);
         let other = spawn(b, Hand::help);
-        a.look(&held);
+        a.visit(&held);
         a.help();
         let ((), mut b) = other.join().unwrap();
         // What the wheel was told of meanwhile.
@@ -228,7 +228,7 @@ fn an_expiry_survives_a_move() {
             .map(|moved| moved.cell)
             .collect();
         for cell in moved {
-            table.look(&mut a.local, cell);
+            table.visit(&mut a.local, cell);
         }
         assert_eq!(a.validate(&stays), Ok(20));
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 1, 0));

@@ -55,7 +55,7 @@ fn a_release_and_a_mark_see_each_other() {
 /// Fails also if the marker does not look at the lease again after its CAS.
 #[test]
 fn an_expiry_and_a_mark_see_each_other() {
-    one_side_notices(|a, held| assert_eq!(a.look(held), Look::Nothing));
+    one_side_notices(|a, held| assert_eq!(a.visit(held), Visit::Nothing));
 }
 
 #[test]

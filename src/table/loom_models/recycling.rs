@@ -27,7 +27,7 @@ fn a_renewal_by_an_old_handle_does_not_touch_the_next_life() {
         let (renewed, mut b) = other.join().unwrap();
         assert!(matches!(
             renewed,
-            Ok(30) | Err(Unrenewed::Ended(Ended::Expired))
+            Ok(30) | Err(RenewalFailure::Ended(Ended::Expired))
         ));
         assert_eq!(
             a.validate(&again),
@@ -87,7 +87,7 @@ fn a_renewal_does_not_mix_two_lives() {
         let ((stands, renewed), mut b) = other.join().unwrap();
         let deadline = stands.map(|(deadline, _)| deadline);
         assert!(matches!(deadline, Some(10) | None), "{stands:?}");
-        let over = Err(Unrenewed::Ended(Ended::Expired));
+        let over = Err(RenewalFailure::Ended(Ended::Expired));
         assert!(renewed == Ok(30) || renewed == over, "{renewed:?}");
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
@@ -189,7 +189,7 @@ fn the_wheel_leaves_a_private_cell_alone() {
         let (mut a, b) = (Hand::new(&table, path, 9), Hand::new(&table, path, 10));
         let registered = a.lease(1, 10);
         a.release(&registered).expect("held");
-        let other = spawn(b, move |b| b.look(&registered));
+        let other = spawn(b, move |b| b.visit(&registered));
         let again = a.lease(1, 10);
         assert_eq!(
             again.handle.cell(),
@@ -197,7 +197,7 @@ fn the_wheel_leaves_a_private_cell_alone() {
             "the cell is used again"
         );
         let (_, mut b) = other.join().unwrap();
-        assert_eq!(b.look(&again), Look::Nothing);
+        assert_eq!(b.visit(&again), Visit::Nothing);
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(0, 1, 0));
     });
 }
@@ -213,7 +213,7 @@ fn the_wheel_does_not_mix_two_lives() {
         let table = table(1);
         let (mut a, b) = (Hand::new(&table, path, 25), Hand::new(&table, path, 25));
         let registered = a.lease(1, 30);
-        let other = spawn(b, move |b| b.look(&registered));
+        let other = spawn(b, move |b| b.visit(&registered));
         a.release(&registered).expect("held");
         let next = a.lease(2, NEXT_ERA);
         assert_eq!(
@@ -221,9 +221,9 @@ fn the_wheel_does_not_mix_two_lives() {
             registered.handle.cell(),
             "the cell is used again"
         );
-        let (looked, mut b) = other.join().unwrap();
-        let stood = [Look::Nothing, Look::At(30), Look::At(NEXT_ERA)];
-        assert!(stood.contains(&looked), "{looked:?}");
+        let (visited, mut b) = other.join().unwrap();
+        let stood = [Visit::Nothing, Visit::At(30), Visit::At(NEXT_ERA)];
+        assert!(stood.contains(&visited), "{visited:?}");
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
 }
@@ -242,7 +242,7 @@ fn a_renewal_by_key_does_not_take_the_era_of_the_next_life() {
         a.release(&held).expect("held");
         a.lease(2, NEXT_ERA);
         let (renewed, mut b) = other.join().unwrap();
-        let over = Err(Unrenewed::Ended(Ended::Expired));
+        let over = Err(RenewalFailure::Ended(Ended::Expired));
         assert!(renewed == Ok(30) || renewed == over, "{renewed:?}");
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });

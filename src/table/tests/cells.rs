@@ -4,7 +4,7 @@ use super::*;
 use crate::sync::Ordering;
 use crate::table::bucket::{DONE, FROZEN};
 use crate::table::cell::{DEAD, KILLED_EXPIRED};
-use crate::table::grant::{Room, Walk};
+use crate::table::grant::{Opening, Walk};
 use crate::table::local::KEPT;
 use crate::types::Loss;
 
@@ -53,8 +53,8 @@ fn the_end_of_the_first_cell_frees_the_dead_ones_behind_it() {
     assert_none_lost(|bench| {
         let top = one_on_two_dead(bench);
         bench.local.now += 10;
-        let looked = bench.table.look(&mut bench.local, top.handle.cell());
-        assert_eq!(looked, Look::Nothing);
+        let visited = bench.table.visit(&mut bench.local, top.handle.cell());
+        assert_eq!(visited, Visit::Nothing);
     });
 }
 
@@ -110,8 +110,8 @@ fn a_timer_that_is_stopped_is_no_timer_and_gives_its_cell_back() {
         let (at, _) = timer.expect("a cell");
         bench.table.stop_timer(&mut bench.local, at);
         bench.local.now = 20;
-        let looked = bench.table.look(&mut bench.local, at);
-        assert_eq!(looked, Look::Nothing);
+        let visited = bench.table.visit(&mut bench.local, at);
+        assert_eq!(visited, Visit::Nothing);
         assert!(bench.local.due.is_empty());
         bench.local.now = 0;
     });
@@ -149,7 +149,7 @@ fn a_cell_that_was_filled_in_for_nothing_is_free_and_dead() {
         .table
         .cell(next)
         .prepare::<Narrow>(&contents, Head::EMPTY);
-    bench.table.unfill_next(&bench.local);
+    bench.table.reset_next(&bench.local);
     assert_eq!(bench.table.cell(next).state::<Narrow>().tag(), DEAD);
     let taken = bench.local.free.pop().expect("a cell");
     bench
@@ -158,8 +158,8 @@ fn a_cell_that_was_filled_in_for_nothing_is_free_and_dead() {
         .prepare::<Narrow>(&contents, Head::EMPTY);
     bench.table.return_unused(&mut bench.local, taken);
     assert_eq!(bench.local.free.peek(), Some(taken), "it is given back");
-    let looked = bench.table.look(&mut bench.local, taken);
-    assert_eq!(looked, Look::Nothing);
+    let visited = bench.table.visit(&mut bench.local, taken);
+    assert_eq!(visited, Visit::Nothing);
 }
 
 #[test]
@@ -238,7 +238,7 @@ fn a_bucket_is_crowded_by_more_dead_cells_than_live_ones_and_four() {
             };
             let word = bench.local.array.bucket(name.hash).load::<Narrow>();
             match bench.table.walk_for_grant(&bench.local, word, &ask) {
-                Walk::Free(Room { crowded, .. }) => {
+                Walk::Free(Opening { crowded, .. }) => {
                     assert_eq!(crowded, dead > live + marks + 4, "{dead} on {live}");
                 }
                 _ => panic!("the key is free"),
@@ -299,8 +299,8 @@ fn the_end_of_a_lease_on_top_of_its_mark_is_noted() {
     };
     let by_time = |bench: &mut Bench, granted: Granted| {
         bench.local.now += 10;
-        let looked = bench.table.look(&mut bench.local, granted.handle.cell());
-        assert_eq!(looked, Look::Nothing);
+        let visited = bench.table.visit(&mut bench.local, granted.handle.cell());
+        assert_eq!(visited, Visit::Nothing);
     };
     ends(by_handle, Loss::Released);
     ends(by_force, Loss::Revoked);
@@ -315,8 +315,8 @@ fn the_wheel_leaves_the_leases_of_an_observed_manager_to_their_records() {
     let granted = bench.grant(1, 10);
     let name = bench.name(1, granted.token);
     bench.local.now = 10;
-    let looked = bench.table.look(&mut bench.local, granted.handle.cell());
-    assert_eq!(looked, Look::At(11), "it may be renewed until then");
+    let visited = bench.table.visit(&mut bench.local, granted.handle.cell());
+    assert_eq!(visited, Visit::At(11), "it may be renewed until then");
     let due = Due::KeyQueue {
         key: name.key,
         hash: name.hash,

@@ -71,7 +71,7 @@ fn a_deadline_is_remembered_for_one_tick_and_one_ttl() {
 
 #[test]
 fn whatever_an_operation_leaves_to_do_is_a_chore() {
-    let chores: [fn(&mut Local); 6] = [
+    let do_deferred_work: [fn(&mut Local); 6] = [
         |local| local.spilled = true,
         |local| local.resized = true,
         |local| local.wants_block = true,
@@ -95,16 +95,16 @@ fn whatever_an_operation_leaves_to_do_is_a_chore() {
         },
         |local| local.add_due(Due::Session(1)),
     ];
-    assert!(!local().has_chores());
-    for one in chores {
+    assert!(!local().has_deferred_work());
+    for one in do_deferred_work {
         let mut local = local();
         one(&mut local);
-        assert!(local.has_chores());
-        for other in chores {
+        assert!(local.has_deferred_work());
+        for other in do_deferred_work {
             let mut local = self::local();
             one(&mut local);
             other(&mut local);
-            assert!(local.has_chores(), "two of them");
+            assert!(local.has_deferred_work(), "two of them");
         }
     }
 }

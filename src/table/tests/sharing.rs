@@ -55,7 +55,7 @@ fn sharers_stand_beside_each_other_and_in_the_way_of_others() {
     // One expires, deep in the chain; the other stays.
     bench.local.now = 10;
     let cell = short.handle.cell();
-    assert_eq!(bench.table.look(&mut bench.local, cell), Look::Nothing);
+    assert_eq!(bench.table.visit(&mut bench.local, cell), Visit::Nothing);
     assert_eq!(bench.leases(), 1);
     assert_eq!(bench.release(KEY, short), Err(Ended::Expired));
     assert!(bench.grant_at_least(KEY, 10, 0).is_err());

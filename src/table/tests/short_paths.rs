@@ -324,7 +324,7 @@ fn a_deadline_out_of_all_bounds_is_refused() {
     let name = bench.name(1, granted.token);
     let mut renew = |deadline| bench.table.renew_by_key(&mut bench.local, &name, deadline);
     let far = 3 << Narrow::ERA_SHIFT;
-    assert_eq!(renew(far).err(), Some(Unrenewed::NoMemory));
+    assert_eq!(renew(far).err(), Some(RenewalFailure::NoMemory));
     assert_eq!(renew(200).map(|(deadline, _)| deadline), Ok(200));
 }
 

@@ -136,14 +136,14 @@ fn a_timer_is_due_at_its_very_tick() {
         let due = Due::Session(id);
         let timer = bench.table.timer(&mut bench.local, due, deadline);
         let (at, _) = timer.expect("a cell");
-        assert_eq!(bench.table.look(&mut bench.local, at), Look::At(deadline));
+        assert_eq!(bench.table.visit(&mut bench.local, at), Visit::At(deadline));
         for later in [deadline + 1, deadline + 511, deadline + 5_000] {
             bench.table.set_timer(at, later);
-            assert_eq!(bench.table.look(&mut bench.local, at), Look::At(later));
+            assert_eq!(bench.table.visit(&mut bench.local, at), Visit::At(later));
         }
         assert!(bench.local.due.is_empty());
         bench.local.now = deadline + 5_000;
-        assert_eq!(bench.table.look(&mut bench.local, at), Look::Nothing);
+        assert_eq!(bench.table.visit(&mut bench.local, at), Visit::Nothing);
         assert_eq!(std::mem::take(&mut bench.local.due), [due]);
         bench.local.now = 0;
         bench.table.stop_timer(&mut bench.local, at);

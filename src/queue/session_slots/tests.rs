@@ -3,7 +3,7 @@ use super::*;
 /// Against a plain list: places are used again, and none is given twice.
 #[test]
 fn a_place_is_of_one_lease_until_that_is_taken_out() {
-    let (mut places, mut plain) = (Places::default(), vec![]);
+    let (mut places, mut plain) = (Slots::default(), vec![]);
     let mut random = 7_u64;
     for token in 1..20_000_u64 {
         random = random

@@ -11,7 +11,7 @@ fn full() -> (Arc<World>, Lease<'static>) {
 }
 
 /// Waits for a place as a blocked thread, and works there alone.
-fn wait_for_place(world: &World, key: u64) {
+fn wait_for_slot(world: &World, key: u64) {
     let lease = world.locks.acquire(key, key, LONG).wait();
     world
         .visits
@@ -93,7 +93,7 @@ fn shuttle_a_lease_keeps_its_place_on_its_way_to_the_queue() {
 fn shuttle_a_free_place_and_a_new_waiter_see_each_other() {
     check(|| {
         let (world, held) = full();
-        let waiter = world.spawn(|world| wait_for_place(world, OTHER));
+        let waiter = world.spawn(|world| wait_for_slot(world, OTHER));
         assert_eq!(held.release(), Ok(()));
         join(waiter);
         world.settle();
@@ -109,7 +109,7 @@ fn shuttle_a_waiter_that_leaves_the_line_passes_its_place_on() {
         let mut leaver = Box::pin(world.locks.acquire(OTHER, 2, LONG).into_owned());
         assert!(poll(&mut leaver).is_none(), "there is no place");
         let leaver = thread::spawn(|| drop(leaver));
-        let waiter = world.spawn(|world| wait_for_place(world, OTHER + 1));
+        let waiter = world.spawn(|world| wait_for_slot(world, OTHER + 1));
         let passer = world.spawn(|world| match world.locks.try_acquire(OTHER + 2, 4, LONG) {
             Ok(lease) => world.visits.work_beside(lease),
             Err(AcquireError::CapacityExceeded { capacity: 1 }) => {}
@@ -194,7 +194,7 @@ fn shuttle_a_lent_place_and_a_new_waiter_see_each_other() {
         let world = World::with(64, Some(1), false);
         world.pass_by(1);
         let held = world.locks.try_acquire(KEY, 1, LONG).expect("room");
-        let waiter = world.spawn(|world| wait_for_place(world, OTHER));
+        let waiter = world.spawn(|world| wait_for_slot(world, OTHER));
         world.visits.work_beside(held);
         join(waiter);
         world.settle();

@@ -28,13 +28,13 @@ struct SessionEntry {
 
 /// The places of a session's leases.
 #[derive(Debug)]
-pub(crate) struct Places {
+pub(crate) struct Slots {
     all: Vec<SessionEntry>,
     first_free: u32,
     taken: u32,
 }
 
-impl Default for Places {
+impl Default for Slots {
     fn default() -> Self {
         Self {
             all: vec![],
@@ -44,7 +44,7 @@ impl Default for Places {
     }
 }
 
-impl Places {
+impl Slots {
     pub(crate) fn len(&self) -> usize {
         self.taken as usize
     }

@@ -21,7 +21,7 @@ use crate::table::{Collected, Contents, Layout};
 use crate::types::{Key, Mode};
 
 /// A part of what there is to see.
-pub(in crate::engine) enum Surveyed<'q> {
+pub(in crate::engine) enum Scanned<'q> {
     /// A live lease in the table.
     Lease(&'q Contents),
     /// A queue, with the leases that it holds. Some of them may be over. Those that the table holds of the same
@@ -31,11 +31,11 @@ pub(in crate::engine) enum Surveyed<'q> {
 
 /// Looks at all keys of an engine.
 #[derive(Clone, Copy)]
-pub(crate) struct Survey<'e, L: Layout> {
+pub(crate) struct Scan<'e, L: Layout> {
     pub(super) engine: &'e Engine<L>,
 }
 
-impl<'e, L: Layout> Survey<'e, L> {
+impl<'e, L: Layout> Scan<'e, L> {
     pub(in crate::engine) fn new(engine: &'e Engine<L>) -> Self {
         Self { engine }
     }
@@ -45,11 +45,11 @@ impl<'e, L: Layout> Survey<'e, L> {
         self.engine.table.size().0.ilog2()
     }
 
-    /// Shows all keys to `look`, each with the reading of the clock that it is of.
-    pub(in crate::engine) fn all(self, mut look: impl FnMut(Surveyed<'_>, u64)) {
+    /// Shows all keys to `visit`, each with the reading of the clock that it is of.
+    pub(in crate::engine) fn all(self, mut visit: impl FnMut(Scanned<'_>, u64)) {
         let (bits, mut collected) = (self.class_bits(), Collected::default());
         for class in 0..1 << bits {
-            self.class((class, bits), &mut collected, &mut look);
+            self.class((class, bits), &mut collected, &mut visit);
         }
     }
 
@@ -58,7 +58,7 @@ impl<'e, L: Layout> Survey<'e, L> {
         self,
         (class, bits): (usize, u32),
         collected: &mut Collected,
-        mut look: impl FnMut(Surveyed<'_>, u64),
+        mut visit: impl FnMut(Scanned<'_>, u64),
     ) {
         let engine = self.engine;
         let now = engine.time.now();
@@ -76,12 +76,12 @@ impl<'e, L: Layout> Survey<'e, L> {
                 if marked.binary_search(&lease.key).is_err()
                     && let Some(lease) = self.seen_live(thread, lease)
                 {
-                    look(Surveyed::Lease(&lease), now);
+                    visit(Scanned::Lease(&lease), now);
                 }
             }
             for &key in marked {
                 let hash = engine.table.hash(key);
-                engine.queues().lock(thread, key, hash).survey(&mut look);
+                engine.queues().lock(thread, key, hash).scan(&mut visit);
             }
         });
     }
@@ -110,8 +110,8 @@ impl<'e, L: Layout> Survey<'e, L> {
             (class, bits),
             &mut Collected::default(),
             |part, now| match part {
-                Surveyed::Lease(lease) => seen.push(Seen::plain(*lease)),
-                Surveyed::Queue(key, queue) => {
+                Scanned::Lease(lease) => seen.push(Seen::plain(*lease)),
+                Scanned::Queue(key, queue) => {
                     let tick = self.engine.time.tick_of(now);
                     // This ends a session whose deadline has passed, so that no late keep-alive revives the lease (I4).
                     let holders = queue.holders.iter().filter(|it| it.over(tick).is_none());
