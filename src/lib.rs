@@ -87,27 +87,43 @@ macro_rules! page {
 #[cfg(doc)]
 pub mod manual {
     page!(architecture, "../docs/architecture.md");
+    // Its example needs the crate of the benchmarks.
+    #[cfg(not(doctest))]
+    page!(benchmarks, "../docs/benchmarks.md");
     page!(changelog, "../CHANGELOG.md");
-    page!(clusters, "../docs/clusters.md");
+    page!(checkpoints, "../docs/checkpoints.md");
     page!(command_line, "../docs/command-line.md");
     page!(contributing, "../docs/contributing.md");
+    page!(coordination, "../docs/coordination.md");
     page!(fencing, "../docs/fencing.md");
-    page!(groups, "../docs/groups.md");
+    page!(forwarding, "../docs/forwarding.md");
     page!(guarantees, "../docs/guarantees.md");
     page!(guide, "../docs/guide.md");
-    page!(kubernetes, "../docs/kubernetes.md");
     page!(performance, "../docs/performance.md");
-    page!(redis, "../docs/redis.md");
+    page!(recipes, "../docs/recipes.md");
+    page!(replicas, "../docs/replicas.md");
     page!(replication, "../docs/replication.md");
     page!(reservations, "../docs/reservations.md");
     page!(security, "../SECURITY.md");
-    // Its example needs the feature.
-    #[cfg(any(feature = "serve", not(doctest)))]
-    page!(server, "../docs/server.md");
     page!(shards, "../docs/shards.md");
-    page!(shell, "../docs/shell.md");
+    page!(stores, "../docs/stores.md");
+    page!(stress, "../docs/stress.md");
+    page!(trade_offs, "../docs/trade-offs.md");
     page!(transactions, "../docs/transactions.md");
     page!(verification, "../docs/verification.md");
+
+    page!(clusters, "../docs/server/clusters.md");
+    page!(configuration, "../docs/server/configuration.md");
+    page!(groups, "../docs/server/groups.md");
+    page!(kubernetes, "../docs/server/kubernetes.md");
+    page!(migration, "../docs/server/migration.md");
+    page!(operations, "../docs/server/operations.md");
+    page!(redis, "../docs/server/redis.md");
+    // Its example needs the feature.
+    #[cfg(any(feature = "serve", not(doctest)))]
+    page!(server, "../docs/server/README.md");
+    page!(server_performance, "../docs/server/performance.md");
+    page!(shell, "../docs/server/shell.md");
 }
 
 // The name that `manual::verification` had in the first release.

@@ -1,4 +1,4 @@
-//! The recipe of `docs/kubernetes.md`, with a process for each pod. Real time.
+//! The recipe of `docs/server/kubernetes.md`, with a process for each pod. Real time.
 //!
 //! A loopback address stands for a pod's name and port, and a directory for its mounts. All else is as the page has it.
 
@@ -7,7 +7,7 @@ use std::fs;
 use super::options::{Launch, flags};
 use super::{Client, Nil, Server, eventually, http_get, is_error, own_address, text};
 
-const PAGE: &str = include_str!("../../docs/kubernetes.md");
+const PAGE: &str = include_str!("../../docs/server/kubernetes.md");
 
 /// The words after each occurrence of that text.
 fn all_after(start: &str) -> impl Iterator<Item = &'static str> {

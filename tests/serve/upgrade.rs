@@ -126,7 +126,7 @@ fn the_sample_secret_founds_no_group_but_one_that_has_it_starts_and_is_warned() 
 
 #[test]
 fn the_manuals_configuration_does_not_start_before_its_secrets_are_filled_in() {
-    let page = include_str!("../../docs/groups.md");
+    let page = include_str!("../../docs/server/groups.md");
     let sample = page
         .split("```toml\n")
         .nth(1)

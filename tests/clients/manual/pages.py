@@ -31,19 +31,14 @@ def blocks_of(page):
 
 class Manual:
     def __init__(self):
-        pages = [ROOT / "README.md", *sorted(ROOT.glob("docs/*.md"))]
+        pages = [ROOT / "README.md", *sorted(ROOT.glob("docs/**/*.md"))]
         self.blocks = [block for page in pages for block in blocks_of(page)]
         self.used = set()
 
     def find(self, page, heading, language):
-        """The text of all such blocks of a section. Without a heading, that of all recipes of the page."""
-        found = [
-            block
-            for block in self.blocks
-            if (block.page, block.language) == (page, language)
-            and (block.heading == heading if heading else block.is_recipe())
-        ]
-        if heading and not found:
+        """The text of all such blocks of a section."""
+        found = [block for block in self.blocks if (block.page, block.heading, block.language) == (page, heading, language)]
+        if not found:
             raise LookupError(f"{page} has no block of {language} under '{heading}'")
         self.used.update(found)
         return "".join(block.text for block in found)

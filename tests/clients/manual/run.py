@@ -24,15 +24,17 @@ WORK = Path(sys.argv[1]).resolve()
 MANUAL = Manual()
 SERVER, REDIS, NODES, ETCD = 7379, 6380, [7401, 7402, 7403], [2379, 2380]
 
-POINT = ("docs/server.md", "Point your client at it")
-TOKEN = ("docs/server.md", "Use the token")
-MIGRATION = ("docs/server.md", "Migrate from Redis")
-CLUSTER = ("docs/clusters.md", "Cluster")
-REDLOCK = ("docs/clusters.md", "Quorum (Redlock)")
-ANY_NODE = ("docs/groups.md", "Any node")
-SENTINEL = ("docs/groups.md", "Sentinel")
-REPLICATED = ("docs/groups.md", "Replicated servers")
-AS_CLUSTER = ("docs/groups.md", "As a cluster")
+POINT = ("docs/server/README.md", "Point your client at it")
+TOKEN = ("docs/server/README.md", "Use the token")
+COPY = ("docs/server/migration.md", "Copy the counters")
+BOTH = ("docs/server/migration.md", "Take both locks")
+REPLACE_COUNTER = ("docs/server/migration.md", "Replace a counter by tokens")
+CLUSTER = ("docs/server/clusters.md", "Start")
+REDLOCK = ("docs/server/groups.md", "Redlock")
+ANY_NODE = ("docs/server/groups.md", "Any node")
+SENTINEL = ("docs/server/groups.md", "Sentinel")
+REPLICATED = ("docs/server/groups.md", "Replicated servers")
+AS_CLUSTER = ("docs/server/groups.md", "As a cluster")
 
 
 def program(preamble, language, path, command, **sections):
@@ -62,7 +64,7 @@ python = program(
     point=POINT,
     token=TOKEN,
     cluster=CLUSTER,
-    copy=MIGRATION,
+    copy=COPY,
     any_node=ANY_NODE,
     sentinel=SENTINEL,
     as_cluster=AS_CLUSTER,
@@ -84,7 +86,7 @@ java = program(
     "java -XX:TieredStopAtLevel=1 -XX:+UseSerialGC -cp lib/* Preamble.java",
     point=POINT,
     token=TOKEN,
-    both=MIGRATION,
+    both=BOTH,
     sentinel=SENTINEL,
     replicated=REPLICATED,
 )
@@ -111,11 +113,9 @@ def server_and_redis():
         yield shell
 
 
-def the_first_sessions_print_what_they_show():
+def the_first_session_prints_what_it_shows():
     with Shell(WORK) as shell:
-        shell.type(MANUAL.find("docs/server.md", "Start", "console"), [SERVER])
-    with server_and_redis() as shell:
-        shell.type(MANUAL.find("README.md", None, "console"), [SERVER])
+        shell.type(MANUAL.find("docs/server/README.md", "Start", "console"), [SERVER])
 
 
 def each_language_holds_its_lock_and_releases_it():
@@ -135,7 +135,7 @@ def a_holder_gets_its_own_token_and_never_that_of_the_next():
 
 def a_group_fails_over_and_serves_cluster_clients_and_redlock():
     with Shell(WORK) as shell:
-        session = MANUAL.find("docs/groups.md", "Start", "console")
+        session = MANUAL.find("docs/server/groups.md", "Start", "console")
         start = session.index("$ redis-cli")
         shell.type(session[:start], [])
         shell.type(session[start:], NODES)
@@ -152,7 +152,7 @@ def a_group_fails_over_and_serves_cluster_clients_and_redlock():
 def each_way_to_connect_to_a_group_works_with_a_password():
     password = "a-password-of-the-test"
     with patch.dict(os.environ, TENURE_PASSWORD=password, REDISCLI_AUTH=password), Shell(WORK) as shell:
-        session = MANUAL.find("docs/groups.md", "Start", "console")
+        session = MANUAL.find("docs/server/groups.md", "Start", "console")
         shell.type(session[: session.index("$ redis-cli")], [])
         wait_for(*NODES)
         held = python("group") + java("sentinel", "replicated") + go() + node("sentinel", NODES[0])
@@ -200,7 +200,7 @@ def tokens_rise_through_a_migration_without_downtime():
 
 def the_tokens_of_the_server_can_continue_a_counter():
     with server_and_redis() as shell:
-        shell.type(MANUAL.find(*MIGRATION, "console"), [])
+        shell.type(MANUAL.find(*REPLACE_COUNTER, "console"), [])
 
 
 def no_recipe_is_left_out():
@@ -208,7 +208,7 @@ def no_recipe_is_left_out():
 
 
 TESTS = [
-    the_first_sessions_print_what_they_show,
+    the_first_session_prints_what_it_shows,
     each_language_holds_its_lock_and_releases_it,
     a_holder_gets_its_own_token_and_never_that_of_the_next,
     a_group_fails_over_and_serves_cluster_clients_and_redlock,
