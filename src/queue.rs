@@ -404,7 +404,7 @@ impl KeyQueue {
     #[inline]
     pub(crate) fn next_due(&self) -> Option<u64> {
         let holders = self.holders.next_due().into_iter();
-        let lanes = self.lanes.as_ref().map(|lanes| lanes.options.until);
+        let lanes = self.lanes.as_ref().map(|lanes| lanes.sharing.until);
         holders
             .chain(self.delayed_until)
             .chain(self.retry)
