@@ -83,12 +83,12 @@ pub enum AcquireError {
         /// The limit that was reached.
         limit: usize,
     },
-    /// A lock-delay or minimum hold keeps the key free after its last lease.
+    /// A lock-delay or minimum hold blocks the key after its last lease.
     ///
     /// That lease ended uncleanly and had a lock-delay, or was released before its minimum hold was
     /// over.
     Delayed {
-        /// How long the key is still kept free.
+        /// How long the key is still blocked.
         remaining: Duration,
     },
     /// Waiting would deadlock.
@@ -441,7 +441,7 @@ pub enum RevokeError {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum LiftError {
-    /// No lock-delay and no minimum hold keeps the key free. It is free, or a live lease holds it.
+    /// No lock-delay and no minimum hold blocks the key. It is free, or a live lease holds it.
     NotDelayed,
     /// The key's shard is not served by this [`Node`](crate::Node).
     NotServed {

@@ -90,7 +90,7 @@ impl fmt::Display for Missed {
 
 impl std::error::Error for Missed {}
 
-/// What the manager writes to, and a subscriber reads.
+/// The buffer that the manager writes to, and a subscriber reads.
 #[derive(Debug)]
 pub(crate) struct Stream {
     ring: Mutex<Ring>,
@@ -101,7 +101,7 @@ pub(crate) struct Stream {
 #[derive(Debug)]
 struct Ring {
     events: VecDeque<Event>,
-    room: usize,
+    capacity: usize,
     missed: u64,
     waker: Option<Waker>,
     closed: bool,
@@ -123,12 +123,12 @@ impl Ring {
 }
 
 impl Stream {
-    pub(crate) fn new(room: usize) -> Arc<Self> {
-        let room = room.max(1);
+    pub(crate) fn new(capacity: usize) -> Arc<Self> {
+        let capacity = capacity.max(1);
         Arc::new(Self {
             ring: Mutex::new(Ring {
-                events: VecDeque::with_capacity(room.min(1024)),
-                room,
+                events: VecDeque::with_capacity(capacity.min(1024)),
+                capacity,
                 missed: 0,
                 waker: None,
                 closed: false,
@@ -143,7 +143,7 @@ impl Stream {
     pub(crate) fn push(&self, events: impl Iterator<Item = Event>) -> Option<Waker> {
         let mut ring = self.ring.lock();
         for event in events {
-            if ring.events.len() == ring.room {
+            if ring.events.len() == ring.capacity {
                 ring.events.pop_front();
                 ring.missed += 1;
             }
@@ -184,7 +184,7 @@ impl Stream {
         let waker = waker.clone();
         let before = self.ring.lock().waker.replace(waker);
         drop(before);
-        // An event that came meanwhile has woken no task, or the one before: so look again.
+        // An event that came meanwhile has woken no task, or the one before: so check again.
         self.ring.lock().next()
     }
 }

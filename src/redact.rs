@@ -8,14 +8,10 @@ pub const HIDDEN: &str = "***";
 /// The value may be malformed, so it is not parsed: everything before the last `@` and after the first `=` is hidden.
 #[must_use]
 pub fn redact(text: &str) -> String {
-    let is_scheme = |at: &usize| {
-        text[..*at]
-            .chars()
-            .all(|it| it.is_alphanumeric() || it == '+')
-    };
+    let is_scheme = |at: &usize| text[..*at].chars().all(|c| c.is_alphanumeric() || c == '+');
     let (scheme, rest) = text.split_at(text.find("://").filter(is_scheme).map_or(0, |at| at + 3));
     let start = rest.rfind('@');
-    // In a URL whose host was forgotten, the password stands in the place of the port.
+    // In a URL whose host was forgotten, the password takes the position of the port.
     let no_port = rest.find(':').filter(|at| {
         let port = rest[at + 1..].split([',', '/']).next().unwrap_or_default();
         !scheme.is_empty()

@@ -6,15 +6,16 @@
 //! | file | job |
 //! |---|---|
 //! | `span.rs` | [`Span`], the name of a shard |
-//! | `gate.rs` | the word that says whether a shard is open, and turns the table's counters into its tokens |
+//! | `gate.rs` | the word that says whether a shard is open, and turns counters into its tokens |
 //! | `map.rs` | the shards that a node knows, by span, and the rules for their epochs |
 //! | `index.rs` | a copy of the map for grants, under [`Routing::Ranges`] |
 //! | `router.rs` | the shard of a key whose name only the table has |
 //! | `quota.rs` | the number of leases of a shard, if that is limited |
+//! | `error.rs` | the states of a shard, and the errors about shards |
 //!
 //! # Locks
 //!
-//! With slots, a gate is one atomic word. With ranges, a short grant finds it in the thread's index, and all others under
+//! With slots, a gate is one atomic word. With ranges, a fast grant finds it in the thread's index, and all others under
 //! the read lock of the map. The map's lock comes before those of names and quotas. All three may be taken under the lock
 //! of a queue, and none is held across a change of the table.
 
@@ -130,11 +131,11 @@ pub(crate) struct Routes {
     /// index also checks the routing.
     hashed_gates: Box<[AtomicU64]>,
     caller_gates: Box<[AtomicU64]>,
-    /// Takes their place if the table has an index by shard. They then stay closed, since a grant on the fast path would
+    /// Replaces them if the table has an index by shard. They then stay closed, since a grant on the fast path would
     /// not note its key.
     slow_gates: Box<[AtomicU64]>,
     pub(crate) indexes_shards: bool,
-    /// [`fast_gate`](Self::fast_gate) has the last word.
+    /// [`fast_gate`](Self::fast_gate) is authoritative.
     pub(crate) has_fast_gates: bool,
     /// The leases of each slot, if they are limited (`quota.rs`).
     slot_counts: Box<[AtomicU64]>,
@@ -228,12 +229,12 @@ impl Routes {
     /// Whether every key is in an open shard of this node. Takes time in the number of shards.
     pub(crate) fn serves_all_keys(&self) -> bool {
         let (map, mut next) = (self.map(), Some(&[][..]));
-        for record in map.iter().filter(|it| it.gate.is_open()) {
+        for record in map.iter().filter(|record| record.gate.is_open()) {
             next = next
                 .filter(|next| *next == record.span.start())
                 .map(|_| record.span.end());
         }
-        next.is_some_and(<[u8]>::is_empty) && map.iter().any(|it| it.gate.is_open())
+        next.is_some_and(<[u8]>::is_empty) && map.iter().any(|record| record.gate.is_open())
     }
 
     /// Whether the key can be routed only by its name.
@@ -255,16 +256,17 @@ impl Routes {
     /// Changes the records of a span, and then the gates of its slots.
     pub(crate) fn change<R>(&self, span: &Span, change: impl FnOnce(&mut ShardMap) -> R) -> R {
         let mut map = self.map.write().unwrap_or_else(PoisonError::into_inner);
-        self.outdate();
+        self.invalidate();
         let result = change(&mut map);
-        map.overlapping(span).for_each(|it| self.publish(it));
+        map.overlapping(span)
+            .for_each(|record| self.publish(record));
         result
     }
 
     /// Called under the write lock of the map, before a gate changes.
-    fn outdate(&self) {
+    fn invalidate(&self) {
         self.openings.fetch_add(1, Ordering::SeqCst);
-        self.index.outdate();
+        self.index.invalidate();
     }
 
     fn publish(&self, record: &Record) {
@@ -279,18 +281,19 @@ impl Routes {
         }
     }
 
-    /// Stops the gates of the shards whose own terms are over at that tick, and then shows the first end among the others
-    /// to `then`, under the same lock. Returns whether it has stopped any, and that end.
+    /// Stops the gates of the shards whose own authority terms are over at that tick. Then passes
+    /// the earliest end among the others to `then`, under the same lock. Returns whether it has
+    /// stopped any, and that end.
     pub(crate) fn stop_lapsed(&self, tick: u64, then: impl FnOnce(Option<u64>)) -> (bool, u64) {
         let mut map = self.map.write().unwrap_or_else(PoisonError::into_inner);
         let (mut has_stopped, mut next) = (false, None);
-        for record in map.iter_mut().filter(|it| !it.is_stopped) {
+        for record in map.iter_mut().filter(|record| !record.is_stopped) {
             if record.term() > tick {
                 next = Some(record.term().min(next.unwrap_or(u64::MAX)));
                 continue;
             }
             if !std::mem::replace(&mut has_stopped, true) {
-                self.outdate();
+                self.invalidate();
             }
             record.is_stopped = true;
             self.publish(record);
@@ -299,7 +302,7 @@ impl Routes {
         (has_stopped, next.unwrap_or(u64::MAX))
     }
 
-    /// Held by each call that changes a lease without a grant, from its look at the gate to its end. The caller has
+    /// Held by each call that changes a lease without a grant, from its load of the gate to its end. The caller has
     /// postponed wakers.
     pub(crate) fn enter(&self) -> ShardedLockReadGuard<'_, ()> {
         self.calls.read().unwrap_or_else(PoisonError::into_inner)

@@ -46,7 +46,7 @@ pub struct KeySnapshot {
 }
 
 impl KeySnapshot {
-    /// Whether the key has no holders and no waiters, and is not kept free.
+    /// Whether the key has no holders and no waiters, and has no lock-delay.
     pub(crate) fn is_empty(&self) -> bool {
         self.holders.is_empty() && self.waiters.is_empty() && self.delayed.is_none()
     }
@@ -150,7 +150,7 @@ pub struct WaitEdge {
     pub key: Key,
     /// The mode that it asks for. A waiter for a permit can go on once *any* holder has left.
     pub mode: Mode,
-    /// Tells this wait from all others on the manager; see [`fail_waiter`](crate::LockManager::fail_waiter).
+    /// Distinguishes this wait from all others on the manager; see [`fail_waiter`](crate::LockManager::fail_waiter).
     pub number: u64,
     /// How long it has waited.
     pub age: Duration,

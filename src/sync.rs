@@ -2,7 +2,7 @@
 //! them.
 //!
 //! Only parts with interleavings that are modelled use this module: all code that touches the table and the
-//! wheel; and the [`facade`], for shuttle's models of whole managers, which loom has not. No backend models
+//! wheel; and the [`facade`], for shuttle's models of whole managers, which loom does not have. No backend models
 //! time.
 
 pub(crate) mod failpoint;
@@ -11,7 +11,7 @@ pub(crate) mod process;
 pub(crate) mod shrink;
 pub(crate) mod wake;
 
-/// Whether this is a build for models, which make do with few of everything.
+/// Whether this is a build for models, which use small sizes.
 pub(crate) const MODELLED: bool = cfg!(any(tenure_loom, tenure_shuttle));
 
 #[cfg(not(any(tenure_loom, tenure_shuttle)))]
@@ -54,7 +54,7 @@ mod backend {
             self.0.store(None);
         }
 
-        /// Replaces `current` by `new`; false if something else is in place.
+        /// Replaces `current` by `new`; false if the value has changed.
         pub(crate) fn replace(&self, current: &Arc<T>, new: Arc<T>) -> bool {
             let seen = self.0.compare_and_swap(current, Some(new));
             seen.as_ref().is_some_and(|seen| Arc::ptr_eq(seen, current))
@@ -64,7 +64,7 @@ mod backend {
     /// Orders a read-modify-write before it against a load after it, as
     /// `fence(SeqCst)` would.
     ///
-    /// On x86-64 a locked instruction is a full barrier, and only the compiler has to be told: the real fence
+    /// On x86-64 a locked instruction is a full barrier, and only a compiler fence is needed: the real fence
     /// would cost as much as the CAS before it. (`crossbeam-epoch` does the same in `Local::pin`.) In models
     /// it is a real fence, which also checks that there is a read-modify-write before it.
     #[inline]
@@ -366,7 +366,7 @@ pub(crate) mod exploring {
         let mut builder = Builder::new();
         builder.preemption_bound = bound;
         builder.max_branches = 100_000;
-        // How many executions pass between two looks at the limit.
+        // How many executions pass between two checks of the limit.
         builder.checkpoint_interval = 1_000;
         builder.max_duration = limit;
         let count = Arc::new(AtomicU64::new(0));
@@ -380,7 +380,7 @@ pub(crate) mod exploring {
         (!over).then(|| count.load(Ordering::Relaxed))
     }
 
-    /// The models' fence tells a plain store from a read-modify-write.
+    /// The models' fence distinguishes a plain store from a read-modify-write.
     #[test]
     #[should_panic(expected = "a plain store was the last write")]
     fn loom_a_fence_after_a_plain_store_is_noticed() {

@@ -1,19 +1,19 @@
 //! The lock-free table of leases.
 //!
 //! ```text
-//! Table ── current ──▶ Array: one word for each bucket ── parent ──▶ the old Array, while a resize goes on
+//! Table ── current ──▶ Array: a word for each bucket ── parent ──▶ the old Array, during a resize
 //!                        │
 //!                        │  bucket word: [version | fingerprint | flag | first cell]
 //!                        ▼
 //!                      Cell ── next ──▶ Cell ── next ──▶ 0
 //!
-//!                      cell: state, key, token, owner, era + next, and two words of the timing wheel
+//!                      cell: state, key, token, owner, era + next, two words of the timing wheel
 //! ```
 //!
 //! The hash of a key selects its bucket. Each lease is a cell in the chain of its key's bucket. A grant puts
 //! a cell in front of the chain and raises the bucket's version, both by one compare-and-swap (CAS) on the
 //! bucket word. Its fencing token is the base of the array plus that version, so tokens rise although idle
-//! keys take no memory. Cells are never given back to the system: a thread may look at any cell at any time.
+//! keys take no memory. Cells are never returned to the system: a thread may read any cell at any time.
 //!
 //! # Ground rules
 //!
@@ -22,49 +22,62 @@
 //! - The other words of a cell are written by one thread, while the cell is private: before the CAS that
 //!   publishes it, and after the one that unlinks it. (The two words of the wheel belong to `wheel`.)
 //! - A reader of those words checks afterwards that the state, or the bucket word, is still as it was.
-//!   Without that check, what it has read means nothing.
+//!   Without that check, the values mean nothing.
 //! - The thread that unlinks a cell, or a whole chain, by its CAS on the bucket frees it. Free cells are
 //!   `DEAD`.
 //! - No thread waits for another. A thread that finds a move or a rebuild half done finishes it.
-//! - A thread that wins a CAS has to do what follows from it: report an end, free a cell, tell the wheel. A
-//!   scope guard does that even if a panic comes in between (`sync/failpoint.rs`); `ScopeGuard::into_inner`
-//!   disarms it.
-//! - A [`Local`] belongs to one thread, which alone reads and writes it, but for its counters.
+//! - A thread that wins a CAS has to finish the step: report an end, free a cell, register with the
+//!   wheel. A scope guard does that even after a panic (`sync/failpoint.rs`);
+//!   `ScopeGuard::into_inner` disarms it.
+//! - Only its own thread reads and writes a [`Local`], except for its counters.
 //!
 //! # Rules
 //!
 //! The code cites the rules of the protocol by number or letter. In short:
 //!
-//! | rule | says | file |
-//! |---|---|---|
-//! | 1 | Grant: take a free cell, *then* load the bucket, fill in the cell, publish it by one CAS on the bucket; refuse if a live lease of the key excludes this one | `grant.rs`, `share.rs` |
-//! | 2 | Release by handle: load the bucket, *then* the state; unlink the first cell by one CAS, kill a deeper one | `release.rs` |
-//! | 3 | Renew: one CAS on the exact state | `renew.rs` |
-//! | 4 | Kill: CAS `HELD -> KILLED_*` on the exact state, of a cell that was found linked in its key's bucket | `kill.rs` |
-//! | 5 | Finish a kill: unlink the cell if it is the first, otherwise turn it `DEAD` | `kill.rs` |
-//! | 6 | A killed cell is turned `DEAD` before it is skipped or freed; the winner of that CAS reports the end | `chain.rs` |
-//! | 7 | By key and token: walk, read the cell, load the bucket again, and only then CAS the state | `lookup.rs` |
-//! | 8 | A key with a queue has a mark in its bucket: a cell that is no lease and refuses grants. Its leases may be in the table, in the queue, or in both. A session's lease stands for such a mark, until the queue takes it over | `mark.rs`, `session.rs` |
-//! | 9 | Freeze: first the word of the bucket, then the states of its cells | `copy.rs` |
-//! | 10 | Copy: into fresh cells, published by one CAS; the old chain is freed when all copies stand | `copy.rs` |
-//! | 11 | A resize ends when all old buckets are `DONE`; only then may the next one start | `growth.rs` |
-//! | 12 | Rebuild: the same copy within one bucket, when dead cells pile up behind a live one | `copy.rs` |
-//! | 13 | A walk loads its bucket again every [`WALK_CHECK`] cells: recycled cells can form a cycle | `chain.rs` |
-//! | A | Each resize makes a new array; a thread uses the array that it last saw until a bucket's flag sends it on | `array.rs` |
-//! | B | When a table shrinks, each new bucket takes the leases of two old ones | `growth.rs` |
-//! | C | The wheel may look at any cell at any time, and finds it linked before it ends the lease | `expire.rs` |
-//! | D | A handle is checked by life, key, token, tag and deadline; if one differs, the lease is looked up by key | `release.rs` |
-//! | E | The tag of a killed cell is the reason that is reported | `kill.rs` |
-//! | F | A renewal never shortens | `renew.rs` |
-//! | G | Release by the word of the grant: one CAS on a bucket that has not been loaded | `release.rs` |
-//! | H | What happens when versions, lives or deadlines outgrow their bits | `layout.rs` |
-//! | J | Grants take at most half of the cells; the rest is for the copies of a resize | `grant.rs` |
-//! | K | Tokens may be granted up to a limit; a table can be shut, and then grants none | `token_limit.rs` |
-//! | L | Raise: one CAS on the bucket raises its version and leaves the chain as it is | `raise.rs` |
-//! | M | Hints in the bucket's word spare a grant and an end the walk | `bucket.rs` |
-//! | N | On a node, a grant reads its key's gate between the load of the bucket and the CAS; a sweep stops those under way | `sweep.rs`, `shard_index.rs` |
-//! | O | In a shard with a journal, a thread notes the key of each change, but for a release by rule G | `changes.rs` |
-//! | P | The name of a key is in the label of each of its cells, which is written and read like the cell | `names/` |
+//! - **1. Grant** (`grant.rs`, `share.rs`): take a free cell, *then* load the bucket, fill in the
+//!   cell, and publish it by one CAS on the bucket. Refuse if a live lease of the key conflicts.
+//! - **2. Release by handle** (`release.rs`): load the bucket, *then* the state. Unlink the first
+//!   cell by one CAS; kill a deeper one.
+//! - **3. Renew** (`renew.rs`): one CAS on the exact state.
+//! - **4. Kill** (`kill.rs`), the logical deletion: CAS `HELD -> KILLED_*` on the exact state, of a
+//!   cell that was found linked in its key's bucket.
+//! - **5. Finish a kill** (`kill.rs`): unlink the cell if it is the first, or else turn it `DEAD`.
+//! - **6. Skipped cells** (`chain.rs`): a killed cell is turned `DEAD` before it is skipped or
+//!   freed. The winner of that CAS reports the end.
+//! - **7. By key** (`lookup.rs`): walk, read the cell, reload the bucket, *then* CAS the state.
+//! - **8. Queues** (`mark.rs`, `session.rs`): a key with a wait queue has a *mark* in its bucket, a
+//!   cell that refuses grants. Its leases may be in the table, in the queue, or in both. A
+//!   session's lease acts as a mark until the queue takes it over.
+//! - **9. Freeze** (`copy.rs`): first the word of the bucket, then the states of its cells.
+//! - **10. Copy** (`copy.rs`): into fresh cells, published by one CAS. The old chain is freed when
+//!   all copies are published.
+//! - **11. End of a resize** (`growth.rs`): all old buckets are `DONE` before the next one starts.
+//! - **12. Rebuild** (`copy.rs`): the same copy within one bucket, when dead cells pile up.
+//! - **13. Bounded walks** (`chain.rs`): a walk reloads its bucket every [`WALK_CHECK`] cells,
+//!   because recycled cells can form a cycle.
+//! - **A. Fresh arrays** (`array.rs`): each resize makes a new array. A thread uses its cached
+//!   array until a bucket's flag says that the bucket has moved.
+//! - **B. Shrink** (`growth.rs`): each new bucket takes the leases of two old ones.
+//! - **C. Wheel** (`expire.rs`): the wheel may visit any cell at any time. It ends a lease only
+//!   after it has found the cell linked.
+//! - **D. Handles** (`release.rs`): life, key, token, tag and deadline are checked. If one differs,
+//!   the lease is looked up by key.
+//! - **E. Reasons** (`kill.rs`): the tag of a killed cell is the reason that is reported.
+//! - **F. Renewals never shorten** (`renew.rs`).
+//! - **G. Release by the word of the grant** (`release.rs`): one CAS, without a load of the bucket.
+//! - **H. Overflow** (`layout.rs`) of versions, lives and deadlines.
+//! - **J. Cells that run out** (`grant.rs`): grants take at most half; the rest is for copies.
+//! - **K. Token limit** (`token_limit.rs`): no token above it is granted. A *shut* table grants
+//!   none.
+//! - **L. Raise** (`raise.rs`): one CAS on the bucket raises its version and keeps the chain.
+//! - **M. Hints** (`bucket.rs`) in the bucket word let a grant or an end skip the walk.
+//! - **N. Gates** (`sweep.rs`, `shard_index.rs`): on a node, a grant reads its key's gate between
+//!   the load of the bucket and the CAS. A sweep makes the grants under way fail.
+//! - **O. Notes** (`changes.rs`): in a shard with a journal, a thread notes the key of each change,
+//!   except for a release by rule G.
+//! - **P. Names** (`names.rs`): each cell of a named key has a label with the name, which is
+//!   written and read like the cell.
 //!
 //! `docs/architecture.md` defines all of them in full. The protocol is model-checked: `tests/model`.
 //!
@@ -78,7 +91,7 @@
 //!   sides are sequentially consistent. If the kill's CAS comes first, the release sees `KILLED`. If the
 //!   loads of the release do, the kill does not load an older word of the bucket than the release did. So
 //!   both try to unlink the cell from the front, and one of them fails. (With an older word, the kill could
-//!   take the cell for a deeper one, and both would report the end.)
+//!   mistake the cell for a deeper one, and both would report the end.)
 //! - *A grant* publishes the cell by its CAS on the bucket, then loads the cell's wheel word. *The wheel*
 //!   stores that word, then loads the state. Both sides have a fence in between. If the grant's fence comes
 //!   first, the wheel sees the lease. If the wheel's does, the grant sees that it has to register the cell.
@@ -154,18 +167,18 @@ use crate::types::{BucketHasher, Mode};
 /// The greatest token: what a signed 64-bit database column holds.
 pub(crate) const MAX_TOKEN: u64 = i64::MAX as u64;
 
-/// Cells that a walk passes before it looks at its bucket again (rule 13).
+/// Cells that a walk passes before it reloads its bucket (rule 13).
 const WALK_CHECK: usize = 32;
 
-/// Where a lease was last seen, and in which state. It is a hint: each use checks that the cell still holds
-/// the lease that is meant.
+/// The cell and the state in which a lease was last seen. It is a hint: each use checks that the
+/// cell still holds that lease.
 ///
-/// | lease | `place` | `state` |
-/// |---|---|---|
-/// | in the table | low bits of the key's hash, head | the state of the cell |
-/// | a permit in the table | the number of permits of the key, low bits of the hash, head | the same |
-/// | a session's lease in the table | the kind of its mode, low bits of the hash, head | the same, with a tag that no cell has |
-/// | held by the key's queue | its seat if it has one, the code of its mode, 0 | `u64::MAX` less the number of the entry |
+/// | lease | upper half of `place` | lower half | `state` |
+/// |---|---|---|---|
+/// | in the table | hash | head | the cell's state |
+/// | a permit in the table | number of permits, hash | head | the cell's state |
+/// | a session's, in the table | kind of mode, hash | head | the same, tagged `GUARDED_SESSION` |
+/// | held by the key's queue | seat if any, code of mode | 0 | `u64::MAX` - entry number |
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Handle {
     /// `[low bits of the key's hash, or code : 32 | head, or 0 : 32]`. The [`Head`] names the cell, and has the hint
@@ -185,7 +198,7 @@ impl Handle {
         }
     }
 
-    /// The same for a lease in that mode. The number of permits takes the place of bits of the hash that choose
+    /// The same for a lease in that mode. The number of permits replaces bits of the hash that choose
     /// no bucket, since no array has as many as 2^26.
     #[inline(always)]
     pub(crate) fn of_mode(mut self, mode: Mode) -> Self {
@@ -230,9 +243,9 @@ impl Handle {
     /// The number of the entry that this handle's guard belongs to. A plain lease has only the first one.
     pub(crate) fn entry(self) -> u64 {
         match self.cell() {
-            // A guard stores `place` and `state` one after the other. While one thread notes there that a
-            // plain lease has moved to its queue, another may read the new place with the old state, that of
-            // a cell. Such a lease has only its first entry.
+            // A guard stores `place` and `state` one after the other. While one thread records that
+            // a plain lease has moved to its queue, another may read the new `place` with the old
+            // state, that of a cell. Such a lease has only its first entry.
             0 => match u64::MAX - self.state {
                 entry if entry < MAX_ENTRIES => entry,
                 _ => FIRST_ENTRY,
@@ -284,7 +297,7 @@ pub(crate) const MAX_ENTRIES: u64 = 1 << 36;
 /// Stands for the number of an entry if the caller has the token but no guard.
 pub(crate) const BY_TOKEN: u64 = u64::MAX;
 
-/// Names one grant, with the key's bucket hash at hand.
+/// Identifies one grant, and carries the key's bucket hash.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Name {
     pub(crate) key: crate::Key,
@@ -295,8 +308,9 @@ pub(crate) struct Name {
 }
 
 impl Name {
-    /// Whether it may name a lease that has only its first entry. The guard of a later one can meet such a lease after a
-    /// takeover that has lost its entry. It must not release or change the first one.
+    /// Whether it may refer to a lease that has only its first entry. The guard of a later entry
+    /// can find such a lease after a takeover has lost that entry. It must not release or change
+    /// the first one.
     #[inline]
     pub(crate) fn fits_plain(&self) -> bool {
         matches!(self.entry, FIRST_ENTRY | BY_TOKEN)
@@ -310,20 +324,20 @@ pub(crate) struct Table<L: Layout> {
     /// The newest array. Never empty.
     current: SharedArc<Array>,
     hasher: BucketHasher,
-    /// The store of free cells (`free.rs`).
+    /// The stack of free cells (`free.rs`).
     free: AtomicU64,
-    /// Cells that threads have: out on lease, or in their free lists. The size of the array follows from it.
-    handed: AtomicUsize,
+    /// Cells in use or in the free lists of threads. The size of the array follows from it.
+    cells_out: AtomicUsize,
     /// The next array's token base is at least this.
     need_base: AtomicU64,
     token_limit: TokenLimit,
-    /// The last resize could not be started, for want of memory.
+    /// The last resize could not be started, for lack of memory.
     resize_failed: AtomicBool,
     /// Arrays don't shrink below this many buckets.
     min_buckets: usize,
-    /// Each grant gets the very token that it asks for (`restore.rs`).
+    /// Each grant gets exactly the token that it asks for (`restore.rs`).
     pub(crate) exact: bool,
-    /// The leases that have expired since they were last asked for, if anyone asks.
+    /// The leases that have expired since the last drain, if they are collected.
     pub(crate) expired: Option<Mutex<Vec<Contents>>>,
     /// The shards, if this is the table of a node (rule N).
     pub(crate) routes: Option<Routes>,
@@ -332,13 +346,13 @@ pub(crate) struct Table<L: Layout> {
     /// The engine has a limit on its leases (`loan.rs`).
     needs_slots: bool,
     names: Option<Box<names::Names<L>>>,
-    notes: sweep::Notes,
+    copied_keys: sweep::CopiedKeys,
     changes: changes::Changes,
     shard_index: Option<Box<shard_index::ShardIndex>>,
 }
 
 impl<L: Layout> Table<L> {
-    /// `None` if the memory can't be had.
+    /// `None` if the allocation fails.
     pub(crate) fn new(buckets: usize, hasher: BucketHasher) -> Option<Self> {
         let min_buckets = buckets.next_power_of_two();
         let first = Arc::new(Array::first::<L>(min_buckets, 0, (MAX_TOKEN, false))?);
@@ -347,7 +361,7 @@ impl<L: Layout> Table<L> {
             current: SharedArc::new(Some(first)),
             hasher,
             free: AtomicU64::new(0),
-            handed: AtomicUsize::new(0),
+            cells_out: AtomicUsize::new(0),
             need_base: AtomicU64::new(0),
             token_limit: TokenLimit::all(),
             resize_failed: AtomicBool::new(false),
@@ -358,13 +372,13 @@ impl<L: Layout> Table<L> {
             counts_leases: false,
             needs_slots: false,
             names: None,
-            notes: sweep::Notes::new(),
+            copied_keys: sweep::CopiedKeys::new(),
             changes: changes::Changes::default(),
             shard_index: None,
         })
     }
 
-    /// What a thread keeps of this table.
+    /// Creates a thread's state for this table.
     pub(crate) fn local(&self, counters: Arc<Counters>) -> Local {
         let mut local = Local::new(self.newest(), counters);
         local.counter_mask = self.routes.as_ref().map_or(u64::MAX, Routes::counter_mask);
@@ -386,17 +400,20 @@ impl<L: Layout> Table<L> {
         self.current.load().expect("there is always a newest array")
     }
 
-    /// Has the leases that expire kept.
+    /// Sets whether expired leases are collected.
     pub(crate) fn keeping_expired(mut self, keeps: bool) -> Self {
         self.expired = keeps.then(Mutex::default);
         self
     }
 
-    /// Keeps a lease that has expired, if anyone asks for those.
+    /// Adds a lease to the expired ones, if they are collected.
     #[inline]
     pub(crate) fn keep_expired(&self, lease: &Contents) {
         // Of an exported lease, only the copy has expired.
-        let is_exported = || self.router().is_some_and(|it| it.is_exported(lease.key));
+        let is_exported = || {
+            self.router()
+                .is_some_and(|router| router.is_exported(lease.key))
+        };
         if let Some(expired) = self.expired.as_ref().filter(|_| !is_exported()) {
             expired.lock().push(*lease);
         }
@@ -410,7 +427,7 @@ impl<L: Layout> Table<L> {
 
     /// Cells that were ever used.
     pub(crate) fn cells(&self) -> usize {
-        // The null cell is none.
+        // Without the null cell.
         self.slab.used() as usize - 1
     }
 
@@ -421,6 +438,6 @@ impl<L: Layout> Table<L> {
         let words = newest.len() + parent + self.slab.used() as usize * cell::CELL_WORDS;
         words * size_of::<u64>()
             + self.names_memory()
-            + self.shard_index.as_ref().map_or(0, |it| it.memory())
+            + self.shard_index.as_ref().map_or(0, |index| index.memory())
     }
 }

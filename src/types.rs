@@ -1,4 +1,4 @@
-//! The values that every layer speaks of.
+//! The values that every layer uses.
 
 mod holder_id;
 mod interval;

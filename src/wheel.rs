@@ -1,4 +1,4 @@
-//! A pure timing wheel: `u64` ticks in, cells to look at out; no clock and no thread.
+//! A pure timing wheel: `u64` ticks in, cells to visit out; no clock and no thread.
 //!
 //! ```text
 //! Wheel ──▶ Shard (a cell belongs to one, by its number)
@@ -11,9 +11,10 @@
 //!
 //! The wheel knows cells by their number and keeps two words in each ([`Cells`]): the registration
 //! ([`word`]), and the links of the two lists that a cell can be on. A cell that is registered for a tick
-//! gets a *look* no later than the first advance that reaches that tick. The wheel itself decides nothing:
-//! the callback does what is due, and says when the next look has to come. Looks may come early, may be
-//! repeated, and may find the cell in another life.
+//! gets a *visit*, a call of the callback, no later than the first advance that reaches that tick.
+//! The wheel itself decides nothing: the callback does the work that is due, and returns the tick
+//! of the next visit. Visits may come early, may be repeated, and may find the cell in another
+//! life.
 //!
 //! # Where a cell is
 //!
@@ -22,11 +23,11 @@
 //! to the level below, where they have a slot already: some in each tick, and the rest when their range
 //! begins. So a range with millions of cells delays none that is due.
 //!
-//! A slot is eight lists, and the number of a cell says which one it is on. A single list could only be
-//! followed at the pace of one cache miss after the other; eight have their misses together.
+//! A slot is eight lists, and the number of a cell selects its list. A single list would take one
+//! cache miss after the other; the misses of eight overlap.
 //!
 //! A cell beyond the horizon, at least 2,080,768 ticks away (35 minutes at 1 ms a tick), is linked before
-//! it and looked at on the way: every 1,032,193 ticks at least, and at most every 2,097,151.
+//! it and visited on the way: every 1,032,193 ticks at least, and at most every 2,097,151.
 //!
 //! A cell stays in its slot until that tick, even if its lease ends before or is renewed. So a lease costs
 //! the wheel one visit for each TTL, not one for each operation. If a cell is wanted *before* the tick of its
@@ -39,31 +40,31 @@
 //! - Only one thread advances at a time. A second one leaves its tick in `wanted`, and the first goes on to
 //!   that tick.
 //! - The thread that links an unlinked cell, by a CAS on its word, pushes it on a slot. From then on the slot
-//!   link belongs to the list, until an advance has taken the list. The same holds for the mark `queued`, the
+//!   link belongs to the list, until an advance has taken the list. The same holds for the flag `queued`, the
 //!   early link and the early stack.
 //! - Lists are pushed to by CAS and taken whole by a swap. No cell is popped alone, so there is no ABA
 //!   problem.
 //! - A list that an advance has taken belongs to that advance. If a panic of the callback stops it, the rest
-//!   of the list goes back. Cells that are still to be moved stay in `Kept` from one advance to the next.
+//!   of the list goes back. Cells that are still to be moved stay in `Backlog` from one advance to the next.
 //!
 //! # Races
 //!
-//! Each is a Dekker pattern: both sides write, fence, then read what the other has written. So at least one
-//! side sees the other, and that one acts.
+//! Each is a Dekker pattern: both sides write, fence, then read the other's word. So at least one
+//! side sees the other, and acts.
 //!
-//! - *A new deadline against a look.* A grant or renewal publishes the deadline, fences, then loads the word.
-//!   An advance changes the word, fences, then looks at the cell once more (`Turn::look_again`). The side that
+//! - *A new deadline against a visit.* A grant or renewal publishes the deadline, fences, then loads the word.
+//!   An advance changes the word, fences, then visits the cell once more (`Turn::revisit`). The side that
 //!   sees the other registers the cell.
 //! - *A push against the position.* A registrar pushes the cell on the slot that it found ahead, fences, then
 //!   loads the position again (`Shard::link`). An advance stores the position, fences, then takes the slots
 //!   that it has passed. A registrar that finds its slot passed flags it `overdue`, and each advance takes the
-//!   flagged slots. Before the slot is flagged, the level may go round: then the slot has been taken for
+//!   flagged slots. Before the slot is flagged, the level may wrap around: then the slot has been taken for
 //!   another range, and its cells are on their way to the level below. So an advance that takes a flagged slot
 //!   also finishes that move.
 //! - *A registration against the driver's sleep.* A registrar queues the cell, fences, then loads
 //!   `sleep_until`, and asks for a wake-up if that is later. The driver stores `sleep_until`, fences, then asks
-//!   once more what is due ([`Wheel::prepare_sleep`]). An advance by another thread than the driver does at its
-//!   end what a registrar does.
+//!   once more what is due ([`Wheel::prepare_sleep`]). An advance by a thread other than the driver
+//!   ends with the same check as a registration.
 //!
 //! A registrar that is stopped between its CAS and its push delays that one cell, no other.
 //!
@@ -73,14 +74,14 @@
 //!   is wanted early, with some 100 for each tick that has such cells.
 //! - Registering: two CASes on the cell, one on the slot, two fences (one of which comes with the CAS on
 //!   x86-64).
-//! - A look: one CAS on the cell, one such fence, and the callback, which is called twice.
+//! - A visit: one CAS on the cell, one such fence, and the callback, which is called twice.
 //! - An advance: eight loads of one line for each slot passed, at most 640 slots a shard however far it
 //!   jumps. Everything else is for each cell that is due, plus one move for a cell that was registered 256
 //!   ticks ahead or more, and two for 32,768.
 //! - Early cells: whenever their number has doubled, 64 of their entries are sampled. If a quarter of
-//!   them no longer count, all are looked through.
+//!   them are stale, all are checked.
 //!
-//! If a million cells are due in one tick, the last look comes some 150 ms later.
+//! If a million cells are due in one tick, the last visit comes some 150 ms later.
 //!
 //! A move is one CAS on the cell's links and one on a slot: some 150 ns for a cell that is in no cache and
 //! comes alone. A wheel moves 512 cells from each level in each tick, and is due at every tick while it has
@@ -111,7 +112,7 @@ pub(crate) use self::advances::Advances;
 #[cfg(fuzzing)]
 pub use self::oracle::fuzz_wheel;
 use self::shard::{HORIZON_BITS, Shard, clamp};
-use self::turn::{Kept, Tally, Turn};
+use self::turn::{Backlog, Tally, Turn};
 use self::word::Word;
 use crate::sync::{AtomicU64, Mutex, Ordering, fence};
 
@@ -137,16 +138,16 @@ pub(crate) trait Cells {
     fn is_large(&self) -> bool {
         false
     }
-    /// A hint: these cells are about to be looked at, one after the other. The memory that the looks read can be
+    /// A hint: these cells are about to be visited, one after the other. The memory that the visits read can be
     /// fetched ahead, all at the same time.
     fn fetch(&self, _cells: &[u32]) {}
 }
 
-/// What an advance did.
+/// The result of an advance.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[must_use]
 pub(crate) struct Advanced {
-    /// How often a cell was looked at.
+    /// The number of visits.
     pub(crate) visits: u64,
     /// Whether a sleeping driver must be woken.
     pub(crate) wake: bool,
@@ -164,11 +165,11 @@ pub(crate) struct Wheel {
     /// The greatest tick that any thread wanted the wheel turned to.
     wanted: CachePadded<AtomicU64>,
     /// Held by the thread that advances.
-    kept: Mutex<Box<[Kept]>>,
+    backlog: Mutex<Box<[Backlog]>>,
 }
 
 impl Wheel {
-    /// A wheel that stands at tick `start`, in `shards` shards or a few more.
+    /// A wheel at tick `start`, in `shards` shards or a few more.
     pub(crate) fn new(shards: usize, start: u64) -> Self {
         let shards = shards.max(1).next_power_of_two();
         Self {
@@ -178,11 +179,11 @@ impl Wheel {
                 .collect(),
             sleep_until: CachePadded::new(AtomicU64::new(0)),
             wanted: CachePadded::new(AtomicU64::new(0)),
-            kept: Mutex::new((0..shards).map(|_| Kept::default()).collect()),
+            backlog: Mutex::new((0..shards).map(|_| Backlog::default()).collect()),
         }
     }
 
-    /// Whether a cell with this registration word will be looked at no later than `tick`.
+    /// Whether a cell with this registration word will be visited no later than `tick`.
     ///
     /// The word must be loaded after a sequentially consistent fence that comes after the deadline
     /// was published; then true is a promise. The tick is not before the wheel's start, and below
@@ -212,10 +213,10 @@ impl Wheel {
         Word(word).is_linked_by(bound)
     }
 
-    /// Makes sure that the cell is looked at no later than `tick`, and returns whether the driver
+    /// Makes sure that the cell is visited no later than `tick`, and returns whether the driver
     /// must be woken for that. A tick that has passed means the next advance.
     ///
-    /// The deadline must have been published before, for the look to see it.
+    /// The deadline must have been published before, for the visit to see it.
     #[cold]
     #[must_use]
     pub(crate) fn register(&self, cells: &impl Cells, cell: u32, tick: u64) -> bool {
@@ -224,7 +225,7 @@ impl Wheel {
 
     /// The same, for a tick that counts from the wheel's start.
     fn register_at(&self, cells: &impl Cells, cell: u32, tick: u64) -> bool {
-        // Partner: the fence in `Turn::look_again`, for callers that loaded the word without one.
+        // Partner: the fence in `Turn::revisit`, for callers that loaded the word without one.
         fence(Ordering::SeqCst);
         let shard = self.shard(cell);
         let word = cells.wheel(cell);
@@ -242,13 +243,18 @@ impl Wheel {
             } else {
                 Word::linked_at(clamp(tick, position, cell)).in_place_of(seen)
             };
-            // Publishes: the cell will be looked at by `tick`. Of two registrars that find it unlinked, the winner
+            // Publishes: the cell will be visited by `tick`. Of two registrars that find it unlinked, the winner
             // pushes it on a slot; of two that find it not `queued`, on the early stack. If another registrar or an
             // advance changes the word first, this fails, and the next round sees whether the new word covers the tick.
             // Partners: the acquires of this word in `Turn`, which then see the deadline that was published before.
             match word.compare_exchange_weak(seen.0, new.0, Ordering::AcqRel, Ordering::Acquire) {
                 Ok(_) if seen.is_linked() => {
-                    return self.asleep_at(shard.hurry(cells, cell, tick, !seen.is_queued()));
+                    return self.asleep_at(shard.register_early(
+                        cells,
+                        cell,
+                        tick,
+                        !seen.is_queued(),
+                    ));
                 }
                 Ok(_) => return self.asleep_at(shard.link(cells, cell, new.tick())),
                 Err(now) => seen = Word(now),
@@ -265,11 +271,11 @@ impl Wheel {
 
     /// Turns the wheel to `now`, and calls `visit` for each cell that is due. `None` if another thread is
     /// turning it: then that thread goes on to `now` before it returns. A `now` behind the wheel's position
-    /// is taken for that position.
+    /// counts as that position.
     ///
     /// `visit` gets the cell and the tick that the wheel is being turned to. That is later than `now` if
-    /// another thread wanted a later one. `visit` does what is due by that tick, and returns the tick of the
-    /// cell's next look, or `None` if there is nothing to wait for. A tick that is not after `now` means the
+    /// another thread wanted a later one. `visit` does the work that is due by that tick, and returns the tick of the
+    /// cell's next visit, or `None` if there is nothing to wait for. A tick that is not after `now` means the
     /// next advance.
     ///
     /// `visit` is called at least twice for each cell. It may register cells, and may even advance (which does
@@ -295,12 +301,12 @@ impl Wheel {
             // Partner: the fence below. If ours comes first, the thread that holds the lock sees our tick
             // when it has released it. If the other one does, the lock is free, and we get it.
             fence(Ordering::SeqCst);
-            let Some(mut kept) = self.kept.try_lock() else {
+            let Some(mut backlog) = self.backlog.try_lock() else {
                 return advanced;
             };
             let now = self.wanted.load(Ordering::Acquire);
-            let pass = self.turn_to(&mut kept, cells, now, &mut visit);
-            drop(kept);
+            let pass = self.turn_to(&mut backlog, cells, now, &mut visit);
+            drop(backlog);
             let before = advanced.map_or((0, false), |before| (before.visits, before.wake));
             advanced = Some(Advanced {
                 visits: before.0 + pass.visits,
@@ -315,7 +321,7 @@ impl Wheel {
 
     fn turn_to(
         &self,
-        kept: &mut [Kept],
+        backlog: &mut [Backlog],
         cells: &impl Cells,
         now: u64,
         visit: &mut impl FnMut(u32, u64) -> Option<u64>,
@@ -325,20 +331,20 @@ impl Wheel {
             earliest: u64::MAX,
             wake: false,
         };
-        for (shard, kept) in self.shards.iter().zip(kept) {
+        for (shard, backlog) in self.shards.iter().zip(backlog) {
             let mut turn = Turn {
                 wheel: self,
                 shard,
                 cells,
                 visit,
                 now,
-                kept,
+                backlog,
                 tally: &mut tally,
                 lists: shard::EMPTY,
                 done: true,
             };
             turn.run();
-            // Looks take time, in which something may have become due.
+            // Visits take time, in which something may have become due.
             if turn.has_more() {
                 turn.run();
             }
@@ -373,7 +379,7 @@ impl Wheel {
 
     /// To be called when the driver is about to sleep until the tick `until` (`None`: until it is woken).
     /// False if it must not, because something is due before. If true, each thread that registers a cell for
-    /// an earlier tick is told to wake the driver, which must call [`woke`](Self::woke) when it goes on.
+    /// an earlier tick has to wake the driver, which must call [`woke`](Self::woke) when it goes on.
     pub(crate) fn prepare_sleep(&self, until: Option<u64>) -> bool {
         let until = until.map_or(u64::MAX, |until| until.saturating_sub(self.start));
         self.sleep_until.store(until, Ordering::Relaxed);

@@ -7,7 +7,7 @@
 //! | system | `Instant` reads | read here |
 //! |---|---|---|
 //! | Linux, Android | `CLOCK_MONOTONIC`, which stops | `CLOCK_BOOTTIME` |
-//! | macOS and the like | `CLOCK_UPTIME_RAW`, which stops | `CLOCK_MONOTONIC`, which goes on there |
+//! | macOS and the like | `CLOCK_UPTIME_RAW`, which stops | `CLOCK_MONOTONIC`, which goes on |
 //! | others | a clock that goes on, or the only one there is | the same |
 //!
 //! A virtual machine may have no clock that counts the time for which its host has paused it.

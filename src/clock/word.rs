@@ -5,12 +5,14 @@
 //!   [ ASLEEP | UNUSED | nanoseconds since the origin ]     62 bits are 146 years
 //! ```
 //!
-//! | ASLEEP | UNUSED | the ticker … | a reader … |
-//! |---|---|---|---|
-//! | 0 | 0 | ticks; the clock was read since the last tick | takes the time |
-//! | 0 | 1 | ticks; the clock was not read since the last tick | clears UNUSED and takes the time |
-//! | 1 | 1 | sleeps without a timeout | reads the real clock and publishes it; after many such readings, clears UNUSED and wakes the ticker |
-//! | 1 | 0 | was asked to wake up, and has not ticked yet | reads the real clock and publishes it |
+//! - `(ASLEEP, UNUSED) = (0, 0)`: the ticker runs, and the clock was read since the last tick. A
+//!   reader takes the time.
+//! - `(0, 1)`: the ticker runs, and the clock was not read since the last tick. A reader clears
+//!   UNUSED and takes the time.
+//! - `(1, 1)`: the ticker sleeps without a timeout. A reader reads the real clock and publishes it.
+//!   After many such readings, it clears UNUSED and wakes the ticker.
+//! - `(1, 0)`: the ticker was asked to wake up, and has not ticked yet. A reader reads the real
+//!   clock and publishes it.
 //!
 //! Rules for writes:
 //!
@@ -73,7 +75,7 @@ impl TickWord {
         self.0.store(u64::MAX, Ordering::Relaxed);
     }
 
-    /// Tells the ticker that the clock is in use, and returns the time. Returns `None` if the
+    /// Marks the clock as in use, and returns the time. Returns `None` if the
     /// ticker is asleep.
     pub(super) fn mark_used(&self) -> Option<u64> {
         let mark = |word: u64| (word & ASLEEP == 0).then_some(word & !UNUSED);

@@ -26,7 +26,7 @@ pub enum DurableError {
         /// Its last epoch that this node knows, or 0.
         epoch: u64,
     },
-    /// The journal has committed nothing for [too long](crate::node::Journal::set_timeout). The change stands on this node, and
+    /// The journal has committed nothing for [too long](crate::node::Journal::set_timeout). The change is in effect on this node, and
     /// may still commit.
     Stalled,
     /// The shard has no journal, or the manager is no node.

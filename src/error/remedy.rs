@@ -1,4 +1,4 @@
-//! What a caller does after an error.
+//! The action that a caller takes after an error.
 
 use super::{
     AcquireError, DurableError, LiftError, ReleaseError, RenewError, RevokeError, SessionError,
@@ -14,7 +14,8 @@ use crate::routing::{NotServed, ShardState};
 /// use tenure::node::{Node, Routing};
 ///
 /// let node = Node::new("bank", Routing::Hashed { slots: 16 })?;
-/// let remedy = || node.try_acquire("alice", 1, Duration::from_secs(30)).err().map(|it| it.remedy());
+/// let ttl = Duration::from_secs(30);
+/// let remedy = || node.try_acquire("alice", 1, ttl).err().map(|error| error.remedy());
 /// assert_eq!(remedy(), Some(Remedy::Elsewhere));
 /// node.open(0..16, 1)?;
 /// node.freeze(0..16)?;

@@ -3,7 +3,7 @@
 //! | bits | field |
 //! |---|---|
 //! | 63 | the shard is not open |
-//! | 62 to 32 | the first counter beyond the epoch, less 2^32. Its lowest bit is 1, unless the gate is *stopped* |
+//! | 62 to 32 | the first counter beyond the epoch, less 2^32; bit 32 is 1 unless *stopped* |
 //! | 31 to 27 | the number of a token's bits below the epoch, less 32 |
 //! | 26 | the shard is frozen |
 //! | 25 to 0 | the upper bits of the offset; its others are zero |
@@ -11,15 +11,15 @@
 //! A word of zero stands for a shard that was never open. So one signed comparison with a counter says that the shard
 //! is open, and that its epoch has a token for that counter. The lower half may only move that bound by less than 2^32.
 //!
-//! A stopped gate is that of an open shard whose own term has lapsed. Only grants see it (`engine/shards/terms.rs`).
-//! So it is with the gate of an open shard that has a *journal*: it looks stopped and frozen, so that only the grants that note
-//! their keys get through (`table/changes.rs`).
+//! A stopped gate is that of an open shard whose own authority term has lapsed. Only grants see it
+//! (`engine/shards/terms.rs`). Likewise, the gate of an open shard with a *journal* reads as
+//! stopped and frozen, so that only the grants that note their keys pass (`table/changes.rs`).
 //!
 //! # Tokens
 //!
 //! All shards count in the buckets of one table, so a counter says nothing about one shard. If tokens were counters,
 //! a busy shard would raise the tokens of all others. A node that has lost a shard without knowing it could then
-//! outbid its successor. So a token is `counter + offset`, and its upper bits are the shard's epoch.
+//! grant higher tokens than its successor. So a token is `counter + offset`, and its upper bits are the shard's epoch.
 //!
 //! The offset is the first token of the epoch less an *origin*: the table's lowest counter when the shard opened,
 //! rounded down to half of an epoch's tokens. So nearly half of them or more are left, and a token equals its counter in all
@@ -39,7 +39,7 @@ const END: u64 = !NOT_OPEN & u64::MAX << 32;
 const NOT_STOPPED: u64 = 1 << 32;
 const BITS_SHIFT: u32 = 27;
 const FROZEN: u64 = 1 << 26;
-/// An offset is a multiple of half an epoch, and so has at least so many low bits of zero.
+/// An offset is a multiple of half an epoch, and so has at least this many low bits of zero.
 const OFFSET_SHIFT: u32 = 62 - *EPOCH_BITS.end();
 
 /// See the head of this file.

@@ -58,7 +58,7 @@ fn word(bytes: &[u8], number: usize) -> u64 {
     if let Some(whole) = rest.first_chunk() {
         return u64::from_be_bytes(*whole);
     }
-    let shifts = (0..WORD).rev().map(|place| 8 * place);
+    let shifts = (0..WORD).rev().map(|at| 8 * at);
     let bytes = rest.iter().zip(shifts);
     bytes.fold(0, |word, (&byte, shift)| word | u64::from(byte) << shift)
 }
@@ -80,11 +80,12 @@ impl Index {
                 gates.push(Gate::UNKNOWN);
             }
         }
-        let [first, last] = [bounds.first(), bounds.last()].map(|it| it.map_or(&[][..], |it| it));
+        let [first, last] =
+            [bounds.first(), bounds.last()].map(|bound| bound.map_or(&[][..], |bytes| bytes));
         let common: Box<[u64]> = (0..last.len().saturating_sub(1) / WORD)
-            .map_while(|at| Some(word(first, at)).filter(|&it| it == word(last, at)))
+            .map_while(|at| Some(word(first, at)).filter(|&prefix| prefix == word(last, at)))
             .collect();
-        let words = bounds.iter().map(|it| word(it, common.len()));
+        let words = bounds.iter().map(|bound| word(bound, common.len()));
         let leaves: Box<[_]> = words.chain([u64::MAX]).zip(gates).collect();
         let size = leaves.len().next_power_of_two();
         let node = |number: usize| {
@@ -96,7 +97,9 @@ impl Index {
             openings,
             is_fast: common.is_empty() && !notes_keys,
             common,
-            tree: (0..size).map(|it| node(it).unwrap_or(u64::MAX)).collect(),
+            tree: (0..size)
+                .map(|number| node(number).unwrap_or(u64::MAX))
+                .collect(),
             leaves,
             bounds: bounds.into(),
         }
@@ -134,8 +137,8 @@ impl Index {
             if let Some(gate) = self.gate_fast(word) {
                 return gate;
             }
-            first = self.leaves[..end].partition_point(|it| it.0 < word);
-            end = self.leaves[..end].partition_point(|it| it.0 <= word);
+            first = self.leaves[..end].partition_point(|leaf| leaf.0 < word);
+            end = self.leaves[..end].partition_point(|leaf| leaf.0 <= word);
         }
         let passed = self.bounds[first..end].partition_point(|bound| **bound <= *position);
         self.leaves[first + passed].1
@@ -144,14 +147,14 @@ impl Index {
 
 impl SharedIndex {
     /// Called under the write lock of the map.
-    pub(super) fn outdate(&self) {
+    pub(super) fn invalidate(&self) {
         *self.newest.lock() = None;
         self.searches.store(0, Ordering::Relaxed);
     }
 }
 
 impl Routes {
-    /// The gate of an integer key, if the thread has the present index and one search of it tells.
+    /// The gate of an integer key, if the thread has the present index and one search of it finds the gate.
     #[inline(always)]
     pub(crate) fn indexed_gate_fast(&self, last: &LastIndex, key: Key) -> Option<Gate> {
         let (number, last) = (u64::try_from(key.as_raw()).ok()?, last.0.try_borrow().ok()?);

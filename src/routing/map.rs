@@ -1,7 +1,7 @@
 //! The shards that a node knows, by span.
 //!
 //! Spans never overlap. A closed shard keeps its record, so that an older epoch is refused for every part of it. A
-//! shard that opens later takes the place of the parts that it covers.
+//! shard that opens later replaces the parts that it covers.
 
 use std::any::Any;
 use std::borrow::Cow;
@@ -27,7 +27,7 @@ pub(crate) struct Record {
     pub(crate) quota: Quota,
     /// The tick at which its own term ends, if shards have terms.
     term: AtomicU64,
-    /// That term has lapsed, and grants are told so.
+    /// That term has lapsed, and its gate refuses grants.
     pub(crate) is_stopped: bool,
     /// Its journal, while it is open or frozen. The engine knows the type.
     pub(crate) journal: Option<Arc<dyn Any + Send + Sync>>,
@@ -139,12 +139,17 @@ impl ShardMap {
 
     /// The shard with exactly that span, if it is in one of these states.
     pub(crate) fn get(&self, span: &Span, states: &[ShardState]) -> Result<&Record, ShardError> {
-        let gate = match self.0.get(&key_of(span)).filter(|it| it.span == *span) {
+        let gate = match self
+            .0
+            .get(&key_of(span))
+            .filter(|record| record.span == *span)
+        {
             Some(record) if states.contains(&record.gate.state()) => return Ok(record),
             Some(record) => record.gate,
             None => {
                 self.check_closed(span)?;
-                self.find(span.start()).map_or(Gate::UNKNOWN, |it| it.gate)
+                self.find(span.start())
+                    .map_or(Gate::UNKNOWN, |record| record.gate)
             }
         };
         Err(ShardError::NotInState {
@@ -164,7 +169,7 @@ impl ShardMap {
     /// Fails if a part of the span is open or frozen.
     pub(crate) fn check_closed(&self, span: &Span) -> Result<(), ShardError> {
         let mut records = self.overlapping(span);
-        match records.find(|it| it.gate.state() != ShardState::Closed) {
+        match records.find(|record| record.gate.state() != ShardState::Closed) {
             Some(other) => Err(ShardError::Overlaps {
                 span: span.clone(),
                 other: other.span.clone(),
@@ -176,14 +181,19 @@ impl ShardMap {
 
     /// The highest epoch that a part of the span has had here; 0 if there was none.
     pub(crate) fn epoch_of(&self, span: &Span) -> u64 {
-        let epochs = self.overlapping(span).map(|it| it.gate.epoch());
+        let epochs = self.overlapping(span).map(|record| record.gate.epoch());
         epochs.max().unwrap_or(0)
     }
 
     /// Removes what lies within the span, and returns the records that it has touched. Their other parts stay.
     pub(crate) fn take(&mut self, span: &Span) -> Vec<Record> {
-        let spans: Vec<Span> = self.overlapping(span).map(|it| it.span.clone()).collect();
-        let old = spans.iter().filter_map(|it| self.0.remove(&key_of(it)));
+        let spans: Vec<Span> = self
+            .overlapping(span)
+            .map(|record| record.span.clone())
+            .collect();
+        let old = spans
+            .iter()
+            .filter_map(|overlapped| self.0.remove(&key_of(overlapped)));
         let old: Vec<Record> = old.collect();
         for record in &old {
             if record.span.start() < span.start() {

@@ -15,7 +15,7 @@
 //!
 //! An allowance changes under the lock of the quota, by a read-modify-write of the same word. If the CAS of a grant or an
 //! end comes first, the recall reads its result. If the recall comes first, that CAS fails, and its thread takes the lock.
-//! All changes are acquire-release, so the end that makes room comes before the grant that takes it.
+//! All changes are acquire-release, so the end that frees capacity comes before the grant that takes it.
 //!
 //! A quota is locked under the read lock of the map. A split holds the write lock, recalls the allowances, and adds up the
 //! slots of each new shard. So no count goes to a record that is being replaced.
@@ -113,13 +113,17 @@ impl Routes {
     pub(crate) fn count_at(&self, position: &[u8], over: usize) -> bool {
         let note = |counts: &mut Counts| counts.by_bytes.entry(position.into()).or_default().0 += 1;
         self.limit.is_none()
-            || self.slot_at(position).is_some_and(|it| it.1.count_fast())
+            || self
+                .slot_at(position)
+                .is_some_and(|(_, slot)| slot.count_fast())
             || self.add(position, over, note)
     }
 
     /// Takes a lock off the count that [`count_at`](Self::count_at) has counted.
     pub(crate) fn uncount_at(&self, position: &[u8]) {
-        let is_done = self.slot_at(position).is_some_and(|it| it.1.uncount_fast());
+        let is_done = self
+            .slot_at(position)
+            .is_some_and(|(_, slot)| slot.uncount_fast());
         if self.limit.is_some() && !is_done {
             self.remove(position, |counts| take_off(&mut counts.by_bytes, position));
         }
@@ -138,7 +142,11 @@ impl Routes {
         };
         let counts = &mut *record.quota.0.lock();
         if counts.taken >= limit {
-            for slot in counts.lent.drain(..).filter_map(|it| self.slot_count(it)) {
+            for slot in counts
+                .lent
+                .drain(..)
+                .filter_map(|number| self.slot_count(number))
+            {
                 let (allowance, leases) = slot.recall();
                 counts.taken -= allowance - leases;
             }
@@ -154,7 +162,7 @@ impl Routes {
         let (allowance, before) = slot.recall();
         counts.taken -= allowance.saturating_sub(before);
         let (leases, mut lent) = (before + 1, 0);
-        // A shard above its limit lends nothing: the end of a lease makes no room there.
+        // A shard above its limit lends nothing: the end of a lease frees no capacity there.
         if let Some(free) = limit.checked_sub(counts.taken) {
             let slots = record.span.as_slots().map_or(1, |slots| slots.len());
             let more = (free / slots).min(u32::MAX as usize - leases);
@@ -177,7 +185,7 @@ impl Routes {
         let is_freed = match self.slot_at(position) {
             // Another thread may have lent to the slot since.
             Some((_, slot)) => {
-                !slot.uncount_fast() && slot.change(|it| (it & LEASES > 0).then(|| it - 1))
+                !slot.uncount_fast() && slot.change(|word| (word & LEASES > 0).then(|| word - 1))
             }
             None => take_off(counts),
         };
@@ -211,7 +219,7 @@ impl Router<'_> {
         self.count_fast(key) || self.count_over(key, 0)
     }
 
-    /// The same, if the shard may go above its limit by so many leases.
+    /// The same, if the shard may go above its limit by `over` leases.
     #[inline(never)]
     pub(crate) fn count_over(self, key: Key, over: usize) -> bool {
         let pin = self.needs_name(key).then(|| self.names.hold(key)).flatten();
@@ -244,8 +252,8 @@ impl Router<'_> {
         if self.routing != Routing::Ranges {
             // A closed record may have been cut, and its other parts have new quotas too.
             let ends = [old.first(), old.last()].into_iter().flatten();
-            for span in ends.map(|it| &it.span).chain([whole]) {
-                map.overlapping(span).for_each(|it| self.add_up(it));
+            for span in ends.map(|record| &record.span).chain([whole]) {
+                map.overlapping(span).for_each(|record| self.add_up(record));
             }
             return;
         }
@@ -253,12 +261,14 @@ impl Router<'_> {
             let old = std::mem::take(&mut *record.quota.0.lock());
             for (key, count) in old.by_key {
                 self.at(key, None, |position| {
-                    move_count(map, position, count.0, |it| it.by_key.insert(key, count));
+                    move_count(map, position, count.0, |counts| {
+                        counts.by_key.insert(key, count)
+                    });
                 });
             }
             for (position, count) in old.by_bytes {
-                move_count(map, &position, count.0, |it| {
-                    it.by_bytes.insert(position.clone(), count)
+                move_count(map, &position, count.0, |counts| {
+                    counts.by_bytes.insert(position.clone(), count)
                 });
             }
         }

@@ -10,8 +10,8 @@ use crate::types::{Key, Point};
 
 /// The names of the keys that are in use (`table/names`).
 pub(crate) trait KeyNames: Debug {
-    /// Shows the key's name to `look`, if it has one.
-    fn read(&self, key: Key, look: &mut dyn FnMut(&[u8]));
+    /// Passes the key's name to `visit`, if it has one.
+    fn read(&self, key: Key, visit: &mut dyn FnMut(&[u8]));
     /// Keeps that name as long as the result lives.
     fn hold(&self, key: Key) -> Option<Arc<dyn Any + Send + Sync>>;
 }
@@ -77,7 +77,7 @@ impl<'t> Router<'t> {
 
     /// Reads the record of the key's shard. `read` must take no lock.
     pub(crate) fn record_of<R>(self, key: Key, read: impl FnOnce(&Record) -> R) -> Option<R> {
-        // The map first: no shard changes between the look for the name and that for its record.
+        // The map first: no shard changes between the look-ups of the name and of its record.
         let map = self.map();
         self.at(key, None, |position| map.find(position).map(read))?
     }

@@ -2,12 +2,12 @@
 
 use super::AtomicU64;
 
-/// Keeps the branch that calls this out of the straight line.
+/// Marks the branch that calls this as cold.
 #[cold]
 #[inline(always)]
 pub(crate) fn unlikely() {}
 
-/// Starts to bring the cache line of that word.
+/// Prefetches the cache line of that word.
 ///
 /// On x86-64 no later instruction waits for it. Elsewhere it is a load, which overlaps with fewer instructions.
 #[inline(always)]

@@ -1,4 +1,4 @@
-//! Tells a forked child from its parent: the child has a copy of all managers and clocks, and none of their
+//! Distinguishes a forked child from its parent: the child has a copy of all managers and clocks, and none of their
 //! threads.
 
 /// The process that a value was made in.

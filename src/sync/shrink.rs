@@ -1,24 +1,24 @@
-//! When a collection gives room back. Those of `std` grow by themselves, and never shrink.
+//! When a collection gives capacity back. Those of `std` grow by themselves, and never shrink.
 
 use std::collections::HashMap;
 use std::hash::{BuildHasher, Hash};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// Collections with no more room than this are left as they are.
+/// Collections with no more capacity than this are left as they are.
 pub(crate) const SMALL: usize = 64;
 /// Others shrink if they are filled to less than this part.
 const FILLED: usize = 4;
 
-/// The room to shrink to, if a collection with `len` entries and room for `room` has too much. Twice the
-/// entries: so it has to double before it grows, and to lose half before it shrinks again.
-pub(crate) fn shrinks(len: usize, room: usize) -> Option<usize> {
-    (room > SMALL && len < room / FILLED).then_some(2 * len)
+/// The capacity to shrink to, if a collection with `len` entries has too much. It is twice the
+/// entries: so they have to double before it grows, and to halve before it shrinks again.
+pub(crate) fn shrinks(len: usize, capacity: usize) -> Option<usize> {
+    (capacity > SMALL && len < capacity / FILLED).then_some(2 * len)
 }
 
 /// Shrinks a map that is nearly empty.
 pub(crate) fn shrink<K: Eq + Hash, V, S: BuildHasher>(map: &mut HashMap<K, V, S>) {
-    if let Some(room) = shrinks(map.len(), map.capacity()) {
-        map.shrink_to(room);
+    if let Some(capacity) = shrinks(map.len(), map.capacity()) {
+        map.shrink_to(capacity);
     }
 }
 
@@ -29,7 +29,7 @@ pub(crate) fn shrink<K: Eq + Hash, V, S: BuildHasher>(map: &mut HashMap<K, V, S>
 pub(crate) struct Round(AtomicUsize);
 
 impl Round {
-    /// A step ends with the stripe in which it has passed so many entries.
+    /// A step ends with the stripe in which it has passed this many entries.
     pub(crate) const STEP: usize = 4096;
 
     pub(crate) fn begin(&self, stripes: usize) {

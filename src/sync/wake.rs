@@ -1,4 +1,4 @@
-//! Runs the user's code when all locks have been released: wakers, what drops them, and metrics recorders. Such
+//! Runs the user's code when all locks have been released: wakers, their destructors, and metrics recorders. Such
 //! code may do anything.
 //!
 //! A thread that has to run whole operations under a lock calls [`postpone`] first. Then the code that these
@@ -18,7 +18,8 @@ facade::thread_local! {
     /// `wake_all` leaves nothing in it.
     static WAKING: RefCell<Option<ManuallyDrop<Vec<Waker>>>> = const { RefCell::new(None) };
 
-    /// What this thread has postponed; `None` if it does not postpone anything. Without a destructor, too: a
+    /// The work that this thread has postponed; `None` if it does not postpone anything. Without a
+    /// destructor, too: a
     /// [`Postponed`] empties it.
     static POSTPONED: RefCell<Option<ManuallyDrop<Later>>> = const { RefCell::new(None) };
 }
@@ -62,7 +63,7 @@ impl Drop for Postponed {
         if let Some(later) = later.ok().flatten().map(ManuallyDrop::into_inner) {
             wake_all(later.wakes);
             for other in later.others {
-                unfailing(other);
+                catch_panic(other);
             }
         }
     }
@@ -151,7 +152,7 @@ pub(crate) fn wake_one(waker: Waker) {
 #[inline(always)]
 fn finish_waking(first: Option<Waker>, mut round: Vec<Waker>) {
     let wake = |waker: Waker| {
-        unfailing(|| waker.wake());
+        catch_panic(|| waker.wake());
     };
     if let Some(first) = first {
         wake(first);
@@ -188,14 +189,14 @@ pub(crate) fn wake_before_blocking() {
             return;
         }
         for waker in wakes {
-            unfailing(|| waker.wake());
+            catch_panic(|| waker.wake());
         }
     }
 }
 
 /// Drops values that may drop a waker, which is the user's code as well.
-pub(crate) fn discard<T: 'static>(its: Vec<T>) {
-    call_each(its, drop);
+pub(crate) fn discard<T: 'static>(items: Vec<T>) {
+    call_each(items, drop);
 }
 
 /// Calls `f`, which runs code of the user's, for each of the items, even if it panics for one of them.
@@ -205,7 +206,7 @@ pub(crate) fn call_each<T: 'static>(items: Vec<T>, f: fn(T)) {
     }
     let call = move |items: Vec<T>| {
         for item in items {
-            unfailing(|| f(item));
+            catch_panic(|| f(item));
         }
     };
     let postponed = |later: &mut Later, items| later.others.push(Box::new(move || call(items)));
@@ -215,7 +216,7 @@ pub(crate) fn call_each<T: 'static>(items: Vec<T>, f: fn(T)) {
 }
 
 /// Runs the user's code, and keeps its panics from the caller.
-pub(crate) fn unfailing(f: impl FnOnce()) {
+pub(crate) fn catch_panic(f: impl FnOnce()) {
     if let Err(panic) = panic::catch_unwind(AssertUnwindSafe(f)) {
         // The payload of the panic may panic as it is dropped, and so may the payload of that one.
         let dropped = panic::catch_unwind(AssertUnwindSafe(|| drop(panic)));

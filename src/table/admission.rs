@@ -1,11 +1,11 @@
-//! What a short grant checks besides its bucket: the token limit (rule K), the key's gate (rule N), and the limits on
-//! leases. All short grants come here between the load of the bucket and their CAS.
+//! The checks of a fast grant besides its bucket: the token limit (rule K), the key's gate (rule
+//! N), and the limits on leases. They run between the load of the bucket and the CAS.
 //!
-//! A grant has to compare its version with a limit in any case. A thread keeps a copy of that limit, its *bound*,
-//! and keeps zero there if leases are limited. So a grant pays nothing for a limit that is not set. A bound that is
-//! out of date does no harm, for the reasons of [`Array::grant_limit`](super::array::Array::grant_limit).
+//! A grant has to compare its version with a limit in any case. A thread caches that limit as its
+//! *bound*, which is zero if leases are limited. So a limit that is not set costs nothing. A stale
+//! bound does no harm: see [`Array::grant_limit`](super::array::Array::grant_limit).
 //!
-//! Under a limit, a lease is counted before its CAS. If that fails, [`Table::withdraw`] takes it off again.
+//! Under a limit, a lease is counted before its CAS. If that fails, [`Table::withdraw`] undoes the count.
 
 use super::ask::{Ask, Checks};
 use super::layout::Layout;
@@ -16,7 +16,7 @@ use crate::sync::hint::unlikely;
 use crate::types::Key;
 
 impl<L: Layout> Table<L> {
-    /// Limits the number of leases: a short grant needs a place of its thread's loan. No thread has seen the table yet.
+    /// Limits the number of leases: a fast grant needs a slot from its thread's loan. No thread has seen the table yet.
     pub(crate) fn with_capacity_limit(mut self, needs_slots: bool) -> Self {
         self.needs_slots = needs_slots;
         self
@@ -49,7 +49,7 @@ impl<L: Layout> Table<L> {
         if version > local.bound.get() {
             unlikely();
             return self
-                .has_room(local, (ask.key, checks), version)
+                .is_within_limits(local, (ask.key, checks), version)
                 .then_some(token);
         }
         Some(token)
@@ -90,7 +90,12 @@ impl<L: Layout> Table<L> {
 
     /// Checks a version beyond the thread's bound, and counts the lease if there is a limit.
     #[inline(always)]
-    fn has_room(&self, local: &Local, (key, checks): (Key, Checks<'_>), version: u64) -> bool {
+    fn is_within_limits(
+        &self,
+        local: &Local,
+        (key, checks): (Key, Checks<'_>),
+        version: u64,
+    ) -> bool {
         let limit = local.array.grant_limit();
         if version > limit {
             return false;
@@ -99,8 +104,8 @@ impl<L: Layout> Table<L> {
             local.bound.set(limit);
             return true;
         }
-        // Once the lease is counted, only the CAS may fail. If its shard is full, the thread keeps the place until it
-        // settles.
+        // Once the lease is counted, only the CAS may fail. If its shard is full, the thread keeps
+        // the slot until `settle`.
         if local.free.peek().is_none() || self.needs_slots && !local.take_slot() {
             return false;
         }
@@ -175,7 +180,7 @@ impl<L: Layout> Table<L> {
         found.unwrap_or_else(|| Gate::without_name(key))
     }
 
-    /// Undoes a short grant whose CAS has failed. The thread keeps its place until it settles.
+    /// Undoes a fast grant whose CAS has failed. The thread keeps its slot until `settle`.
     #[cold]
     #[inline(never)]
     pub(super) fn withdraw(&self, local: &Local) {
@@ -183,7 +188,7 @@ impl<L: Layout> Table<L> {
         self.uncount(|| self.cell(local.free.top()).key());
     }
 
-    /// Notes the end of a lease of that key, if the shards' leases are counted.
+    /// Counts the end of a lease of that key, if the shards' leases are counted.
     #[inline(always)]
     pub(crate) fn uncount(&self, key: impl FnOnce() -> Key) {
         if self.counts_leases {
@@ -199,15 +204,16 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Ends a short path: the places that the thread has to spare go to its loan. If this returns false, the loan does not
-    /// take them, and the engine has to account for them.
+    /// Ends a fast path: the thread's spare slots go back to its loan. If this returns false, the
+    /// loan does not take them, and the engine has to account for them.
     #[inline]
     pub(crate) fn settle(&self, local: &Local) -> bool {
         !self.needs_slots || local.return_slots()
     }
 
-    /// Takes a lease off the counts that rule G has just released from that cell, as far as that needs no lock. After an
-    /// error the thread has to [settle](Self::settle). The error has the key if its shard still counts the lease.
+    /// Uncounts the lease that rule G has just released from that cell, as far as that needs no
+    /// lock. After an error the thread has to [settle](Self::settle). The error has the key if its
+    /// shard still counts the lease.
     #[inline(always)]
     pub(crate) fn uncount_fast(&self, local: &Local, cell: Cell<'_>) -> Result<(), Option<Key>> {
         // The cell is the thread's now.

@@ -17,7 +17,7 @@ use crate::sync::{Arc, AtomicU64, AtomicUsize, Ordering, SharedArc, zeroed_words
 ///
 /// Rule A: arrays are never reused. Each resize makes one, with all words `UNINIT` (zero). It is freed when
 /// no thread caches it any more. So a thread may work on the array that it last saw, however old: a bucket
-/// that has moved on says so by its flag.
+/// that has moved says so by its flag.
 #[derive(Debug)]
 pub(crate) struct Array {
     words: Box<[AtomicU64]>,
@@ -28,7 +28,7 @@ pub(crate) struct Array {
     /// of tokens.
     pub(crate) version_limit: u64,
     /// The last version that a grant may make here for now: its token is within the token limit. A grant that
-    /// reaches it asks `token_limit.rs`, which raises it if it may.
+    /// reaches it calls `token_limit.rs`, which raises it if possible.
     grant_limit: AtomicU64,
     /// Nothing is ever granted here.
     shut: bool,
@@ -41,8 +41,8 @@ pub(crate) struct Array {
 }
 
 impl Array {
-    /// `None` if the memory can't be had. The words are zero pages, which take no memory until they are
-    /// written. `allowed` is the greatest token that may be granted without a look at the token limit, and
+    /// `None` if the allocation fails. The words are zero pages, which take no memory until they are
+    /// written. `allowed` is the greatest token that may be granted without reading the token limit, and
     /// whether the array is shut.
     pub(crate) fn new<L: Layout>(
         buckets: usize,
@@ -79,7 +79,7 @@ impl Array {
         Some(array)
     }
 
-    /// The last version that a grant may make without a look at the token limit.
+    /// The last version that a grant may make without reading the token limit.
     ///
     /// Relaxed: a stale limit is only lower, or the table is being shut, and its buckets move away.
     #[inline(always)]
@@ -140,7 +140,7 @@ impl Bucket<'_> {
         BucketWord::from_raw(self.0.load(Ordering::Acquire))
     }
 
-    /// Loads in the one order of all sequentially consistent accesses; see "Orderings" in `table.rs`.
+    /// Loads in the total order of all sequentially consistent accesses; see "Orderings" in `table.rs`.
     #[inline]
     pub(crate) fn load_in_order<L: Layout>(self) -> BucketWord<L> {
         #[cfg(tenure_loom)]
@@ -148,7 +148,7 @@ impl Bucket<'_> {
         BucketWord::from_raw(self.0.load(Ordering::SeqCst))
     }
 
-    /// One CAS on the whole word. No word comes back (`bucket.rs`), so success proves that the chain is the one that
+    /// One CAS on the whole word. No word repeats (`bucket.rs`), so success proves that the chain is the one that
     /// the caller has read under `from`. It proves nothing about the states of its cells.
     ///
     /// Partner: the acquire in [`load`](Self::load). A thread that reads the new word sees all that was written to the

@@ -34,7 +34,7 @@ impl Ask {
         }
     }
 
-    /// Whether so many leases of the key, none of which excludes this one, are as many as there may be.
+    /// Whether a permit must be refused because the key has `others` compatible leases already.
     pub(super) fn is_one_too_many(&self, others: usize) -> bool {
         match self.mode {
             Mode::Permit { of } => others + self.permits_out >= of as usize,
@@ -54,8 +54,8 @@ pub(crate) enum Given<'n> {
 
 /// How a grant finds its gate. It is a constant where the grant is inlined.
 ///
-/// All but the last make no call, and give up if they would need one. Even a call that is never made would cost the caller
-/// registers.
+/// All variants but the last make no function call, and give up if they would need one. Even a call
+/// that is never made would cost the caller registers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Checks<'r> {
     /// The table has no gates.
@@ -66,6 +66,6 @@ pub(crate) enum Checks<'r> {
     Inlined,
     /// The same, but the gate of a journal refuses it: for a lease whose end might not be noted (`changes.rs`).
     Unnoted,
-    /// Like `Inlined`, with a call or a lock if it takes one. Only such a grant labels its cell (rule P).
+    /// Like `Inlined`, with a call or a lock if necessary. Only such a grant labels its cell (rule P).
     All(Given<'r>),
 }

@@ -4,34 +4,35 @@
 //!
 //! | flag | meaning | next flag |
 //! |---|---|---|
-//! | `UNINIT` (the whole word is 0) | its leases are still in the parent array | `NORMAL` |
-//! | `NORMAL` | the chain from the first cell holds the leases of this bucket | `REBUILD`, `FROZEN` |
-//! | `REBUILD` | being copied in place, to shed dead cells (rule 12) | `NORMAL`, `FROZEN` |
+//! | `UNINIT` (the word is 0) | its leases are still in the parent array | `NORMAL` |
+//! | `NORMAL` | the chain holds the leases of this bucket | `REBUILD`, `FROZEN` |
+//! | `REBUILD` | being copied in place, without dead cells (rule 12) | `NORMAL`, `FROZEN` |
 //! | `FROZEN` | being copied to the child array (rules 9, 10) | `DONE` |
-//! | `DONE` | the children stand; the chain is freed or about to be | nothing: the array dies |
+//! | `DONE` | the children are published; the chain is being freed, or was | none |
 //!
 //! # Hints (rule M)
 //!
-//! In a large table each cell is a cache miss. So `NORMAL` has two more forms, which tell about the chain:
+//! In a large table each cell is a cache miss. So `NORMAL` has two more forms, which describe the
+//! chain. Without one of them, every operation walks the chain.
 //!
-//! | hint | promises | so that |
-//! |---|---|---|
-//! | none | nothing | every operation walks |
-//! | `CLEAR` | no cell behind the first is a mark of the first one's key | the end of the first lease reads no other cell |
-//! | `ALONE` | no cell is behind the first, whose key has this fingerprint | the same; and a grant of a key with another fingerprint reads no cell |
+//! - `CLEAR`: no cell behind the first is a mark of the first one's key. So the end of the first
+//!   lease reads no other cell.
+//! - `ALONE`: no cell is behind the first, whose key has this fingerprint. So, in addition, a grant
+//!   of a key with another fingerprint reads no cell.
 //!
 //! The CAS that links a cell publishes its hint, so hints need no ordering of their own. They stay true, because key and
 //! link of a linked cell never change, and new cells come in front. (A session's lease may become a mark in place, but
-//! its key has no other lease.) The link of a new cell keeps the head that it covers, and its end puts that head back.
+//! its key has no other lease.) The link of a new cell saves the previous head, and its end puts that head back.
 //!
 //! Such an end would leave dead cells behind it linked, with no operation to free them. So a thread that leaves a dead
 //! cell in a chain takes `CLEAR` off the word by a CAS, and links never keep `CLEAR`. If that CAS comes first, the CAS
-//! of the end fails, and the end walks. If the end comes first, the killer loads the word again, and may find its cell
-//! in front. Races with a cell that is dying are tolerated: a thread that has seen the cell live may bring it to the
-//! front, or publish `CLEAR` over it, after its death. That cell stays until a grant reads it in front, or the bucket
-//! is copied. Such cells can't pile up: a grant passes only one cell unread.
+//! of the end fails, and the end walks. If the end comes first, the killing thread reloads the
+//! word, and may find its cell in front. Races with a kill are tolerated: a thread that has seen
+//! the cell live may bring it to the front, or publish `CLEAR` over it, after it is dead. That cell
+//! stays until a grant reads it in front, or the bucket is copied. Such cells can't pile up: a
+//! grant passes only one cell unread.
 //!
-//! A word never comes back within its array. The version rises at each grant, mark, rebuild and copy. In between, the
+//! A word never repeats within its array (no ABA problem). The version rises at each grant, mark, rebuild and copy. In between, the
 //! first cell only moves down one chain, or loses its hint.
 
 use std::marker::PhantomData;
@@ -53,7 +54,7 @@ pub(crate) const NORMAL: u32 = 4 << FLAG_SHIFT;
 const CLEAR: u32 = 5 << FLAG_SHIFT;
 const ALONE: u32 = 6 << FLAG_SHIFT;
 
-/// The beginning of a chain: the lower half of a bucket's word, of a cell's link, and of a handle's place.
+/// The beginning of a chain: the lower half of a bucket's word, of a cell's link, and of a handle's `place`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Head(pub(super) u32);
 
@@ -111,13 +112,13 @@ impl Head {
     /// Whether the chain is one cell, and certainly not of the key with that hash.
     #[inline(always)]
     pub(crate) fn rules_out(self, hash: u64) -> bool {
-        // With the flag on top, and the fingerprint at the bottom: the one is equal, and the other is not.
+        // With the flag on top, and the fingerprint at the bottom: the flags are equal, and the fingerprints differ.
         let differences = (self.0 ^ (hash as u32 & FINGERPRINT | ALONE)) & (FINGERPRINT | FLAG);
         let bits = FINGERPRINT.count_ones();
         differences.rotate_left(bits).wrapping_sub(1) < (1 << bits) - 1
     }
 
-    /// The same, or the chain is empty. It takes no branch to tell.
+    /// The same, or the chain is empty. Branch-free.
     #[inline(always)]
     pub(crate) fn lacks(self, hash: u64) -> bool {
         // An empty chain counts as one cell with the opposite fingerprint.

@@ -9,26 +9,30 @@
 //! | 5 | era and next: a [`Link`] | while the cell is private (but see `Cell::set_timer`) |
 //! | 6, 7 | the wheel's registration and links | by the wheel, in any life of the cell |
 //!
-//! The state is `[life : 23 | deadline : 36 | tag : 5]`. The *life* counts the grants that a cell has had, so
-//! that no old CAS succeeds on a later lease. The *deadline* is an offset in ticks from the start of the
-//! cell's era.
+//! The state is `[life : 23 | deadline : 36 | tag : 5]`. The *life* is a generation counter: it
+//! rises with each use of the cell, so that no stale CAS succeeds on a later lease. The *deadline*
+//! is an offset in ticks from the start of the cell's *era* (`layout.rs`). The tags, and the tags
+//! that may follow them:
 //!
-//! | tag | meaning | next tag |
-//! |---|---|---|
-//! | `DEAD` (0) | free, private before a grant, or linked and waiting to be skipped | `HELD` (private only) |
-//! | `HELD`, with the kind of its mode | a lease, up to its deadline; or a cell prepared in private | `HELD` with a weaker mode, `KILLED_*`, `FROZEN`, `DEAD` |
-//! | `FROZEN`, with the same | a lease that lives on as a copy, or is about to | `DEAD` |
-//! | `MARK` | no lease: the key of this cell has a queue (rule 8) | `FROZEN_MARK`, `DEAD` |
-//! | `FROZEN_MARK` | such a mark that lives on as a copy, or is about to | `DEAD` |
-//! | `SESSION` | a lease that lasts as long as its session (`session.rs`); its deadline is that of a lease granted with it | `MARK`, `KILLED_RELEASED`, `FROZEN_SESSION` |
-//! | `FROZEN_SESSION` | such a lease that lives on as a copy, or is about to | `DEAD` |
-//! | `KILLED_EXPIRED`, `KILLED_RELEASED`, `KILLED_REVOKED` | over, for that reason, and not yet reported | `DEAD`; the winner of that CAS reports |
-//! | `KILLED_TAKEN` | over in the table; its key's queue holds it from now on (`Table::take_out`) | `DEAD` |
-//! | `TIMER` | in no bucket: the wheel reports when its deadline comes (`timer.rs`) | `TIMER` of another deadline, `DEAD` |
+//! - `DEAD` (0): free, private before a grant, or linked and waiting to be skipped. Next: `HELD`,
+//!   only in private.
+//! - `HELD`, with the kind of its mode: a lease, up to its deadline; or a cell prepared in private.
+//!   Next: `HELD` with a weaker mode, `KILLED_*`, `FROZEN`, `DEAD`.
+//! - `MARK`: no lease; the key has a queue (rule 8). Next: `FROZEN_MARK`, `DEAD`.
+//! - `SESSION`: a lease that lasts as long as its session (`session.rs`); its deadline is that of a
+//!   lease granted with it. Next: `MARK`, `KILLED_RELEASED`, `FROZEN_SESSION`.
+//! - `FROZEN` (with the kind of its mode), `FROZEN_MARK`, `FROZEN_SESSION`: one of these three that
+//!   has been copied, or is about to be. Next: `DEAD`.
+//! - `KILLED_EXPIRED`, `KILLED_RELEASED`, `KILLED_REVOKED`: over for that reason, and not yet
+//!   reported. Next: `DEAD`; the winner of that CAS reports.
+//! - `KILLED_TAKEN`: the key's queue holds the lease from now on (`Table::take_out`). Next: `DEAD`.
+//! - `TIMER`: in no bucket; the wheel reports when its deadline comes (`timer.rs`). Next: `TIMER`
+//!   with another deadline, `DEAD`.
 //!
 //! Any thread may read key, token, owner, era and next at any time. It loads the state first. Afterwards it
-//! either changes that exact state by CAS, or finds the bucket's word unchanged; so what it has read of two
-//! different lives never counts. That needs the pair of a seqlock: these words are stored with release and
+//! either changes that exact state by CAS, or finds the bucket's word unchanged. So values from two
+//! different lives are never used. That needs the orderings of a seqlock: these words are stored
+//! with release and
 //! loaded with acquire. A reader that sees one word of a later life then also sees, at its check, that the
 //! state or the bucket has changed.
 
@@ -41,8 +45,8 @@ use crate::sync::hint::prefetch;
 use crate::sync::{AtomicU64, Ordering, fence_after_rmw};
 use crate::types::{Key, Mode, ModeBits};
 
-/// The two low bits of a tag tell a lease (1), and one that lives on as a copy (2), from all else (0 and 3).
-/// The three above are then the kind of its mode. So an operation that asks for any lease looks at two bits.
+/// The two low bits of a tag distinguish a held lease (1) and a frozen one (2) from all else (0 and
+/// 3). The three above are then the kind of its mode. So a test for any lease reads two bits.
 const CLASS: u64 = 3;
 const KIND_SHIFT: u32 = 2;
 /// The kind of an exclusive lease.
@@ -60,8 +64,8 @@ pub(crate) const FROZEN_MARK: u64 = MARK | 1 << KIND_SHIFT;
 pub(crate) const TIMER: u64 = MARK | 2 << KIND_SHIFT;
 pub(crate) const SESSION: u64 = MARK | 3 << KIND_SHIFT;
 pub(crate) const FROZEN_SESSION: u64 = MARK | 4 << KIND_SHIFT;
-/// No cell has it: the guard of a session's lease does, in place of `SESSION`. So none of the operations that compare the
-/// guard's state with the cell's take such a lease for one with a deadline.
+/// Replaces `SESSION` in the guard of a session's lease; no cell has it. So the operations that
+/// compare the guard's state with the cell's never mistake such a lease for one with a deadline.
 pub(crate) const GUARDED_SESSION: u64 = MARK | 7 << KIND_SHIFT;
 
 const TAG_BITS: u32 = 5;
@@ -119,7 +123,7 @@ impl<L: Layout> State<L> {
         self.0 & CLASS == HELD
     }
 
-    /// Whether an exclusive lease stands here.
+    /// Whether the cell holds an exclusive lease.
     #[inline]
     pub(crate) fn is_exclusive(self) -> bool {
         self.tag() == HELD
@@ -130,13 +134,13 @@ impl<L: Layout> State<L> {
         self.0 & CLASS == FROZEN
     }
 
-    /// Whether a lease stands here or lives on as a copy.
+    /// Whether the cell has a lease, held or frozen.
     #[inline]
     pub(crate) fn is_lease(self) -> bool {
         self.is_held() || self.is_frozen()
     }
 
-    /// The same lease, which is about to live on as a copy.
+    /// The same lease, about to be copied.
     #[inline]
     pub(crate) fn frozen(self) -> Self {
         debug_assert!(self.is_held());
@@ -173,13 +177,13 @@ impl<L: Layout> State<L> {
         matches!(self.tag(), MARK | FROZEN_MARK)
     }
 
-    /// Whether a session's lease stands here or lives on as a copy.
+    /// Whether the cell has a session's lease, frozen or not.
     #[inline]
     pub(crate) fn is_in_session(self) -> bool {
         matches!(self.tag(), SESSION | FROZEN_SESSION)
     }
 
-    /// Whether only the key's queue can tell who has the key.
+    /// Whether only the key's queue knows the holders of the key.
     #[inline]
     pub(crate) fn is_for_queue(self) -> bool {
         self.is_mark() || self.is_in_session()
@@ -236,7 +240,7 @@ pub(crate) struct Link(pub(super) u64);
 const PERMIT_BITS: u32 = 6;
 pub(super) const PERMITS_SHIFT: u32 = u64::BITS - PERMIT_BITS;
 
-/// The table holds permits of keys that have at most so many. It has to fit into a cell's link, and into a
+/// The table holds permits of keys that have at most this many. It has to fit into a cell's link, and into a
 /// handle beside the bits of the hash that choose a bucket.
 const MOST_PERMITS: u32 = (1 << PERMIT_BITS) - 1;
 
@@ -309,7 +313,7 @@ impl Stamp {
         }
     }
 
-    /// The same for a lease that lasts as long as its session. The deadline only tells when it was granted.
+    /// The same for a lease that lasts as long as its session. The deadline only records when it was granted.
     #[inline(always)]
     pub(crate) fn in_session(mut self) -> Self {
         self.state_and_carry += SESSION - HELD;
@@ -327,7 +331,7 @@ impl Stamp {
     }
 }
 
-/// What a grant writes into its private cell, and a copy takes over.
+/// The values that a grant writes into its private cell, and that a copy keeps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Contents {
     pub(crate) key: Key,
@@ -348,7 +352,7 @@ impl<'a> Cell<'a> {
         State(self.0[STATE].load(Ordering::Acquire), PhantomData)
     }
 
-    /// The state, in the one order of all sequentially consistent accesses; see "Orderings" in `table.rs`.
+    /// The state, in the total order of all sequentially consistent accesses; see "Orderings" in `table.rs`.
     #[inline]
     pub(crate) fn state_in_order<L: Layout>(self) -> State<L> {
         #[cfg(tenure_loom)]
@@ -430,8 +434,8 @@ impl<'a> Cell<'a> {
         self.start(contents.token, || stamp)
     }
 
-    /// Fills a private cell as the mark of a queue. The bucket's version takes the place of the deadline, so
-    /// that the states of two marks differ even if the life has come round.
+    /// Fills a private cell as the mark of a queue. The bucket's version replaces the deadline, so
+    /// that the states of two marks differ even if the life has wrapped.
     pub(crate) fn prepare_mark<L: Layout>(self, key: Key, version: u64, behind: Head) {
         let stamp = Stamp::tagged::<L>(version, MARK);
         self.fill(key, 0, &stamp, behind);
@@ -445,10 +449,10 @@ impl<'a> Cell<'a> {
         let _: State<L> = self.start(0, || stamp);
     }
 
-    /// Sets a timer to another deadline. Only the holder of its owner's lock does, so the CAS can't fail.
+    /// Sets a timer to another deadline. The caller holds the lock of the timer's owner, so the CAS can't fail.
     pub(crate) fn set_timer<L: Layout>(self, deadline: u64) {
         let stamp = Stamp::new::<L>(deadline);
-        // The wheel may look between the two stores. Then it reads the new era with the old deadline, and so
+        // The wheel may visit the cell between the two stores. Then it reads the new era with the old deadline, and so
         // a time that is too late. That does no harm: the caller loads the wheel's word afterwards, and
         // registers the cell again if it has to.
         self.0[LINK].store(stamp.link, Ordering::Release);
@@ -456,7 +460,7 @@ impl<'a> Cell<'a> {
         let life = state.life();
         let offset = deadline & ((1 << L::ERA_SHIFT) - 1);
         // Publishes the deadline. There is no rival: the wheel only reads timers. It is a CAS because `wheel_word`
-        // needs a read-modify-write before its fence. Partner: `Turn::look_again`.
+        // needs a read-modify-write before its fence. Partner: `Turn::revisit`.
         let set = self.change(state, State::new(life, offset, TIMER));
         debug_assert!(set, "a timer has one owner");
     }
@@ -473,7 +477,7 @@ impl<'a> Cell<'a> {
         self.0[LINK].store(stamp.link | u64::from(behind), Ordering::Release);
     }
 
-    /// The second half: the token, then the state. From here on the wheel may take the cell for a lease.
+    /// The second half: the token, then the state. From here on the wheel may treat the cell as a lease.
     ///
     /// The stamp is read after the state, so that its words need no registers.
     #[inline(always)]
@@ -493,7 +497,7 @@ impl<'a> Cell<'a> {
             && self.key() == name.key
     }
 
-    /// The words of the cell. They count only once the caller's check has passed; see the head of this file.
+    /// The words of the cell. They are valid only once the caller's check has passed; see the head of this file.
     #[inline(always)]
     pub(crate) fn contents<L: Layout>(self, state: State<L>) -> Contents {
         self.contents_of(self.key(), state)
@@ -520,7 +524,7 @@ impl<'a> Cell<'a> {
     /// The cell's wheel word, loaded after the lease in the cell was published. If it does not cover the
     /// deadline, the cell has to be registered.
     ///
-    /// Partner: the wheel stores this word, fences, then loads the state (`Turn::look_again`). If our fence
+    /// Partner: the wheel stores this word, fences, then loads the state (`Turn::revisit`). If our fence
     /// comes first, the wheel sees the lease. If the wheel's does, we see the word that it has stored.
     #[inline]
     pub(crate) fn wheel_word(self) -> u64 {

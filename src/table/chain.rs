@@ -1,7 +1,8 @@
 //! Walks along the chain of a bucket, and the cells that one CAS has unlinked from it.
 //!
 //! A walk may follow a cell that has been freed and linked elsewhere, even into a cycle. So each walk loads
-//! the bucket again from time to time (rule 13), and what it has found counts only if the word is unchanged.
+//! the bucket again from time to time (rule 13), and its result is valid only if the word is
+//! unchanged.
 
 use super::layout::Layout;
 use super::local::Local;
@@ -17,8 +18,8 @@ impl<L: Layout> Table<L> {
             let next = cell.next();
             let state = cell.state::<L>();
             if state.is_killed() {
-                // Rule 6: the killer may not have reported yet. Whichever of the two wins, the cell is `DEAD`
-                // afterwards, and this thread's to free.
+                // Rule 6: the killing thread may not have reported yet. Whichever thread wins, the
+                // cell is `DEAD` afterwards, and this thread frees it.
                 self.report_once(local, cell, state);
             }
             self.give_cell(local, at);

@@ -1,20 +1,21 @@
-//! Rule O: the keys that each thread has changed in shards with a journal (`engine/journal`).
+//! Rule O: the dirty keys of each thread, in shards with a journal (`engine/journal`).
 //!
-//! A thread *notes* each key of which it changes a lease, before its call returns. It writes only to a list of its
-//! own. One thread at a time *takes* the notes of all threads.
+//! A thread *notes* each key of which it changes a lease, before its call returns. It writes only
+//! to a list of its own. One thread at a time, the *collector*, takes the notes of all threads, for
+//! the next *cut*: a batch of changes for the journal.
 //!
-//! | the change | its note | a taker |
-//! |---|---|---|
-//! | a short grant | goes into the thread's ring, by plain stores, before the CAS | drops it if the key has no lease any more |
-//! | a release by the word of its grant (rule G) | none | |
-//! | all others | goes into the thread's list afterwards, under a mutex that only a taker shares | keeps it |
+//! - A fast grant notes its key in the thread's ring, by plain stores, before the CAS. The
+//!   collector drops the note if the key has no lease any more.
+//! - A release by the word of its grant (rule G) notes nothing.
+//! - Any other change notes its key in the thread's list afterwards, under a mutex that only the
+//!   collector shares. The collector keeps the note.
 //!
-//! So a lease that comes and goes between two cuts costs a few stores and one look at its bucket.
+//! So a lease that begins and ends between two cuts costs a few stores and one load of its bucket.
 //!
 //! # A note against its grant
 //!
-//! A short grant notes its key after it has loaded the bucket, and before its CAS. So nothing follows that CAS on the fast path.
-//! Only the last note of a ring can be of a CAS that is still to come. For that one, the taker raises the version of the bucket,
+//! A fast grant notes its key after it has loaded the bucket, and before its CAS. So nothing follows that CAS on the fast path.
+//! Only the last note of a ring can be of a CAS that is still to come. For that one, the collector raises the version of the bucket,
 //! *then* looks for the key. If the CAS comes first, it finds the lease, and notes the key itself. If the raise does, the grant
 //! fails, and notes its key again.
 //!
@@ -25,8 +26,8 @@
 //!
 //! # Orderings
 //!
-//! The thread stores a key in its ring, then `tail` with release. The taker acquires `tail`, reads the keys, and stores `head`
-//! with release. The thread acquires `head` before it uses a place again. A caller that waits for a cut takes the mutex of its
+//! The thread stores a key in its ring, then `tail` with release. The collector acquires `tail`, reads the keys, and stores `head`
+//! with release. The thread acquires `head` before it reuses an entry. A caller that waits for a cut takes the mutex of its
 //! journal after its change, and the cut takes that mutex before the notes. So that cut finds them.
 
 use super::layout::Layout;
@@ -35,7 +36,8 @@ use super::{Ask, Due, Table};
 use crate::sync::{Arc, AtomicBool, Mutex, Ordering};
 use crate::types::Key;
 
-/// A thread with so many notes in its list has them taken at once. So they are bounded even if no time passes.
+/// At this many notes in one list they are collected at once. So they are bounded even if no time
+/// passes.
 const MANY: usize = 4096;
 
 /// The notes of all threads.
@@ -61,8 +63,8 @@ impl<L: Layout> Table<L> {
         self.changes.is_on.store(true, Ordering::SeqCst);
     }
 
-    /// Notes the key of a short grant, after it has loaded the bucket and before its CAS. If this returns false, the grant has to
-    /// take the slow way, which empties the ring and sets the alarm.
+    /// Notes the key of a fast grant, after it has loaded the bucket and before its CAS. If this returns false, the grant has to
+    /// take the slow path, which empties the ring and sets the alarm.
     #[inline(always)]
     pub(super) fn note_grant(&self, local: &Local, ask: &Ask) -> bool {
         let Some(notes) = local.notes.as_deref() else {
@@ -80,7 +82,7 @@ impl<L: Layout> Table<L> {
         self.changes.is_watched.load(Ordering::Relaxed)
     }
 
-    /// Notes a key whose leases have changed, or that the thread has locked, unless its shard has no journal. May leave chores.
+    /// Notes a key whose leases have changed, or that the thread has locked, unless its shard has no journal. May leave deferred work.
     #[inline(always)]
     pub(crate) fn note_change(&self, local: &mut Local, key: Key) {
         if self.has_journals() {
@@ -145,7 +147,7 @@ impl<L: Layout> Table<L> {
         newest
     }
 
-    /// Passes the notes of all threads to `deliver`. No other call of this takes notes before that has returned. May leave chores.
+    /// Passes the notes of all threads to `deliver`. No other call of this takes notes before that has returned. May leave deferred work.
     pub(crate) fn take_changes<R>(
         &self,
         local: &mut Local,
@@ -171,7 +173,7 @@ impl<L: Layout> Table<L> {
         delivered
     }
 
-    /// Says whether an alarm will take the notes, and returns whether one would have.
+    /// Sets whether an alarm will take the notes, and returns whether one would have.
     pub(crate) fn watch_changes(&self, is_watched: bool) -> bool {
         self.changes.is_watched.swap(is_watched, Ordering::SeqCst)
     }

@@ -71,7 +71,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Copies, in private, the frozen leases and marks of a chain. Those whose hash has the bit `split` go to the
-    /// second chain of copies. `change` may give the copy of a lease another content.
+    /// second chain of copies. `change` may modify the copy of a lease.
     #[inline(always)]
     pub(super) fn copy_chain(
         &self,
@@ -92,7 +92,7 @@ impl<L: Layout> Table<L> {
                 let copy = self.cell_for_copy(local);
                 let (cell, key) = (self.cell(copy), source.key());
                 // Rule N.
-                self.notes.add(key);
+                self.copied_keys.add(key);
                 // Rule P.
                 if !self.copy_label(key, at, copy) {
                     out_of_memory();
@@ -126,14 +126,14 @@ impl<L: Layout> Table<L> {
             at = source.next();
             steps += 1;
             if steps % WALK_CHECK == 0 && bucket.load::<L>() != word {
-                // Another thread has published its copies: these will be thrown away.
+                // Another thread has published its copies: these will be discarded.
                 return;
             }
         }
     }
 
-    /// Begins to make copies. Those that are not published are thrown away when the result is dropped: because another
-    /// thread was faster, or by a panic.
+    /// Begins to make copies. Dropping the result discards those that are not published, because
+    /// another thread was faster or after a panic.
     #[inline(always)]
     pub(super) fn copying<'l>(
         &self,
@@ -145,22 +145,22 @@ impl<L: Layout> Table<L> {
         };
         guard((local, copies), |(local, copies)| {
             if copies.chains != [Head::EMPTY; 2] {
-                self.throw_away(local, copies.chains);
+                self.discard_copies(local, copies.chains);
             }
         })
     }
 
     #[cold]
     #[inline(never)]
-    fn throw_away(&self, local: &mut Local, chains: [Head; 2]) {
+    fn discard_copies(&self, local: &mut Local, chains: [Head; 2]) {
         // Each chain has its leases in the opposite order of `moved`, so one pass from the end finds them.
         for chain in chains {
             let (mut at, mut end) = (chain.cell(), local.moved.len());
             while at != 0 {
                 let cell = self.cell(at);
                 if cell.state::<L>().is_lease() {
-                    let place = local.moved[..end].iter().rposition(|copy| copy.cell == at);
-                    end = place.expect("each copy of a lease is listed");
+                    let index = local.moved[..end].iter().rposition(|copy| copy.cell == at);
+                    end = index.expect("each copy of a lease is listed");
                     local.moved.remove(end);
                 }
                 at = cell.next();
@@ -183,8 +183,8 @@ impl<L: Layout> Table<L> {
 
     /// Frees a chain that this thread alone may free, since its CAS has taken the chain out of use.
     ///
-    /// The cells keep their lives. A handle that finds `DEAD` here does not take that for the end of its
-    /// lease, which may live on as a copy: it looks the lease up by key (rule D).
+    /// The cells keep their lives. `DEAD` here does not mean that the lease of a handle is over: it
+    /// may have been copied, so it is looked up by key (rule D).
     #[inline(always)]
     pub(super) fn free_chain(&self, local: &mut Local, first: u32) {
         let mut at = first;
@@ -193,7 +193,7 @@ impl<L: Layout> Table<L> {
             let next = cell.next();
             let state = cell.state::<L>();
             if state.is_killed() {
-                // Rule 6. The killer stops at a bucket that has moved on, or races with this: one of the two reports.
+                // Rule 6. The killing thread stops at a bucket that has moved, or races with this: one of the two reports.
                 self.report_once(local, self.cell(at), state);
             } else {
                 cell.set_state(state.with_tag(DEAD));
@@ -206,7 +206,7 @@ impl<L: Layout> Table<L> {
     /// Rule 12: copies the leases of a bucket in place. That drops its dead cells, and moves each lease to
     /// the era of its deadline. False if that can't be done.
     #[cold]
-    pub(crate) fn shed_dead(&self, local: &mut Local, hash: u64) -> bool {
+    pub(crate) fn rebuild_bucket(&self, local: &mut Local, hash: u64) -> bool {
         let array = Arc::clone(&local.array);
         let bucket = array.bucket(hash);
         let word = bucket.load::<L>();
@@ -219,14 +219,14 @@ impl<L: Layout> Table<L> {
         // rebuilt. If a freeze or another rebuild does, that one makes the copies.
         if word.is_normal() && bucket.change(word, word.with_flag(REBUILD)) {
             failpoint!("rebuild/begun");
-            self.rebuild(local, &array, array.index(hash));
+            self.finish_rebuild(local, &array, array.index(hash));
         }
         true
     }
 
     /// Finishes a rebuild that has begun. Any number of threads may do it at once: the first one publishes
     /// its copies and frees the old chain.
-    pub(super) fn rebuild(&self, local: &mut Local, array: &Arc<Array>, index: usize) {
+    pub(super) fn finish_rebuild(&self, local: &mut Local, array: &Arc<Array>, index: usize) {
         let bucket = array.at(index);
         let word = bucket.load::<L>();
         if word.flag() != REBUILD {
@@ -253,11 +253,11 @@ fn out_of_memory() -> ! {
     std::alloc::handle_alloc_error(std::alloc::Layout::new::<[u64; cell::CELL_WORDS]>())
 }
 
-/// What a thread has in hand while it makes copies.
+/// The state of a thread while it makes copies.
 pub(super) type Copying<'l> = (&'l mut Local, Copies);
 
 /// Cells filled in private for one bucket or two. The copies of leases are at the end of `Local::moved` too. Marks and
-/// leases in sessions have no deadline, so the wheel is not told of them.
+/// leases in sessions have no deadline, so they are not registered in the wheel.
 #[derive(Debug)]
 pub(super) struct Copies {
     chains: [Head; 2],
@@ -279,9 +279,9 @@ impl Copies {
         from: BucketWord<L>,
         version: u64,
     ) -> bool {
-        // Publishes: the bucket is `NORMAL`, with these copies. `from` never comes back, so of all threads that have
+        // Publishes: the bucket is `NORMAL`, with these copies. `from` never repeats, so of all threads that have
         // copied the chain at most one wins, and each lease has one copy. The losers' chains stay in `chains`, and are
-        // thrown away.
+        // discarded.
         let won = bucket.change(from, BucketWord::new(version, self.chains[chain]));
         if won {
             self.chains[chain] = Head::EMPTY;

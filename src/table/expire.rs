@@ -1,7 +1,7 @@
 //! Rule C: how leases expire.
 //!
 //! Two kinds of threads end a lease after its deadline: the one that turns the wheel ([`Table::visit`]), and
-//! any that comes upon the lease by its key. Both do it by a kill (`kill.rs`), one CAS on the exact state, so
+//! any that finds the lease by its key. Both do it by a kill (`kill.rs`), one CAS on the exact state, so
 //! a renewal that comes first saves the lease.
 
 use super::Table;
@@ -16,7 +16,7 @@ impl<L: Layout> Table<L> {
     /// A live lease of the key; if there are several, any of them.
     ///
     /// A lease that is found to be over is ended at once. Otherwise a thread that read the clock earlier
-    /// could still renew it, after the caller has been told that it is over (I4).
+    /// could still renew it, after the caller has seen that it is over (I4).
     pub(crate) fn live(
         &self,
         local: &mut Local,
@@ -26,7 +26,7 @@ impl<L: Layout> Table<L> {
         self.live_of(local, (key, hash), |_| true)
     }
 
-    /// The same of the leases that are `meant`.
+    /// The same, among the leases for which `meant` is true.
     pub(crate) fn live_of(
         &self,
         local: &mut Local,
@@ -39,19 +39,19 @@ impl<L: Layout> Table<L> {
                 return Ok(found);
             }
             // Races with a renewal by a thread that read the clock earlier, and with other ends. The next round shows
-            // the outcome, whoever has won.
+            // the outcome, whichever thread has won.
             self.kill(local, hash, found.cell, found.state, KILLED_EXPIRED);
         }
     }
 
-    /// The wheel's look at a cell: ends the lease if its time is over.
+    /// The wheel's visit to a cell: ends the lease if its deadline has passed.
     ///
     /// The wheel keeps a cell registered across its lives. So the cell may be private, free, or hold another
     /// lease than the one that was registered. It is killed only once it has been found in its key's bucket.
     #[inline(always)]
     pub(crate) fn visit(&self, local: &mut Local, at: u32) -> Visit {
         let cell = self.cell(at);
-        // The second look at a cell most often finds this.
+        // The usual result of the second visit to a cell.
         if cell.state_in_order::<L>().tag() == DEAD {
             return Visit::Nothing;
         }
@@ -69,13 +69,13 @@ impl<L: Layout> Table<L> {
                 return Visit::Nothing;
             }
             let contents = cell.contents(state);
-            // The contents are those of one life only if the state still stands.
+            // The contents are those of one life only if the state is unchanged.
             if cell.state::<L>() != state {
                 continue;
             }
             if !state.is_held() {
-                // Frozen. Once the bucket stands in the newest array, the thread that published the copy has
-                // it watched, and this cell is of no more interest.
+                // Frozen. Once the bucket is in the newest array, the thread that published the
+                // copy registers it, and this cell is no longer needed.
                 let hash = self.hash(contents.key);
                 if local.array.bucket(hash).load::<L>().is_normal() {
                     return Visit::Nothing;
@@ -93,7 +93,7 @@ impl<L: Layout> Table<L> {
                 self.help_bucket(local, hash);
             } else if self.links(bucket, word, at) == Some(true) {
                 if local.observed {
-                    // Observers are told of ends in order, so this one is left to the thread that takes the
+                    // Observers get the ends in order, so this one is left to the thread that takes the
                     // lock of the key's queue. The lease may be renewed before that.
                     local.add_due(Due::KeyQueue {
                         key: contents.key,
@@ -102,7 +102,7 @@ impl<L: Layout> Table<L> {
                     return Visit::At(local.now + 1);
                 }
                 // Publishes the expiry. If a renewal, a freeze or another end comes first, this fails. The next round
-                // reads the state in either case, and tells the wheel what is left to watch.
+                // reads the state in either case, and returns the tick of the next visit.
                 self.kill_seen(local, hash, (at, cell), state, &contents, KILLED_EXPIRED);
             } else if bucket.load::<L>() == word && cell.state::<L>() == state {
                 // Filled in, but not published yet; or unlinked, and about to be `DEAD`.

@@ -2,9 +2,9 @@
 //!
 //! In a table that outgrows the caches an operation waits for memory: for its bucket, and then for a cell. The processor
 //! looks ahead by one or two operations only. Batches, resizes and the wheel know their next operations, and ask for
-//! those cache lines early. What is read here may be out of date: it only says which lines to bring.
+//! those cache lines early. The values read here may be stale: they only select the lines to fetch.
 //!
-//! Lines are asked for in short loops of their own. A prefetch that misses the TLB holds up the instructions behind it,
+//! Lines are prefetched in short loops of their own. A prefetch that misses the TLB holds up the instructions behind it,
 //! and only those that follow each other closely have their page walks together.
 
 use super::array::Array;
@@ -62,7 +62,7 @@ impl<L: Layout> Table<L> {
     /// The first two cells of those chains that are wanted. At most a [`CHUNK`].
     #[inline(always)]
     fn fetch_chains(&self, chains: impl Iterator<Item = (Head, bool)>) {
-        // Picked without a branch, which the processor would guess wrong.
+        // Picked without a branch, which the processor would mispredict.
         let (mut first, mut firsts) = ([0; CHUNK], 0);
         let (mut long, mut longs) = ([0; CHUNK], 0);
         for (head, wanted) in chains {

@@ -7,7 +7,7 @@
 //! Programming: Coping with Parallelism", 1986.
 //!
 //! Free cells are `DEAD`: the thread that gives one back has stored that before. A free cell may still be
-//! registered in the wheel; the next lease in it takes that registration over.
+//! registered in the wheel; the next lease in it inherits that registration.
 
 use scopeguard::{ScopeGuard, guard};
 
@@ -22,13 +22,13 @@ use crate::sync::{MODELLED, Ordering};
 const FRESH: u32 = if MODELLED { 4 } else { 16 };
 
 impl<L: Layout> Table<L> {
-    /// A free cell for this thread alone, from the stack or from the slab; `None` if none can be had. The
+    /// A free cell for this thread alone, from the stack or from the slab; `None` if none is available. The
     /// rest of the batch goes to the thread's own list.
     #[cold]
     pub(crate) fn refill(&self, local: &mut Local) -> Option<u32> {
         let Some(first) = self.pop_batch() else {
             let fresh = self.slab.take_fresh(FRESH);
-            self.handed.fetch_add(fresh.len(), Ordering::Relaxed);
+            self.cells_out.fetch_add(fresh.len(), Ordering::Relaxed);
             local.free.extend(fresh.rev());
             return local.free.pop();
         };
@@ -42,7 +42,7 @@ impl<L: Layout> Table<L> {
             at = self.slab.cell(at).next();
             count += 1;
         }
-        self.handed.fetch_add(count, Ordering::Relaxed);
+        self.cells_out.fetch_add(count, Ordering::Relaxed);
         Some(first)
     }
 
@@ -57,7 +57,7 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Called after a short grant has failed, or may have panicked. The cell for the thread's next grant
+    /// Called after a fast grant has failed, or may have panicked. The cell for the thread's next grant
     /// may be filled in already, and must not be `HELD` when it is free (rule C).
     #[cold]
     #[inline(never)]
@@ -76,7 +76,7 @@ impl<L: Layout> Table<L> {
         let Some(&first) = cells.first() else {
             return false;
         };
-        self.handed.fetch_sub(count, Ordering::Relaxed);
+        self.cells_out.fetch_sub(count, Ordering::Relaxed);
         for (cell, next) in cells.iter().zip(cells[1..].iter().chain(&[0])) {
             self.slab.cell(*cell).set_batch(*next, 0);
         }

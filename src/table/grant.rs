@@ -1,22 +1,21 @@
 //! Rule 1: a grant.
 //!
-//! There are three ways, tried in this order:
+//! There are three paths, tried in this order:
 //!
-//! 1. [`grant_fast`](Table::grant_fast): the bucket is empty, or has one lease of another key: one CAS. Or its first cell is the key's: the
-//!    refusal. No walk.
-//! 2. [`grant_chain`](Table::grant_chain): the bucket holds a few leases and no mark of the key. A short
-//!    walk, one CAS; or the refusal, if one of them is the key's. For leases that are not exclusive, this is
-//!    [`grant_beside`](Table::grant_beside) in `share.rs`.
+//! 1. [`grant_fast`](Table::grant_fast), without a walk. One CAS if the bucket is empty, or has one
+//!    lease of another key; a refusal if its first cell is the key's.
+//! 2. [`grant_chain`](Table::grant_chain): the bucket holds a few leases and no mark of the key. A
+//!    short walk, then one CAS, or a refusal if one of them is the key's. For leases that are not
+//!    exclusive, this is [`grant_beside`](Table::grant_beside) in `share.rs`.
 //! 3. [`grant`](Table::grant): everything else.
 //!
 //! In all of them the thread has the new cell *before* it loads the bucket. In the other order, a cell of the chain could
 //! be released, and come back as the thread's own free cell, while the bucket's word still names it: the cell
 //! would be linked to itself.
 //!
-//! The CAS on the bucket is what keeps a key from two holders that exclude each other. Each grant raises the
-//! version, so of two grants that have seen the same word one fails. It walks the chain again, and finds the
-//! lease of the other. For that it makes no difference how many leases of the key there are, or in which
-//! modes.
+//! The CAS on the bucket keeps a key from having two conflicting holders. Each grant raises the
+//! version, so of two grants that have seen the same word one fails. It walks the chain again, and
+//! finds the lease of the other. That holds for any number of leases of the key, in any modes.
 
 use scopeguard::{ScopeGuard, guard};
 
@@ -32,10 +31,10 @@ use crate::sync::failpoint::failpoint;
 use crate::sync::hint::unlikely;
 use crate::types::{Key, Mode, are_compatible};
 
-/// Dead cells behind a live one that a bucket may keep over and above one for each live one.
+/// A bucket may keep one dead cell for each live one, and this many more.
 pub(super) const DEAD_ALLOWED: usize = 4;
 
-/// Leases that the fast paths look at in a bucket, before they leave it to the general one.
+/// Leases that the fast paths read in a bucket, before they fall back to the general path.
 pub(crate) const FEW: usize = 4;
 
 /// Leases of one key that the table holds at most. Those beyond are held by the key's queue, since each grant
@@ -70,9 +69,9 @@ impl Granted {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refused {
     Held(Contents),
-    /// The table has no lease that is in the way, but the key has a queue: ask there.
+    /// The table has no conflicting lease, but the key has a queue: ask there.
     Marked,
-    /// The key has so many leases that its queue has to hold any more.
+    /// The table holds the maximum of leases for the key: its queue has to hold further ones.
     Crowded,
     /// A session has the key: its queue has to take over that lease (`session.rs`).
     InSession,
@@ -82,7 +81,7 @@ pub(crate) enum Refused {
     },
     /// The key's gate gives no token (rule N).
     Gate(NoToken),
-    /// The key's shard has so many leases, which is its limit.
+    /// The key's shard has reached this limit on its leases.
     ShardFull(usize),
 }
 
@@ -91,7 +90,7 @@ pub(crate) enum Refused {
 pub(crate) enum ChainGrant<'t> {
     Held(Contents),
     Granted(Granted, Cell<'t>),
-    /// The case is not that simple. Nothing has happened, but the thread may have to [settle](Table::settle).
+    /// A slower path has to decide. Nothing has happened, but the thread may have to [settle](Table::settle).
     Neither,
 }
 
@@ -105,25 +104,26 @@ impl ChainGrant<'_> {
     }
 }
 
-/// The result of a short walk. `Ok`: the word is `NORMAL`, and its chain has no mark of the key and no lease that is in
-/// the way; this part of it stays. `Err`: the lease that is in the way, or `None` if the case is not that simple.
+/// The result of a short walk. `Ok`: the word is `NORMAL`, and its chain has no mark of the key and
+/// no conflicting lease; this part of it stays. `Err`: the conflicting lease, or `None` if a slower
+/// path has to decide.
 pub(super) type ShortWalk = Result<Head, Option<Contents>>;
 
-/// A chain in which no lease is in the way of a new one.
+/// A chain in which no lease conflicts with a new one.
 pub(super) struct Opening {
     /// The part of the chain that has to stay linked.
     pub(super) keep: Head,
     /// So many dead cells stay behind live ones that the bucket should be rebuilt.
     pub(super) crowded: bool,
     marked: bool,
-    /// Leases of the key, beside which the new one may stand.
+    /// Leases of the key that are compatible with the new one.
     sharers: usize,
 }
 
 /// The result of a walk along the chain.
 pub(super) enum Walk<L: Layout> {
     Free(Opening),
-    /// A live lease of the key that is in the way, in a bucket that has not changed since.
+    /// A conflicting live lease of the key, in a bucket that has not changed since.
     Held(Contents),
     /// A lease of the key with a deadline that has passed.
     Expired(u32, State<L>),
@@ -137,7 +137,7 @@ impl<L: Layout> Table<L> {
     /// Grants a lease in a bucket whose word rules out the key, if the thread has a free cell and no other thread interferes. Refuses an
     /// exclusive one, if the first cell is the only lease of the key and its deadline `is_live`.
     ///
-    /// Both functions get the `Local`, so that what they read there takes no register before it is needed.
+    /// Both functions get the `Local`, so that the values that they read there take no register before it is needed.
     #[inline(always)]
     pub(crate) fn grant_fast(
         &self,
@@ -167,11 +167,11 @@ impl<L: Layout> Table<L> {
                 if !matches!(checks, Checks::Ungated) && word.head().lacks(ask.hash) {
                     return Ok(word.head());
                 }
-                // The fingerprint is known a cache miss earlier than the key, and so is a wrong guess of the processor.
+                // The fingerprint is known a cache miss earlier than the key, and so is a branch misprediction.
                 if ask.mode == Mode::Exclusive
                     && word.head().suggests(ask.hash)
-                    && let Some(spotted) = self.spot_in(bucket, word, ask.key, 1)
-                    && let Some(held) = spotted.only_lease(ask.key)
+                    && let Some(candidate) = self.find_fast_in(bucket, word, ask.key, 1)
+                    && let Some(held) = candidate.only_lease(ask.key)
                     && is_live(local, held.deadline)
                 {
                     return Err(Some(held));
@@ -181,7 +181,7 @@ impl<L: Layout> Table<L> {
         )
     }
 
-    /// The same in an empty bucket, and without the refusal. `None` if the case is not that simple; then nothing has happened.
+    /// The same in an empty bucket, and without the refusal. `None` if a slower path has to decide; then nothing has happened.
     #[inline(always)]
     pub(crate) fn grant_if_empty(
         &self,
@@ -199,7 +199,7 @@ impl<L: Layout> Table<L> {
         .granted()
     }
 
-    /// All short grants: loads the bucket, has `walk` decide, and links the thread's next free cell.
+    /// All fast grants: loads the bucket, lets `walk` decide, and links the thread's next free cell.
     #[inline(always)]
     pub(super) fn grant_with(
         &self,
@@ -249,9 +249,9 @@ impl<L: Layout> Table<L> {
         }
         local.free.drop_peeked();
         local.counters.add_grant();
-        let with = Self::unwatched(local, new, ask.deadline);
+        let cleanup = Self::registration_guard(local, new, ask.deadline);
         failpoint!("grant/published");
-        ScopeGuard::into_inner(with);
+        ScopeGuard::into_inner(cleanup);
         let handle = Handle::new(ask.hash, head, state).of_mode(ask.mode);
         ChainGrant::Granted(Granted::new(cell, handle, token), cell)
     }
@@ -279,15 +279,15 @@ impl<L: Layout> Table<L> {
                     }
                     let held = cell.contents_of(ask.key, state);
                     // Rule 7: the cell may have been recycled while it was read.
-                    let stands = bucket.load_in_order::<L>() == word && is_live(held.deadline);
-                    Err(stands.then_some(held))
+                    let is_valid = bucket.load_in_order::<L>() == word && is_live(held.deadline);
+                    Err(is_valid.then_some(held))
                 })
             },
         )
     }
 
-    /// The walk of the short grants. `on_lease` judges each lease of the key. The walk gives up at a cell that has to be
-    /// reported or moved first, or that only the key's queue can judge.
+    /// The walk of the fast grants. `on_lease` checks each lease of the key. The walk gives up at a cell that has to be
+    /// reported or moved first, or that only the key's queue can interpret.
     ///
     /// `BESIDE` is for keys with several leases. These end in any order and leave dead cells, so that walk goes further,
     /// and drops the dead cells in front: its caller has to free them (rule 6).
@@ -335,7 +335,7 @@ impl<L: Layout> Table<L> {
         (at.cell() == 0).then_some(keep).ok_or(None)
     }
 
-    /// Grants the lease if no live lease of the key stands at `local.now`: the whole of rule 1.
+    /// Grants the lease if no live lease of the key conflicts at `local.now`: the whole of rule 1.
     ///
     /// Lock-free: a retry means that another operation on this bucket succeeded.
     #[inline(never)]
@@ -345,14 +345,14 @@ impl<L: Layout> Table<L> {
             Some(new) => new,
             None => self.cell_for_grant(local).unwrap_or(0),
         };
-        let mut with = guard(&mut *local, |local| self.return_unused(local, new));
-        let (granted, word, room) = loop {
-            let local = &mut **with;
-            let (word, room) = self.find_opening(local, ask)?;
-            if room.marked && !ask.admitted {
+        let mut cleanup = guard(&mut *local, |local| self.return_unused(local, new));
+        let (granted, word, opening) = loop {
+            let local = &mut **cleanup;
+            let (word, opening) = self.find_opening(local, ask)?;
+            if opening.marked && !ask.admitted {
                 return Err(Refused::Marked);
             }
-            if room.sharers >= MOST_SHARERS {
+            if opening.sharers >= MOST_SHARERS {
                 return Err(Refused::Crowded);
             }
             if new == 0 {
@@ -367,37 +367,37 @@ impl<L: Layout> Table<L> {
             }
             let cell = self.cell(new);
             debug_assert!(table_can_hold(ask.mode));
-            let state = cell.prepare::<L>(&ask.contents(token), room.keep);
-            let hinted = Head::over(room.keep, new, ask.hash);
+            let state = cell.prepare::<L>(&ask.contents(token), opening.keep);
+            let hinted = Head::over(opening.keep, new, ask.hash);
             // Rule M: the end of a lease in front of its key's mark has to find that mark.
-            let head = if room.marked {
+            let head = if opening.marked {
                 hinted.without_clear()
             } else {
                 hinted
             };
             let bucket = local.array.bucket(ask.hash);
             failpoint!("grant/filled");
-            // Publishes the lease, and unlinks the dead cells before `room.keep`: the winner frees them. Races with all
+            // Publishes the lease, and unlinks the dead cells before `opening.keep`: the winner frees them. Races with all
             // other changes of the bucket, as in `grant_with`. The loser keeps its cell and walks again, since the
             // winner may have the key.
             if bucket.change(word, BucketWord::<L>::new(version, head)) {
                 local.counters.add_grant();
                 let handle = Handle::new(ask.hash, hinted, state).of_mode(ask.mode);
                 let granted = Granted::new(cell, handle, token);
-                ScopeGuard::into_inner(with);
-                break (granted, word, room);
+                ScopeGuard::into_inner(cleanup);
+                break (granted, word, opening);
             }
         };
         self.note_change(local, ask.key);
-        let mut with = Self::unwatched(local, new, ask.deadline);
+        let mut cleanup = Self::registration_guard(local, new, ask.deadline);
         failpoint!("grant/published");
-        self.tidy(&mut with, ask.hash, word, &room);
-        ScopeGuard::into_inner(with);
+        self.clean_up(&mut cleanup, ask.hash, word, &opening);
+        ScopeGuard::into_inner(cleanup);
         Ok(granted)
     }
 
-    /// A `NORMAL` word of the key's bucket, under which no lease is in the way of `ask`. Ends the key's leases that are
-    /// over, and helps a bucket that is being copied. The answer counts only if a CAS on that word succeeds.
+    /// A `NORMAL` word of the key's bucket, under which no lease conflicts with `ask`. Ends the key's leases that are
+    /// over, and helps a bucket that is being copied. The result is valid only if a CAS on that word succeeds.
     #[inline(always)]
     pub(super) fn find_opening(
         &self,
@@ -411,7 +411,7 @@ impl<L: Layout> Table<L> {
                 continue;
             }
             match self.walk_for_grant(local, word, ask) {
-                Walk::Free(room) => return Ok((word, room)),
+                Walk::Free(opening) => return Ok((word, opening)),
                 Walk::Held(held) => return Err(Refused::Held(held)),
                 Walk::InSession => return Err(Refused::InSession),
                 Walk::Expired(at, state) => {
@@ -464,23 +464,29 @@ impl<L: Layout> Table<L> {
         raised.then_some(None).ok_or(Refused::NoToken { wanted })
     }
 
-    /// The duties of the thread whose CAS has replaced `word`, and kept only `room.keep` of its chain: rule 6, then
-    /// rule 12.
+    /// The duties of the thread whose CAS has replaced `word`, and kept only `opening.keep` of its
+    /// chain: rule 6, then rule 12.
     #[inline(always)]
-    pub(super) fn tidy(&self, local: &mut Local, hash: u64, word: BucketWord<L>, room: &Opening) {
-        if word.cell() != room.keep.cell() {
-            self.free_skipped(local, word.cell(), room.keep.cell());
+    pub(super) fn clean_up(
+        &self,
+        local: &mut Local,
+        hash: u64,
+        word: BucketWord<L>,
+        opening: &Opening,
+    ) {
+        if word.cell() != opening.keep.cell() {
+            self.free_skipped(local, word.cell(), opening.keep.cell());
         }
-        if room.crowded {
-            self.shed_dead(local, hash);
+        if opening.crowded {
+            self.rebuild_bucket(local, hash);
         }
     }
 
-    /// Until the caller has looked at the cell's wheel word, the wheel may not know of the cell. If a panic
-    /// comes first, the guard leaves the cell in `moved`: those cells are registered when the operation is
-    /// over.
+    /// Until the caller has checked the cell's wheel word, the cell may be unregistered. After a
+    /// panic in between, the guard adds the cell to `moved`, whose cells are registered when the
+    /// operation is over.
     #[inline(always)]
-    pub(super) fn unwatched<'l>(
+    pub(super) fn registration_guard<'l>(
         local: &'l mut Local,
         cell: u32,
         deadline: u64,
@@ -506,7 +512,7 @@ impl<L: Layout> Table<L> {
         token.ok_or_else(|| Refused::Gate(gate.no_token()))
     }
 
-    /// Why a cell of the key has got no label.
+    /// Why a cell of the key could not be labelled.
     #[cold]
     pub(super) fn unlabelled(&self, key: Key) -> Refused {
         if self.needs_name(key) && self.with_name(key, |_| ()).is_none() {
@@ -520,8 +526,8 @@ impl<L: Layout> Table<L> {
         self.keep_sized(local);
         local.free.pop().or_else(|| {
             // Rule J. The other half is for copies, so that a full table can still change its size.
-            let room = self.handed.load(Ordering::Relaxed) < L::MAX_LEASES;
-            room.then(|| self.refill(local)).flatten()
+            let has_cells = self.cells_out.load(Ordering::Relaxed) < L::MAX_LEASES;
+            has_cells.then(|| self.refill(local)).flatten()
         })
     }
 
@@ -533,14 +539,14 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Rule C: a free cell must not be `HELD`, since the wheel may look at it.
+    /// Rule C: a free cell must not be `HELD`, since the wheel may visit it.
     #[cold]
     pub(super) fn set_dead(&self, new: u32) {
         let cell = self.cell(new);
         cell.set_state(cell.state::<L>().with_tag(DEAD));
     }
 
-    /// The live lease that keeps `ask` out, if there is one. Ends those that are over.
+    /// The live lease that conflicts with `ask`, if there is one. Ends those that are over.
     pub(crate) fn in_the_way(&self, local: &mut Local, ask: &Ask) -> Option<Contents> {
         match self.find_opening(local, ask) {
             Err(Refused::Held(held)) => Some(held),
@@ -550,8 +556,8 @@ impl<L: Layout> Table<L> {
 
     /// Fails as [`grant`](Self::grant) would for the leases and the mark of the key, but grants nothing.
     pub(crate) fn check_admissible(&self, local: &mut Local, ask: &Ask) -> Result<(), Refused> {
-        let (_, room) = self.find_opening(local, ask)?;
-        (!room.marked || ask.admitted)
+        let (_, opening) = self.find_opening(local, ask)?;
+        (!opening.marked || ask.admitted)
             .then_some(())
             .ok_or(Refused::Marked)
     }
@@ -560,7 +566,7 @@ impl<L: Layout> Table<L> {
     pub(super) fn walk_for_grant(&self, local: &Local, word: BucketWord<L>, ask: &Ask) -> Walk<L> {
         let bucket = local.array.bucket(ask.hash);
         let (mut keep, mut marked) = (Head::EMPTY, false);
-        let (mut sharers, mut obstacle) = (0, Obstacle::default());
+        let (mut sharers, mut conflicts) = (0, Conflicts::default());
         let (mut live, mut dead, mut steps) = (0, 0, 0);
         let mut at = word.head();
         while at.cell() != 0 {
@@ -586,7 +592,7 @@ impl<L: Layout> Table<L> {
                         return Walk::Held(contents);
                     }
                     sharers += 1;
-                    obstacle.add(contents, ask.mode);
+                    conflicts.add(contents, ask.mode);
                 }
             } else if state.is_for_queue() {
                 if cell.key() == ask.key {
@@ -612,9 +618,9 @@ impl<L: Layout> Table<L> {
                 return Walk::Again;
             }
         }
-        // With a queue, other leases of the key may last longer: then the queue says which one is in the way.
+        // With a queue, other leases of the key may last longer: then the queue says which one conflicts.
         let knows_all = !marked || ask.admitted;
-        if let Some(held) = obstacle
+        if let Some(held) = conflicts
             .of(ask.is_one_too_many(sharers))
             .filter(|_| knows_all)
         {
@@ -636,14 +642,14 @@ impl<L: Layout> Table<L> {
 
 /// The lease that a refusal names, of several that share a key.
 #[derive(Debug, Default)]
-struct Obstacle {
+struct Conflicts {
     /// Of those that exclude the new one, the one that lasts longest.
     longest: Option<Contents>,
-    /// Of the others, the one that ends first: it makes room for another permit.
+    /// Of the others, the one that ends first: its end frees a permit.
     first: Option<Contents>,
 }
 
-impl Obstacle {
+impl Conflicts {
     fn add(&mut self, held: Contents, wanted: Mode) {
         // By token if two end at once: so the answer does not depend on the order of the chain.
         let rank = |lease: &Contents| (lease.deadline, lease.token);

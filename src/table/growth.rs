@@ -15,11 +15,11 @@
 //!    any more.
 //! 2. Copy the leases and marks into fresh cells, in private: a chain for each new bucket.
 //! 3. Publish the copies: new bucket `UNINIT -> NORMAL`.
-//! 4. When all new buckets of the group stand: old bucket `FROZEN -> DONE`. The winner frees the old cells.
+//! 4. When all new buckets of the group are published: old bucket `FROZEN -> DONE`. The winner frees the old cells.
 //!
 //! Any thread may do any step, several may do the same one, and none waits for another. `copy.rs` has the steps.
 //!
-//! A slow thread may copy cells that have been freed. By then all new buckets of the group stand, and none is ever
+//! A slow thread may copy cells that have been freed. By then all new buckets of the group are published, and none is ever
 //! `UNINIT` again. So its copies are never published.
 
 use scopeguard::{ScopeGuard, guard};
@@ -36,12 +36,12 @@ use crate::sync::{Arc, Ordering};
 /// Groups that one refill or spill helps to move. A group that moves with its neighbours costs a fraction of one that
 /// an operation has to move by itself, so a resize should be over soon.
 const HELP: usize = 512;
-/// An array of up to so many buckets (4 MiB) is kept sparse: short chains are worth more than its memory.
+/// An array of up to this many buckets (4 MiB) is kept sparse: short chains are worth more than its memory.
 const SPARSE: usize = 1 << 19;
 /// Shrink when there are more than this many buckets for each cell handed out.
 const SHRINK_ABOVE: usize = 16;
 
-/// The fewest buckets for so many cells: three for each in a small table, half as many in a large one.
+/// The fewest buckets for that many cells: three for each in a small table, half as many in a large one.
 pub(crate) fn buckets_for(cells: usize) -> usize {
     let sparse = cells.saturating_mul(3);
     sparse.min(SPARSE).max(sparse / 2)
@@ -53,7 +53,7 @@ fn groups(child: &Array, parent: &Array) -> usize {
 
 impl<L: Layout> Table<L> {
     /// Called when the bucket of `hash` in the thread's array is not `NORMAL`. Finishes what is under way
-    /// there, or turns the thread to the newest array. The caller then tries again.
+    /// there, or switches the thread to the newest array. The caller then tries again.
     #[cold]
     pub(crate) fn help_bucket(&self, local: &mut Local, hash: u64) {
         let array = Arc::clone(&local.array);
@@ -63,7 +63,7 @@ impl<L: Layout> Table<L> {
                     self.move_groups(local, &array, &parent, array.index(hash), 1);
                 }
             }
-            REBUILD => self.rebuild(local, &array, array.index(hash)),
+            REBUILD => self.finish_rebuild(local, &array, array.index(hash)),
             FROZEN | DONE => {
                 // Rule A: operations look for a newer array only here.
                 local.see(self.newest());
@@ -76,18 +76,18 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Starts a resize if the number of cells that threads have asks for one, or helps one under way.
+    /// Starts a resize if the number of cells in use requires one, or helps one under way.
     pub(crate) fn keep_sized(&self, local: &mut Local) {
         let newest = self.newest();
         if newest.parent.is_some() {
             self.help(local, &newest, HELP);
             return;
         }
-        let handed = self.handed.load(Ordering::Relaxed);
+        let cells_out = self.cells_out.load(Ordering::Relaxed);
         let buckets = newest.len();
-        let wanted = if buckets_for(handed) > buckets {
+        let wanted = if buckets_for(cells_out) > buckets {
             buckets * 2
-        } else if handed.saturating_mul(SHRINK_ABOVE) < buckets && buckets > self.min_buckets {
+        } else if cells_out.saturating_mul(SHRINK_ABOVE) < buckets && buckets > self.min_buckets {
             buckets / 2
         } else {
             return;
@@ -99,11 +99,11 @@ impl<L: Layout> Table<L> {
             failpoint!("resize/shrinking");
         }
         self.resize_failed.store(!started, Ordering::Relaxed);
-        // The thread that turns the wheel goes on with it.
+        // The thread that turns the wheel continues the resize.
         local.resized = started;
     }
 
-    /// Turns the thread to the newest array, and returns its number of buckets. A thread that seldom does
+    /// Switches the thread to the newest array, and returns its number of buckets. A thread that seldom does
     /// anything would otherwise keep an older one alive.
     pub(crate) fn catch_up(&self, local: &mut Local) -> usize {
         local.see(self.newest());
@@ -118,7 +118,7 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Tells whether any thread still keeps the array that is the newest now.
+    /// Returns a probe of whether any thread still keeps the array that is the newest now.
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
     pub(crate) fn watch_newest(&self) -> impl Fn() -> bool + use<L> {
         let newest = Arc::downgrade(&self.newest());
@@ -142,11 +142,11 @@ impl<L: Layout> Table<L> {
     /// Whether a resize is under way, or the table should shrink.
     pub(crate) fn wants_resize(&self) -> bool {
         let newest = self.newest();
-        let handed = self.handed.load(Ordering::Relaxed);
+        let cells_out = self.cells_out.load(Ordering::Relaxed);
         // Not if the last one failed: the driver would try for ever.
         newest.parent.is_some()
             || (!self.resize_failed.load(Ordering::Relaxed)
-                && handed.saturating_mul(SHRINK_ABOVE) < newest.len()
+                && cells_out.saturating_mul(SHRINK_ABOVE) < newest.len()
                 && newest.len() > self.min_buckets)
     }
 
@@ -156,7 +156,7 @@ impl<L: Layout> Table<L> {
         if newest.parent.is_some() {
             return true;
         }
-        // A table that is shut has no new leases to make room for.
+        // A table that is shut gets no new leases, and need not grow.
         !newest.is_shut() && self.replace_array(newest, buckets, false)
     }
 
@@ -175,7 +175,7 @@ impl<L: Layout> Table<L> {
                 if !self.resize(&newest, newest.len()) {
                     return false;
                 }
-                // The thread that turns the wheel goes on with it.
+                // The thread that turns the wheel continues the resize.
                 local.resized = true;
             }
             local.see(newest);
@@ -201,7 +201,7 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Moves so many groups from that one on. After the last group comes the first.
+    /// Moves `count` groups from `start` on, and wraps after the last.
     fn move_groups(
         &self,
         local: &mut Local,
@@ -254,7 +254,7 @@ impl<L: Layout> Table<L> {
             *frozen = self.freeze(*bucket);
             failpoint!("resize/frozen");
         }
-        // If one is `DONE`, all new buckets stand already.
+        // If one is `DONE`, all new buckets are published already.
         if old.iter().all(|(_, frozen)| frozen.flag() == FROZEN) {
             let mut copies = self.copying(local);
             let split = if NEW > 1 { parent.len() as u64 } else { 0 };
@@ -268,7 +268,7 @@ impl<L: Layout> Table<L> {
             failpoint!("resize/copied");
             for (chain, index) in new.into_iter().enumerate() {
                 // Publishes the new bucket. Races with the other helpers only: any operation that meets `UNINIT`
-                // becomes one. A loser drops that chain and goes on, since the bucket stands either way.
+                // becomes one. A loser drops that chain and goes on, since the bucket is published either way.
                 copies
                     .1
                     .publish(chain, child.at(index), BucketWord::<L>::UNINIT, version);
@@ -276,7 +276,7 @@ impl<L: Layout> Table<L> {
             }
         }
         for (bucket, frozen) in old {
-            // Publishes: all new buckets of the group stand. Races with the other helpers only. The winner counts the
+            // Publishes: all new buckets of the group are published. Races with the other helpers only. The winner counts the
             // bucket and frees the old chain; a loser has nothing left to do.
             if frozen.flag() == FROZEN && bucket.change(frozen, frozen.with_flag(DONE)) {
                 *done += 1;

@@ -1,14 +1,14 @@
-//! Rules 4, 5 and 6: how a lease ends that is not simply unlinked from the front of its bucket.
+//! Rules 4, 5 and 6: logical deletion, for a lease that is not simply unlinked from the front of its bucket.
 //!
 //! A *kill* has two steps. The first is one CAS on the state, `HELD -> KILLED_*`: from there on the lease is
-//! over, and the tag says why. The second takes the cell out of sight, and reports the end.
+//! over, and the tag says why. The second unlinks the cell or turns it `DEAD`, and reports the end.
 //!
 //! Each end is reported (counted) exactly once, by the thread that wins one of these:
 //!
-//! | the CAS that decides | won by |
-//! |---|---|
-//! | the bucket's word, which unlinks the cell from the front | a release, or the thread that killed the lease |
-//! | the state, `KILLED_* -> DEAD` | the thread that killed a deeper cell, or one that frees or skips it |
+//! - The CAS on the bucket that unlinks the cell from the front: a release, or the thread that
+//!   killed the lease.
+//! - The CAS `KILLED_* -> DEAD` on the state: the thread that killed a deeper cell, or one that
+//!   frees or skips it.
 
 use scopeguard::{ScopeGuard, guard};
 
@@ -65,15 +65,15 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Takes a lease out of the table for its queue, where it goes on: no end is noted or counted. False if the
+    /// Moves a lease from the table to its queue: no end is noted or counted. False if the
     /// lease is no longer as it was found.
     pub(crate) fn take_out(&self, local: &mut Local, hash: u64, found: &Found<L>) -> bool {
         let lease_ends = local.lease_ends.len();
-        let mut unsaid = guard(local, |local| local.lease_ends.truncate(lease_ends));
+        let mut silent = guard(local, |local| local.lease_ends.truncate(lease_ends));
         // Publishes: the queue has the lease. If a renewal or an end comes first, this fails, and the queue drops its
         // record. A release that unlinks the cell at the same time finds `KILLED_TAKEN` (`retire`), and goes on in the
         // queue.
-        self.kill(&mut unsaid, hash, found.cell, found.state, KILLED_TAKEN)
+        self.kill(&mut silent, hash, found.cell, found.state, KILLED_TAKEN)
     }
 
     /// Rule 4. The caller has found the cell linked in the key's bucket of `local.array`, in that
@@ -110,7 +110,7 @@ impl<L: Layout> Table<L> {
         let (killed, granted) = (state.with_tag(reason), self.granted_for_report(at));
         // Publishes: the lease is over, for this reason. If a renewal comes first, the deadline in the state differs
         // and this fails; if this does, the renewal fails. The same holds for a downgrade, for a freeze, which would
-        // have the lease live on as a copy, and for another kill. The loser has changed nothing, and its caller looks
+        // copy the lease, and for another kill. The loser has changed nothing, and its caller tries
         // again. Partners: the loads of the state in `release` and `put_mark` (see "Orderings" in `table.rs`, and the
         // head of `mark.rs`).
         let won = state.is_held() && cell.change(state, killed);
@@ -128,12 +128,12 @@ impl<L: Layout> Table<L> {
         });
         failpoint!("kill/killed");
         ScopeGuard::into_inner(unfinished);
-        if self.finish_kill(local, hash, (at, cell), killed, contents) || self.hears_all_ends(local)
+        if self.finish_kill(local, hash, (at, cell), killed, contents) || self.notes_all_ends(local)
         {
-            let mut unheard = guard(local, |local| local.lease_ends.push(note()));
+            let mut unnoted = guard(local, |local| local.lease_ends.push(note()));
             failpoint!("kill/finished");
-            self.note_end(&mut unheard, note());
-            ScopeGuard::into_inner(unheard);
+            self.note_end(&mut unnoted, note());
+            ScopeGuard::into_inner(unnoted);
         }
         true
     }
@@ -146,9 +146,9 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Rule 5: takes a killed cell out of sight, and reports the end unless another thread has.
+    /// Rule 5: unlinks a killed cell or turns it `DEAD`, and reports the end unless another thread has.
     ///
-    /// False if this call has done both, and knows that the key has no mark, and no queue to tell.
+    /// False if this call has done both, and knows that the key has no mark, and no queue to notify.
     #[inline(always)]
     pub(super) fn finish_kill(
         &self,

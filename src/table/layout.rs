@@ -1,13 +1,25 @@
 //! How wide each field of the two words is, and why that is wide enough (rule H).
 //!
-//! | field | bits | what wraps, when, and what happens then |
-//! |---|---|---|
-//! | version | 32 | One more for each grant of a bucket: at 30 ns a grant the busiest bucket fills in two minutes. It never wraps: a grant that would pass [`Layout::VERSION_SOFT`] first has the array copied to one with a higher token base, where the version starts again near zero. The top 16th is headroom for the copies and rebuilds of that passage, which raise a version by one each. |
-//! | cell | 25 | 33,554,432 cells. Half of them may be out on lease ([`Layout::MAX_LEASES`]); the rest is for the copies of a resize, dead cells not yet skipped, and per-thread free lists. |
-//! | life | 23 | One more at each reuse of a cell; wraps after 8,388,608. A stale compare-and-swap on a state errs only if the whole word repeats. That takes a multiple of 2^23 reuses of this one cell (a quarter of a second of nothing else at the least) while a thread sleeps between a load and a CAS, *and* the same deadline to the tick, which moves on meanwhile. (If the clock stands still, or a tick is minutes, only the count of reuses protects.) A stale handle is also checked by key and token, and the tokens of one key never repeat; or, in a release by the word of the grant, by that word. |
-//! | deadline | 36 | Ticks since the start of the cell's era. Eras are 2^35 ticks (397 days of 1 ms). A grant takes the era of its own deadline, so it fits whatever the TTL, and renewals up to a whole era later fit too. One beyond that first has the bucket rebuilt: the copies take later eras. A TTL is at most one era, so the next try fits. |
+//! - **Version, 32 bits.** It rises with each grant of a bucket: at 30 ns a grant, the busiest
+//!   bucket overflows in two minutes. It never wraps. A grant that would pass
+//!   [`Layout::VERSION_SOFT`] first *rebases* the table: it copies the array to one with a higher
+//!   token base, where the version starts again near zero. The top 16th is headroom for the copies
+//!   and rebuilds meanwhile, which raise a version by one each.
+//! - **Cell, 25 bits.** 33,554,432 cells. Half of them may hold leases ([`Layout::MAX_LEASES`]).
+//!   The rest is for the copies of a resize, dead cells not yet skipped, and per-thread free lists.
+//! - **Life, 23 bits.** It rises with each reuse of a cell, and wraps after 8,388,608. A stale CAS
+//!   on a state succeeds only if the whole word repeats. That takes a multiple of 2^23 reuses of
+//!   this one cell (at least a quarter of a second of nothing else) while a thread sleeps between a
+//!   load and a CAS, *and* the same deadline to the tick, although time moves on. (If the clock
+//!   stands still, or a tick is minutes, only the count of reuses protects.) A stale handle is also
+//!   checked by key and token, and the tokens of one key never repeat; or, in a release by the word
+//!   of the grant, by that word.
+//! - **Deadline, 36 bits.** Ticks since the start of the cell's *era*. Eras are 2^35 ticks (397
+//!   days of 1 ms). A grant takes the era of its own deadline, so any TTL fits, and so do renewals
+//!   up to a whole era later. A renewal beyond that first rebuilds the bucket: the copies take
+//!   later eras. A TTL is at most one era, so the next try fits.
 //!
-//! Tokens are `base + version` and end at `i64::MAX`: at one passage every two minutes, after 8,000
+//! Tokens are `base + version` and end at `i64::MAX`: at one rebase every two minutes, after 8,000
 //! years.
 //!
 //! The tests run the same code with narrow fields, to reach every wrap within seconds.
@@ -27,7 +39,7 @@ pub(crate) trait Layout: Copy + Send + Sync + std::fmt::Debug + 'static {
     const VERSION_SOFT: u64 = (1 << Self::VERSION_BITS) / 16 * 15;
     /// The number of cells, the null index 0 included.
     const CELLS: u32 = 1 << Self::CELL_BITS;
-    /// The most leases that may be out at once.
+    /// The most leases that may be held at once.
     const MAX_LEASES: usize = Self::CELLS as usize / 2;
     /// Ticks in an era, as a power of two.
     const ERA_SHIFT: u32 = Self::DEADLINE_BITS - 1;

@@ -1,6 +1,6 @@
-//! What a thread keeps of a table: free cells, the array that it last saw, and its share of the counters.
+//! A thread's state for one table: free cells, the array that it last saw, and its share of the counters.
 //!
-//! Only its own thread reads and writes a `Local`, but for the counters, which others may read. A `Local`
+//! Only its own thread reads and writes a `Local`, except for the counters, which others may read. A `Local`
 //! starts at a cache line of its own: with the free lists of two threads on one line, a grant and release
 //! took a third longer.
 
@@ -24,7 +24,7 @@ const _: () = assert!(KEPT < u8::MAX as usize);
 /// The index of no cell of any slab.
 const NO_CELL: u32 = u32::MAX;
 
-/// In place of the time of a grant.
+/// The time of a grant, if it was not recorded.
 pub(crate) const UNKNOWN_TIME: u64 = u64::MAX;
 
 /// The owner of a timer that is due.
@@ -44,7 +44,7 @@ pub(crate) enum Due {
     Changes,
 }
 
-/// A small stack of free cells. It has a place for every value of a `u8`, which spares the bounds checks, and
+/// A small stack of free cells. It has an element for every value of a `u8`, which spares the bounds checks, and
 /// uses the lowest [`KEPT`].
 #[derive(Debug)]
 pub(crate) struct FreeCells {
@@ -94,12 +94,12 @@ impl FreeCells {
         self.vacancy().map(|vacancy| vacancy.fill(cell)).is_some()
     }
 
-    /// The place for one more cell, unless the stack is full.
+    /// The element for one more cell, unless the stack is full.
     #[inline(always)]
     pub(super) fn vacancy(&mut self) -> Option<Vacancy<'_>> {
-        let place = self.cells[1..=KEPT].get_mut(usize::from(self.top))?;
+        let slot = self.cells[1..=KEPT].get_mut(usize::from(self.top))?;
         Some(Vacancy {
-            place,
+            slot,
             top: &mut self.top,
         })
     }
@@ -122,9 +122,9 @@ impl FreeCells {
     }
 }
 
-/// The place above the top of [`FreeCells`].
+/// The element above the top of [`FreeCells`].
 pub(super) struct Vacancy<'f> {
-    place: &'f mut u32,
+    slot: &'f mut u32,
     top: &'f mut u8,
 }
 
@@ -132,12 +132,12 @@ impl Vacancy<'_> {
     #[inline(always)]
     pub(super) fn fill(self, cell: u32) {
         debug_assert_ne!(cell, 0);
-        *self.place = cell;
+        *self.slot = cell;
         *self.top += 1;
     }
 }
 
-/// One thread's share of what the table counts. Only that thread writes it, but others may recall its loan.
+/// One thread's share of the table's counters. Only that thread writes it, but others may recall its loan.
 #[derive(Debug, Default)]
 #[repr(align(128))]
 pub(crate) struct Counters {
@@ -265,7 +265,7 @@ pub(crate) struct LeaseEnd {
     pub(crate) loss: Loss,
     /// When it was granted, if that is reported.
     pub(crate) granted: u64,
-    /// The observers of the manager have been told.
+    /// The observers of the manager have been notified.
     pub(crate) told: bool,
 }
 
@@ -309,7 +309,7 @@ pub(crate) struct Local {
     pub(crate) counters: Arc<Counters>,
     /// The bits in which a token equals base + version: all, except on a node.
     pub(super) counter_mask: u64,
-    /// The highest version of `array` that a short grant may make without further checks (`admission.rs`).
+    /// The highest version of `array` that a fast grant may make without further checks (`admission.rs`).
     pub(super) bound: Cell<u64>,
     /// There is a limit on the leases of the table, or on those of each shard.
     pub(crate) is_limited: bool,
@@ -317,7 +317,7 @@ pub(crate) struct Local {
     pub(super) ranges: LastIndex,
     /// The keys that it has changed in shards with a journal (rule O).
     pub(super) notes: Option<Arc<Notes>>,
-    /// They are so many that they have to be taken now.
+    /// There are so many notes that they have to be collected now.
     pub(crate) has_many_notes: bool,
 
     pub(crate) last: LastStamp,
@@ -325,7 +325,7 @@ pub(crate) struct Local {
     pub(crate) now: u64,
     /// That reading itself.
     pub(crate) reading: u64,
-    /// Of the last name that was too long for the label that this thread wrote.
+    /// The pin of the last name that was too long for a label that this thread wrote.
     pub(super) last_pin: RefCell<Option<Pin>>,
     /// Cells that this operation has published, and that have to be registered in the wheel.
     pub(crate) moved: Vec<Moved>,
@@ -333,18 +333,18 @@ pub(crate) struct Local {
     pub(crate) lease_ends: Vec<LeaseEnd>,
     /// Timers that this operation has seen to be due.
     pub(crate) due: Vec<Due>,
-    /// The manager has observers, which are told of every change.
+    /// The manager has observers, which are notified of every change.
     pub(crate) observed: bool,
-    /// The last lease that the observers were told the end of.
+    /// The last lease whose end was reported to the observers.
     pub(crate) last_end: Option<Contents>,
     /// How many leases of `counters` have been added to the manager's count, if it limits their number.
     pub(crate) accounted: Cell<i64>,
     /// How many leases this operation has counted in advance, under such a limit.
     pub(crate) reserved: i64,
-    /// Places, under such a limit, that ended leases of one key have left. This operation serves the key's
-    /// queue: its next waiters get them.
+    /// Capacity slots that the ended leases of one key have freed. This operation serves the key's
+    /// queue, so its next waiters get them.
     pub(crate) vacated: i64,
-    /// Places have become free under such a limit, and are to be given to leases that wait for one.
+    /// Capacity slots have become free, and have to go to the acquisitions that wait for one.
     pub(crate) hands_on: bool,
     /// Cells went back to the table, which may have to shrink.
     pub(crate) spilled: bool,
@@ -363,7 +363,7 @@ impl Local {
         self.last = LastStamp::default();
     }
 
-    /// The reading of the clock for the grant under way, on a short path or any other.
+    /// The reading of the clock for the grant under way, on a fast path or any other.
     #[inline(always)]
     pub(super) fn latest_reading(&self) -> u64 {
         self.reading.max(self.last.now)
@@ -380,13 +380,13 @@ impl Local {
             | !self.due.is_empty()
     }
 
-    /// Whether a short path may have left something to do: chores, or places to settle.
+    /// Whether a fast path may have left something to do: deferred work, or slots to settle.
     #[inline(always)]
     pub(crate) fn may_be_unfinished(&self) -> bool {
         self.has_deferred_work() | self.is_limited
     }
 
-    /// Remembers a timer that is due. (The wheel looks at each one twice.)
+    /// Remembers a timer that is due. (The wheel visits each one twice.)
     pub(crate) fn add_due(&mut self, due: Due) {
         if self.due.last() != Some(&due) {
             self.due.push(due);
@@ -426,7 +426,7 @@ impl Local {
 }
 
 impl Local {
-    /// Takes a place of the loan, for a lease that is about to be granted.
+    /// Takes a slot from the loan, for a lease that is about to be granted.
     #[inline(always)]
     pub(super) fn take_slot(&self) -> bool {
         let accounted = self.accounted.get();
@@ -441,7 +441,7 @@ impl Local {
         taken
     }
 
-    /// Puts the places that the thread has, and no lease needs, into the loan. False if that does not take them.
+    /// Returns the thread's unused slots to the loan. False if the loan does not take them.
     #[inline(always)]
     pub(super) fn return_slots(&self) -> bool {
         let leases = self.counters.leases();
@@ -457,7 +457,7 @@ impl Local {
     }
 }
 
-/// The places of a ring.
+/// The capacity of a ring.
 pub(super) const RING: usize = if MODELLED { 2 } else { 256 };
 
 /// The notes of one thread.

@@ -1,7 +1,7 @@
 //! Rule 7: a lease is looked up by its key; and the walk over all leases.
 //!
 //! A cell may be recycled while it is read. So a look-up loads the bucket again after it has read the cell,
-//! and the result counts only if the word is the one that the walk began with. It may be out of date a moment
+//! and the result is valid only if the word is the one that the walk began with. It may be out of date a moment
 //! later: callers that change the lease do so by a CAS on the exact state that was found.
 
 use super::array::{Array, Bucket};
@@ -42,7 +42,7 @@ impl<L: Layout> Found<L> {
 }
 
 impl NotFound {
-    /// Why the key has no live lease with that token.
+    /// The reason why the key has no live lease with that token.
     ///
     /// The table keeps nothing of a lease that is over, only the last token of the bucket. So a token that
     /// another key of the bucket was given reads as expired here. It names no live lease of this key in
@@ -65,7 +65,7 @@ impl NotFound {
     }
 }
 
-/// What [`Table::collect`] has found.
+/// The result of [`Table::collect`].
 #[derive(Debug, Default)]
 pub(crate) struct Collected {
     pub(crate) leases: Vec<Contents>,
@@ -80,24 +80,24 @@ impl Collected {
     }
 }
 
-/// A lease that a short walk has found. What its cell says counts only if the bucket still
-/// [stands](Self::stands) afterwards.
+/// A lease that a short walk has found. Values read from its cell are valid only if
+/// [`is_current`](Self::is_current) holds afterwards.
 #[derive(Clone, Copy)]
-pub(crate) struct Spotted<'t, 'a, L: Layout> {
+pub(crate) struct Candidate<'t, 'a, L: Layout> {
     bucket: Bucket<'a>,
     pub(super) word: BucketWord<L>,
     pub(super) cell: Cell<'t>,
     pub(super) state: State<L>,
 }
 
-impl<L: Layout> Spotted<'_, '_, L> {
+impl<L: Layout> Candidate<'_, '_, L> {
     /// Whether the bucket is still as it was before the walk.
     #[inline(always)]
-    pub(super) fn stands(&self) -> bool {
+    pub(super) fn is_current(&self) -> bool {
         self.bucket.load_in_order::<L>() == self.word
     }
 
-    /// The lease, if it is the only one of its key and the bucket still stands.
+    /// The lease, if it is the only one of its key and the bucket is unchanged.
     #[inline(always)]
     pub(super) fn only_lease(&self, key: Key) -> Option<Contents> {
         // Behind a lease that may be shared there could be others of the key.
@@ -105,7 +105,7 @@ impl<L: Layout> Spotted<'_, '_, L> {
             return None;
         }
         let found = self.cell.contents_of(key, self.state);
-        self.stands().then_some(found)
+        self.is_current().then_some(found)
     }
 }
 
@@ -137,29 +137,29 @@ impl<L: Layout> Table<L> {
     /// The newest lease of the key, if it is one of the first `few` cells of its bucket, and all before it are
     /// leases. `None` says nothing: ask [`find`](Self::find).
     #[inline(always)]
-    pub(super) fn spot<'t, 'a>(
+    pub(super) fn find_fast<'t, 'a>(
         &'t self,
         array: &'a Array,
         (key, hash): (Key, u64),
         few: usize,
-    ) -> Option<Spotted<'t, 'a, L>> {
+    ) -> Option<Candidate<'t, 'a, L>> {
         let bucket = array.bucket(hash);
         let word = bucket.load::<L>();
         if !word.is_normal() {
             return None;
         }
-        self.spot_in(bucket, word, key, few)
+        self.find_fast_in(bucket, word, key, few)
     }
 
     /// The same in the chain of a `NORMAL` word.
     #[inline(always)]
-    pub(super) fn spot_in<'t, 'a>(
+    pub(super) fn find_fast_in<'t, 'a>(
         &'t self,
         bucket: Bucket<'a>,
         word: BucketWord<L>,
         key: Key,
         few: usize,
-    ) -> Option<Spotted<'t, 'a, L>> {
+    ) -> Option<Candidate<'t, 'a, L>> {
         let mut at = word.cell();
         for _ in 0..few {
             // The null cell, at the end of the chain, is never held.
@@ -169,7 +169,7 @@ impl<L: Layout> Table<L> {
                 return None;
             }
             if cell.key() == key {
-                return Some(Spotted {
+                return Some(Candidate {
                     bucket,
                     word,
                     cell,
@@ -181,7 +181,7 @@ impl<L: Layout> Table<L> {
         None
     }
 
-    /// The only lease of the key, if [`spot`](Self::spot) finds it and its deadline `is_live`.
+    /// The only lease of the key, if [`find_fast`](Self::find_fast) finds it and its deadline `is_live`.
     #[inline(always)]
     pub(crate) fn live_fast(
         &self,
@@ -190,8 +190,8 @@ impl<L: Layout> Table<L> {
         few: usize,
         is_live: impl Fn(u64) -> bool,
     ) -> Option<Contents> {
-        let spotted = self.spot(&local.array, (key, hash), few)?;
-        spotted
+        let candidate = self.find_fast(&local.array, (key, hash), few)?;
+        candidate
             .only_lease(key)
             .filter(|found| is_live(found.deadline))
     }
@@ -232,19 +232,22 @@ impl<L: Layout> Table<L> {
                 all.push(*found);
                 false
             });
-            if all.iter().all(|it| self.still_stands(it.cell, it.state)) {
-                all.sort_unstable_by_key(|it| it.contents.token);
+            if all
+                .iter()
+                .all(|lease| self.is_still_held(lease.cell, lease.state))
+            {
+                all.sort_unstable_by_key(|lease| lease.contents.token);
                 return (all, end.is_err_and(|end| end.marked));
             }
         }
     }
 
     /// Whether a lease that was seen in a walk is still there, at the end of the walk. If that is so of all, they
-    /// were all there at that moment. Otherwise the first of them may have ended before the last one was looked
-    /// at: the end of a lease deep in the chain does not change the bucket.
+    /// were all there at that moment. Otherwise the first of them may have ended before the last one was
+    /// read: the end of a lease deep in the chain does not change the bucket.
     ///
     /// An exclusive lease is the only one of its key.
-    fn still_stands(&self, at: u32, seen: State<L>) -> bool {
+    fn is_still_held(&self, at: u32, seen: State<L>) -> bool {
         let same = |state: State<L>| state.life() == seen.life() && state.kind() == seen.kind();
         seen.kind() == EXCLUSIVE || {
             let state = self.cell(at).state_in_order::<L>();
@@ -252,10 +255,10 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Has `take` look at the leases of the key, from the newest on, until it returns true for one. Returns
-    /// that lease, and what `take` has gathered.
+    /// Calls `take` on the leases of the key, from the newest on, until it returns true for one.
+    /// Returns that lease, and the value that `take` has built.
     ///
-    /// Lock-free; a retry means that the bucket changed. It begins with nothing gathered.
+    /// Lock-free; a retry means that the bucket changed. Each try starts with a new value.
     #[inline]
     fn scan<G: Default>(
         &self,
@@ -270,7 +273,7 @@ impl<L: Layout> Table<L> {
                 self.help_bucket(local, hash);
                 continue;
             }
-            // A node can't tell which tokens were granted elsewhere.
+            // A node does not know which tokens were granted elsewhere.
             let newest = (local.array.base + word.version()) | !local.counter_mask;
             let mut gathered = G::default();
             let mut at = word.cell();
@@ -369,12 +372,12 @@ impl<L: Layout> Table<L> {
                     continue 'again;
                 }
             }
-            let stand = || {
+            let are_held = || {
                 shared
                     .iter()
-                    .all(|&(at, state)| self.still_stands(at, state))
+                    .all(|&(at, state)| self.is_still_held(at, state))
             };
-            if bucket.load_in_order::<L>() == word && stand() {
+            if bucket.load_in_order::<L>() == word && are_held() {
                 return true;
             }
         }

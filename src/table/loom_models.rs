@@ -75,25 +75,25 @@ struct Lease {
     raw: u128,
     handle: Handle,
     token: u64,
-    /// The last deadline that the holder was told.
+    /// The last deadline that the holder has seen.
     deadline: u64,
 }
 
 /// One thread of a model, with its clock.
-struct Hand {
+struct Worker {
     table: Arc<Small>,
     /// Boxed: loom's threads have small stacks.
     local: Box<Local>,
     path: Path,
 }
 
-impl Hand {
+impl Worker {
     /// With four free cells, so that refills don't multiply the interleavings.
     fn new(table: &Arc<Small>, path: Path, now: u64) -> Self {
-        let mut hand = Self::empty(table, path, now);
-        let cell = table.refill(&mut hand.local).expect("a cell");
-        table.give_cell(&mut hand.local, cell);
-        hand
+        let mut worker = Self::empty(table, path, now);
+        let cell = table.refill(&mut worker.local).expect("a cell");
+        table.give_cell(&mut worker.local, cell);
+        worker
     }
 
     fn empty(table: &Arc<Small>, path: Path, now: u64) -> Self {
@@ -107,7 +107,7 @@ impl Hand {
     }
 
     /// Hands all free cells but one to another thread.
-    fn keep_one_cell(&mut self, other: &mut Hand) {
+    fn keep_one_cell(&mut self, other: &mut Worker) {
         let kept = self.local.free.pop().expect("a cell");
         while let Some(cell) = self.local.free.pop() {
             assert!(other.local.free.push(cell));
@@ -139,7 +139,7 @@ impl Hand {
         }
     }
 
-    /// The owner's number is the key's, which tells a torn answer.
+    /// The owner's number is the key's, which reveals a torn read.
     fn grant(&mut self, raw: u128, deadline: u64) -> Result<Lease, Refused> {
         let ask = self.ask(raw, deadline, false);
         let Self { table, local, path } = self;
@@ -191,7 +191,7 @@ impl Hand {
                 }
             }
             Path::ByKey => match table.renew_by_key_fast(local, &name, &(local.now, deadline)) {
-                // The guard's part of a renewal is not told of it.
+                // The guard does not learn of a renewal by key.
                 Some(deadline) => (deadline, lease.handle),
                 None => table.renew_by_key(local, &name, deadline)?,
             },
@@ -233,8 +233,8 @@ impl Hand {
         if *path == Path::ByKey {
             let now = local.now;
             let is_live = |deadline| deadline > now;
-            let spotted = table.live_fast(local, (name.key, name.hash), grant::FEW, is_live);
-            if let Some(found) = spotted.filter(|found| found.token == name.token) {
+            let candidate = table.live_fast(local, (name.key, name.hash), grant::FEW, is_live);
+            if let Some(found) = candidate.filter(|found| found.token == name.token) {
                 assert_eq!(found.owner, lease.raw as u64, "a torn answer");
                 return Ok(found.deadline);
             }
@@ -250,7 +250,7 @@ impl Hand {
         revoked.map(drop)
     }
 
-    /// The wheel's look at the cell of a lease.
+    /// The wheel's visit to the cell of a lease.
     fn visit(&mut self, lease: &Lease) -> Visit {
         self.table.visit(&mut self.local, lease.handle.cell())
     }
@@ -309,9 +309,9 @@ impl Hand {
     }
 
     /// Rebuilds the bucket of a key in place.
-    fn shed(&mut self, raw: u128) {
+    fn rebuild(&mut self, raw: u128) {
         let hash = self.table.hash(Key::from_raw(raw));
-        assert!(self.table.shed_dead(&mut self.local, hash));
+        assert!(self.table.rebuild_bucket(&mut self.local, hash));
     }
 }
 
@@ -322,13 +322,13 @@ fn start_resize(table: &Small, buckets: usize) {
 
 /// Runs `body` in a thread of its own, which hands its part back.
 fn spawn<R: 'static>(
-    mut hand: Hand,
-    body: impl FnOnce(&mut Hand) -> R + 'static,
-) -> JoinHandle<(R, Hand)> {
-    thread::spawn(move || (body(&mut hand), hand))
+    mut worker: Worker,
+    body: impl FnOnce(&mut Worker) -> R + 'static,
+) -> JoinHandle<(R, Worker)> {
+    thread::spawn(move || (body(&mut worker), worker))
 }
 
-/// What the counters of all threads must say.
+/// The expected sums of the counters of all threads.
 #[derive(Debug, PartialEq, Eq)]
 struct Totals {
     leases: i64,
@@ -336,11 +336,11 @@ struct Totals {
     revoked: u64,
 }
 
-/// Checks what must hold once every thread is done: each end was reported once, every cell is either
+/// Checks the invariants once every thread is done: each end was reported once, every cell is either
 /// linked once or free once, and none is left in a passing state.
-fn settle(hands: &mut [&mut Hand]) -> Totals {
-    let table = Arc::clone(&hands[0].table);
-    hands[0].help();
+fn settle(workers: &mut [&mut Worker]) -> Totals {
+    let table = Arc::clone(&workers[0].table);
+    workers[0].help();
     let (_, moving) = table.size();
     assert!(!moving, "the move is not over");
     let mut seen = std::collections::HashSet::new();
@@ -349,8 +349,8 @@ fn settle(hands: &mut [&mut Hand]) -> Totals {
         expired: 0,
         revoked: 0,
     };
-    for hand in &mut *hands {
-        let counters = &hand.local.counters;
+    for worker in &mut *workers {
+        let counters = &worker.local.counters;
         totals.leases += counters.leases();
         totals.expired += counters.expired.load(Ordering::Relaxed);
         totals.revoked += counters.revoked.load(Ordering::Relaxed);
@@ -375,17 +375,17 @@ fn settle(hands: &mut [&mut Hand]) -> Totals {
     }
     assert_eq!(totals.leases, held, "an end was not reported exactly once");
     loop {
-        // The store is emptied into the first hand, batch by batch.
-        let free: Vec<u32> = hands
+        // The stack is emptied into the first worker, batch by batch.
+        let free: Vec<u32> = workers
             .iter_mut()
-            .flat_map(|hand| std::iter::from_fn(|| hand.local.free.pop()))
+            .flat_map(|worker| std::iter::from_fn(|| worker.local.free.pop()))
             .collect();
         for cell in free {
             assert!(seen.insert(cell), "cell {cell} is free twice, or linked");
             assert_eq!(table.cell(cell).state::<Wide>().tag(), DEAD);
         }
         let used = table.slab.used();
-        let cell = table.refill(&mut hands[0].local).expect("a cell");
+        let cell = table.refill(&mut workers[0].local).expect("a cell");
         if cell >= used {
             let all = (1..used).all(|cell| seen.contains(&cell));
             assert!(all, "a cell is lost: {seen:?} of {used}");

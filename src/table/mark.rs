@@ -1,34 +1,35 @@
 //! Rule 8: the mark of a queue.
 //!
 //! A key that has waiters, or leases that the table can't hold, has a *queue* beside the table
-//! (`src/queue`). As long as it has one, a *mark* stands in its bucket: a cell with the tag `MARK`. A grant
+//! (`src/queue`). As long as it has one, a *mark* is in its bucket: a cell with the tag `MARK`. A grant
 //! that finds the mark is refused. So no thread gets the key between the end of a lease and the first waiter,
 //! or beside leases that the queue holds.
 //!
 //! A key has at most one mark. The thread that holds the lock of the queue puts it and takes it away. In a
 //! resize it moves with the leases of its bucket (`FROZEN_MARK`).
 //!
-//! | mark | lease in the table | what is granted |
-//! |---|---|---|
-//! | no | no | any request, by one CAS on the bucket |
-//! | no | yes | what the leases allow beside them, by one CAS on the bucket |
-//! | yes | any | the request that the queue and the leases in the table admit, by a thread that holds the queue's lock; the thread that ends a lease in the table finds the mark and tells the queue |
+//! - Without a mark, any request that is compatible with the key's leases in the table is granted,
+//!   by one CAS on the bucket.
+//! - With a mark, only a thread that holds the queue's lock grants, and only a request that the
+//!   queue and the leases in the table admit. The thread that ends a lease in the table finds the
+//!   mark and notifies the queue.
 //!
 //! The fast paths pay nothing for this. The CAS that puts the mark raises the bucket's version, so a release
 //! by the word of the grant fails from then on. And a bucket with a mark is not empty, and a lease in front of its
 //! key's mark has no hint.
 //!
-//! So while a thread holds the queue's lock, no lease of the key comes, and the leases in the table and in the
-//! queue are all that there are.
+//! So while a thread holds the queue's lock, no other thread grants the key, and the table and the
+//! queue together have all of its leases.
 //!
 //! # An end against a mark
 //!
 //! A thread that ends a lease changes the state or the bucket by CAS, *then* looks for a mark in the bucket. (Not if
 //! its CAS has emptied the bucket, or has replaced a word with a hint, or only one lease was beside its own: rule M.) A thread that puts a mark changes the
 //! bucket by CAS, *then* loads the state of the lease. Both sides are sequentially consistent. If the end comes first,
-//! the marker sees that the lease is over (a kill), or its CAS fails (a release that unlinks). If the mark comes first,
-//! the other thread sees it, and tells the queue. A lease that is given a weaker mode counts as an end here. If several
-//! leases share the key, any of them may have ended, so the marker has the queue look at all of them.
+//! the marking thread sees that the lease is over (a kill), or its CAS fails (a release that
+//! unlinks). If the mark comes first, the other thread sees it, and notifies the queue. A downgrade
+//! counts as an end here. If several leases share the key, any of them may have ended, so the
+//! marking thread makes the queue check all of them.
 //!
 //! # Leases of the queue
 //!
@@ -49,13 +50,13 @@ use crate::Key;
 /// The result of a request for a mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Marked {
-    /// The mark stands, and so did the lease after it.
+    /// The mark is set, and the lease was still held afterwards.
     Yes,
-    /// The mark stands, but the lease may be over: the queue may have to act.
+    /// The mark is set, but the lease may be over: the queue may have to act.
     Ended,
-    /// No live lease of the key stands, and there is no mark.
+    /// The key has no live lease, and no mark was set.
     Free,
-    /// There is no cell, or no version, to be had for the mark.
+    /// No cell, or no version, is available for the mark.
     Full,
 }
 
@@ -68,7 +69,7 @@ pub(super) struct Mark<L: Layout> {
 }
 
 impl<L: Layout> Table<L> {
-    /// Puts the mark if a live lease of the key stands. The caller holds the queue's lock, and the key has no
+    /// Puts the mark if the key has a live lease. The caller holds the queue's lock, and the key has no
     /// mark.
     pub(crate) fn put_mark(&self, local: &mut Local, key: Key, hash: u64) -> Marked {
         let Some(new) = local.free.pop().or_else(|| self.cell_for_grant(local)) else {
@@ -87,7 +88,7 @@ impl<L: Layout> Table<L> {
                     return Marked::Free;
                 }
             };
-            // The very word that the lease was found under. If a release has unlinked the lease since, the
+            // The exact word that the lease was found under. If a release has unlinked the lease since, the
             // word differs and the CAS below fails.
             let word = found.word;
             let version = match self.version_without_token(local, word) {
@@ -110,31 +111,31 @@ impl<L: Layout> Table<L> {
             // them comes first, this fails, and the lease is looked up again. If this comes first, theirs fails: the
             // release then finds the mark, and a grant of the key is refused.
             if bucket.change(word, BucketWord::<L>::new(version, Head::plain(new))) {
-                // The mark stands. But the lease may have been killed before it, by a thread that has found
+                // The mark is set. But the lease may have been killed before it, by a thread that has found
                 // no mark. Partner: `note_end`; see the head of this file.
                 let state = self.cell(found.cell).state_in_order::<L>();
                 let same = state.is_lease() && state.life() == found.state.life();
-                let stands = same && state.kind() == EXCLUSIVE;
+                let is_held = same && state.kind() == EXCLUSIVE;
                 if self.is_crowded(bucket, new) {
-                    // Rule 12. Dead marks can pile up here: no grant comes by to skip them.
-                    self.shed_dead(local, hash);
+                    // Rule 12. Dead marks can pile up here: no grant skips them.
+                    self.rebuild_bucket(local, hash);
                 }
-                return if stands { Marked::Yes } else { Marked::Ended };
+                return if is_held { Marked::Yes } else { Marked::Ended };
             }
         }
     }
 
-    /// Puts the mark of a key that has no lease, for a waiter that waits for something else than the end of
+    /// Puts the mark of a key that has no lease, for a waiter that waits for something other than the end of
     /// one. The caller holds the queue's lock, and the key has no mark.
     ///
-    /// One CAS on the bucket, as by [`issue`](Self::issue), but no token. `Ended` if the mark stands: the
+    /// One CAS on the bucket, as by [`issue`](Self::issue), but no token. `Ended` if the mark is set: the
     /// queue has to act. `Yes` if the key has a lease after all; then there is no mark.
     pub(crate) fn put_lone_mark(&self, local: &mut Local, ask: &Ask) -> Marked {
         let Some(new) = local.free.pop().or_else(|| self.cell_for_grant(local)) else {
             return Marked::Full;
         };
         loop {
-            let Ok((word, room)) = self.find_opening(local, ask) else {
+            let Ok((word, opening)) = self.find_opening(local, ask) else {
                 self.return_unused(local, new);
                 return Marked::Yes;
             };
@@ -152,12 +153,12 @@ impl<L: Layout> Table<L> {
             }
             self.note_key(local, ask.key, local.array.base + version);
             self.cell(new)
-                .prepare_mark::<L>(ask.key, version, room.keep);
+                .prepare_mark::<L>(ask.key, version, opening.keep);
             let bucket = local.array.bucket(ask.hash);
             // Publishes the mark, and unlinks the dead cells before it. If a grant of the key comes first, this fails,
             // and the next round finds the lease. If this comes first, the grant fails, and finds the mark.
             if bucket.change(word, BucketWord::<L>::new(version, Head::plain(new))) {
-                self.tidy(local, ask.hash, word, &room);
+                self.clean_up(local, ask.hash, word, &opening);
                 return Marked::Ended;
             }
         }
@@ -187,7 +188,7 @@ impl<L: Layout> Table<L> {
     pub(crate) fn take_mark(&self, local: &mut Local, key: Key, hash: u64) {
         while let Some(Mark { at, state, word }) = self.find_mark(local, key, hash) {
             let cell = self.cell(at);
-            // Publishes: the key has no queue. The queue's lock keeps out all rivals but a freeze. If that comes first,
+            // Publishes: the key has no queue. The queue's lock excludes all rivals but a freeze. If that comes first,
             // this fails, and the next round finds the copy of the mark. If this comes first, the mark is not copied.
             // Only the exact state will do, since the cell may be another key's mark by now.
             if state.tag() != MARK || !cell.change(state, state.with_tag(DEAD)) {
@@ -221,12 +222,12 @@ impl<L: Layout> Table<L> {
 
     /// Whether [`note_end`](Self::note_end) has to be called also for a key without a mark.
     #[inline(always)]
-    pub(super) fn hears_all_ends(&self, local: &Local) -> bool {
+    pub(super) fn notes_all_ends(&self, local: &Local) -> bool {
         local.observed || self.has_journals()
     }
 
     /// Called after a lease of the key has ended. If the key has a mark, or the manager has observers, the
-    /// end goes on the thread's list, and the queue is told when the operation is over.
+    /// end goes on the thread's list, and the queue is notified when the operation is over.
     pub(super) fn note_end(&self, local: &mut Local, note: LeaseEnd) {
         self.note_change(local, note.key);
         if local.observed || self.find_mark(local, note.key, note.hash).is_some() {
@@ -264,7 +265,7 @@ impl<L: Layout> Table<L> {
         (at == 0).then_some(word)
     }
 
-    /// [`issue`](Self::issue) without a walk past leases, for a key that has a mark. `None` if the case is not that simple.
+    /// [`issue`](Self::issue) without a walk past leases, for a key that has a mark. `None` if a slower path has to decide.
     #[inline(always)]
     pub(crate) fn issue_fast(&self, local: &mut Local, ask: &Ask) -> Option<u64> {
         let word = self.only_mark(local, ask.key, ask.hash)?;
@@ -276,7 +277,7 @@ impl<L: Layout> Table<L> {
         bucket.change(word, raised).then_some(token)
     }
 
-    /// A token for a lease in a lane of the key's queue, which knows that no lease is in its way. `None` if the case is not that
+    /// A token for a lease in a lane of the key's queue, which knows that no lease conflicts. `None` if the case is not that
     /// simple. The table has no limit on leases.
     #[inline(always)]
     pub(crate) fn issue_in_lane(
@@ -300,9 +301,9 @@ impl<L: Layout> Table<L> {
     }
 
     /// A token for a lease that the queue holds, greater than every one before. With `mark`, the same CAS
-    /// puts the mark. The caller holds the queue's lock, and knows whether the mark stands.
+    /// puts the mark. The caller holds the queue's lock, and knows whether the mark is set.
     ///
-    /// One CAS on the bucket, like a grant. Refused if the table has a live lease that is in the way.
+    /// One CAS on the bucket, like a grant. Refused if the table has a conflicting live lease.
     pub(crate) fn issue(&self, local: &mut Local, ask: &Ask, mark: bool) -> Result<u64, Refused> {
         debug_assert!(ask.admitted, "only a queue holds leases of its own");
         let new = if mark {
@@ -311,18 +312,18 @@ impl<L: Layout> Table<L> {
         } else {
             0
         };
-        let mut with = guard(&mut *local, |local| self.return_unused(local, new));
+        let mut cleanup = guard(&mut *local, |local| self.return_unused(local, new));
         loop {
-            let local = &mut **with;
-            let (word, room) = self.find_opening(local, ask)?;
+            let local = &mut **cleanup;
+            let (word, opening) = self.find_opening(local, ask)?;
             let Some(version) = self.version_with_token(local, word, ask)? else {
                 continue;
             };
             let top = if new == 0 {
-                room.keep
+                opening.keep
             } else {
                 self.cell(new)
-                    .prepare_mark::<L>(ask.key, version, room.keep);
+                    .prepare_mark::<L>(ask.key, version, opening.keep);
                 Head::plain(new)
             };
             let token = self.token(local, version, ask)?;
@@ -334,13 +335,13 @@ impl<L: Layout> Table<L> {
             // change of the bucket comes first, this fails, and the chain is walked again: there may be a lease of the
             // key by now. A grant that loses to this takes a higher token, or finds the key's mark.
             if bucket.change(word, BucketWord::<L>::new(version, top)) {
-                self.tidy(ScopeGuard::into_inner(with), ask.hash, word, &room);
+                self.clean_up(ScopeGuard::into_inner(cleanup), ask.hash, word, &opening);
                 return Ok(token);
             }
         }
     }
 
-    /// Why a lease that neither the table nor a queue holds is not there.
+    /// The error for a lease that neither the table nor a queue holds.
     pub(crate) fn over(&self, local: &mut Local, name: &super::Name) -> super::Ended {
         let found = self.find_where(local, (name.key, name.hash), |_| false);
         found.map_or_else(|gone| gone.over(name.token), |_| super::Ended::Expired)

@@ -8,22 +8,23 @@
 //! A key without a cell has a name only while it is *pinned* (`pins.rs`). A guard or a transaction that has lost its lease still
 //! asks for the key's shard. So an expiry, a revocation, a transfer and an abort pin the name for a while.
 //!
-//! | the cell | gets its name from |
-//! |---|---|
-//! | a short grant | the caller's bytes, without a lock |
-//! | the mark beside a lease, a copy | that cell |
-//! | all others | another cell of the key, or else the caller's pin. Without a name, a key that needs one gets no cell |
+//! A cell gets its name:
+//!
+//! - in a fast grant, from the caller's bytes, without a lock;
+//! - as a copy, or as the mark beside a lease, from that cell;
+//! - otherwise from another cell of the key, or else from the caller's pin. Without a name, a key
+//!   that needs one gets no cell.
 //!
 //! # Races
 //!
-//! A reader looks at the cells, *then* at the pins. An export or a loss pins a name, *then* ends the lease. So its guard
+//! A reader reads the cells, *then* the pins. An export or a loss pins a name, *then* ends the lease. So its guard
 //! finds one of the two. A grant links its cell, *then* drops its pin: a reader that misses both has read the bucket before
 //! the lease began.
 //!
 //! # Two names with one key
 //!
-//! They may be in different shards, and a lease has to get the token, and go with the export, of its own. So all cells of a key
-//! have one name. A short grant beside a lease compares the names. Any other grant is refused while a cell or a pin has another.
+//! They may be in different shards, and a lease needs the token and the export of its own shard. So all cells of a key
+//! have one name. A fast grant that shares a key compares the names. Any other grant is refused while a cell or a pin has another.
 
 mod labels;
 
@@ -92,7 +93,9 @@ impl<L: Layout> Table<L> {
     /// Whether the key can be routed only by its name.
     #[inline(always)]
     pub(crate) fn needs_name(&self, key: Key) -> bool {
-        self.routes.as_ref().is_some_and(|it| it.needs_name(key))
+        self.routes
+            .as_ref()
+            .is_some_and(|routes| routes.needs_name(key))
     }
 
     /// The names, if the cells of that key have labels.
@@ -112,7 +115,7 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// When the lease in that cell was granted, if that is known. It counts only if the lease still stands afterwards.
+    /// When the lease in that cell was granted, if that is known. It is valid only if the lease is unchanged afterwards.
     #[inline(always)]
     pub(crate) fn granted_in(&self, cell: u32) -> Option<u64> {
         let names = self.names.as_deref().filter(|names| names.is_for_all)?;
@@ -178,7 +181,7 @@ impl<L: Layout> Table<L> {
             .is_none_or(|names| names.labels.copy(from, to))
     }
 
-    /// Whether a grant may stand beside the lease in that cell, as far as their names go.
+    /// Whether a grant has the same name as the lease in that cell, and so may share its key.
     #[inline(always)]
     pub(super) fn has_same_name(&self, at: u32, key: Key, checks: Checks<'_>) -> bool {
         let (Some(names), Checks::All(given)) = (self.names_of(key), checks) else {
@@ -260,13 +263,13 @@ impl<L: Layout> Table<L> {
             (_, Some((_, true))) => None,
             (Some(Stored::Here(length)), pinned) => {
                 let name = &buffer[..length];
-                pinned.is_none_or(|it| *it.0 == *name).then(|| f(name))
+                pinned.is_none_or(|pin| *pin.0 == *name).then(|| f(name))
             }
             (_, pinned) => Some(f(&pinned?.0)),
         }
     }
 
-    /// Runs `f` on the name in that cell of a key that needs one. It counts only if the cell stays the key's meanwhile.
+    /// Runs `f` on the name in that cell of a key that needs one. The result is valid only if the cell stays the key's meanwhile.
     pub(super) fn with_name_in<R>(
         &self,
         at: u32,
@@ -324,7 +327,7 @@ impl<L: Layout> Table<L> {
         // A longer name outlasts its cell anyway, and so does that of an exported lease.
         if self.needs_name(key)
             && let Some(Stored::Here(length)) = self.stored(names, key, &mut buffer)
-            && !self.router().is_some_and(|it| it.is_exported(key))
+            && !self.router().is_some_and(|router| router.is_exported(key))
         {
             names.pins.keep_lost(key, &buffer[..length]);
         }
@@ -335,14 +338,14 @@ impl<L: Layout> Table<L> {
         self.names.as_ref().map_or(0, |names| names.pins.len())
     }
 
-    /// Asks for a check of all pinned names, if most are not in use: the table has only so many `leases`.
+    /// Asks for a check of all pinned names, if most are not in use: the table has only `leases` leases.
     pub(crate) fn begin_names_trim(&self, leases: usize) {
         if let Some(names) = &self.names {
             names.pins.begin_trim(leases);
         }
     }
 
-    /// The tick at which [`trim_names`](Self::trim_names) next has something to do.
+    /// The tick at which [`trim_names`](Self::trim_names) next has work.
     pub(crate) fn names_due(&self) -> Option<u64> {
         self.names.as_ref()?.pins.next_due()
     }
@@ -359,7 +362,7 @@ impl<L: Layout> Table<L> {
         let per_cell = self
             .names
             .as_ref()
-            .map_or(0, |it| it.labels.bytes_per_cell());
+            .map_or(0, |names| names.labels.bytes_per_cell());
         per_cell * (self.slab.used() as usize - 1)
     }
 }

@@ -1,14 +1,15 @@
-//! The names that no label has.
+//! The names that no label holds. A name stays:
 //!
-//! | a name stays | for |
-//! |---|---|
-//! | while it has a [`Pin`] | a call on a slow path, a waiter, an import, a row of a journal, a count of a shard |
-//! | until a tick | the guard of a lease that has moved, which may ask where it went |
-//! | while its key has a cell | a name that is too long for a label |
-//! | while it is among the last [`LOST`] of its stripe | the holder of a lease that was lost, which still knows it by its [`Key`] |
+//! 1. while it has a [`Pin`]: for a call on a slow path, a waiter, an import, a row of a journal,
+//!    or a count of a shard;
+//! 2. until a tick: for the guard of a lease that has moved, which may ask where it went;
+//! 3. while its key has a cell: if it is too long for a label;
+//! 4. while it is among the last [`LOST`] of its stripe: for the holder of a lost lease, which
+//!    still refers to it by its [`Key`].
 //!
-//! The first kind goes with its last pin. No end of a lease pays for the third. Instead, each new name of that kind has the two
-//! oldest ones checked, so memory follows the keys in use (I9). If no new names come, [`Pins::trim`] makes the same checks.
+//! The first kind is dropped with its last pin. The third costs the end of a lease nothing.
+//! Instead, each new name of that kind triggers a check of the two oldest ones, so memory follows
+//! the keys in use (I9). If no new names come, [`Pins::trim`] makes the same checks.
 //!
 //! A check holds the lock of the name's stripe, so no pin is taken or dropped meanwhile. A grant links its cell, *then* drops its
 //! pin. So a check that finds no pin finds the cell. No other lock is taken inside that of a stripe.
@@ -59,8 +60,8 @@ struct Stripe {
 struct Name {
     bytes: Arc<[u8]>,
     pins: u32,
-    /// So many of the pins were taken for other bytes.
-    strangers: u32,
+    /// How many of the pins were taken for another name with the same key.
+    collisions: u32,
     /// It stays until this tick. 0 if it is not in `kept`.
     kept_until: u64,
     /// It stays until a check of `long` drops it.
@@ -74,7 +75,7 @@ pub(crate) struct Pin(Arc<Held>);
 struct Held {
     stripe: Shared,
     key: Key,
-    is_stranger: bool,
+    is_collision: bool,
 }
 
 impl Pin {
@@ -87,7 +88,7 @@ impl Drop for Held {
     fn drop(&mut self) {
         self.stripe.lock().change(self.key, |name| {
             name.pins -= 1;
-            name.strangers -= u32::from(self.is_stranger);
+            name.collisions -= u32::from(self.is_collision);
         });
     }
 }
@@ -115,7 +116,7 @@ impl Pins {
     pub(super) fn get(&self, key: Key) -> Option<(Arc<[u8]>, bool)> {
         let stripe = self.stripe(key).lock();
         let name = stripe.by_key.get(&key)?;
-        Some((Arc::clone(&name.bytes), name.strangers > 0))
+        Some((Arc::clone(&name.bytes), name.collisions > 0))
     }
 
     /// Pins the key's name, which is `bytes` if it has none yet. One that `is_long` also stays while its key `has_cell`.
@@ -132,14 +133,14 @@ impl Pins {
             stripe.long.push_back(key);
         }
         let name = stripe.name(key, bytes, is_long);
-        let is_stranger = *name.bytes != *bytes;
+        let is_collision = *name.bytes != *bytes;
         name.pins += 1;
-        name.strangers += u32::from(is_stranger);
+        name.collisions += u32::from(is_collision);
         drop(stripe);
         Pin(Arc::new(Held {
             stripe: Arc::clone(shared),
             key,
-            is_stranger,
+            is_collision,
         }))
     }
 
@@ -171,9 +172,13 @@ impl Pins {
         is_new && self.first_kept.fetch_min(tick, Ordering::Relaxed) > tick
     }
 
-    /// Asks for a check of all long names, if most are not in use: the table has only so many `leases`.
+    /// Asks for a check of all long names, if most are not in use: the table has only `leases` leases.
     pub(super) fn begin_trim(&self, leases: usize) {
-        let long: usize = self.stripes.iter().map(|it| it.lock().long.len()).sum();
+        let long: usize = self
+            .stripes
+            .iter()
+            .map(|stripe| stripe.lock().long.len())
+            .sum();
         if long > 2 * leases {
             self.trimming.begin(STRIPES);
         }
@@ -182,7 +187,7 @@ impl Pins {
     /// The tick at which [`trim`](Self::trim) next has something to do.
     pub(super) fn next_due(&self) -> Option<u64> {
         let now = self.trimming.is_under_way().then_some(0);
-        now.or(Some(self.first_kept.load(Ordering::Relaxed)).filter(|&it| it < u64::MAX))
+        now.or(Some(self.first_kept.load(Ordering::Relaxed)).filter(|&tick| tick < u64::MAX))
     }
 
     /// Does a share of the checks that are due at the tick `now`.
@@ -207,17 +212,20 @@ impl Pins {
     }
 
     pub(super) fn len(&self) -> usize {
-        self.stripes.iter().map(|it| it.lock().by_key.len()).sum()
+        self.stripes
+            .iter()
+            .map(|stripe| stripe.lock().by_key.len())
+            .sum()
     }
 }
 
 impl Stripe {
-    /// The key's name, which is `bytes` if it has none yet. The caller makes it stay.
+    /// The key's name, which is `bytes` if it has none yet. The caller adds a reason to keep it.
     fn name(&mut self, key: Key, bytes: &[u8], is_long: bool) -> &mut Name {
         self.by_key.entry(key).or_insert_with(|| Name {
             bytes: bytes.into(),
             pins: 0,
-            strangers: 0,
+            collisions: 0,
             kept_until: 0,
             is_long,
         })
@@ -248,15 +256,15 @@ impl Stripe {
                 self.change(key, |name| name.is_long = false);
             }
         }
-        if let Some(room) = shrinks(self.long.len(), self.long.capacity()) {
-            self.long.shrink_to(room);
+        if let Some(capacity) = shrinks(self.long.len(), self.long.capacity()) {
+            self.long.shrink_to(capacity);
         }
     }
 
-    /// Ends the time of some of the names that were kept until `now` or less.
+    /// Expires some of the names that were kept until `now` or earlier.
     fn drop_kept(&mut self, now: u64, has_cell: impl Fn(Key) -> bool) {
         for _ in 0..Round::STEP / STRIPES {
-            let Some(&Reverse((_, key))) = self.kept.peek().filter(|it| it.0.0 <= now) else {
+            let Some(&Reverse((_, key))) = self.kept.peek().filter(|entry| entry.0.0 <= now) else {
                 break;
             };
             self.kept.pop();
@@ -268,8 +276,8 @@ impl Stripe {
                 }),
             }
         }
-        if let Some(room) = shrinks(self.kept.len(), self.kept.capacity()) {
-            self.kept.shrink_to(room);
+        if let Some(capacity) = shrinks(self.kept.len(), self.kept.capacity()) {
+            self.kept.shrink_to(capacity);
         }
     }
 }

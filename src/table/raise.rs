@@ -2,7 +2,7 @@
 //!
 //! One CAS on the bucket raises its version, and leaves the chain as it is. So the lease keeps its token, and every
 //! later grant of the key gets a higher one than was asked for. A grant, a release or a mark that has loaded the word
-//! before fails its own CAS, and looks again.
+//! before fails its own CAS, and retries.
 //!
 //! The caller renews the lease *after* this. If that succeeds, no other lease of the key was granted before the raise.
 
@@ -10,7 +10,7 @@ use super::layout::Layout;
 use super::local::Local;
 use super::{Ask, BucketWord, MAX_TOKEN, Refused, Table};
 
-/// Why a counter was not raised.
+/// The reason why a counter was not raised.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum RaiseFailure {
     /// That is more than the caller allows.

@@ -1,6 +1,6 @@
 //! Rules 2 and G: a release.
 //!
-//! There are three ways, tried in this order:
+//! There are three paths, tried in this order:
 //!
 //! 1. [`release_fast`](Table::release_fast): nothing has changed in the bucket since the grant, and the key has no
 //!    mark. One CAS on the bucket, which is not even loaded before.
@@ -35,9 +35,9 @@ impl<L: Layout> Table<L> {
     /// not that simple; then nothing has happened. The caller has seen that the deadline is not over.
     ///
     /// The bucket is not read before it is changed. The word that the grant published follows from the token
-    /// and the handle, and the CAS replaces that exact word only. If the CAS succeeds, the lease still stands:
+    /// and the handle, and the CAS replaces that exact word only. If the CAS succeeds, the lease was still held:
     ///
-    /// - In the array of the grant, no bucket word ever comes back.
+    /// - In the array of the grant, no bucket word ever repeats.
     /// - In a newer array, the versions of the bucket began above that of this token.
     /// - In an older array, the bucket was frozen before the grant, and is never `NORMAL` again.
     ///
@@ -51,7 +51,7 @@ impl<L: Layout> Table<L> {
         Self::release_by_grant_word(local, handle, token, cell)
     }
 
-    /// Releases by key and token, if the lease is the first of its bucket and its deadline `is_live`. May leave chores.
+    /// Releases by key and token, if the lease is the first of its bucket and its deadline `is_live`. May leave deferred work.
     ///
     /// This is a kill (rule 4), not rule G. The lease's guard may still exist, and renews by the state alone: the state
     /// has to change before the key is free.
@@ -62,14 +62,14 @@ impl<L: Layout> Table<L> {
         name: &Name,
         is_live: impl Fn(u64) -> bool,
     ) -> bool {
-        let Some(spotted) = self.spot(&local.array, (name.key, name.hash), 1) else {
+        let Some(candidate) = self.find_fast(&local.array, (name.key, name.hash), 1) else {
             return false;
         };
-        let (found, state) = ((spotted.word.cell(), spotted.cell), spotted.state);
-        let lease = spotted.cell.contents(state);
+        let (found, state) = ((candidate.word.cell(), candidate.cell), candidate.state);
+        let lease = candidate.cell.contents(state);
         // Publishes the end. If a renewal, a freeze or another end comes first, this fails, and `release_by_key` decides.
         lease.token == name.token
-            && spotted.stands()
+            && candidate.is_current()
             && is_live(lease.deadline)
             && self.kill_seen(local, name.hash, found, state, &lease, KILLED_RELEASED)
     }
@@ -103,7 +103,7 @@ impl<L: Layout> Table<L> {
         // Publishes: the key is free. Decides against all other changes of the bucket. If a grant, a mark, a
         // freeze or the CAS of `finish_kill` comes first, the word differs and this fails. If this comes
         // first, theirs fails, and they start again. A thread that has killed the cell since the state was
-        // read, but has not unlinked it, finds it gone and reports nothing: this release is what counts.
+        // read, but has not unlinked it, finds it gone and reports nothing: this release has ended the lease.
         if !bucket.change(granted, granted.with_head(cell.behind())) {
             return false;
         }
@@ -120,7 +120,7 @@ impl<L: Layout> Table<L> {
     }
 
     /// Rule 2 for a lease whose cell is as the handle saw it, wherever that is in its chain, if its deadline `is_live`. If
-    /// this returns false, [`release`](Self::release) decides. May leave chores.
+    /// this returns false, [`release`](Self::release) decides. May leave deferred work.
     #[inline(always)]
     pub(crate) fn release_in_place(
         &self,
@@ -145,7 +145,7 @@ impl<L: Layout> Table<L> {
                 == Some(Ok(()))
     }
 
-    /// Rule 2: releases through a handle, wherever the lease stands.
+    /// Rule 2: releases through a handle, wherever the lease is.
     #[inline(never)]
     pub(crate) fn release(
         &self,
@@ -169,9 +169,9 @@ impl<L: Layout> Table<L> {
             {
                 return self.release_by_key(local, name);
             }
-            let (place, lease) = ((handle.cell(), cell), cell.contents_of(name.key, state));
+            let (found, lease) = ((handle.cell(), cell), cell.contents_of(name.key, state));
             // If another operation has come first, the next round finds out which.
-            if let Some(done) = self.release_seen(local, (name.hash, word), place, state, &lease) {
+            if let Some(done) = self.release_seen(local, (name.hash, word), found, state, &lease) {
                 return done;
             }
         }
@@ -198,8 +198,8 @@ impl<L: Layout> Table<L> {
         let keep = self.first_kept(bucket, word, next)?;
         failpoint!("release/before");
         // Publishes: the cell, and the dead cells behind it, are unlinked. If a grant, a mark, a freeze or a
-        // killer's CAS on the bucket comes first, this fails, and both words are loaded again. If this comes first,
-        // the release counts, even if the state says killed by now: that killer finds the cell gone, and reports
+        // killing thread's CAS on the bucket comes first, this fails, and both words are loaded again. If this comes first,
+        // the release counts, even if the state says killed by now: that thread finds the cell gone, and reports
         // nothing. Partner: the CAS in `put_mark`; see the head of `mark.rs`.
         if !bucket.change(word, word.with_head(keep)) {
             return None;
@@ -225,12 +225,12 @@ impl<L: Layout> Table<L> {
             // Its queue took it over before our CAS: it has to be released there.
             return Some(Err(Ended::Queued));
         }
-        if keep != Head::EMPTY && !word.head().has_hint() || self.hears_all_ends(local) {
+        if keep != Head::EMPTY && !word.head().has_hint() || self.notes_all_ends(local) {
             // Rule 8: is there a mark? Not if the bucket is empty now, or had a hint. A mark that comes
             // later is put by a thread that does not find this lease, so its queue waits for no such end.
-            let mut unheard = guard(local, |local| local.lease_ends.push(note()));
-            self.note_end(&mut unheard, note());
-            ScopeGuard::into_inner(unheard);
+            let mut unnoted = guard(local, |local| local.lease_ends.push(note()));
+            self.note_end(&mut unnoted, note());
+            ScopeGuard::into_inner(unnoted);
         }
         Some(Ok(()))
     }

@@ -8,12 +8,12 @@
 //! the old state, and finds the new deadline. If the kill comes first, the renewal fails, and finds the lease
 //! over. A freeze is like a kill here: the renewal then finds the copy by key.
 //!
-//! The CAS does not decide against a release that unlinks the cell: the state says `HELD` until that thread stores `DEAD`.
+//! The CAS does not exclude a release that unlinks the cell: the state says `HELD` until that thread stores `DEAD`.
 //! A renewal by key finds the cell gone. One by handle does not load the bucket, so it succeeds in between, although the
 //! key may have been granted again. So only the guard releases in that way, and gives up its handle by it. Every other
 //! end is a kill.
 //!
-//! A renewal needs no ordering against the wheel: the deadline only moves later, and the wheel reads it at its look.
+//! A renewal needs no ordering against the wheel: the deadline only moves later, and the wheel reads it at its visit.
 
 use super::cell::{Cell, Contents, KILLED_EXPIRED, State};
 use super::grant::FEW;
@@ -66,10 +66,11 @@ impl Wanted for (u64, u64) {
 }
 
 impl<L: Layout> Table<L> {
-    /// Moves the lease's deadline to that of `wanted`, never back, and returns the deadline that stands.
+    /// Moves the lease's deadline to that of `wanted`, never back, and returns the resulting deadline.
     /// `None` if the lease is over, has moved, or has to move: then the caller has to look it up by key.
     ///
-    /// One CAS on the cell's state. None if the deadline that stands is late enough: that is so for all
+    /// One CAS on the cell's state, or none if the current deadline is late enough: that is so for
+    /// all
     /// renewals of one TTL within one tick but the first. (The lease was live when the state was loaded, and
     /// no thread ends it before that deadline.)
     #[inline]
@@ -91,7 +92,7 @@ impl<L: Layout> Table<L> {
                 state: state.0,
                 ..handle
             };
-            // The era was read after the state: it counts only if the state still stands.
+            // The era was read after the state: it is valid only if the state is unchanged.
             if cell.state::<L>() == state && wanted.is_met_by(old) {
                 return Some((old, seen(state)));
             }
@@ -126,8 +127,8 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Renews by key and token, if the lease is live and among the first of its bucket. Returns the deadline
-    /// that stands. `None` if the case is not that simple; then nothing has happened.
+    /// Renews by key and token, if the lease is live and among the first of its bucket. Returns the
+    /// resulting deadline. `None` if a slower path has to decide; then nothing has happened.
     #[inline(always)]
     pub(crate) fn renew_by_key_fast(
         &self,
@@ -135,14 +136,14 @@ impl<L: Layout> Table<L> {
         name: &Name,
         wanted: &impl Wanted,
     ) -> Option<u64> {
-        let spotted = self.spot(&local.array, (name.key, name.hash), FEW)?;
-        let (cell, state) = (spotted.cell, spotted.state);
+        let candidate = self.find_fast(&local.array, (name.key, name.hash), FEW)?;
+        let (cell, state) = (candidate.cell, candidate.state);
         let (token, era) = (cell.token(), cell.era());
-        if !spotted.stands() || token != name.token {
+        if !candidate.is_current() || token != name.token {
             return None;
         }
         let old = state.deadline(era);
-        // A deadline that is late enough is written again: among many leases, a wrong guess of that branch costs more.
+        // A deadline that is late enough is written again: among many leases, a mispredicted branch costs more.
         let deadline = wanted.at_least(old)?;
         let renewed = state.with_deadline(era, deadline)?;
         failpoint!("renew/before");
@@ -170,7 +171,7 @@ impl<L: Layout> Table<L> {
             };
             let old = found.contents.deadline;
             if old <= local.now {
-                // `Expired` is only said of a lease that is dead: no later renewal may succeed. If a renewal with an
+                // `Expired` is returned only for a lease that is dead: no later renewal may succeed. If a renewal with an
                 // earlier reading of the clock wins, or another end, the next round finds that.
                 if self.kill(local, name.hash, found.cell, found.state, KILLED_EXPIRED) {
                     return Err(RenewalFailure::Ended(Ended::Expired));
@@ -203,7 +204,9 @@ impl<L: Layout> Table<L> {
                 // moved. If that is not enough, the deadline is out of all bounds.
                 None => {
                     let here = (found.cell, found.state.life());
-                    if *asked_in.get_or_insert(here) != here || !self.shed_dead(local, name.hash) {
+                    if *asked_in.get_or_insert(here) != here
+                        || !self.rebuild_bucket(local, name.hash)
+                    {
                         return Err(RenewalFailure::NoMemory);
                     }
                 }
@@ -211,15 +214,15 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Whether the lease is in the very state that the handle saw it in, and lasts until that tick at least. Token and key
-    /// are compared too, so a later lease in the same state is not taken for it.
+    /// Whether the lease is in exactly the state that the handle saw it in, and lasts until that tick at least. Token and key
+    /// are compared too, so a later lease in the same state is not mistaken for it.
     #[inline(always)]
     pub(crate) fn is_unchanged(&self, handle: Handle, key: Key, token: u64, until: u64) -> bool {
         self.unchanged(handle, key, token)
             .is_some_and(|cell| handle.state::<L>().deadline(cell.era()) >= until)
     }
 
-    /// The lease, if it is in the very state that the handle saw it in.
+    /// The lease, if it is in exactly the state that the handle saw it in.
     #[inline(always)]
     pub(crate) fn unchanged_lease(&self, handle: Handle, key: Key, token: u64) -> Option<Contents> {
         let cell = self.unchanged(handle, key, token)?;
@@ -235,8 +238,8 @@ impl<L: Layout> Table<L> {
         same.then_some(cell)
     }
 
-    /// Renews a lease to a later deadline, if it is live and in the very state that the handle saw it in.
-    /// `None` if the case is not that simple; then nothing has happened.
+    /// Renews a lease to a later deadline, if it is live and in exactly the state that the handle saw it in.
+    /// `None` if a slower path has to decide; then nothing has happened.
     #[inline(always)]
     pub(crate) fn renew_unchanged(
         &self,
@@ -263,8 +266,8 @@ impl<L: Layout> Table<L> {
         done
     }
 
-    /// The deadline of the handle's lease, if it stands where the handle points. `None` if only a look-up by
-    /// key can tell.
+    /// The deadline of the handle's lease, if it is where the handle points. `None` if only a look-up by
+    /// key can find it.
     #[inline]
     pub(crate) fn deadline_by_handle(&self, handle: Handle, name: &Name) -> Option<(u64, Handle)> {
         let cell = self.cell(handle.cell());

@@ -1,11 +1,11 @@
-//! A table that goes on where another one stopped: leases keep their tokens, and new tokens start above all
+//! A table that continues where another one stopped: leases keep their tokens, and new tokens start above all
 //! of them.
 //!
 //! A restored lease has a token that is no version of its bucket: it is at most the base of the first array.
 //! So a release by the word of the grant (`release.rs`) finds no version for that token, and the lease is
 //! released by key.
 //!
-//! In an *exact* table, as replicas have it, each grant gets the very token that it asks for. Versions rise
+//! In an *exact* table, as replicas have it, each grant gets exactly the token that it asks for. Versions rise
 //! at each grant all the same, and are raised to the token. So the last version of a bucket is never below a
 //! token that was granted in it. It may be above, since rebuilds, marks and resizes raise versions too.
 
@@ -24,12 +24,12 @@ use crate::sync::{Arc, SharedArc};
 pub(crate) struct Origin {
     /// All tokens that the table counts are above this one.
     pub(crate) floor: u64,
-    /// Each grant gets the very token that it asks for. The caller makes sure that they rise.
+    /// Each grant gets exactly the token that it asks for. The caller makes sure that they rise.
     pub(crate) exact: bool,
 }
 
 impl<L: Layout> Table<L> {
-    /// Sets the origin of a table that has no leases yet; `None` if the memory can't be had.
+    /// Sets the origin of a table that has no leases yet; `None` if the allocation fails.
     pub(crate) fn with_origin(mut self, origin: Origin) -> Option<Self> {
         self.exact = origin.exact;
         if origin.floor > 0 {
@@ -51,7 +51,7 @@ impl<L: Layout> Table<L> {
     ) -> Result<Granted, Refused> {
         debug_assert!(super::table_can_hold(contents.mode.get()));
         let prepare = |cell: Cell<'_>, _, next| (cell.prepare::<L>(contents, next), next);
-        let (new, (state, next)) = self.place(local, (contents.key, hash), prepare)?;
+        let (new, (state, next)) = self.link_new(local, (contents.key, hash), prepare)?;
         local.counters.add_grant();
         let handle = Handle::new(hash, Head::over(next, new, hash), state);
         Ok(Granted::new(self.cell(new), handle, contents.token))
@@ -67,12 +67,12 @@ impl<L: Layout> Table<L> {
         hash: u64,
     ) -> Result<(), Refused> {
         let prepare = |cell: Cell<'_>, version, next| cell.prepare_mark::<L>(key, version, next);
-        self.place(local, (key, hash), prepare).map(drop)
+        self.link_new(local, (key, hash), prepare).map(drop)
     }
 
-    /// Takes a cell, has it filled in by `prepare` (from the bucket's next version and its chain), and
+    /// Takes a cell, fills it in by `prepare` (from the bucket's next version and its chain), and
     /// publishes it as the new first cell.
-    fn place<R>(
+    fn link_new<R>(
         &self,
         local: &mut Local,
         (key, hash): (Key, u64),
@@ -90,7 +90,7 @@ impl<L: Layout> Table<L> {
                 self.help_bucket(local, hash);
                 continue;
             }
-            // As at a grant: no word of a bucket comes back.
+            // As at a grant: no word of a bucket repeats.
             let version = match self.version_without_token(local, word) {
                 Ok(Some(version)) => version,
                 Ok(None) => continue,

@@ -1,9 +1,10 @@
 //! Leases that last as long as a session.
 //!
 //! Such a lease has no deadline of its own, and only the engine knows the session. So the table treats its cell as it
-//! treats the mark of a queue (rule 8): it refuses all grants of the key, and sends every caller to the key's queue.
-//! There is none. The first thread that takes the lock of the queue makes it, moves the lease there, and turns the cell
-//! into the queue's mark. Most leases end before that, by two compare-and-swaps and without that lock.
+//! treats the mark of a queue (rule 8): it refuses all grants of the key, and sends every caller to
+//! the key's queue. That queue is created lazily: the first thread that takes its lock creates it,
+//! moves the lease there, and turns the cell into the queue's mark. Most leases end before that, by
+//! two compare-and-swaps and without that lock.
 //!
 //! One compare-and-swap on the state of the cell decides what becomes of it:
 //!
@@ -14,7 +15,7 @@
 //! | `FROZEN_SESSION` | any thread that moves the bucket; the copy is `SESSION` |
 //!
 //! A session's lease is granted like one that may be shared ([`grant_beside`](Table::grant_beside)), but only if the key
-//! has no other. The wheel is not told of it: the session has a timer.
+//! has no other. It is not registered in the wheel: the session has a timer.
 
 use super::ask::Ask;
 use super::cell::{
@@ -26,17 +27,17 @@ use super::local::Local;
 use super::{BucketWord, Checks, Contents, Given, Handle, Head, Table};
 use crate::types::{Key, Mode, ModeBits};
 
-/// The widths of what the cell has in place of an owner: `[number of the session : 40 | place in its book : 21 | kind of the
-/// mode : 3]`.
+/// The cell's owner word is
+/// `[number of the session : 40 | index in its list : 21 | kind of the mode : 3]`.
 const KIND_BITS: u32 = 3;
 const PLACE_BITS: u32 = 21;
 
-/// To whom a lease in a session belongs.
+/// The session that a lease belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct InSession {
     /// The number of the session.
     pub(crate) session: u64,
-    /// The lease's place in the book of the session.
+    /// The lease's index in the session's list of leases.
     pub(crate) place: u32,
 }
 
@@ -97,7 +98,7 @@ impl Handle {
 impl<L: Layout> Table<L> {
     /// Grants a lease to a session, if the key has no other lease and no mark. `stamp` is that of a lease with the TTL of
     /// the session.
-    /// `None` if the case is not that simple; then nothing has happened.
+    /// `None` if a slower path has to decide; then nothing has happened.
     #[inline(always)]
     pub(crate) fn grant_in_session(
         &self,
@@ -110,7 +111,7 @@ impl<L: Layout> Table<L> {
 
         let alone = Ask {
             owner: holder.word(ask.mode),
-            // Whatever its own mode is: only the queue knows which leases a session's may stand beside.
+            // Whatever its own mode is: only the queue knows which leases a session's lease is compatible with.
             mode: Mode::Exclusive,
             ..*ask
         };
@@ -132,7 +133,7 @@ impl<L: Layout> Table<L> {
     #[cold]
     #[inline(never)]
     fn grant_in_chain(&self, local: &mut Local, ask: Ask, stamp: Stamp) -> Option<Granted> {
-        // A journal would not hear of its end. With fast gates, the others take the short way too.
+        // A journal would miss its end. With fast gates, the others take the fast path too.
         let checks = match (self.has_journals(), self.labels_all()) {
             (false, _) => Checks::All(Given::Pinned),
             (true, false) => Checks::Unnoted,
@@ -141,8 +142,8 @@ impl<L: Layout> Table<L> {
         self.grant_beside(local, (&ask, checks), &stamp, |_| true, || true)
     }
 
-    /// Who has the lease that stands where the handle points. The answer counts only if the lease still stands
-    /// there afterwards.
+    /// The session of the lease that the handle points to. The result is valid only if the lease is
+    /// still there afterwards.
     #[inline]
     pub(crate) fn session_of(&self, handle: Handle, key: Key, token: u64) -> Option<InSession> {
         let cell = self.cell(handle.cell());
@@ -151,7 +152,7 @@ impl<L: Layout> Table<L> {
         named.then(|| InSession::of_word(cell.owner()))
     }
 
-    /// Ends a lease that [`session_of`](Self::session_of) has found by its handle. False if it does not stand there any
+    /// Ends a lease that [`session_of`](Self::session_of) has found by its handle. False if it is not there any
     /// more.
     #[inline(always)]
     pub(crate) fn end_by_handle(
@@ -184,7 +185,7 @@ impl<L: Layout> Table<L> {
         }
     }
 
-    /// Whether that lease still stands where the handle points.
+    /// Whether that lease is still where the handle points.
     pub(crate) fn is_in_place(&self, handle: Handle) -> bool {
         let state = handle.state::<L>().with_tag(SESSION);
         self.cell(handle.cell()).state::<L>() == state
@@ -202,7 +203,7 @@ impl<L: Layout> Table<L> {
             let (at, state) = (found.at, found.state);
             let cell = self.cell(at);
             let (token, owner, era) = (cell.token(), cell.owner(), cell.era());
-            // What was read is of one life only if the state still stands.
+            // The values are of one life only if the state is unchanged.
             if cell.state::<L>() == state {
                 return Some(SessionLease {
                     at,
@@ -251,7 +252,7 @@ impl<L: Layout> Table<L> {
         // loads it anew.
         let alone = word.head().is_alone() && word.cell() == at;
         // Publishes: the bucket is empty; the winner reports the end and frees the cell. If any other change of the
-        // bucket comes first, such as a grant that skips the killed cell, this fails, and rule 5 decides who reports.
+        // bucket comes first, such as a grant that skips the killed cell, this fails, and rule 5 decides which thread reports.
         if alone
             && !local.is_limited
             && cell.state::<L>() == killed
@@ -272,7 +273,7 @@ impl<L: Layout> Table<L> {
         &self,
         local: &mut Local,
         hash: u64,
-        place: (u32, Cell<'_>),
+        found: (u32, Cell<'_>),
         killed: State<L>,
         key: Key,
     ) {
@@ -285,14 +286,14 @@ impl<L: Layout> Table<L> {
         };
         // No queue waits for this end: the key has no mark.
 
-        self.finish_kill(local, hash, place, killed, &contents);
+        self.finish_kill(local, hash, found, killed, &contents);
     }
 
     /// Turns that lease into the mark of the key's queue, which holds the lease from now on. False if the lease is no
     /// longer as it was found. The caller holds the lock of the queue.
     pub(crate) fn mark_session_lease(&self, lease: &SessionLease<L>) -> bool {
         // Publishes: the key has a queue. If the end of the lease (`end_at`) or a freeze comes first, this fails, and
-        // the caller looks again. If this comes first, that end fails, and finds the lease in the queue.
+        // the caller retries. If this comes first, that end fails, and finds the lease in the queue.
         lease.state.tag() == SESSION
             && self
                 .cell(lease.at)

@@ -7,24 +7,26 @@
 //! note has the counter that its CAS would give the bucket. No end of a lease touches the index. Notes are *settled* in
 //! batches instead, and most short leases are over by then. All of this happens under the mutex of the key's stripe.
 //!
-//! | state | means | next state |
-//! |---|---|---|
-//! | noted | the CAS of that thread may still come | once the bucket has that counter: sorted if the key is in use, or else gone |
-//! | sorted | the key has had a lease or a mark since it was last checked | gone, if a check finds neither |
+//! A key is in one of two states:
+//!
+//! - *Noted*: the CAS of that thread may still come. Once the bucket has that counter, the key is
+//!   sorted if it is in use, or else removed.
+//! - *Sorted*: the key has had a lease or a mark since it was last checked. A check that finds
+//!   neither removes it.
 //!
 //! So a key is in the index while it has a lease or a mark, and while a CAS that would give it one can succeed.
 //!
 //! # Settling against a grant
 //!
-//! A note must not go while its CAS can succeed. So the thread that settles it raises the bucket to the note's counter,
-//! if it is lower. Only *then* does it look for the key. If the grant's CAS comes first, the look finds the lease. If the
+//! A note must not be dropped while its CAS can succeed. So the thread that settles it raises the bucket to the note's counter,
+//! if it is lower. Only *then* does it look for the key. If the grant's CAS comes first, the search finds the lease. If the
 //! raise comes first, the grant fails, and notes its key again. The check of a sorted key needs no raise: each grant under
 //! way has a note of its own.
 //!
 //! # A freeze against a grant
 //!
 //! A freeze closes the gate, *then* reads each stripe, and *then* raises the bucket of each key that it has found. If the
-//! grant has the mutex first, its key is found, and the table in `sweep.rs` applies. If the freeze has it first, the grant
+//! grant has the mutex first, its key is found, and the argument in `sweep.rs` applies. If the freeze has it first, the grant
 //! reads the closed gate.
 //!
 //! # Locks
@@ -49,7 +51,7 @@ use crate::types::{Interval, Key, Point};
 const STRIPES: usize = if MODELLED { 1 } else { 32 };
 /// The notes of a stripe that are settled together.
 const BATCH: usize = if MODELLED { 2 } else { 32 };
-/// For each key that is sorted in, so many others are checked. So memory follows the keys in use (I9).
+/// For each key that is sorted in, this many others are checked. So memory follows the keys in use (I9).
 const CHECKED: usize = 2;
 
 /// See the head of this file.
@@ -87,10 +89,10 @@ impl ShardIndex {
 
     fn len(&self) -> usize {
         let len = |stripe: &Stripe| stripe.noted.len() + stripe.sorted.len();
-        self.stripes.iter().map(|it| len(&it.lock())).sum()
+        self.stripes.iter().map(|stripe| len(&stripe.lock())).sum()
     }
 
-    /// The bytes of its entries, without their spare room and the bytes of long names.
+    /// The bytes of its entries, without their spare capacity and the bytes of long names.
     pub(super) fn memory(&self) -> usize {
         self.len() * size_of::<Sorted>()
     }
@@ -145,8 +147,8 @@ impl<L: Layout> Table<L> {
             false
         });
         stripe.unsettled = stripe.noted.len();
-        if let Some(room) = shrinks(stripe.unsettled, stripe.noted.capacity()) {
-            stripe.noted.shrink_to(room);
+        if let Some(capacity) = shrinks(stripe.unsettled, stripe.noted.capacity()) {
+            stripe.noted.shrink_to(capacity);
         }
         if added > 0 {
             self.check_next(local, stripe, CHECKED * added);
@@ -164,7 +166,7 @@ impl<L: Layout> Table<L> {
             || Self::sweep_bucket(array, array.index(hash))
     }
 
-    /// Checks so many sorted keys, behind those that were checked last.
+    /// Checks `count` sorted keys, after those that were checked last.
     fn check_next(&self, local: &Local, stripe: &mut Stripe, count: usize) {
         let start = stripe.checked.take();
         let start = start.map_or(Bound::Unbounded, Bound::Excluded);
@@ -194,7 +196,7 @@ impl<L: Layout> Table<L> {
             for stripe in &index.stripes {
                 let stripe = &mut *stripe.lock();
                 self.settle_notes(local, routes, stripe);
-                keys.extend(stripe.noted.iter().map(|it| it.key));
+                keys.extend(stripe.noted.iter().map(|note| note.key));
                 for entry in stripe.sorted.range(&start..&end) {
                     if self.may_have(local, entry.1) {
                         keys.push(entry.1);
@@ -210,16 +212,20 @@ impl<L: Layout> Table<L> {
         keys
     }
 
-    /// Asks for a check of all keys, if most are not in use: the node has only so many `leases`.
+    /// Asks for a check of all keys, if most are not in use: the node has only `leases` leases.
     pub(crate) fn begin_index_trim(&self, leases: usize) {
-        if let Some(index) = self.shard_index.as_ref().filter(|it| it.len() > 2 * leases) {
+        if let Some(index) = self
+            .shard_index
+            .as_ref()
+            .filter(|index| index.len() > 2 * leases)
+        {
             index.trimming.begin(STRIPES);
         }
     }
 
     pub(crate) fn wants_index_trim(&self) -> bool {
         let index = self.shard_index.as_ref();
-        index.is_some_and(|it| it.trimming.is_under_way())
+        index.is_some_and(|index| index.trimming.is_under_way())
     }
 
     /// Does a share of that check.
@@ -231,7 +237,7 @@ impl<L: Layout> Table<L> {
             let stripe = &mut *index.stripes[at].lock();
             self.settle_notes(local, routes, stripe);
             let checked = stripe.sorted.len();
-            stripe.sorted.retain(|it| self.may_have(local, it.1));
+            stripe.sorted.retain(|entry| self.may_have(local, entry.1));
             checked
         });
     }

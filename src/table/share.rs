@@ -1,10 +1,10 @@
-//! Rule 1 for leases that others may stand beside: shared ones, permits, and those in an intention mode.
+//! Rule 1 for leases that can share a key: shared ones, permits, and those in an intention mode.
 //!
 //! All leases of a key are cells in the chain of its bucket, whatever their modes. A grant walks past all of
-//! them. If none is in its way, it puts its own cell in front, by one CAS on the word under which it has
-//! walked. If that succeeds, no lease and no mark has come since. Leases may have ended, which is no obstacle.
+//! them. If none conflicts, it puts its own cell in front, by one CAS on the word under which it has
+//! walked. If that succeeds, no lease and no mark has come since. Leases may have ended, which does no harm.
 //!
-//! [`grant_beside`](Table::grant_beside) is the short way. It leaves to [`grant`](Table::grant) whatever has to
+//! [`grant_beside`](Table::grant_beside) is the fast path. It leaves to [`grant`](Table::grant) whatever has to
 //! be ended, moved or unmarked first.
 
 use scopeguard::ScopeGuard;
@@ -20,9 +20,9 @@ use super::{BucketWord, Checks, Contents, Ended, Name, Table};
 use crate::types::{Key, Mode, are_compatible};
 
 impl<L: Layout> Table<L> {
-    /// Grants a lease where the key has no mark, and those of its leases that there are
-    /// are live and may stand beside the new one. `None` if the case is not that simple; then nothing
-    /// has happened. The same holds if the key has leases, and `may_join` says no.
+    /// Grants a lease if the key has no mark, and all its leases are live and compatible with the
+    /// new one. `None` if a slower path has to decide; then nothing has happened. The same holds if
+    /// the key has leases, and `may_join` returns false.
     #[inline(always)]
     pub(crate) fn grant_beside(
         &self,
@@ -61,15 +61,15 @@ impl<L: Layout> Table<L> {
             .granted()?;
         if first != keep {
             // Rule 6: the same CAS has unlinked the dead cells before `keep`.
-            let mut with = Self::unwatched(local, granted.handle.cell(), ask.deadline);
-            self.free_skipped(&mut with, first, keep);
-            ScopeGuard::into_inner(with);
+            let mut cleanup = Self::registration_guard(local, granted.handle.cell(), ask.deadline);
+            self.free_skipped(&mut cleanup, first, keep);
+            ScopeGuard::into_inner(cleanup);
         }
         Some(granted)
     }
 
-    /// Refuses an exclusive lease. The cell `at` is the first of several leases of the key that may share it:
-    /// the one that lasts longest is told.
+    /// The lease to report in the refusal of an exclusive one: of the key's leases from the cell
+    /// `at` on, the one that lasts longest.
     #[cold]
     pub(super) fn refuse_by_sharers(
         &self,
@@ -103,7 +103,10 @@ impl<L: Layout> Table<L> {
     pub(crate) fn all_live(&self, local: &mut Local, key: Key, hash: u64) -> (Vec<Found<L>>, bool) {
         loop {
             let (found, marked) = self.all_of(local, key, hash);
-            match found.iter().find(|it| it.contents.deadline <= local.now) {
+            match found
+                .iter()
+                .find(|lease| lease.contents.deadline <= local.now)
+            {
                 // Races with a late renewal, and with the wheel. The next round finds the lease live or gone.
                 Some(over) => _ = self.kill(local, hash, over.cell, over.state, KILLED_EXPIRED),
                 None => return (found, marked),

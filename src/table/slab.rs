@@ -2,7 +2,7 @@
 //!
 //! The first chunk holds the cells below `FIRST`. Beyond it, chunk `k` holds those whose index has `k` for its highest
 //! bit. The allocator returns large blocks as zero pages that the system makes when they are written: so a chunk costs
-//! only what has been used of it. Cells start at cache lines because the chunk is cut there. Asking the allocator for
+//! only its used pages. Cells start at cache lines because the chunk is cut there. Asking the allocator for
 //! that alignment would make it write the zeros. Only the first chunk does ask: it is small, and most programs need no
 //! other.
 //!
@@ -15,7 +15,7 @@
 //!   to the cell of a lease that is over. A pop from the stack of free cells reads the batch below one that
 //!   another thread has popped. All of these find out afterwards, by a word or a tag that has changed. In a
 //!   dropped chunk they would read freed memory. In a page that was given back they would read zeros: a dead
-//!   cell at the end of its chain, which is as good as what they read now.
+//!   cell at the end of its chain, which is as harmless as the stale values today.
 //! - *The wheel.* A thread that registers a lease late writes to its cell, by CAS, in whatever life that is
 //!   by then. A free cell stays on its list of the wheel until its tick, at most 35 minutes. If its page were
 //!   given back, the rest of that list would be lost: leases that would not expire in time.
@@ -42,7 +42,7 @@ use super::layout::Layout;
 use crate::sync::hint::unlikely;
 use crate::sync::{AtomicU32, AtomicU64, MODELLED, Ordering, zeroed_words};
 
-/// A scan asks for the memory of the cell that is so many ahead.
+/// A scan prefetches this many cells ahead.
 const AHEAD: usize = 48;
 const CACHE_LINE: usize = 64;
 const MAX_CHUNKS: usize = 32;
@@ -58,7 +58,7 @@ struct Line([AtomicU64; CELL_WORDS]);
 #[derive(Debug)]
 struct Chunk {
     words: Box<[AtomicU64]>,
-    /// The place in `words` that cell 0 would have. It wraps.
+    /// The index in `words` that cell 0 would have. It wraps.
     origin: u32,
 }
 
@@ -66,7 +66,7 @@ struct Chunk {
 #[derive(Debug)]
 pub(crate) struct Slab<L: Layout> {
     first: Box<[Line; FIRST]>,
-    /// By [`chunk_of`]. The places of the first chunk stay empty.
+    /// By [`chunk_of`]. The entries for the first chunk stay empty.
     chunks: [OnceLock<Chunk>; MAX_CHUNKS],
     /// The next index that was never used. Index 0 is the null cell.
     fresh: AtomicU32,
@@ -74,7 +74,7 @@ pub(crate) struct Slab<L: Layout> {
 }
 
 impl Chunk {
-    /// The chunk of so many cells, which is also the index of its first one.
+    /// The chunk of that many cells, which is also the index of its first one.
     fn new(cells: usize) -> Option<Self> {
         let words = zeroed_words((cells + 1) * CELL_WORDS)?;
         let misaligned = words.as_ptr().addr() % CACHE_LINE;
@@ -94,9 +94,9 @@ impl Chunk {
     }
 }
 
-/// The place of a cell's chunk: one for each highest bit that an index may have.
+/// The index of a cell's chunk: one for each highest bit that an index may have.
 ///
-/// The exponent of a float tells that bit. `ilog2` is `bsr` on x86-64, which waits for the old value of its result's
+/// The exponent of a float gives that bit. `ilog2` is `bsr` on x86-64, which waits for the old value of its result's
 /// register. If that came from the bucket, the next operation can't begin its cache miss during this one's, and grants
 /// in a large table take twice as long.
 #[inline(always)]
@@ -112,7 +112,7 @@ fn first_chunk() -> Option<Box<[Line; FIRST]>> {
 }
 
 impl<L: Layout> Slab<L> {
-    /// `None` if the memory can't be had.
+    /// `None` if the allocation fails.
     pub(crate) fn new() -> Option<Self> {
         Some(Self {
             first: first_chunk()?,
@@ -165,13 +165,13 @@ impl<L: Layout> Slab<L> {
     pub(super) fn ensure(&self, index: u32) -> bool {
         let last = index.ilog2() as usize;
         (last.saturating_sub(1)..=last).all(|level| {
-            let place = &self.chunks[chunk_of(1 << level)];
-            1 << level < FIRST || place.get().is_some() || {
+            let slot = &self.chunks[chunk_of(1 << level)];
+            1 << level < FIRST || slot.get().is_some() || {
                 let chunk = Chunk::new(1 << level);
                 // Publishes the chunk; the partner is `OnceLock::get`. If another thread has been faster, its chunk stays,
                 // and this one, still untouched, is dropped.
                 chunk.is_some_and(|chunk| {
-                    let _ = place.set(chunk);
+                    let _ = slot.set(chunk);
                     true
                 })
             }
@@ -183,7 +183,7 @@ impl<L: Layout> Slab<L> {
         self.fresh.load(Ordering::Relaxed)
     }
 
-    /// Shows all cells that were ever used to `visit`, with their indices, in the order of their memory.
+    /// Calls `visit` on all cells that were ever used, with their indices, in memory order.
     #[inline(always)]
     pub(super) fn for_each(&self, mut visit: impl FnMut(u32, Cell<'_>)) {
         let used = self.used() as usize;

@@ -5,13 +5,17 @@
 //! read it long ago. So the thread that closes it then *sweeps* the table. It raises the version of each bucket by one
 //! CAS.
 //!
-//! | the grant | the sweep's CAS on its bucket | outcome |
-//! |---|---|---|
-//! | makes its CAS first | fails, and is repeated | the lease is in the table when the sweep ends |
-//! | has loaded the bucket, and made no CAS yet | comes first | the grant fails, and reads the gate again |
-//! | loads the bucket later | has published the closed gate | the grant is refused |
+//! For each bucket, one of three things happens:
 //!
-//! The third row pairs the sweep's CAS with the acquire in the grant's load. Each later word of that bucket, or of its
+//! 1. The grant makes its CAS first. The sweep's CAS fails, and is repeated. The lease is in the
+//!    table when the sweep ends.
+//! 2. The grant has loaded the bucket, but the sweep's CAS comes first. The grant fails, and reads
+//!    the gate again.
+//! 3. The grant loads the bucket later. The sweep's CAS has published the closed gate, so the grant
+//!    is refused.
+//!
+//! The third case pairs the sweep's CAS with the acquire in the grant's load. Each later word of
+//! that bucket, or of its
 //! copies, is published by a thread that has read one of them.
 //!
 //! An open gate may be replaced by one of a higher epoch without a sweep. A grant that has read the old one succeeds only
@@ -25,10 +29,9 @@
 //! the chains. But a resize or a rebuild may copy a lease from a cell ahead of the scan to one behind it. So from before
 //! the sweep until after the scan, each copy *notes* its key, before it is published.
 //!
-//! | the copy | outcome |
-//! |---|---|
-//! | began before the sweep of its bucket | the sweep has finished it, so the scan finds the new cell |
-//! | began later | it has acquired the sweep's word, and so sees that it has to note the key |
+//! - If the copy began before the sweep of its bucket, the sweep has finished it. So the scan finds
+//!   the new cell.
+//! - If it began later, it has acquired the sweep's word, and so sees that it has to note the key.
 //!
 //! The original is freed after the note. So the scan finds the original, or the note is there when the scan ends.
 
@@ -48,12 +51,12 @@ use crate::types::Key;
 
 /// The keys that were copied during a scan.
 #[derive(Debug)]
-pub(super) struct Notes {
+pub(super) struct CopiedKeys {
     is_wanted: AtomicBool,
     keys: Mutex<Vec<Key>>,
 }
 
-impl Notes {
+impl CopiedKeys {
     pub(super) fn new() -> Self {
         Self {
             is_wanted: AtomicBool::new(false),
@@ -79,8 +82,8 @@ impl Notes {
 impl<L: Layout> Table<L> {
     /// Makes this the table of a node. No thread has seen it yet.
     pub(crate) fn with_routes(mut self, routes: Option<Routes>) -> Self {
-        self.counts_leases = routes.as_ref().is_some_and(|it| it.limit.is_some());
-        let is_indexed = routes.as_ref().is_some_and(|it| it.indexes_shards);
+        self.counts_leases = routes.as_ref().is_some_and(|routes| routes.limit.is_some());
+        let is_indexed = routes.as_ref().is_some_and(|routes| routes.indexes_shards);
         self.shard_index = is_indexed.then(|| Box::new(ShardIndex::new()));
         self.routes = routes;
         self
@@ -89,7 +92,10 @@ impl<L: Layout> Table<L> {
     /// No later grant has a lower counter than this.
     pub(crate) fn lowest_counter(&self) -> u64 {
         let newest = self.newest();
-        newest.parent.load().map_or(newest.base, |it| it.base)
+        newest
+            .parent
+            .load()
+            .map_or(newest.base, |parent| parent.base)
     }
 
     /// No grant so far has had a higher counter than this.
@@ -165,9 +171,9 @@ impl<L: Layout> Table<L> {
         Ok(())
     }
 
-    /// Runs `sweep`, and then returns the keys with a lease or a mark that `is_meant` picks. It gets the name of a key that needs one, if that
-    /// is at hand. Some may come several
-    /// times, or have none. One thread at a time scans.
+    /// Runs `sweep`, and then returns the keys with a lease or a mark that `is_meant` selects.
+    /// `is_meant` gets the name of a key that needs one, if it is available. A key may be repeated,
+    /// or have no lease. One thread at a time scans.
     ///
     /// If `sweep` sweeps nothing, a lease is missed whose copy was under way at the start.
     #[inline]
@@ -176,13 +182,13 @@ impl<L: Layout> Table<L> {
         sweep: impl FnOnce() -> Result<(), E>,
         is_meant: impl Fn(Key, Option<&[u8]>) -> bool,
     ) -> Result<Vec<Key>, E> {
-        self.notes.is_wanted.store(true, Ordering::SeqCst);
-        let notes = guard(&self.notes, |it| {
-            it.is_wanted.store(false, Ordering::Relaxed);
+        self.copied_keys.is_wanted.store(true, Ordering::SeqCst);
+        let copied_keys = guard(&self.copied_keys, |copied| {
+            copied.is_wanted.store(false, Ordering::Relaxed);
         });
         sweep()?;
         let mut keys = vec![];
-        // Room that is never written takes no memory. A list that doubles would leave its old copies to the allocator.
+        // Capacity that is never written takes no memory. A list that doubles would leave its old copies to the allocator.
         _ = keys.try_reserve_exact(self.cells());
         self.slab.for_each(
             #[inline(always)]
@@ -199,8 +205,8 @@ impl<L: Layout> Table<L> {
                 }
             },
         );
-        drop(notes);
-        let copied = std::mem::take(&mut *self.notes.keys.lock());
+        drop(copied_keys);
+        let copied = std::mem::take(&mut *self.copied_keys.keys.lock());
         keys.extend(copied.into_iter().filter(|&key| is_meant(key, None)));
         Ok(keys)
     }

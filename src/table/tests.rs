@@ -289,7 +289,7 @@ fn a_walk_over_all_leases_sees_each_once_while_the_table_changes_size() {
 }
 
 #[test]
-fn the_wheels_look_ends_what_is_over_and_spares_the_rest() {
+fn the_wheels_visit_ends_what_is_over_and_spares_the_rest() {
     let mut bench = Bench::new(1);
     let first = bench.grant(1, 10);
     let second = bench.grant(2, 20);
@@ -347,7 +347,7 @@ fn a_table_without_cells_still_names_the_holder_of_a_key() {
     ));
 }
 
-/// A release sees that others wait, wherever in the chain behind it their mark stands (I7).
+/// A release sees that others wait, wherever in the chain behind it their mark is (I7).
 #[test]
 fn a_release_notices_a_mark_however_deep_it_stands() {
     for between in 0..6 {
@@ -412,7 +412,7 @@ fn a_release_by_the_word_of_the_grant_fails_in_every_other_array() {
     }
 }
 
-/// Shrinking brings together leases of different keys with the same token; then a copy may stand in
+/// Shrinking brings together leases of different keys with the same token; then a copy may be in
 /// the cell that an old handle of the other key points to.
 #[test]
 fn a_late_release_spares_another_keys_lease_with_the_same_token() {
@@ -435,7 +435,11 @@ fn a_late_release_spares_another_keys_lease_with_the_same_token() {
         bench.local.free.pop().expect("the old cell is free");
     }
     bench.local.see(bench.table.newest());
-    assert!(bench.table.shed_dead(&mut bench.local, other_name.hash));
+    assert!(
+        bench
+            .table
+            .rebuild_bucket(&mut bench.local, other_name.hash)
+    );
     let found = bench
         .table
         .validate(&mut bench.local, &other_name)
@@ -458,8 +462,8 @@ fn a_lease_that_was_reported_over_is_never_renewed() {
     let name = bench.name(1, held.token);
     // A renewal has read the clock at 5, and its thread sleeps until 20 has been seen.
     bench.local.now = 20;
-    let told = bench.table.validate(&mut bench.local, &name).err();
-    assert_eq!(told, Some(Ended::Expired));
+    let error = bench.table.validate(&mut bench.local, &name).err();
+    assert_eq!(error, Some(Ended::Expired));
     bench.local.now = 5;
     assert!(bench.renew(1, &mut held, 100).is_err(), "I4");
 }

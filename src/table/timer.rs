@@ -1,4 +1,4 @@
-//! Timers: cells in no bucket, by which the wheel tells a queue, a session, a transaction or a space that its time has come.
+//! Timers: cells in no bucket, by which the wheel notifies a queue, a session, a transaction or a space of a deadline.
 //!
 //! The lock of a timer's owner is held while it is set. When it is set to
 //! another deadline, it is registered like a lease that was renewed: the caller stores the state, then loads
@@ -18,12 +18,12 @@ const OF_TRANSACTION: u64 = 2;
 const OF_SPACE: u64 = 3;
 const OF_ALARMS: u64 = 4;
 
-/// What the wheel is told about a cell.
+/// The result of the wheel's visit to a cell.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Visit {
-    /// Nothing to watch.
+    /// No further visit is needed.
     Nothing,
-    /// Look again at that tick.
+    /// Visit again at that tick.
     At(u64),
 }
 
@@ -62,7 +62,7 @@ impl<L: Layout> Table<L> {
         self.give_cell(local, at);
     }
 
-    /// The wheel's look at a cell that may be a timer; `None` if it is none.
+    /// The wheel's visit to a cell that may be a timer; `None` if it is not.
     pub(super) fn visit_timer(&self, local: &mut Local, at: u32) -> Option<Visit> {
         let cell = self.cell(at);
         loop {

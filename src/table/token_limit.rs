@@ -3,28 +3,28 @@
 //! A manager with a reservation may grant tokens up to the last one of its block. The fast paths compare with
 //! their array's [`grant_limit`](Array::grant_limit) only, and know nothing of blocks. A grant that reaches
 //! that limit comes here. The array's limit is first set to the block's *watermark*: the first grant above it
-//! has the next block reserved, and raises the limit to the block's last token. If the next block follows on
+//! requests the next block, and raises the limit to the block's last token. If the next block follows on
 //! this one, only the limits rise.
 //!
 //! # Shutting
 //!
 //! A lower limit is not enough to shut a table: a thread may have read the old one long ago. So all buckets
-//! move to an array that is shut from its birth. When [`Table::shut`] returns, every bucket of the old arrays
+//! move to an array that is shut from its creation. When [`Table::shut`] returns, every bucket of the old arrays
 //! is `DONE`. A grant that is still under way there fails its compare-and-swap, and is refused by the shut
 //! array. Renewals and releases go on.
 //!
 //! To open the table, all buckets move once more, to an array with a base not below the token before the new
 //! block. So every token that is granted there is above all earlier ones. A thread may still set that array's
 //! limit by the old token limit. That is harmless: less the new base, the old limit allows no version at all,
-//! and the next grant looks here again.
+//! and the next grant checks the token limit again.
 //!
-//! | array | token limit | what is granted |
+//! | array | token limit | tokens granted |
 //! |---|---|---|
-//! | open | the block's last token | tokens of the block |
-//! | open, moving to a shut one | 0 | the same, in buckets that have not moved: the block is still the manager's |
-//! | shut | 0 | nothing |
-//! | shut, moving to an open one | 0 | nothing: the limit of the new array is 0 |
-//! | open, all moved | the new block's last token | tokens above its base, so of the new block |
+//! | open | the block's last token | those of the block |
+//! | open, moving to a shut one | 0 | the same, in unmoved buckets (the block is still ours) |
+//! | shut | 0 | none |
+//! | shut, moving to an open one | 0 | none: the limit of the new array is 0 |
+//! | open, all moved | the new block's last token | those above its base, so of the new block |
 
 use super::array::Array;
 use super::layout::Layout;
@@ -46,7 +46,7 @@ pub(crate) struct Steps {
 pub(super) struct TokenLimit {
     /// The greatest token that may be granted.
     last: AtomicU64,
-    /// A grant of a greater token than this has the next block reserved.
+    /// A grant of a greater token than this requests the next block.
     watermark: AtomicU64,
     /// The greatest token that a counter could not be raised to, since no block has it yet (`raise.rs`).
     wanted: AtomicU64,
@@ -68,8 +68,8 @@ impl TokenLimit {
         self.wanted.fetch_max(token, Ordering::AcqRel);
     }
 
-    /// The greatest token that may be granted without a look at this limit.
-    pub(super) fn unwatched(&self) -> u64 {
+    /// The greatest token that may be granted without reading this limit.
+    pub(super) fn fast_limit(&self) -> u64 {
         let watermark = self.watermark.load(Ordering::Acquire);
         watermark.min(self.last.load(Ordering::Acquire))
     }
@@ -85,7 +85,7 @@ impl<L: Layout> Table<L> {
     /// is not reserved, the table is shut, or there is no memory.
     ///
     /// `next` is the token that would be granted if no particular one were wanted. Only this one uses up a
-    /// block: a request for a token beyond the block does not have the next block reserved.
+    /// block: a request for a token beyond the block does not request the next block.
     #[cold]
     pub(super) fn allow(&self, local: &mut Local, wanted: u64, next: u64) -> bool {
         let last = self.token_limit.last.load(Ordering::Acquire);
@@ -95,7 +95,7 @@ impl<L: Layout> Table<L> {
             local.wants_block = true;
             // Publishes: the next block has been asked for, so grants may use the rest of this one. Races with `set`
             // for that block: a plain store could put the older `last` over its higher watermark. Two threads may both
-            // ask, which is harmless. Partner: the acquire in `unwatched`.
+            // ask, which is harmless. Partner: the acquire in `fast_limit`.
             watermark.fetch_max(last, Ordering::AcqRel);
         }
         if wanted > last || local.array.is_shut() {
@@ -105,7 +105,7 @@ impl<L: Layout> Table<L> {
         if far && (!self.raise_base(local, wanted) || local.array.is_shut()) {
             return false;
         }
-        local.array.allow(self.token_limit.unwatched());
+        local.array.allow(self.token_limit.fast_limit());
         true
     }
 
@@ -198,7 +198,7 @@ impl<L: Layout> Table<L> {
         if succeeds { None } else { Some(false) }
     }
 
-    /// Starts a move of all buckets: puts another array in the place of the newest, as its child. The newest
+    /// Starts a move of all buckets: replaces the newest array by a child. The newest
     /// has no parent. False if that can't be done: no memory, or no tokens.
     pub(super) fn replace_array(&self, newest: &Arc<Array>, buckets: usize, shut: bool) -> bool {
         // One more than the old base: then every token of the new array is above the old one's of
@@ -210,7 +210,7 @@ impl<L: Layout> Table<L> {
         let allowed = if shut {
             0
         } else {
-            self.token_limit.unwatched()
+            self.token_limit.fast_limit()
         };
         let parent = Some(Arc::clone(newest));
         Array::new::<L>(buckets, base, parent, (allowed, shut)).is_some_and(|array| {

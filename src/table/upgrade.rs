@@ -1,18 +1,18 @@
 //! Changes of a lease that one compare-and-swap on its state can't make: a stronger mode with a new token, another owner,
 //! an earlier deadline.
 //!
-//! An upgrade ends one lease and grants another, in one moment. Other threads may renew or end the old lease
-//! until then, and may lease the key beside it. So the bucket is copied in place, as for rule 12 (`copy.rs`),
+//! An upgrade ends one lease and grants another, atomically. Other threads may renew or end the old lease
+//! until then, and may acquire the key in a compatible mode. So the bucket is copied in place, as for rule 12 (`copy.rs`),
 //! and the copy of the lease is the new one:
 //!
 //! 1. Bucket `NORMAL -> REBUILD`, and the states of its cells are frozen. From now on nothing comes to the bucket
 //!    and nothing in it changes, until one thread has published its copies.
-//! 2. If another lease is in the way, or the key has a mark, or the lease has ended, this becomes an ordinary
+//! 2. If another lease conflicts, or the key has a mark, or the lease has ended, this becomes an ordinary
 //!    rebuild.
 //! 3. The copies are published, by the same CAS as those of a rebuild. Threads that have met the bucket
 //!    meanwhile make copies too, without the upgrade. If one of them is faster, the upgrade begins anew.
 //!
-//! The other changes are made in the same way, but the lease keeps its token, and nothing can be in their way.
+//! The other changes are made in the same way, but the lease keeps its token, and nothing conflicts with them.
 
 use scopeguard::guard;
 
@@ -25,14 +25,15 @@ use crate::sync::Arc;
 use crate::sync::failpoint::failpoint;
 use crate::types::Mode;
 
-/// After so many copies of other threads the caller goes on with the key's queue.
+/// After losing to the copies of other threads this often, the caller falls back to the key's
+/// queue.
 const ATTEMPTS: usize = 4;
 
 impl<L: Layout> Table<L> {
     /// Gives a lease the mode that covers its own and `mode`, a new token, and a deadline that is not before its old
-    /// one. `None` if the case is not that simple; then the lease stays as it was.
+    /// one. `None` if a slower path has to decide; then the lease stays as it was.
     ///
-    /// `tick` reads the clock. A lease in the way may have ended by time after the caller's reading, and this one
+    /// `tick` reads the clock. A conflicting lease may have expired after the caller's reading, and this one
     /// with it.
     pub(crate) fn upgrade(
         &self,
@@ -48,7 +49,7 @@ impl<L: Layout> Table<L> {
         self.rewrite(local, name, tick, true, new)
     }
 
-    /// Gives a live lease another deadline, which may be earlier. `None` if the case is not that simple; then the lease
+    /// Gives a live lease another deadline, which may be earlier. `None` if a slower path has to decide; then the lease
     /// stays as it was.
     pub(crate) fn set_deadline(
         &self,
@@ -85,7 +86,7 @@ impl<L: Layout> Table<L> {
             if version > array.version_limit || grants && version > array.grant_limit() {
                 return None;
             }
-            // A look first, as it costs less than a copy.
+            // Check first: that costs less than a copy.
             if new(word).is_none() {
                 if bucket.load_in_order::<L>() == word {
                     return None;
@@ -100,18 +101,18 @@ impl<L: Layout> Table<L> {
             };
             let fixed = word.with_flag(REBUILD);
             // Publishes: the chain is fixed, as by a freeze. If a grant, a mark, a release or another copy comes first,
-            // this fails, and the next attempt judges the new chain. If this comes first, theirs fails, and they help
+            // this fails, and the next attempt checks the new chain. If this comes first, theirs fails, and they help
             // with the rebuild.
             if !bucket.change(word, fixed) {
                 continue;
             }
             failpoint!("rebuild/begun");
             self.freeze_states(bucket, fixed);
-            // What is read here counts only if no other thread has published its copies by then.
+            // These values are valid only if no other thread has published its copies by then.
             let changed = new(fixed).filter(|(old, _)| *old > tick());
             let Some((_, changed)) = changed else {
                 let was_fixed = bucket.load_in_order::<L>() == fixed;
-                self.rebuild(local, &array, array.index(name.hash));
+                self.finish_rebuild(local, &array, array.index(name.hash));
                 if was_fixed {
                     return None;
                 }
@@ -138,7 +139,7 @@ impl<L: Layout> Table<L> {
                 let head = Head::over(cell.behind(), at, name.hash);
                 Handle::new(name.hash, head, cell.state::<L>()).of_mode(changed.mode.get())
             });
-            // Rule G: the word of a grant stands from that grant on, or never. A deeper copy could come to the front
+            // Rule G: the word of a grant is in the bucket from that grant on, or never. A deeper copy could come to the front
             // after another thread has reported its end, and its release would report it again.
             let is_deep = grants && copy != Some(copies.1.first());
             // Publishes the changed lease, and ends the old one in the same step. Races with helpers, whose copies lack
@@ -179,8 +180,8 @@ impl<L: Layout> Table<L> {
         None
     }
 
-    /// The lease as it would be after an upgrade, but for its token, and its deadline before that. `None` if the chain
-    /// does not have it, has a mark of its key, or has another lease that is in the way.
+    /// The lease as it would be after an upgrade, except for its token, and its deadline before that. `None` if the chain
+    /// does not have it, has a mark of its key, or has another lease that conflicts.
     fn upgraded(
         &self,
         word: BucketWord<L>,

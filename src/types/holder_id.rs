@@ -36,7 +36,7 @@ impl HolderId {
         self.owner
     }
 
-    /// Returns the number that tells it from the owner's others.
+    /// Returns the number that distinguishes it from the owner's other ids.
     #[must_use]
     pub fn number(self) -> u64 {
         self.number

@@ -1,4 +1,4 @@
-//! Intervals of byte strings: what a lock of a space covers.
+//! Intervals of byte strings: the extent of a lock in a space.
 //!
 //! Every interval is half-open. The string right behind `b` is `b` with a zero byte added, so each kind of bound has an
 //! exact form, and two intervals overlap only if a string is in both. A number counts as its 8 bytes, big-endian.
@@ -82,7 +82,7 @@ impl Interval {
             Bound::Excluded(end) => Point::new(end),
             Bound::Unbounded => Point::END,
         };
-        // One form for all that are empty at that place.
+        // One form for all that are empty at that position.
         let end = if end < start { start.clone() } else { end };
         Self { start, end }
     }
@@ -152,10 +152,10 @@ impl Interval {
             start: (&self.start).max(&other.end).clone(),
             end: self.end.clone(),
         };
-        [before, behind].into_iter().filter(|it| !it.is_empty())
+        [before, behind].into_iter().filter(|part| !part.is_empty())
     }
 
-    /// Whether it begins within the other one. An empty interval has a place too.
+    /// Whether it begins within the other one. An empty interval has a position too.
     pub(crate) fn starts_in(&self, other: &Self) -> bool {
         other.start <= self.start && self.start < other.end
     }

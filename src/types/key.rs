@@ -1,4 +1,4 @@
-//! What a lease is on: any name, as a 128-bit identity.
+//! The key of a lease: any name, as a 128-bit identity.
 //!
 //! # Layout
 //!
@@ -6,19 +6,19 @@
 //!
 //! | top byte | bits 0 to 119 | stands for |
 //! |---|---|---|
-//! | `0x00` | 0 to 63: the value; 64 to 119: zero | an integer from 0 to `u64::MAX` |
-//! | `0x01` | 0 to 63: two's complement; 64 to 119: zero | an integer below 0 |
-//! | `0x02` | 0 to 63: the position; 64 to 119: the space | a position in a `Space` |
-//! | `0x03` | 0 to 63: a hash of its bounds; 64 to 119: the space | a range, or a position that is no number |
-//! | `0x04` | 64 to 119: the space | the space itself |
+//! | `0x00` | 0..64: the value | an integer from 0 to `u64::MAX` |
+//! | `0x01` | 0..64: two's complement | an integer below 0 |
+//! | `0x02` | 0..64: the position; 64..120: the space | a position in a `Space` |
+//! | `0x03` | 0..64: a hash of the bounds; 64..120: the space | a range, or a string position |
+//! | `0x04` | 64..120: the space | the space itself |
 //! | `0x05` | a hash | a key of several parts |
-//! | `0x06` | 96 to 119: a slot; 88 to 95: the top byte of a key; 0 to 87: its rest, or a hash | that key in that slot of a node |
+//! | `0x06` | 96..120: a slot; 88..96: a key's top byte; 0..88: its rest or hash | a slotted key |
 //! | `0x07` | zero | on a node: a key outside of the shard that was asked |
-//! | `0x08` | 0 to 63: the row; 64 to 95: the table; 96 to 119: zero | a [`RowKey`] |
-//! | `0x40 + n` | the bytes, first byte lowest, rest zero | a byte string of n ≤ 15 bytes |
+//! | `0x08` | 0..64: the row; 64..96: the table | a [`RowKey`] |
+//! | `0x40 + n` | the bytes, first byte lowest | a byte string of n ≤ 15 bytes |
 //! | `0x80` to `0xff` | with the lower 7 bits of the top byte: a hash | a longer byte string |
 //!
-//! So integers, rows and short byte strings are exact: two of them are equal only if they are the same. Longer ones
+//! Unused bits are zero. So integers, rows and short byte strings are exact: two of them are equal only if they are the same. Longer ones
 //! are kept as a 127-bit hash under the manager's seed (`hash.rs`).
 //! Among a billion long names at once, the chance that any two coincide is below 10⁻²⁰.
 //! If two names did coincide they would share one lock; a key never has
@@ -56,7 +56,7 @@ const SHORT: usize = 15;
 ///
 /// Integers, rows and byte strings of up to 15 bytes are stored exactly; of longer byte strings, a
 /// 127-bit hash under the manager's [`HashSeed`]. It prints as the numbers or the text it came
-/// from, or in hexadecimal if that can't be told any more. The order of keys is of no meaning.
+/// from, or in hexadecimal if that can't be recovered. The order of keys is of no meaning.
 ///
 /// ```
 /// use tenure::{HashSeed, Key, ToKey};
@@ -118,14 +118,14 @@ impl Key {
     #[inline(always)]
     fn parts(parts: &[Self], seed: &HashSeed) -> Self {
         let mut bytes = [0; 3 * size_of::<Self>()];
-        for (room, part) in bytes.chunks_exact_mut(size_of::<Self>()).zip(parts) {
-            room.copy_from_slice(&part.0.to_le_bytes());
+        for (chunk, part) in bytes.chunks_exact_mut(size_of::<Self>()).zip(parts) {
+            chunk.copy_from_slice(&part.0.to_le_bytes());
         }
         let bytes = &bytes[..size_of_val(parts)];
         Self(TAG_PARTS | seed.hash(bytes) & ((1 << TAG_SHIFT) - 1))
     }
 
-    /// What the key came from, if its form still tells.
+    /// The name that the key came from, if it can be recovered.
     fn decode(self, buffer: &mut [u8; 16]) -> Decoded<'_> {
         let low = self.0 as u64;
         *buffer = self.0.to_le_bytes();

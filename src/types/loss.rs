@@ -12,11 +12,11 @@ pub enum Loss {
     Released,
     /// Its session was closed, or its session's deadline passed.
     SessionOver,
-    /// Its keeper had renewed it for as long as it was told to, and then its deadline passed.
+    /// The manager had renewed it for its `max_hold`, and then its deadline passed.
     MaxHold,
     /// Every handle of the manager was dropped.
     Closed,
-    /// It may not be lost at all: the table is so full that there is no room to watch it. Ask the lease
+    /// It may not be lost at all: the table is so full that it has no capacity to watch it. Ask the lease
     /// itself.
     Unwatched,
     /// Its shard has left this [`Node`](crate::Node). If the shard was exported, the lease goes on where it was

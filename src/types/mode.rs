@@ -5,16 +5,16 @@
 /// Most users need [`Exclusive`](Self::Exclusive) and [`Shared`](Self::Shared). The three
 /// *intention* modes, which databases call IS, IX and SIX, are for locks at several levels, such as
 /// a table and its rows. Before an owner leases a row, it leases the table in an intention mode. So
-/// an owner that leases the whole table meets the owners of its rows there, and needs no look at
-/// each row.
+/// an owner that leases the whole table conflicts with the owners of its rows there, and need not
+/// check each row. With S for `Shared` and X for `Exclusive`:
 ///
-/// | may be held beside | `IntentionShared` | `IntentionExclusive` | `Shared` | `SharedIntentionExclusive` | `Exclusive` |
+/// | may be held beside | IS | IX | S | SIX | X |
 /// |---|:---:|:---:|:---:|:---:|:---:|
-/// | `IntentionShared` | yes | yes | yes | yes | |
-/// | `IntentionExclusive` | yes | yes | | | |
-/// | `Shared` | yes | | yes | | |
-/// | `SharedIntentionExclusive` | yes | | | | |
-/// | `Exclusive` | | | | | |
+/// | `IntentionShared` (IS) | yes | yes | yes | yes | |
+/// | `IntentionExclusive` (IX) | yes | yes | | | |
+/// | `Shared` (S) | yes | | yes | | |
+/// | `SharedIntentionExclusive` (SIX) | yes | | | | |
+/// | `Exclusive` (X) | | | | | |
 ///
 /// A [`Permit`](Self::Permit) may be held beside other permits only.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -89,7 +89,7 @@ const fn row(kind: u64, others: &[u64]) -> u64 {
 }
 
 /// Whether different owners may hold a key in these kinds at the same time. The number of permits is
-/// not looked at.
+/// ignored.
 #[inline(always)]
 pub(crate) const fn are_compatible(kind: u64, other: u64) -> bool {
     COMPATIBLE >> (kind * 8 + other) & 1 == 1
@@ -109,7 +109,7 @@ impl Mode {
         }
     }
 
-    /// The mode of that kind, with so many permits if it is one.
+    /// The mode of that kind, with `of` permits if it is a permit.
     #[inline]
     pub(crate) const fn of_kind(kind: u64, of: u32) -> Self {
         match kind {

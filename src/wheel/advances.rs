@@ -1,14 +1,15 @@
-//! Tells a look at the wheel from outside whether an advance has had some of its cells in hand meanwhile.
+//! Detects whether an advance has held cells outside their slots while another thread read the
+//! wheel.
 
 use crate::sync::{AtomicU64, Ordering, fence};
 
 /// How many advances have begun, and how many have ended.
 ///
-/// | | advance | look from outside |
-/// |---|---|---|
-/// | first | counts itself as begun | reads how many have ended |
-/// | then | a fence (in [`Wheel::advance_to`](super::Wheel::advance_to)), takes slots, puts back | looks through the slots, a fence |
-/// | last | counts itself as ended (release; read by acquire) | reads how many have begun: more, and it has seen nothing |
+/// - An advance counts itself as begun. Then it fences (in
+///   [`Wheel::advance_to`](super::Wheel::advance_to)), takes slots and puts cells back. Last it
+///   counts itself as ended, with release.
+/// - A reader loads the number of ended advances, with acquire. Then it reads the slots, and
+///   fences. Last it loads the number of begun advances. If that is higher, its result is invalid.
 #[derive(Debug, Default)]
 pub(crate) struct Advances {
     begun: AtomicU64,
@@ -25,13 +26,13 @@ impl Advances {
         self.ended.fetch_add(1, Ordering::Release);
     }
 
-    /// The result of `visit`; `None` if an advance may have had cells in hand meanwhile, which `visit` can't
+    /// The result of `visit`; `None` if an advance may have held cells meanwhile, which `visit` can't
     /// see.
     pub(crate) fn unless_under_way<R>(&self, visit: impl FnOnce() -> R) -> Option<R> {
         let ended = self.ended.load(Ordering::Acquire);
         let seen = visit();
         // Partner: the fence in `Wheel::advance_to`. If ours comes first, that advance had taken no cells out
-        // of their slots when we looked. If the advance's does, we see that it has begun.
+        // of their slots when we read them. If the advance's does, we see that it has begun.
         fence(Ordering::SeqCst);
         (self.begun.load(Ordering::Relaxed) == ended).then_some(seen)
     }

@@ -1,6 +1,6 @@
-//! Looks that are wanted before the tick of a cell's slot. Only the thread that advances has them.
+//! Visits that are wanted before the tick of a cell's slot. Only the thread that advances has them.
 //!
-//! An entry counts only while the cell's word still says its tick. A resize makes many: the copy of a lease takes over
+//! An entry is valid only while the cell's word still has its tick. A resize makes many entries: the copy of a lease takes over
 //! the registration of another cell, which is often for a later tick.
 
 use std::collections::BTreeMap;
@@ -20,7 +20,7 @@ pub(super) struct Early {
 
 impl Early {
     const PURGE_FROM: usize = 64;
-    /// So many entries are sampled before a purge, and so many of these must no longer count.
+    /// The entries that are sampled before a purge, and how many of them must be stale.
     const SAMPLE: usize = 64;
     const STALE: usize = Self::SAMPLE / 4;
 
@@ -46,9 +46,9 @@ impl Early {
         }
     }
 
-    /// Drops the entries that no longer count, once they may outnumber the others. So a deadline that is
-    /// shortened again and again does not cost memory each time. The sample spares reading the cells of millions of
-    /// entries that do count, at some 80 ns each.
+    /// Drops the stale entries, once they may outnumber the others. So a deadline that is shortened
+    /// again and again does not cost memory each time. The sample avoids reading the cells of
+    /// millions of valid entries, at some 80 ns each.
     pub(super) fn purge(&mut self, cells: &impl Cells) {
         self.purged_to = self.purged_to.min(self.len);
         if self.len < Self::PURGE_FROM.max(2 * self.purged_to) {

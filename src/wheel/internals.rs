@@ -1,8 +1,8 @@
 //! The wheel on its own, for benchmarks: timers that do to it what leases do.
 //!
 //! A timer is a cell of a cache line, as a lease is: the wheel's two words, and one that says its deadline.
-//! Setting one is what a grant does to the wheel, clearing one what a release does, and a look ends what is
-//! due as the table's does. What is left out is the table: keys, buckets and tokens.
+//! Setting a timer has the wheel's cost of a grant, clearing it that of a release, and a visit that
+//! of an expiry. The table is left out: keys, buckets and tokens.
 
 use super::{Cells, Wheel};
 use crate::sync::{AtomicU64, Ordering, fence_after_rmw};
@@ -13,7 +13,7 @@ const NONE: u64 = 0;
 /// About as many cells as a table has when its wheel begins to fetch ahead.
 const LARGE: usize = 1 << 13;
 
-/// What a timer is made of, on a line of its own as a lease's cell.
+/// A timer, on a cache line of its own like a lease's cell.
 #[repr(align(64))]
 #[derive(Debug, Default)]
 struct Cell {
@@ -47,7 +47,7 @@ impl Cells for Memory {
     }
 }
 
-/// Timers by number. Ticks count from 0, and are whatever the caller takes them for.
+/// Timers by number. Ticks count from 0, in any unit.
 #[derive(Debug)]
 pub struct Timers {
     wheel: Wheel,
@@ -57,7 +57,7 @@ pub struct Timers {
 }
 
 impl Timers {
-    /// `capacity` timers, and a wheel of so many shards.
+    /// `capacity` timers, and a wheel of `shards` shards.
     #[must_use]
     pub fn new(capacity: u32, shards: usize) -> Self {
         Self {
@@ -92,14 +92,14 @@ impl Timers {
         self.free.pop()
     }
 
-    /// Sets a timer that is the caller's and not set: what a grant does.
+    /// Sets a timer that is the caller's and not set: as a grant does.
     #[inline]
     pub fn set(&mut self, timer: u32, tick: u64) {
         let deadline = &self.memory.0[timer as usize].deadline;
         // Publishes the deadline. There is no rival: the read-modify-write stands for the CAS of a grant, which the
         // fence below relies on.
         deadline.swap(tick + 1, Ordering::AcqRel);
-        // Partner: the fence in `Turn::look_again`.
+        // Partner: the fence in `Turn::revisit`.
         fence_after_rmw();
         let word = self.memory.wheel(timer).load(Ordering::Acquire);
         if !self.wheel.is_linked_by(word, tick) {
@@ -114,7 +114,7 @@ impl Timers {
             !self.wheel.covers(word, tick) && self.wheel.register(&self.memory, timer, tick);
     }
 
-    /// Clears a timer that stays the caller's: what a release does. The wheel is not told. Says whether
+    /// Clears a timer that stays the caller's: as a release does. The wheel is not notified. Returns whether
     /// it was still to fire.
     #[inline]
     pub fn clear(&mut self, timer: u32) -> bool {
@@ -128,7 +128,7 @@ impl Timers {
                 .is_ok()
     }
 
-    /// Turns the wheel to `now`, and gives back each timer that is due; how many those are.
+    /// Turns the wheel to `now`, and frees each timer that is due. Returns their number.
     pub fn advance(&mut self, now: u64) -> u64 {
         let Self {
             wheel,

@@ -3,8 +3,10 @@
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use super::oracle::Memory;
-use super::shard::{EMPTY, HORIZON_BITS, LEVELS, STRANDS, horizon, place, range, slot, slots};
-use super::turn::PORTION;
+use super::shard::{
+    EMPTY, HORIZON_BITS, LEVELS, LISTS_PER_SLOT, horizon, locate, range, slot, slots,
+};
+use super::turn::MOVES_PER_TICK;
 use super::*;
 
 /// The ticks of a range of the second level and of the third, what the first two levels span, and all
@@ -29,12 +31,12 @@ impl Deadlines {
         &self.0[cell as usize]
     }
 
-    /// The look of an engine: ends what is due.
+    /// The visit of an engine: ends the lease if it is due.
     pub(super) fn visit(&self, cell: u32, now: u64) -> Option<u64> {
         let state = self.of(cell);
         let due = |deadline| (deadline <= now).then_some(Self::FREE);
         let ended = state.fetch_update(Ordering::SeqCst, Ordering::SeqCst, due);
-        // What was not due stays, and comes back as the error.
+        // A deadline that was not due stays, and comes back as the error.
         ended.err()
     }
 }
@@ -46,7 +48,7 @@ pub(super) fn lease(wheel: &Wheel, memory: &Memory, cell: u32, deadline: u64) ->
 }
 
 #[test]
-fn a_place_is_visited_after_the_position_and_not_after_the_tick() {
+fn a_destination_is_visited_after_the_position_and_not_after_the_tick() {
     let mid_range = (0..3 * MIDDLE_SPAN).step_by(9_973);
     for position in mid_range.chain([RANGE - 1, FAR_RANGE, SPAN - 1, SPAN, SPAN + 1]) {
         let horizon = horizon(position);
@@ -55,7 +57,7 @@ fn a_place_is_visited_after_the_position_and_not_after_the_tick() {
         let middle = (position + 1..position + 3 * MIDDLE_SPAN).step_by(61);
         let far = (position + 1..=horizon).step_by(4_999);
         for tick in near.chain(middle).chain(far).chain([horizon]) {
-            let destination = place(tick, position);
+            let destination = locate(tick, position);
             assert!(destination.visit > position && destination.visit <= tick);
             let mut passing = (0..LEVELS).map(|level| slot(level, range(level, position)));
             assert!(
@@ -63,11 +65,11 @@ fn a_place_is_visited_after_the_position_and_not_after_the_tick() {
                 "turned through"
             );
         }
-        assert_eq!(place(position, position).visit, position);
+        assert_eq!(locate(position, position).visit, position);
     }
 }
 
-/// All would be looked at together for ever, and delay what is due in that tick.
+/// All would be visited together for ever, and delay what is due in that tick.
 #[test]
 fn cells_beyond_the_horizon_are_spread_over_the_far_half_of_it() {
     const CELLS: u32 = 4_096;
@@ -99,10 +101,10 @@ fn the_next_range_of_a_level_has_its_slots_on_the_level_below() {
     }
 }
 
-/// I8: a range in which very many cells are due is moved in portions, before its time.
+/// I8: a range in which very many cells are due is moved in batches, before its time.
 #[test]
-fn a_crowded_range_moves_in_portions_and_delays_nothing() {
-    const CELLS: u32 = 1_000 * PORTION as u32;
+fn a_crowded_range_moves_in_batches_and_delays_nothing() {
+    const CELLS: u32 = 1_000 * MOVES_PER_TICK as u32;
     for start in [0, 100 * FAR_RANGE] {
         let (wheel, memory) = (Wheel::new(2, 0), Memory::new(CELLS));
         let _ = wheel.advance_to(&memory, start, |_, _| panic!("nothing is registered"));
@@ -111,9 +113,15 @@ fn a_crowded_range_moves_in_portions_and_delays_nothing() {
         for cell in 0..CELLS {
             assert!(!lease(&wheel, &memory, cell, deadline(cell)));
         }
-        let moving = || wheel.kept.lock().iter().any(|kept| kept.moving[2] != EMPTY);
+        let moving = || {
+            wheel
+                .backlog
+                .lock()
+                .iter()
+                .any(|backlog| backlog.moving[2] != EMPTY)
+        };
         assert_eq!(wheel.next_due(), Some(start + 3 * FAR_RANGE));
-        let portions = u64::from(CELLS) / PORTION;
+        let portions = u64::from(CELLS) / MOVES_PER_TICK;
         let mut fired = vec![0_u8; CELLS as usize];
         let (mut turns, mut in_time) = (0, false);
         while let Some(now) = wheel.next_due() {
@@ -144,7 +152,7 @@ fn a_crowded_range_moves_in_portions_and_delays_nothing() {
 
 #[test]
 fn a_jump_into_a_range_that_is_being_moved_fires_what_is_due_in_it() {
-    const CELLS: u32 = 3 * PORTION as u32;
+    const CELLS: u32 = 3 * MOVES_PER_TICK as u32;
     for jump in [1, RANGE, FAR_RANGE, 2 * FAR_RANGE, SPAN, 3 * SPAN] {
         let (wheel, memory) = (Wheel::new(1, 0), Memory::new(CELLS));
         let deadlines = Deadlines::new(CELLS);
@@ -162,7 +170,7 @@ fn a_jump_into_a_range_that_is_being_moved_fires_what_is_due_in_it() {
             out.len()
         };
         assert_eq!(turn(3 * FAR_RANGE), CELLS as usize);
-        assert_ne!(wheel.kept.lock()[0].moving, [EMPTY; LEVELS]);
+        assert_ne!(wheel.backlog.lock()[0].moving, [EMPTY; LEVELS]);
         let mut now = 3 * FAR_RANGE + jump;
         while turn(now) > 0 {
             let due = wheel.next_due().expect("cells are out");
@@ -174,8 +182,8 @@ fn a_jump_into_a_range_that_is_being_moved_fires_what_is_due_in_it() {
 
 /// I10.
 #[test]
-fn a_look_that_panics_while_cells_move_loses_none() {
-    const CELLS: u32 = 3 * PORTION as u32;
+fn a_visit_that_panics_while_cells_move_loses_none() {
+    const CELLS: u32 = 3 * MOVES_PER_TICK as u32;
     let (wheel, memory) = (Wheel::new(1, 0), Memory::new(CELLS + 1));
     for cell in 0..CELLS {
         assert!(!lease(&wheel, &memory, cell, 4 * FAR_RANGE));
@@ -185,7 +193,7 @@ fn a_look_that_panics_while_cells_move_loses_none() {
     while let Some(now) = wheel.next_due() {
         let pass = AssertUnwindSafe(|| {
             wheel.advance_to(&memory, now, |cell, _| {
-                assert!(cell < CELLS || panics > 0, "the first look");
+                assert!(cell < CELLS || panics > 0, "the first visit");
                 seen += u32::from(cell < CELLS);
                 None
             })
@@ -202,11 +210,11 @@ fn the_cells_of_a_shard_are_on_all_lists_of_a_slot() {
         let wheel = Wheel::new(shards, 0);
         for shard in &wheel.shards {
             let is_its = |cell: &u32| std::ptr::eq(wheel.shard(*cell), &raw const **shard);
-            let mut counts = [0; STRANDS];
+            let mut counts = [0; LISTS_PER_SLOT];
             for cell in (0..4_096).filter(is_its) {
-                counts[shard.strand(cell)] += 1;
+                counts[shard.list_index(cell)] += 1;
             }
-            let even = [4_096 / shards / STRANDS; STRANDS];
+            let even = [4_096 / shards / LISTS_PER_SLOT; LISTS_PER_SLOT];
             assert_eq!(counts, even, "{shards} shards");
         }
     }
@@ -215,7 +223,7 @@ fn the_cells_of_a_shard_are_on_all_lists_of_a_slot() {
 /// I8: a turn that is cut off has stored its position, and has taken no slot of the later levels yet, nor the
 /// rest of this one's. Those would have been passed, and not been taken until the wheel comes round.
 #[test]
-fn a_look_that_panics_leaves_no_slot_behind() {
+fn a_visit_that_panics_leaves_no_slot_behind() {
     let ticks = [5, 6, 9, RANGE - 1, 3 * RANGE, FAR_RANGE - 1, 3 * FAR_RANGE];
     // The last slots of the last level.
     let ticks = ticks.into_iter().chain([125 * FAR_RANGE, 126 * FAR_RANGE]);
@@ -228,7 +236,7 @@ fn a_look_that_panics_leaves_no_slot_behind() {
     let (mut panics, mut seen) = (0, [0; 10]);
     for _ in 0..2 {
         let mut visit = |cell: u32, _| {
-            assert!(panics > 0, "the first look");
+            assert!(panics > 0, "the first visit");
             seen[cell as usize] += 1;
             None
         };
@@ -239,16 +247,16 @@ fn a_look_that_panics_leaves_no_slot_behind() {
     assert_eq!(wheel.next_due(), None);
 }
 
-/// I10: what that look was for is made up for in the next tick.
+/// I10: the next tick does the work of that visit.
 #[test]
-fn a_second_look_that_panics_is_repeated_in_the_next_tick() {
+fn a_second_visit_that_panics_is_repeated_in_the_next_tick() {
     let (wheel, memory) = (Wheel::new(1, 0), Memory::new(1));
     assert!(!lease(&wheel, &memory, 0, 5));
     let mut visits = 0;
     let pass = AssertUnwindSafe(|| {
         wheel.advance_to(&memory, 5, |_, _| {
             visits += 1;
-            assert!(visits < 2, "the second look");
+            assert!(visits < 2, "the second visit");
             None
         })
     });
@@ -279,9 +287,9 @@ fn a_registration_in_the_past_lets_no_driver_sleep() {
     assert!(!wheel.prepare_sleep(Some(1_001)));
 }
 
-/// What a second look asks for comes before the driver wakes, and the first look's tick does not.
+/// The tick from a second visit is before the driver wakes, and that from the first is not.
 #[test]
-fn a_driver_is_woken_for_what_only_a_second_look_asks_for() {
+fn a_driver_is_woken_for_what_only_a_second_visit_asks_for() {
     let (wheel, memory) = (Wheel::new(1, 0), Memory::new(2));
     assert!(wheel.prepare_sleep(Some(55)));
     assert!(!lease(&wheel, &memory, 0, 1_000) && !lease(&wheel, &memory, 1, 1_000));
@@ -301,7 +309,7 @@ fn a_driver_is_woken_for_what_only_a_second_look_asks_for() {
 }
 
 #[test]
-fn a_cell_that_hurries_again_brings_no_other_along() {
+fn a_cell_that_is_wanted_early_again_brings_no_other_along() {
     let (wheel, memory) = (Wheel::new(1, 0), Memory::new(2));
     for cell in [1, 0] {
         assert!(!lease(&wheel, &memory, cell, 1_000));
@@ -335,7 +343,7 @@ fn one_of_many_deadlines_that_keeps_being_shortened_takes_no_memory_for_each_tim
         assert!(!lease(&wheel, &memory, 0, deadline));
         let _ = wheel.advance_to(&memory, 1, |_, _| panic!("nothing is due"));
     }
-    let entries = wheel.kept.lock()[0].early_entries();
+    let entries = wheel.backlog.lock()[0].early_entries();
     assert!(entries <= 2 * CELLS as usize, "{entries} entries");
 }
 
@@ -353,7 +361,7 @@ impl Cells for Counted {
     }
 }
 
-/// Early looks that are wanted are not all looked through to find that out.
+/// A purge does not read all valid entries to find out that they are valid.
 #[test]
 fn many_cells_that_are_wanted_early_are_not_looked_through() {
     const CELLS: u32 = 50_000;
@@ -380,7 +388,7 @@ fn many_cells_that_are_wanted_early_are_not_looked_through() {
     for cell in 0..CELLS / 2 {
         _ = lease(&wheel, &memory.0, cell, 400_000);
     }
-    let held = || wheel.kept.lock()[0].early_entries();
+    let held = || wheel.backlog.lock()[0].early_entries();
     turn(3);
     for cell in 0..CELLS {
         _ = lease(&wheel, &memory.0, cell, 300_000);

@@ -64,7 +64,7 @@ impl Engine {
             let deadline = state.load(Ordering::Acquire);
             let due = deadline <= now;
             if due && deadline != FREE {
-                // Fails if it has just been renewed: then the look after the fence sees that.
+                // Fails if it has just been renewed: then the visit after the fence sees that.
                 let _ = state.compare_exchange(deadline, FREE, Ordering::AcqRel, Ordering::Relaxed);
             }
             (!due).then_some(deadline)
@@ -103,13 +103,13 @@ fn check(model: impl Fn() + Copy + Sync + Send + 'static) {
     explore(3, "", model);
 }
 
-/// A registrar may sleep between its look at the position and its flag: by then the slot has been taken for
-/// another range, and its cell is among those that move at leisure.
+/// A registrar may sleep between its load of the position and its flag: by then the slot has been taken for
+/// another range, and its cell is among those that move in batches.
 ///
 /// Fails if an advance that takes a flagged slot leaves alone what has come out of it and is still to be
 /// moved.
 #[test]
-fn a_cell_that_moves_at_leisure_is_flagged_too_late() {
+fn a_cell_that_moves_in_batches_is_flagged_too_late() {
     explore(4, "", || {
         let engine = Engine::new();
         let granter = engine.clone();
@@ -125,7 +125,7 @@ fn a_cell_that_moves_at_leisure_is_flagged_too_late() {
 
 /// A cell that is granted again while its old registration fires is registered afterwards.
 ///
-/// Fails without the fence or the look in `Turn::look_again`, and without the fence in
+/// Fails without the fence or the visit in `Turn::revisit`, and without the fence in
 /// [`Engine::lease`].
 #[test]
 fn a_grant_while_the_cell_fires_is_registered() {
@@ -142,7 +142,7 @@ fn a_grant_while_the_cell_fires_is_registered() {
 
 /// The same, when the advance moves the registration on instead of dropping it.
 ///
-/// Fails without the fence or the look in `Turn::look_again`.
+/// Fails without the fence or the visit in `Turn::revisit`.
 #[test]
 fn a_shortened_deadline_while_the_cell_fires_is_registered() {
     check(|| {
@@ -191,7 +191,7 @@ fn a_push_on_a_range_that_is_being_entered_is_not_left_behind() {
 }
 
 /// A registrar that sleeps while the wheel turns by all ranges of a level pushes its cell on a slot that
-/// is another range's by then. It is looked at although the cells of that range are still moving.
+/// is another range's by then. It is visited although the cells of that range are still moving.
 ///
 /// Fails if an advance that takes a flagged slot leaves alone what has come out of it and is still to be
 /// moved.
@@ -209,10 +209,10 @@ fn a_push_on_a_slot_of_a_later_revolution_is_not_left_behind() {
     });
 }
 
-/// A cell that is wanted early while its linked tick fires is looked at in time, whichever of both
+/// A cell that is wanted early while its linked tick fires is visited in time, whichever of both
 /// comes first.
 ///
-/// Fails without the look in `Turn::look_again`.
+/// Fails without the visit in `Turn::revisit`.
 #[test]
 fn an_early_registration_against_the_linked_tick() {
     check(|| {
@@ -227,11 +227,11 @@ fn an_early_registration_against_the_linked_tick() {
     });
 }
 
-/// The deadline of a cell is shortened again while its early look is under way: it is looked at in time.
+/// The deadline of a cell is shortened again while its early visit is under way: it is visited in time.
 ///
-/// Fails without the look in `Turn::look_again` after an early look.
+/// Fails without the visit in `Turn::revisit` after an early visit.
 #[test]
-fn an_early_registration_against_an_early_look() {
+fn an_early_registration_against_an_early_visit() {
     check(|| {
         let engine = Engine::new();
         engine.lease(0, 3);
@@ -265,7 +265,7 @@ fn a_cell_is_on_the_early_stack_once() {
 
 /// Two threads shorten one deadline while an advance takes the early stack: the shorter one counts.
 ///
-/// Fails if `Shard::hurry` publishes the tick of its own mark instead of reading the word again
+/// Fails if `Shard::register_early` publishes the tick of its own mark instead of reading the word again
 /// after its push, and if an advance takes the early stack before `early_due`.
 #[test]
 fn two_early_registrations_against_the_advance_that_takes_them() {
@@ -296,10 +296,10 @@ fn two_early_registrations_against_the_advance_that_takes_them() {
     });
 }
 
-/// A driver that falls asleep is woken for a registration that comes before its hour, or sees it.
+/// A driver that falls asleep is woken for a registration that comes before its wake-up, or sees it.
 ///
-/// Fails without the fence in `Wheel::prepare_sleep`, without its second look, and without the
-/// fences of `Shard::link` (for the first deadline) and `Shard::hurry` (for the second).
+/// Fails without the fence in `Wheel::prepare_sleep`, without its second check, and without the
+/// fences of `Shard::link` (for the first deadline) and `Shard::register_early` (for the second).
 #[test]
 fn a_driver_does_not_sleep_through_a_registration() {
     for early in [false, true] {
@@ -338,10 +338,10 @@ fn a_driver_does_not_sleep_through_a_registration_that_came_too_late() {
     });
 }
 
-/// An advance by another thread wakes a driver that fell asleep while the cell was in its hands: to
-/// be moved to the first level, looked at and linked again, or wanted early again.
+/// An advance by another thread wakes a driver that fell asleep while that advance held the cell: to
+/// be moved to the first level, visited and linked again, or wanted early again.
 ///
-/// Fails without the fence at the end of `Wheel::turn_to` (the first), and if it does not tell what
+/// Fails without the fence at the end of `Wheel::turn_to` (the first), and if it does not report what
 /// it put back (all).
 #[test]
 fn a_driver_does_not_sleep_through_what_another_advance_puts_back() {
@@ -361,14 +361,14 @@ fn a_driver_does_not_sleep_through_what_another_advance_puts_back() {
     }
 }
 
-/// A thread that asks from outside what is due next, while another has the only cell in hand, is not told
-/// that nothing is, nor of a later tick.
+/// A thread that asks from outside what is due next, while another holds the only cell, does not get the answer
+/// that nothing is, nor a later tick.
 ///
 /// Fails without the fence in [`Advances::unless_under_way`], without both that an advance begins with (the
 /// first in `advance_to`, and that in `Turn::run`: either is enough), if the advance does not count itself,
 /// and if it counts itself as ended before it has put the cell back.
 #[test]
-fn a_look_from_outside_misses_nothing_that_an_advance_has_in_hand() {
+fn a_reader_misses_no_cell_that_an_advance_holds() {
     for (registered, deadline, now) in [(4, 4, 2), (1, 3, 1)] {
         check(move || {
             let engine = Engine::new();

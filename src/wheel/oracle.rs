@@ -33,7 +33,7 @@ impl Cells for Memory {
 pub(super) enum Step {
     /// The cell gets a deadline, that many ticks ahead, whether it had one or not.
     Lease { cell: u32, after: u64 },
-    /// The cell's deadline goes; the wheel is not told.
+    /// The cell's deadline goes; the wheel is not notified.
     Free { cell: u32 },
     /// Time passes.
     Advance { by: u64 },
@@ -146,14 +146,14 @@ impl Oracle {
         let advanced = advanced.expect("no other thread advances");
         assert!(!advanced.wake, "the driver is awake");
         self.visits += advanced.visits;
-        // I8: what is due fires in the first advance that reaches it.
+        // I8: a cell that is due fires in the first advance that reaches it.
         let later = self.sorted.split_off(&(now + 1, 0));
         assert_eq!(fired, std::mem::replace(&mut self.sorted, later));
         self.sleep();
         assert!(self.until > now, "an advance left something due behind");
     }
 
-    /// Whatever must hold between any two steps.
+    /// The invariants between any two steps.
     fn check(&self) {
         if let Some(&(first, _)) = self.sorted.first() {
             let first = first.max(self.now);
@@ -166,22 +166,27 @@ impl Oracle {
             assert!(self.covers(cell, deadline), "cell {cell} was forgotten");
         }
         self.check_lists();
-        // A lease costs a link and an early look, each with two looks, and the same again when
-        // they find that it has changed; what lies beyond the horizon is looked at on the way.
+        // A lease costs a link and an early visit, each with two visits, and the same again when
+        // they find that it has changed; what lies beyond the horizon is visited on the way.
         let on_the_way = (self.advances).min((self.now - self.start) / 1_032_193);
         let most = 8 * self.leases + 2 * on_the_way * self.deadlines.len() as u64;
-        assert!(self.visits <= most, "{} looks, not {most}", self.visits);
+        assert!(self.visits <= most, "{} visits, not {most}", self.visits);
     }
 
     /// Each cell is on exactly the lists that its word says.
     fn check_lists(&self) {
         let mut linked = BTreeSet::new();
         let mut queued = BTreeSet::new();
-        for (shard, kept) in self.wheel.shards.iter().zip(self.wheel.kept.lock().iter()) {
+        for (shard, backlog) in self
+            .wheel
+            .shards
+            .iter()
+            .zip(self.wheel.backlog.lock().iter())
+        {
             for head in shard.slots.iter().flat_map(|heads| &heads.0) {
                 self.walk(Link::Slot, head.load(Ordering::Relaxed), &mut linked);
             }
-            for &head in kept.moving.iter().flatten() {
+            for &head in backlog.moving.iter().flatten() {
                 self.walk(Link::Slot, head, &mut linked);
             }
             self.walk(

@@ -27,20 +27,20 @@ const SLOTS: usize = 2 << LEVEL_BITS;
 const ALL_SLOTS: usize = (LEVELS - 1) * SLOTS + (1 << LAST_BITS);
 const FLAG_WORDS: usize = ALL_SLOTS.div_ceil(64);
 
-/// The lists of a slot. The number of a cell says which one it is on. A single list could only be followed at
-/// the pace of one cache miss after the other; several have their misses together.
-pub(super) const STRANDS: usize = if MODELLED { 1 } else { 8 };
+/// The lists of a slot. The number of a cell selects its list. The cache misses of several lists
+/// overlap.
+pub(super) const LISTS_PER_SLOT: usize = if MODELLED { 1 } else { 8 };
 
 /// The lists of a slot: of each 0, or the number of its first cell + 1.
-pub(super) type Lists = [u32; STRANDS];
+pub(super) type Lists = [u32; LISTS_PER_SLOT];
 
 /// The heads of those lists, on one cache line.
 #[derive(Debug)]
 #[repr(align(32))]
-pub(super) struct Heads(pub(super) [AtomicU32; STRANDS]);
+pub(super) struct Heads(pub(super) [AtomicU32; LISTS_PER_SLOT]);
 
 /// Lists without a cell.
-pub(super) const EMPTY: Lists = [0; STRANDS];
+pub(super) const EMPTY: Lists = [0; LISTS_PER_SLOT];
 
 /// The horizon is less than `2^HORIZON_BITS` ticks away, and no nearer than a range of the last
 /// level less.
@@ -103,7 +103,7 @@ pub(super) fn horizon(position: u64) -> u64 {
 
 /// `tick`, or a tick before it that has a slot.
 ///
-/// Cells beyond the horizon are spread over the far half of it by their number: looked at all
+/// Cells beyond the horizon are spread over the far half of it by their number: visited all
 /// together, they would come back all together for ever, and delay what is due in that tick.
 #[inline(always)]
 pub(super) fn clamp(tick: u64, position: u64, cell: u32) -> u64 {
@@ -118,7 +118,7 @@ pub(super) fn clamp(tick: u64, position: u64, cell: u32) -> u64 {
 
 /// The lowest level that reaches as far as `tick`.
 #[inline(always)]
-pub(super) fn place(tick: u64, position: u64) -> Destination {
+pub(super) fn locate(tick: u64, position: u64) -> Destination {
     debug_assert!(
         tick <= horizon(position),
         "{tick} has no slot at {position}"
@@ -174,7 +174,7 @@ impl Link {
         loop {
             let link = u64::from(first) << self.shift();
             // Sets this half of the links. Races with a push that sets the other half: the loser tries again, so both
-            // stand. Relaxed: the CAS below publishes the link.
+            // take effect. Relaxed: the CAS below publishes the link.
             next.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |word| {
                 Some(word & mask | link)
             })
@@ -205,8 +205,8 @@ pub(super) struct Shard {
     pub(super) overdue: [AtomicU64; FLAG_WORDS],
     /// Heads of the slots' lists, level by level.
     pub(super) slots: [Heads; ALL_SLOTS],
-    /// The bits of a cell's number that don't tell its list.
-    strand_shift: u32,
+    /// The bits of a cell's number that don't select its list.
+    list_shift: u32,
 }
 
 impl Shard {
@@ -219,7 +219,7 @@ impl Shard {
             overdue: array::from_fn(|_| AtomicU64::new(0)),
             slots: array::from_fn(|_| Heads(array::from_fn(|_| AtomicU32::new(0)))),
             // Two blocks that are neighbours here share a list: the processor fetches them ahead by itself.
-            strand_shift: BLOCK_BITS + shift + 1,
+            list_shift: BLOCK_BITS + shift + 1,
         }
     }
 
@@ -227,7 +227,7 @@ impl Shard {
     /// advance has to come for it.
     #[inline(always)]
     pub(super) fn link(&self, cells: &impl Cells, cell: u32, tick: u64) -> u64 {
-        let destination = place(tick, self.position.load(Ordering::Acquire));
+        let destination = locate(tick, self.position.load(Ordering::Acquire));
         // The cell's word says that it is linked, so no other thread will link it. If a panic comes now, the
         // guard does.
         let unlinked = guard(self, |shard| {
@@ -244,29 +244,35 @@ impl Shard {
         let position = self.position.load(Ordering::Relaxed);
         if destination.visit <= position {
             self.flag(destination.slot);
-            // The fence before the registrar's look at the driver's sleep came too early for this.
+            // The fence before the registrar's load of `sleep_until` came too early for this.
             fence(Ordering::SeqCst);
             return 0;
         }
         destination.visit
     }
 
-    /// Has the next advance take `slot`, and what has been taken out of it and is still to be moved.
+    /// Makes the next advance take `slot`, and the cells from it that are still to be moved.
     pub(super) fn flag(&self, slot: usize) {
         // Publishes: the slot has a cell that may have missed its turn. Races with the swap in `Turn::take_overdue`,
-        // its partner. If this comes first, that turn finds what was pushed before. If not, the flag stays for the
+        // its partner. If this comes first, that turn finds the cells that were pushed before. If not, the flag stays for the
         // next.
         self.overdue[slot / 64].fetch_or(1 << (slot % 64), Ordering::Release);
     }
 
-    /// Tells the advance that a linked cell is wanted before the tick of its slot, as its word says by now.
-    /// `push` if the caller has set the mark `queued`: then the cell goes on the early stack. Returns the
-    /// tick of the look.
-    pub(super) fn hurry(&self, cells: &impl Cells, cell: u32, tick: u64, push: bool) -> u64 {
+    /// Records that a linked cell is wanted before the tick of its slot, as its word says by now.
+    /// `push` if the caller has set the flag `queued`: then the cell goes on the early stack. Returns the
+    /// tick of the visit.
+    pub(super) fn register_early(
+        &self,
+        cells: &impl Cells,
+        cell: u32,
+        tick: u64,
+        push: bool,
+    ) -> u64 {
         let mut tick = tick;
         if push {
             Link::Early.push(&self.early, cells, cell);
-            // Between our mark and our push, another registrar may have wanted the cell even earlier. It
+            // Between setting `queued` and our push, another registrar may have wanted the cell even earlier. It
             // relied on our push, and only lowered `early_due`, which an advance may have reset since. But
             // that advance took the stack after the reset, and our push has read the head that it left. So
             // with this fence we see the word with the earlier tick.
@@ -275,14 +281,14 @@ impl Shard {
             tick = tick.min(word.first_visit());
         }
         // Publishes the tick; of several registrars the earliest counts. Races with the reset in `Turn::take_early`,
-        // its partner. If this comes first, that turn takes the stack with our push in it. If not, the tick stands.
+        // its partner. If this comes first, that turn takes the stack with our push in it. If not, the tick stays.
         self.early_due.fetch_min(tick, Ordering::AcqRel);
         // Partner: the fence in `Wheel::prepare_sleep`.
         fence(Ordering::SeqCst);
         tick
     }
 
-    /// Has the next advance take all slots: a panic has stopped one that had stored the position, but had not
+    /// Makes the next advance take all slots: a panic has stopped one that had stored the position, but had not
     /// taken all slots up to it.
     #[cold]
     pub(super) fn flag_all(&self) {
@@ -292,13 +298,13 @@ impl Shard {
     /// Pushes a cell on its list of a slot. The cell's link belongs to the caller.
     #[inline(always)]
     pub(super) fn push(&self, slot: usize, cells: &impl Cells, cell: u32) {
-        let head = &self.slots[slot].0[self.strand(cell)];
+        let head = &self.slots[slot].0[self.list_index(cell)];
         Link::Slot.push(head, cells, cell);
     }
 
     /// Which list of its slot a cell is on.
-    pub(super) fn strand(&self, cell: u32) -> usize {
-        (cell >> self.strand_shift) as usize % STRANDS
+    pub(super) fn list_index(&self, cell: u32) -> usize {
+        (cell >> self.list_shift) as usize % LISTS_PER_SLOT
     }
 
     /// Takes the lists of a slot.

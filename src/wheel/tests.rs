@@ -8,7 +8,7 @@ use super::oracle::{Memory, Oracle, Step, fuzz_wheel};
 use super::*;
 
 #[test]
-fn an_idle_wheel_is_never_due_and_never_looks() {
+fn an_idle_wheel_is_never_due_and_never_visits() {
     let (wheel, memory) = (Wheel::new(4, 0), Memory::new(1));
     assert_eq!(wheel.next_due(), None);
     let advanced = wheel.advance_to(&memory, 1 << 45, |_, _| panic!("nothing is registered"));
@@ -56,7 +56,7 @@ fn every_ttl_about_a_level_or_a_span_fires_on_its_tick() {
 }
 
 #[test]
-fn a_far_deadline_is_looked_at_a_few_times_on_the_way_and_not_with_all_others() {
+fn a_far_deadline_is_visited_a_few_times_on_the_way_and_not_with_all_others() {
     const CELLS: u32 = 4_096;
     let (wheel, memory) = (Wheel::new(1, 0), Memory::new(CELLS));
     let deadline = 10 * SPAN;
@@ -69,7 +69,7 @@ fn a_far_deadline_is_looked_at_a_few_times_on_the_way_and_not_with_all_others() 
         let advanced = advanced.expect("no other thread advances");
         assert!(
             now >= deadline || advanced.visits <= 64,
-            "{} looks",
+            "{} visits",
             advanced.visits
         );
         visits += advanced.visits;
@@ -121,28 +121,28 @@ fn a_deadline_that_keeps_being_shortened_takes_no_memory_for_each_time() {
         now += 100;
         let _ = wheel.advance_to(&memory, now, |_, _| Some(now + 10_000));
     }
-    let entries = wheel.kept.lock()[0].early_entries();
+    let entries = wheel.backlog.lock()[0].early_entries();
     assert!(entries <= 64, "{entries} entries for one cell");
 }
 
 #[test]
-fn many_early_looks_leave_no_room_behind_once_they_are_over() {
+fn many_early_visits_leave_no_memory_behind_once_they_are_over() {
     // I9.
     const CELLS: u32 = 10_000;
     let (wheel, memory) = (Wheel::new(1, 0), Memory::new(CELLS));
-    let room = || wheel.kept.lock()[0].early_room();
+    let capacity = || wheel.backlog.lock()[0].early_capacity();
     for cell in 0..CELLS {
         let _ = lease(&wheel, &memory, cell, 1_000_000);
         let _ = lease(&wheel, &memory, cell, 100);
     }
     let _ = wheel.advance_to(&memory, 1, |_, _| Some(100));
-    assert_eq!(wheel.kept.lock()[0].early_entries(), CELLS as usize);
-    assert!(room() >= CELLS as usize, "all are listed as early");
+    assert_eq!(wheel.backlog.lock()[0].early_entries(), CELLS as usize);
+    assert!(capacity() >= CELLS as usize, "all are listed as early");
     let _ = wheel.advance_to(&memory, 100, |_, _| None);
-    // Those lists are looked at when a cell is wanted early, as happens now and then.
+    // Those lists are checked when a cell is wanted early, as happens now and then.
     let _ = lease(&wheel, &memory, 0, 200);
     let _ = wheel.advance_to(&memory, 101, |_, _| Some(200));
-    assert!(room() <= 64, "room for {} is left", room());
+    assert!(capacity() <= 64, "capacity for {} is left", capacity());
 }
 
 #[test]
@@ -180,7 +180,7 @@ fn a_tick_that_has_passed_means_the_next_advance() {
 }
 
 #[test]
-fn a_look_that_asks_for_the_past_is_repeated_at_the_next_advance_only() {
+fn a_visit_that_asks_for_the_past_is_repeated_at_the_next_advance_only() {
     let (wheel, memory) = (Wheel::new(1, 0), Memory::new(1));
     assert!(!lease(&wheel, &memory, 0, 5));
     for now in 5..9 {
@@ -214,7 +214,7 @@ fn a_million_cells_due_in_one_tick_fire_in_it() {
 }
 
 #[test]
-fn a_look_may_register_and_advance() {
+fn a_visit_may_register_and_advance() {
     // I10.
     let (wheel, memory) = (Wheel::new(1, 0), Memory::new(10));
     assert!(!lease(&wheel, &memory, 0, 1));
@@ -259,8 +259,8 @@ fn a_nested_advance_to_a_later_tick_is_made_up_for_by_the_outer_one() {
 }
 
 #[test]
-fn a_look_that_panics_loses_no_cell() {
-    // I10: each cell's first look panics, whether it was linked or wanted early.
+fn a_visit_that_panics_loses_no_cell() {
+    // I10: each cell's first visit panics, whether it was linked or wanted early.
     let (wheel, memory) = (Wheel::new(1, 0), Memory::new(40));
     for cell in 0..40 {
         assert!(!lease(&wheel, &memory, cell, 200));
@@ -274,7 +274,7 @@ fn a_look_that_panics_loses_no_cell() {
             wheel.advance_to(&memory, now, |cell, _| {
                 let seen: &mut i32 = &mut seen[cell as usize];
                 *seen += 1;
-                assert!(*seen > 1, "the first look");
+                assert!(*seen > 1, "the first visit");
                 None
             })
         });
@@ -308,7 +308,7 @@ fn a_driver_is_woken_for_what_is_due_before_it_wakes_and_for_nothing_else() {
     assert_eq!(advanced.map(|advanced| advanced.wake), Some(true));
 }
 
-/// An advance of two passes, each of which leaves something to wake for, in its first look and in its second.
+/// An advance of two passes, each of which leaves something to wake for, in its first visit and in its second.
 #[test]
 fn more_than_one_reason_to_wake_the_driver_is_one() {
     let (wheel, memory) = (Wheel::new(1, 0), Memory::new(2));
@@ -347,7 +347,7 @@ fn the_last_tick_is_reached_and_nothing_wraps() {
 }
 
 #[test]
-fn a_word_says_when_the_next_look_is_and_keeps_its_mark() {
+fn a_word_says_when_the_next_visit_is_and_keeps_its_mark() {
     let most = SPAN - 1;
     let linked = Word::linked_at(most + 3_617);
     let early = linked.with_early(3_617).with_queued();

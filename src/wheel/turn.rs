@@ -1,21 +1,21 @@
 //! One shard's part of an advance, for the one thread that advances.
 //!
 //! A turn stores the new position, then takes the slots that it has passed, level by level; then the slots
-//! that are flagged `overdue`; then the early stack. Each cell that it finds is either looked at, if it is
+//! that are flagged `overdue`; then the early stack. Each cell that it finds is either visited, if it is
 //! due, or put in the slot where it belongs by now.
 //!
-//! - The thread holds the lock of `Kept`, so its only rivals are registrars. They push, flag, link an unlinked cell and
-//!   ask for earlier looks. They never take a cell off a list.
+//! - The thread holds the lock of `Backlog`, so its only rivals are registrars. They push, flag, link an unlinked cell and
+//!   request earlier visits. They never take a cell off a list.
 //! - The link of a cell is read before its word lets registrars have the cell again.
-//! - After a registration has become later, or been dropped, the cell gets another look: a grant may have relied on the
+//! - After a registration has become later, or been dropped, the cell gets another visit: a grant may have relied on the
 //!   old word.
 
 use scopeguard::{ScopeGuard, guard};
 
 use super::early::Early;
 use super::shard::{
-    EMPTY, LEVELS, Link, Lists, STRANDS, Shard, ahead, clamp, level, place, range, slot, slots,
-    start,
+    EMPTY, LEVELS, LISTS_PER_SLOT, Link, Lists, Shard, ahead, clamp, level, locate, range, slot,
+    slots, start,
 };
 use super::word::Word;
 use super::{Cells, Wheel};
@@ -26,37 +26,37 @@ use crate::sync::{AtomicU64, MODELLED, Ordering, fence, fence_after_rmw};
 /// How many cells a wheel moves from each level to the one below in a tick, if they can wait: some 50
 /// microseconds of work. At that rate 8 million cells move in a range of the last level. (Tests move fewer,
 /// to see this with few cells.)
-pub(super) const PORTION: u64 = match () {
+pub(super) const MOVES_PER_TICK: u64 = match () {
     () if MODELLED => 1,
     () if cfg!(any(test, fuzzing)) => 4,
     () => 512,
 };
 
-/// Cells that have their memory fetched together, ahead of their looks.
+/// Cells that have their memory fetched together, ahead of their visits.
 const AHEAD: usize = 32;
 
-/// What the thread that advances keeps of a shard from one turn to the next.
+/// The state of a shard that the advancing thread keeps from one turn to the next.
 #[derive(Debug, Default)]
-pub(super) struct Kept {
+pub(super) struct Backlog {
     early: Early,
     /// For each level, the rest of the lists of its next range, which are on their way to the level
     /// below. The first level never has one.
     pub(super) moving: [Lists; LEVELS],
 }
 
-impl Kept {
+impl Backlog {
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
     pub(super) fn early_entries(&self) -> usize {
         self.early.size().0
     }
 
     #[cfg(all(test, not(any(tenure_loom, tenure_shuttle))))]
-    pub(super) fn early_room(&self) -> usize {
+    pub(super) fn early_capacity(&self) -> usize {
         self.early.size().1
     }
 }
 
-/// What an advance has done so far.
+/// The result of an advance so far.
 #[derive(Debug)]
 pub(super) struct Tally {
     pub(super) visits: u64,
@@ -67,16 +67,16 @@ pub(super) struct Tally {
 }
 
 /// The state of an advance in one shard. When it is dropped, at the end or by a panic of `visit`, it puts back
-/// all that is still in hand.
+/// all cells that it still holds.
 pub(super) struct Turn<'a, C: Cells, L: FnMut(u32, u64) -> Option<u64>> {
     pub(super) wheel: &'a Wheel,
     pub(super) shard: &'a Shard,
     pub(super) cells: &'a C,
     pub(super) visit: &'a mut L,
     pub(super) now: u64,
-    pub(super) kept: &'a mut Kept,
+    pub(super) backlog: &'a mut Backlog,
     pub(super) tally: &'a mut Tally,
-    /// The rest of the lists in hand.
+    /// The rest of the lists that it has taken.
     pub(super) lists: Lists,
     /// False while there are slots that have been passed and not taken.
     pub(super) done: bool,
@@ -101,31 +101,31 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         self.done = true;
     }
 
-    /// Takes what the wheel has to take out of one level on its way from `before` to now.
+    /// Takes the slots of one level that the wheel passes between `before` and now.
     fn pass(&mut self, level: usize, before: u64) {
         let (from, to) = (range(level, before), range(level, self.now));
         if from < to {
             // The range of these cells begins, so the rest can't wait any longer.
-            let rest = std::mem::take(&mut self.kept.moving[level]);
-            self.work_off(rest, u64::MAX);
+            let rest = std::mem::take(&mut self.backlog.moving[level]);
+            self.drain(rest, u64::MAX);
             // However far the jump, no slot is taken twice.
             let last = to.min(from + slots(level));
             for range in from + 1..last {
                 self.take_slot(slot(level, range + ahead(level)));
             }
-            self.kept.moving[level] = self.shard.take(slot(level, last + ahead(level)));
+            self.backlog.moving[level] = self.shard.take(slot(level, last + ahead(level)));
         }
         // The cells that were taken last belong to the next range, unless the wheel has jumped over it. They
-        // can wait, so one portion is moved for each tick of this range that has passed.
+        // can wait, so one batch is moved for each tick of this range that has passed.
         let most = if level == 0 || to - from + 1 >= slots(level) {
             u64::MAX
         } else {
-            let portion = (PORTION / self.wheel.shards.len() as u64).max(1);
+            let batch = (MOVES_PER_TICK / self.wheel.shards.len() as u64).max(1);
             let ticks = self.now - before.max(start(level, to).saturating_sub(1));
-            portion.saturating_mul(ticks)
+            batch.saturating_mul(ticks)
         };
-        let lists = std::mem::take(&mut self.kept.moving[level]);
-        self.kept.moving[level] = self.work_off(lists, most);
+        let lists = std::mem::take(&mut self.backlog.moving[level]);
+        self.backlog.moving[level] = self.drain(lists, most);
     }
 
     /// Whether cells have been registered meanwhile that are due already.
@@ -149,17 +149,17 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
                 // taken meanwhile, for another range, and its cells wait in `moving`.
                 let level = level(flagged);
                 if flagged == slot(level, range(level, self.now) + ahead(level)) {
-                    let lists = std::mem::take(&mut self.kept.moving[level]);
-                    self.work_off(lists, u64::MAX);
+                    let lists = std::mem::take(&mut self.backlog.moving[level]);
+                    self.drain(lists, u64::MAX);
                 }
                 taken &= taken - 1;
             }
         }
     }
 
-    /// Looks at each cell of these lists that is due, and puts the others where they belong by now; at
-    /// `most` so many. Returns the rest of the lists.
-    fn work_off(&mut self, lists: Lists, mut most: u64) -> Lists {
+    /// Visits each cell of these lists that is due, and moves the others to their present slots: at
+    /// `most` that many cells. Returns the rest of the lists.
+    fn drain(&mut self, lists: Lists, mut most: u64) -> Lists {
         debug_assert_eq!(self.lists, EMPTY, "one slot at a time");
         if lists == EMPTY || most == 0 {
             return lists;
@@ -167,12 +167,12 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         self.lists = lists;
         let mut rounds = 0;
         while self.lists != EMPTY && most > 0 {
-            if rounds % (AHEAD / STRANDS) == 0 && self.cells.is_large() {
+            if rounds % (AHEAD / LISTS_PER_SLOT) == 0 && self.cells.is_large() {
                 self.fetch();
             }
             rounds += 1;
-            for strand in 0..STRANDS {
-                let Some(cell) = self.lists[strand].checked_sub(1) else {
+            for list_index in 0..LISTS_PER_SLOT {
+                let Some(cell) = self.lists[list_index].checked_sub(1) else {
                     continue;
                 };
                 if most == 0 {
@@ -185,21 +185,22 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
                 let next = Link::Slot.next_in(links);
                 let tick = Word(word.load(Ordering::Acquire)).tick();
                 if tick > self.now {
-                    self.lists[strand] = next;
+                    self.lists[list_index] = next;
                     self.put(cell, tick);
                 } else {
-                    self.fire(cell, word, (strand, next));
+                    self.fire(cell, word, (list_index, next));
                 }
             }
         }
         std::mem::take(&mut self.lists)
     }
 
-    /// Has the memory of the next [`AHEAD`] cells fetched. Their links belong to this advance, so it may run ahead.
+    /// Prefetches the next [`AHEAD`] cells. Their links belong to this advance, so it may run
+    /// ahead.
     #[inline(never)]
     fn fetch(&self) {
         let (mut lists, mut due, mut count) = (self.lists, [0; AHEAD], 0);
-        for _ in 0..AHEAD / STRANDS {
+        for _ in 0..AHEAD / LISTS_PER_SLOT {
             for cell in lists.iter().filter_map(|head| head.checked_sub(1)) {
                 prefetch(self.cells.wheel(cell));
             }
@@ -217,17 +218,17 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         }
     }
 
-    /// Takes a slot, and works off all of its cells.
+    /// Takes a slot, and drains all of its cells.
     fn take_slot(&mut self, slot: usize) {
         let lists = self.shard.take(slot);
-        self.work_off(lists, u64::MAX);
+        self.drain(lists, u64::MAX);
     }
 
     /// Pushes a cell on the slot of `tick`. Its link belongs to this thread, which alone moves the position:
     /// so the slot can't be passed meanwhile.
     #[inline(always)]
     fn put(&mut self, cell: u32, tick: u64) {
-        let destination = place(tick, self.now);
+        let destination = locate(tick, self.now);
         self.shard.push(destination.slot, self.cells, cell);
         if destination.visit <= self.now {
             self.shard.flag(destination.slot);
@@ -235,17 +236,17 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         self.tally.earliest = self.tally.earliest.min(destination.visit);
     }
 
-    /// Looks at a cell when the tick of its slot has come. `next` comes after it in its list.
+    /// Visits a cell when the tick of its slot has come. `next` comes after it in its list.
     #[inline(always)]
-    fn fire(&mut self, cell: u32, word: &AtomicU64, (strand, next): (usize, u32)) {
-        let wanted = self.look_at(cell);
+    fn fire(&mut self, cell: u32, word: &AtomicU64, (list_index, next): (usize, u32)) {
+        let wanted = self.visit_cell(cell);
         failpoint!("wheel/looked");
-        self.lists[strand] = next;
+        self.lists[list_index] = next;
         let tick = wanted.map(|tick| clamp(tick, self.now, cell));
         let new = tick.map_or(Word::UNLINKED, Word::linked_at);
         // Publishes: the cell is linked at the new tick, or unlinked. Races with a registrar that asks for an early
-        // look. If that comes first, its mark `queued` is kept and its tick dropped: `look_again` sees the deadline
-        // that it was wanted for. If this comes first, the registrar's CAS fails, and it judges the new word. Partner:
+        // visit. If that comes first, its flag `queued` is kept and its tick dropped: `revisit` sees the deadline
+        // that it was wanted for. If this comes first, the registrar's CAS fails, and it checks the new word. Partner:
         // the acquire in `Wheel::register_at`, so the old link has been read before a registrar overwrites it.
         word.fetch_update(Ordering::AcqRel, Ordering::Acquire, |word| {
             Some(new.in_place_of(Word(word)).0)
@@ -255,37 +256,37 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
         if let Some(tick) = tick {
             self.put(cell, tick);
         }
-        self.look_again(cell);
+        self.revisit(cell);
     }
 
-    /// Takes the early stack, then makes all early looks that are due.
+    /// Takes the early stack, then makes all early visits that are due.
     fn take_early(&mut self) {
         if !self.has_early() {
             return;
         }
-        // Publishes: no early look is known to be due. Races with the `fetch_min` in `Shard::hurry`, its partner. If
+        // Publishes: no early visit is known to be due. Races with the `fetch_min` in `Shard::register_early`, its partner. If
         // that comes first, its tick is wiped out, but the swap below finds the cell that it has pushed. If this comes
-        // first, its tick stands. So both swaps are always made, and in this order.
+        // first, its tick stays. So both swaps are always made, and in this order.
         self.shard.early_due.swap(u64::MAX, Ordering::AcqRel);
         // Takes the whole stack. A push that comes first is in it; a later one starts a new stack. Partner: the CAS in
-        // `Link::push`. Release too, for the acquire fence in `Shard::hurry`.
+        // `Link::push`. Release too, for the acquire fence in `Shard::register_early`.
         let mut head = self.shard.early.swap(0, Ordering::AcqRel);
         while head != 0 {
             let cell = head - 1;
-            // Read before the mark is cleared: from then on the cell may be pushed again.
+            // Read before `queued` is cleared: from then on the cell may be pushed again.
             head = Link::Early.next(self.cells, cell);
             let word = self.cells.wheel(cell);
             // Publishes: the cell is off the stack. Races with the CAS in `Wheel::register_at`, its partner. A
-            // registrar that comes first finds the mark and does not push, and its tick is in the word that we get. One
-            // that comes later finds no mark, and pushes the cell again.
+            // registrar that comes first finds `queued` set and does not push, and its tick is in the word that we get. One
+            // that comes later finds it clear, and pushes the cell again.
             let word = Word(word.fetch_and(Word::NOT_QUEUED, Ordering::AcqRel));
             debug_assert!(word.is_queued(), "a cell on the early stack is marked");
             if let Some(tick) = word.early() {
-                self.kept.early.push(tick, cell);
+                self.backlog.early.push(tick, cell);
             }
         }
-        self.kept.early.purge(self.cells);
-        while let Some((tick, due @ &[.., cell])) = self.kept.early.first()
+        self.backlog.early.purge(self.cells);
+        while let Some((tick, due @ &[.., cell])) = self.backlog.early.first()
             && tick <= self.now
         {
             if due.len() % AHEAD == 0 {
@@ -295,7 +296,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
             if word.early() == Some(tick) {
                 self.fire_early(cell, word);
             } else {
-                self.kept.early.pop();
+                self.backlog.early.pop();
             }
         }
     }
@@ -305,16 +306,16 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
             || self.shard.early_due.load(Ordering::Relaxed) <= self.now
     }
 
-    /// Makes the early look that `word` and the next entry of `Early` ask for.
+    /// Makes the early visit that `word` and the next entry of `Early` ask for.
     fn fire_early(&mut self, cell: u32, word: Word) {
-        let wanted = self.look_at(cell);
-        self.kept.early.pop();
+        let wanted = self.visit_cell(cell);
+        self.backlog.early.pop();
         let linked = word.tick();
         let wanted = wanted.filter(|&tick| tick < linked);
         let new = word.with_early(wanted.unwrap_or(linked));
-        // Publishes: the next early look, or none. If a registrar comes first, which wants the cell even earlier, this
+        // Publishes: the next early visit, or none. If a registrar comes first, which wants the cell even earlier, this
         // fails and nothing is left to do: that registration is on the early stack, and is due as well. If this comes
-        // first, the registrar judges the new word. Partner: the fence in `table::Cell::wheel_word`, by `look_again`.
+        // first, the registrar checks the new word. Partner: the fence in `table::Cell::wheel_word`, by `revisit`.
         let taken = self.cells.wheel(cell).compare_exchange(
             word.0,
             new.0,
@@ -325,22 +326,22 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
             return;
         }
         if let Some(tick) = wanted {
-            self.kept.early.push(tick, cell);
+            self.backlog.early.push(tick, cell);
         }
-        self.look_again(cell);
+        self.revisit(cell);
     }
 
     #[inline(always)]
-    fn look_at(&mut self, cell: u32) -> Option<u64> {
+    fn visit_cell(&mut self, cell: u32) -> Option<u64> {
         self.tally.visits += 1;
         // A tick in the past would keep this advance busy for ever. The next advance is soon enough.
         (self.visit)(cell, self.now).map(|tick| tick.max(self.now + 1))
     }
 
-    /// Looks once more at a cell after its registration has become later or been dropped, which was a
+    /// Visits a cell once more after its registration has become later or been dropped, which was a
     /// read-modify-write.
     #[inline(always)]
-    fn look_again(&mut self, cell: u32) {
+    fn revisit(&mut self, cell: u32) {
         // Partner: the fence in `table::Cell::wheel_word`, between the publication of a deadline and the load
         // of this word. If ours comes first, the grant or renewal sees our word, and registers the cell again
         // if it must. If the other one does, we see the new deadline here.
@@ -349,7 +350,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
             _ = turn.wheel.register_at(turn.cells, cell, turn.now + 1);
         });
         failpoint!("wheel/moved");
-        let wanted = unseen.look_at(cell);
+        let wanted = unseen.visit_cell(cell);
         ScopeGuard::into_inner(unseen);
         if let Some(tick) = wanted {
             let word = self.cells.wheel(cell).load(Ordering::Acquire);
@@ -362,7 +363,7 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Turn<'_, C, L> {
 
 impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Drop for Turn<'_, C, L> {
     fn drop(&mut self) {
-        // After a panic of `visit`: puts the lists in hand back into their slots.
+        // After a panic of `visit`: puts the lists that it holds back into their slots.
         for mut head in std::mem::take(&mut self.lists) {
             while let Some(cell) = head.checked_sub(1) {
                 let (word, links) = self.cells.words(cell);
@@ -373,12 +374,12 @@ impl<C: Cells, L: FnMut(u32, u64) -> Option<u64>> Drop for Turn<'_, C, L> {
         if !self.done {
             self.shard.flag_all();
         }
-        let early = self.kept.early.first().map(|(tick, _)| tick);
-        let moving = self.kept.moving != [EMPTY; LEVELS];
+        let early = self.backlog.early.first().map(|(tick, _)| tick);
+        let moving = self.backlog.moving != [EMPTY; LEVELS];
         let moving = moving.then_some(self.now + 1);
         if let Some(tick) = early.into_iter().chain(moving).min() {
-            // Publishes when this shard needs its next turn. A minimum, so that an earlier tick from `Shard::hurry`
-            // stands. The driver reads it after the fences in `Wheel::turn_to` and `Wheel::prepare_sleep`.
+            // Publishes when this shard needs its next turn. A minimum, so that an earlier tick from `Shard::register_early`
+            // stays. The driver reads it after the fences in `Wheel::turn_to` and `Wheel::prepare_sleep`.
             self.shard.early_due.fetch_min(tick, Ordering::AcqRel);
             self.tally.earliest = self.tally.earliest.min(tick);
         }

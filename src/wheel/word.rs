@@ -5,10 +5,10 @@
 //! | tick + 1 | queued | delta | meaning |
 //! |---|---|---|---|
 //! | 0 | 0 | 0 | not registered |
-//! | 0 | 1 | 0 | not registered; still on its shard's early stack, where the advance will find nothing to do |
-//! | t + 1 | 0 | 0 | linked: looked at when the wheel reaches `t` |
+//! | 0 | 1 | 0 | not registered; still on the early stack, where the advance will skip it |
+//! | t + 1 | 0 | 0 | linked: visited when the wheel reaches `t` |
 //! | t + 1 | 1 | 0 | the same; on the early stack from an earlier registration |
-//! | t + 1 | 1 | d | linked at `t`, wanted at `t - d` already, and on the early stack to say so |
+//! | t + 1 | 1 | d | linked at `t`, wanted at `t - d` already, and on the early stack |
 //! | t + 1 | 0 | d | the same, and the advancing thread has it in `Early` |
 //!
 //! There is never a delta without a tick. The registrar that pushes the cell on the early stack sets
@@ -17,7 +17,7 @@
 //! A registrar may link an unlinked cell, and make the delta of a linked one larger. Only the thread that
 //! advances changes anything else. So for all other threads the tick of a linked cell is stable.
 
-/// A cell is linked within the horizon, so a delta of as many bits says any tick before that.
+/// A cell is linked within the horizon, so a delta of as many bits can express any tick before that.
 pub(super) const EARLY_BITS: u32 = 21;
 const EARLY: u64 = (1 << EARLY_BITS) - 1;
 const QUEUED: u64 = 1 << EARLY_BITS;
@@ -59,25 +59,25 @@ impl Word {
         self.0 & QUEUED != 0
     }
 
-    /// The tick at which a linked cell is looked at in any case.
+    /// The tick at which a linked cell is visited in any case.
     pub(super) fn tick(self) -> u64 {
         debug_assert!(self.is_linked(), "an unlinked cell has no tick");
         (self.0 >> TICK_SHIFT) - 1
     }
 
-    /// The tick of the next look, `u64::MAX` if there will be none.
+    /// The tick of the next visit, `u64::MAX` if there will be none.
     #[inline]
     pub(super) fn first_visit(self) -> u64 {
         // An unlinked word has no delta either: it wraps to the maximum, without a branch.
         ((self.0 >> TICK_SHIFT) - (self.0 & EARLY)).wrapping_sub(1)
     }
 
-    /// The tick of the look before the linked one, if there is one.
+    /// The tick of the visit before the linked one, if there is one.
     pub(super) fn early(self) -> Option<u64> {
         (self.0 & EARLY != 0).then(|| self.first_visit())
     }
 
-    /// The same registration, looked at no later than `tick`.
+    /// The same registration, visited no later than `tick`.
     pub(super) fn with_early(self, tick: u64) -> Self {
         let delta = self.tick().saturating_sub(tick);
         debug_assert!(delta <= EARLY, "{delta} ticks early do not fit the word");
@@ -88,11 +88,11 @@ impl Word {
         Self(self.0 | QUEUED)
     }
 
-    /// This registration in the place of `old`. The mark `queued` stays as it was.
+    /// This registration as a replacement of `old`. The flag `queued` stays as it was.
     pub(super) fn in_place_of(self, old: Self) -> Self {
         Self(self.0 & !QUEUED | old.0 & QUEUED)
     }
 
-    /// The mask that clears the mark `queued`.
+    /// The mask that clears the flag `queued`.
     pub(super) const NOT_QUEUED: u64 = !QUEUED;
 }

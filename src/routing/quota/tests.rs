@@ -36,7 +36,7 @@ fn a_lock_at_a_position_stays_counted_through_a_split() {
         assert_eq!([low, low, high].map(count), [true, true, false]);
         assert!(routes.count_at(&high, usize::MAX));
         put(&[(whole.start(), &middle[..]), (&middle, whole.end())]
-            .map(|it| whole.like(it.0, it.1)));
+            .map(|bounds| whole.like(bounds.0, bounds.1)));
         assert_eq!([low, high, high].map(count), [false, true, false]);
         routes.uncount_at(&low);
         assert_eq!([high, low, low].map(count), [false, true, false]);

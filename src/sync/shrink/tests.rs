@@ -1,7 +1,7 @@
 use super::*;
 
 #[test]
-fn what_is_filled_to_less_than_a_quarter_keeps_room_for_twice_its_contents() {
+fn a_collection_under_a_quarter_full_shrinks_to_twice_its_contents() {
     assert_eq!(shrinks(24, 100), Some(48));
     assert_eq!(shrinks(0, 100), Some(0));
     assert_eq!(shrinks(25, 100), None, "a quarter is filled");
@@ -11,7 +11,7 @@ fn what_is_filled_to_less_than_a_quarter_keeps_room_for_twice_its_contents() {
 }
 
 #[test]
-fn a_map_that_has_emptied_gives_its_room_back_and_keeps_what_is_in_it() {
+fn a_map_that_has_emptied_shrinks_and_keeps_its_entries() {
     let mut map: HashMap<u64, u64> = (0..10_000).map(|key| (key, key + 1)).collect();
     map.retain(|&key, _| key < 100);
     assert!(map.capacity() >= 10_000);

@@ -3,16 +3,16 @@
 use super::*;
 use crate::table::cell::{KILLED_EXPIRED, KILLED_REVOKED};
 
-/// A renewal against a theft. For the clock of the renewer the lease is still live; for that of the thief,
-/// which wants the key, it is over. If the renewal succeeds, the thief does not get the key (I4, I5).
+/// A renewal against a grant that expires the lease. By the clock of the renewal the lease is still
+/// live; by that of the grant it is over. If the renewal succeeds, the grant is refused (I4, I5).
 ///
-/// Fails if the thief unlinks without killing the state first, or if a renewal stores the state
+/// Fails if the grant unlinks without killing the state first, or if a renewal stores the state
 /// instead of changing exactly the one that it read.
 #[test]
-fn a_renewal_and_a_theft_never_both_succeed() {
+fn a_renewal_and_a_grant_of_the_key_never_both_succeed() {
     model(5, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 9), Hand::new(&table, path, 10));
+        let (mut a, b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
         let held = a.lease(1, 10);
         let other = spawn(b, |b| b.grant(1, 20));
         let renewed = a.renew(&held, 30);
@@ -31,8 +31,8 @@ fn a_renewal_and_a_theft_never_both_succeed() {
 fn a_guard_renews_nothing_once_its_lease_was_released_by_token_and_granted_again() {
     explore(5, "ByKey", || {
         let table = table(1);
-        let mut a = Hand::new(&table, Path::ByKey, 0);
-        let mut guard = Hand::new(&table, Path::Fast, 0);
+        let mut a = Worker::new(&table, Path::ByKey, 0);
+        let mut guard = Worker::new(&table, Path::Fast, 0);
         let held = guard.lease(1, 10);
         let other = spawn(guard, move |guard| {
             let granted = guard.grant(1, 20).is_ok();
@@ -56,7 +56,7 @@ fn a_renewal_into_the_next_era_succeeds_beside_a_grant() {
     model(2, |path| {
         let table = table(1);
         let era = 1 << Wide::ERA_SHIFT;
-        let (mut a, b) = (Hand::new(&table, path, 0), Hand::new(&table, path, 0));
+        let (mut a, b) = (Worker::new(&table, path, 0), Worker::new(&table, path, 0));
         let [own, neighbour] = keys_of(&table, 0);
         let held = a.lease(own, 10);
         let (_, held) = a.renew(&held, 2 * era - 1).expect("within its era");
@@ -68,7 +68,7 @@ fn a_renewal_into_the_next_era_succeeds_beside_a_grant() {
     });
 }
 
-/// Two renewals on clocks a tick apart: once one has been told that the lease is over, no other
+/// Two renewals on clocks a tick apart: once one has found that the lease is over, no other
 /// succeeds (I5).
 ///
 /// Fails if "expired" is said without killing the lease.
@@ -76,7 +76,7 @@ fn a_renewal_into_the_next_era_succeeds_beside_a_grant() {
 fn no_renewal_succeeds_after_another_found_the_lease_over() {
     model(5, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 9), Hand::new(&table, path, 10));
+        let (mut a, b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| b.renew(&held, 20).map(|(deadline, _)| deadline));
         let early = a.renew(&held, 30).map(|(deadline, _)| deadline);
@@ -90,13 +90,13 @@ fn no_renewal_succeeds_after_another_found_the_lease_over() {
 
 /// Release against expiry by the wheel: exactly one reports the end.
 ///
-/// Fails if a killed cell that stands first in its bucket is reported and not unlinked, or unlinked and
+/// Fails if a killed cell that is first in its bucket is reported and not unlinked, or unlinked and
 /// not reported, or if a release unlinks by a store.
 #[test]
 fn of_a_release_and_an_expiry_exactly_one_reports() {
     model(6, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 9), Hand::new(&table, path, 10));
+        let (mut a, b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| {
             let visited = b.visit(&held);
@@ -122,12 +122,12 @@ fn of_a_release_and_an_expiry_exactly_one_reports() {
 /// The same, with a live lease behind the one that ends.
 ///
 /// Fails if a release unlinks more than its own cell and the dead ones behind it: in the full rules, or
-/// in `release_fast` without the look at `next`.
+/// in `release_fast` without the check of `next`.
 #[test]
 fn the_lease_behind_a_release_and_an_expiry_stays() {
     model(4, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 9), Hand::new(&table, path, 10));
+        let (mut a, b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
         let behind = a.lease(2, 20);
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| b.visit(&held));
@@ -138,15 +138,15 @@ fn the_lease_behind_a_release_and_an_expiry_stays() {
     });
 }
 
-/// Release against a revocation: a holder that has seen that the lease is gone is not told that it has given
-/// it back (I4).
+/// Release against a revocation: a holder that has seen that the lease is gone can't
+/// release it (I4).
 ///
 /// Fails if `release_fast` does not look at the state.
 #[test]
 fn no_release_succeeds_after_the_lease_was_seen_to_be_gone() {
     model(4, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| {
             let gone = b.validate(&held).is_err();
@@ -170,7 +170,7 @@ fn no_release_succeeds_after_the_lease_was_seen_to_be_gone() {
 fn a_release_races_a_push_on_top() {
     model(6, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         let other = spawn(b, |b| b.lease(2, 10));
         assert_eq!(a.release(&held), Ok(()));
@@ -189,7 +189,7 @@ fn a_release_races_a_push_on_top() {
 fn two_releases_end_a_lease_once() {
     model(6, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| {
             let name = b.name(&held);
@@ -197,7 +197,7 @@ fn two_releases_end_a_lease_once() {
         });
         let first = a.release(&held);
         let (second, mut b) = other.join().unwrap();
-        // Both may be told so: rule 2 unlinks a first cell even if it was killed meanwhile.
+        // Both may succeed: rule 2 unlinks a first cell even if it was killed meanwhile.
         assert!(first.is_ok() || second.is_ok());
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(0, 0, 0));
     });
@@ -205,19 +205,19 @@ fn two_releases_end_a_lease_once() {
 
 /// Two killers of a deeper cell, and a release that skips it: one report.
 ///
-/// Fails if a skipper frees a killed cell without burying it, or if a finisher reports without its
+/// Fails if a killed cell is skipped and freed without turning it `DEAD`, or if `finish_kill` reports without its
 /// CAS.
 #[test]
 fn a_skipped_kill_is_reported_once() {
     model(5, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 10), Hand::new(&table, path, 10));
+        let (mut a, b) = (Worker::new(&table, path, 10), Worker::new(&table, path, 10));
         let deep = a.lease(1, 11);
         let top = a.lease(2, 20);
         let hash = a.name(&deep).hash;
         let found = table.find(&mut a.local, Key::from_raw(1), hash).unwrap();
         let other = spawn(b, move |b| {
-            let Hand { table, local, .. } = b;
+            let Worker { table, local, .. } = b;
             table.kill(local, hash, found.cell, found.state, KILLED_EXPIRED)
         });
         let revoked = table.kill(&mut a.local, hash, found.cell, found.state, KILLED_REVOKED);
@@ -231,12 +231,12 @@ fn a_skipped_kill_is_reported_once() {
 
 /// Expiry of a deeper cell against a grant that skips it: one report.
 ///
-/// Fails if a skipper frees a killed cell without burying it.
+/// Fails if a killed cell is skipped and freed without turning it `DEAD`.
 #[test]
 fn an_expiry_races_a_grant_that_skips_the_cell() {
     model(5, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 10), Hand::new(&table, path, 9));
+        let (mut a, b) = (Worker::new(&table, path, 10), Worker::new(&table, path, 9));
         let deep = a.lease(1, 10);
         let top = a.lease(2, 20);
         a.release(&top).expect("held");
@@ -252,15 +252,15 @@ fn an_expiry_races_a_grant_that_skips_the_cell() {
 /// against its expiry as a deeper one: one report.
 ///
 /// Fails if a release loads the state before the bucket, without the fence of `state_in_order`, or without
-/// the fences between a killer's CAS on the state and its loads of the bucket. (For loom a fence is no step
+/// the fences between a kill's CAS on the state and its loads of the bucket. (For loom a fence is no step
 /// of its own, so the executions that it explores depend on which thread starts the other: with the releaser
 /// in the first thread, the missing fences go unnoticed.)
 #[test]
 fn an_expiry_of_a_deep_cell_races_the_release_that_finds_it_first() {
     model(3, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 9), Hand::new(&table, path, 10));
-        let mut c = Hand::new(&table, path, 9);
+        let (mut a, b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
+        let mut c = Worker::new(&table, path, 9);
         let deep = a.lease(1, 10);
         let top = c.lease(2, 20);
         let wheel = spawn(b, move |b| b.visit(&deep));
@@ -276,13 +276,13 @@ fn an_expiry_of_a_deep_cell_races_the_release_that_finds_it_first() {
 
 /// The same, by one thread that releases both.
 ///
-/// Fails without the fences between a killer's CAS on the state and its loads of the bucket: that of
+/// Fails without the fences between a kill's CAS on the state and its loads of the bucket: that of
 /// `Cell::change` and that of `load_in_order` stand in for each other.
 #[test]
 fn an_expiry_of_a_deep_cell_races_the_releases_of_both() {
     model(4, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 9), Hand::new(&table, path, 10));
+        let (mut a, b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
         let deep = a.lease(1, 10);
         let top = a.lease(2, 20);
         let wheel = spawn(b, move |b| b.visit(&deep));
@@ -302,7 +302,7 @@ fn an_expiry_of_a_deep_cell_races_the_releases_of_both() {
 fn a_release_races_the_end_of_the_lease_behind_it() {
     model(4, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let behind = a.lease(1, 10);
         let held = a.lease(2, 10);
         let other = spawn(b, |b| (b.revoke(1).is_ok(), b.lease(1, 20)));
@@ -321,7 +321,7 @@ fn a_release_races_the_end_of_the_lease_behind_it() {
 fn two_releases_in_one_bucket_and_two_grants() {
     model(3, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let behind = a.lease(1, 10);
         let held = a.lease(2, 10);
         let other = spawn(b, move |b| {

@@ -2,14 +2,14 @@
 
 use super::*;
 
-/// Grant against grant of one key: one succeeds, and the other is told the holder (I1).
+/// Grant against grant of one key: one succeeds, and the other gets the holder in its refusal (I1).
 ///
 /// Fails if the publishing CAS is a store, or if a cell that was not published stays `HELD`.
 #[test]
 fn of_two_grants_of_one_key_one_is_refused() {
     model(6, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let other = spawn(b, |b| b.grant(1, 10));
         let first = a.grant(1, 10);
         let (second, mut b) = other.join().unwrap();
@@ -37,7 +37,7 @@ fn of_two_grants_of_one_key_one_is_refused() {
 fn two_keys_of_one_bucket_are_both_granted() {
     model(6, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let other = spawn(b, |b| b.lease(2, 10));
         let first = a.lease(1, 10);
         let (second, mut b) = other.join().unwrap();
@@ -48,15 +48,15 @@ fn two_keys_of_one_bucket_are_both_granted() {
     });
 }
 
-/// A refusal names one grant that stood: owner, token and deadline are of one life, although the cell
+/// A refusal names one grant that existed: owner, token and deadline are of one life, although the cell
 /// is given to another key meanwhile.
 ///
-/// Fails if `Held` is said without another look at the bucket, by `grant` or by `grant_chain`.
+/// Fails if `Held` is returned without a reload of the bucket, by `grant` or by `grant_chain`.
 #[test]
-fn a_refusal_tells_of_one_grant() {
+fn a_refusal_reports_one_grant() {
     model(3, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         let other = spawn(b, |b| b.grant(1, 30));
         a.release(&held).expect("held");
@@ -83,15 +83,15 @@ fn a_refusal_tells_of_one_grant() {
     });
 }
 
-/// A look-up tells of one grant that stood, or of none, although the cell is given to another key
+/// A look-up returns one grant that existed, or none, although the cell is given to another key
 /// meanwhile.
 ///
-/// Fails if a walk that finds the key does not look at its bucket again.
+/// Fails if a walk that finds the key does not reload its bucket.
 #[test]
-fn a_look_up_tells_of_one_grant() {
+fn a_look_up_returns_one_grant() {
     model(3, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         let other = spawn(b, |b| {
             let key = Key::from_raw(1);
@@ -120,7 +120,7 @@ fn a_look_up_tells_of_one_grant() {
 fn tokens_of_a_key_rise_from_holder_to_holder() {
     model(4, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         let other = spawn(b, |b| b.grant(1, 10));
         let pushed = a.lease(2, 10);

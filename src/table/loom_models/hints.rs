@@ -22,7 +22,7 @@ fn stranger(table: &Small) -> u128 {
 fn a_cell_that_dies_behind_a_hint_is_freed() {
     model(4, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         a.lease(1, 10);
         let other = spawn(b, |b| b.revoke(1).is_ok());
         let front = a.lease(stranger(&table), 10);
@@ -41,7 +41,7 @@ fn a_cell_that_dies_behind_a_hint_is_freed() {
 fn grants_that_read_no_cell_exclude_each_other() {
     model(4, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         a.lease(1, 10);
         let key = stranger(&table);
         let other = spawn(b, move |b| {
@@ -54,18 +54,18 @@ fn grants_that_read_no_cell_exclude_each_other() {
     });
 }
 
-/// A copy turns the chain round, so that the lease is in front of its mark. Its end still tells the queue (I7).
+/// A copy turns the chain round, so that the lease is in front of its mark. Its end still notifies the queue (I7).
 ///
 /// Fails if a copy in front of a mark is `CLEAR`.
 #[test]
 fn a_copy_in_front_of_its_mark_has_no_hint() {
     model(3, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         assert_eq!(a.mark(1), Marked::Yes);
         let other = spawn(b, move |b| b.release(&held));
-        a.shed(1);
+        a.rebuild(1);
         let (released, mut b) = other.join().unwrap();
         assert!(released.is_ok() && b.noted());
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(0, 0, 0));

@@ -2,10 +2,13 @@
 
 use super::*;
 
-/// Both helpers of a move and what a third thread, the client, does meanwhile.
-fn during_a_move<R>([a, b, c]: [Hand; 3], client: impl FnOnce(&mut Hand) -> R) -> (R, [Hand; 3]) {
-    let first = spawn(b, Hand::help);
-    let second = spawn(c, Hand::help);
+/// Both helpers of a move and the work that a third thread, the client, does meanwhile.
+fn during_a_move<R>(
+    [a, b, c]: [Worker; 3],
+    client: impl FnOnce(&mut Worker) -> R,
+) -> (R, [Worker; 3]) {
+    let first = spawn(b, Worker::help);
+    let second = spawn(c, Worker::help);
     let mut a = a;
     let result = client(&mut a);
     let ((), b) = first.join().unwrap();
@@ -13,8 +16,8 @@ fn during_a_move<R>([a, b, c]: [Hand; 3], client: impl FnOnce(&mut Hand) -> R) -
     (result, [a, b, c])
 }
 
-fn three(table: &Arc<Small>, path: Path) -> [Hand; 3] {
-    [(); 3].map(|()| Hand::new(table, path, 1))
+fn three(table: &Arc<Small>, path: Path) -> [Worker; 3] {
+    [(); 3].map(|()| Worker::new(table, path, 1))
 }
 
 /// Freeze, copy and publish by two helpers against a renewal by the old handle: the lease is found
@@ -82,14 +85,14 @@ fn a_grant_survives_a_move_by_two_helpers() {
 
 /// Growth with a lease for each child, moved by the two threads that use them.
 ///
-/// Fails if a parent is `DONE` before all its children stand.
+/// Fails if a parent is `DONE` before all its children are published.
 #[test]
 fn both_children_of_a_bucket_get_their_leases() {
     model(4, |path| {
         let table = table(1);
         let [left] = keys_of(&table, 0);
         let [right] = keys_of(&table, 1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let left = a.lease(left, 10);
         let right = a.lease(right, 10);
         start_resize(&table, 2);
@@ -108,14 +111,14 @@ fn both_children_of_a_bucket_get_their_leases() {
 
 /// Two threads move one bucket by using its keys in the new array.
 ///
-/// Fails if a parent is `DONE` before all its children stand, or if several threads free its chain.
+/// Fails if a parent is `DONE` before all its children are published, or if several threads free its chain.
 #[test]
 fn two_movers_of_one_group_agree() {
     model(4, |path| {
         let table = table(1);
         let [left] = keys_of(&table, 0);
         let [right] = keys_of(&table, 1);
-        let (mut a, mut b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, mut b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let left = a.lease(left, 10);
         let right = a.lease(right, 10);
         start_resize(&table, 2);
@@ -131,15 +134,15 @@ fn two_movers_of_one_group_agree() {
 
 /// A helper that stalls in a chain which has moved: the cell's next life is not frozen by it.
 ///
-/// Fails if a state is frozen without a look at the bucket between load and CAS.
+/// Fails if a state is frozen without a reload of the bucket between load and CAS.
 #[test]
 fn a_stale_helper_does_not_freeze_the_next_life() {
     model(2, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         start_resize(&table, 2);
-        let other = spawn(b, Hand::help);
+        let other = spawn(b, Worker::help);
         a.help();
         let next = a.lease(2, 20);
         let ((), mut b) = other.join().unwrap();
@@ -159,7 +162,7 @@ fn a_grant_survives_a_shrinking_move() {
         model(3, move |path| {
             let table = table(2);
             let [[busy, free], [quiet, _]] = order.map(|index| keys_of(&table, index));
-            let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+            let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
             let quiet = a.lease(quiet, 10);
             for _ in 0..3 {
                 let lease = a.lease(busy, 10);
@@ -167,7 +170,7 @@ fn a_grant_survives_a_shrinking_move() {
             }
             let busy = a.lease(busy, 10);
             start_resize(&table, 1);
-            let other = spawn(b, Hand::help);
+            let other = spawn(b, Worker::help);
             let refused = a.grant(busy.raw, 20);
             assert!(matches!(refused, Err(Refused::Held(found)) if found.token == busy.token));
             let granted = a.lease(free, 20);
@@ -192,11 +195,11 @@ fn releases_survive_a_shrinking_move() {
         let table = table(2);
         let [left] = keys_of(&table, 0);
         let [right] = keys_of(&table, 1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let left = a.lease(left, 10);
         let right = a.lease(right, 10);
         start_resize(&table, 1);
-        let other = spawn(b, Hand::help);
+        let other = spawn(b, Worker::help);
         assert_eq!(a.release(&left), Ok(()));
         assert_eq!(a.release(&right), Ok(()));
         let ((), mut b) = other.join().unwrap();
@@ -213,18 +216,18 @@ fn releases_survive_a_shrinking_move() {
 fn an_expiry_survives_a_move() {
     model(2, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 10), Hand::new(&table, path, 9));
+        let (mut a, b) = (Worker::new(&table, path, 10), Worker::new(&table, path, 9));
         let held = a.lease(1, 10);
         let stays = a.lease(2, 20);
         start_resize(&table, 2);
-        let other = spawn(b, Hand::help);
+        let other = spawn(b, Worker::help);
         a.visit(&held);
         a.help();
         let ((), mut b) = other.join().unwrap();
-        // What the wheel was told of meanwhile.
+        // The copies that were registered meanwhile.
         let moved: Vec<u32> = [&mut a, &mut b]
             .into_iter()
-            .flat_map(|hand| std::mem::take(&mut hand.local.moved))
+            .flat_map(|worker| std::mem::take(&mut worker.local.moved))
             .map(|moved| moved.cell)
             .collect();
         for cell in moved {
@@ -245,7 +248,7 @@ fn the_parent_is_kept_until_every_group_has_moved() {
         let table = table(2);
         let [left] = keys_of(&table, 0);
         let [right] = keys_of(&table, 1);
-        let (mut a, mut b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, mut b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let left = a.lease(left, 10);
         let right = a.lease(right, 10);
         start_resize(&table, 2);
@@ -266,7 +269,7 @@ fn the_parent_is_kept_until_every_group_has_moved() {
 fn the_lease_behind_a_release_survives_a_move() {
     model(3, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let behind = a.lease(1, 10);
         let held = a.lease(2, 10);
         start_resize(&table, 2);

@@ -7,17 +7,20 @@ use super::*;
 /// moving on, however it ends, and no wake-up is lost (I7).
 ///
 /// Once with the lease first in its bucket, once with another on top.
-fn one_side_notices(end: impl Fn(&mut Hand, &Lease) + Copy + Sync + Send + 'static) {
+fn one_side_notices(end: impl Fn(&mut Worker, &Lease) + Copy + Sync + Send + 'static) {
     for neighbours in [0, 1] {
         notices_beside(neighbours, end);
     }
 }
 
-fn notices_beside(neighbours: i64, end: impl Fn(&mut Hand, &Lease) + Copy + Sync + Send + 'static) {
+fn notices_beside(
+    neighbours: i64,
+    end: impl Fn(&mut Worker, &Lease) + Copy + Sync + Send + 'static,
+) {
     model(4, move |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 10), Hand::new(&table, path, 9));
-        let mut before = Hand::empty(&table, path, 1);
+        let (mut a, b) = (Worker::new(&table, path, 10), Worker::new(&table, path, 9));
+        let mut before = Worker::empty(&table, path, 1);
         let held = before.lease(1, 10);
         for _ in 0..neighbours {
             before.lease(2, 50);
@@ -42,7 +45,7 @@ fn notices_beside(neighbours: i64, end: impl Fn(&mut Hand, &Lease) + Copy + Sync
     });
 }
 
-/// Fails if a kill does not look for a mark, or if the marker replaces another word than that under
+/// Fails if a kill does not look for a mark, or if the marking thread replaces another word than that under
 /// which it has found the lease.
 #[test]
 fn a_release_and_a_mark_see_each_other() {
@@ -52,7 +55,7 @@ fn a_release_and_a_mark_see_each_other() {
     });
 }
 
-/// Fails also if the marker does not look at the lease again after its CAS.
+/// Fails also if the marking thread does not check the lease again after its CAS.
 #[test]
 fn an_expiry_and_a_mark_see_each_other() {
     one_side_notices(|a, held| assert_eq!(a.visit(held), Visit::Nothing));
@@ -73,7 +76,7 @@ fn a_revocation_and_a_mark_see_each_other() {
 fn no_grant_passes_a_mark() {
     model(3, |path| {
         let table = table(1);
-        let [mut a, b, mut c] = [(); 3].map(|()| Hand::new(&table, path, 1));
+        let [mut a, b, mut c] = [(); 3].map(|()| Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         assert_eq!(c.mark(1), Marked::Yes);
         let other = spawn(b, |b| (b.grant(1, 10).err(), b.grant(2, 10).is_ok()));
@@ -100,11 +103,11 @@ fn no_grant_passes_a_mark() {
 fn a_mark_survives_a_move() {
     model(2, |path| {
         let table = table(1);
-        let [mut a, mut b, c] = [(); 3].map(|()| Hand::new(&table, path, 1));
+        let [mut a, mut b, c] = [(); 3].map(|()| Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         assert_eq!(b.mark(1), Marked::Yes);
         start_resize(&table, 2);
-        let helper = spawn(c, Hand::help);
+        let helper = spawn(c, Worker::help);
         assert_eq!(a.release(&held), Ok(()));
         assert!(a.noted(), "the queue does not move on");
         let ((), mut c) = helper.join().unwrap();
@@ -123,11 +126,11 @@ fn a_mark_survives_a_move() {
 fn a_mark_is_taken_away_during_a_move() {
     model(3, |path| {
         let table = table(1);
-        let [mut a, b] = [(); 2].map(|()| Hand::new(&table, path, 1));
+        let [mut a, b] = [(); 2].map(|()| Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         assert_eq!(a.mark(1), Marked::Yes);
         start_resize(&table, 2);
-        let helper = spawn(b, Hand::help);
+        let helper = spawn(b, Worker::help);
         a.unmark(1);
         let ((), mut b) = helper.join().unwrap();
         assert_eq!(a.release(&held), Ok(()));
@@ -143,10 +146,10 @@ fn a_mark_is_taken_away_during_a_move() {
 /// Fails if a token is issued whatever lease the table has, if a grant does not look for a mark, or if a
 /// token is issued without a new version of the bucket.
 #[test]
-fn a_record_and_a_plain_lease_exclude_each_other() {
+fn a_queue_and_a_plain_lease_exclude_each_other() {
     model(3, |path| {
         let table = table(1);
-        let [mut a, b] = [(); 2].map(|()| Hand::new(&table, path, 1));
+        let [mut a, b] = [(); 2].map(|()| Worker::new(&table, path, 1));
         let other = spawn(b, |b| {
             let lease = b.grant(1, 10).ok();
             if let Some(lease) = &lease {
@@ -177,7 +180,7 @@ fn a_record_and_a_plain_lease_exclude_each_other() {
 }
 
 /// The table's lease goes over to the queue while its holder renews or releases it: it is in one of the
-/// two, with the deadline that the holder was told of last (I5), or it has ended.
+/// two, with the deadline that the holder has seen last (I5), or it has ended.
 ///
 /// Fails if it is taken out in another state than it was found in.
 #[test]
@@ -185,19 +188,19 @@ fn a_lease_is_taken_over_as_it_is() {
     for releases in [false, true] {
         model(3, move |path| {
             let table = table(1);
-            let [mut a, b] = [(); 2].map(|()| Hand::new(&table, path, 1));
+            let [mut a, b] = [(); 2].map(|()| Worker::new(&table, path, 1));
             let held = a.lease(1, 10);
             let token = held.token;
             let other = spawn(b, |b| {
                 let marked = b.mark(1);
                 (marked, b.take_over(1), b.noted())
             });
-            let told = match releases {
+            let outcome = match releases {
                 true => a.release(&held).ok().map(|()| 0),
                 false => a.renew(&held, 20).ok().map(|renewed| renewed.0),
             };
             let ((marked, taken, _), mut b) = other.join().unwrap();
-            match (releases, told, taken) {
+            match (releases, outcome, taken) {
                 // Which of them came first.
                 (true, Some(_), None) | (true, None, Some((_, 10))) => {}
                 (false, Some(20), Some((_, 20))) | (false, None, Some((_, 10))) => {}
@@ -213,15 +216,15 @@ fn a_lease_is_taken_over_as_it_is() {
     }
 }
 
-/// The same for a lease that stands before its mark, which its release unlinks without a look at the mark:
+/// The same for a lease that is in front of its mark, which its release unlinks without reading the mark:
 /// it is released, or taken over, and never both.
 ///
-/// Fails if a release doesn't look at what it has unlinked.
+/// Fails if a release doesn't check the state of the cell that it has unlinked.
 #[test]
 fn a_lease_before_its_mark_is_released_or_taken_over() {
     model(3, |path| {
         let table = table(1);
-        let [mut a, b] = [(); 2].map(|()| Hand::new(&table, path, 1));
+        let [mut a, b] = [(); 2].map(|()| Worker::new(&table, path, 1));
         let first = a.lease(1, 10);
         assert_eq!(a.mark(1), Marked::Yes);
         assert_eq!(a.release(&first), Ok(()));

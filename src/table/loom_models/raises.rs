@@ -2,7 +2,7 @@
 
 use super::*;
 
-impl Hand {
+impl Worker {
     fn raise(&mut self, lease: &Lease, to: u64) {
         let hash = self.table.hash(Key::from_raw(lease.raw));
         let raised = self.table.raise(&mut self.local, hash, to, u64::MAX);
@@ -10,14 +10,14 @@ impl Hand {
     }
 }
 
-/// Raise against a grant in the same bucket: both leases live, and what is granted later is above the raise (I2).
+/// Raise against a grant in the same bucket: both leases live, and later tokens are above the raise (I2).
 ///
 /// Fails if the raise takes the chain from another word than the one that it replaces.
 #[test]
 fn a_grant_survives_a_raise() {
     model(5, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         let raiser = spawn(b, move |b| b.raise(&held, 9));
         let granted = a.lease(2, 20);
@@ -33,12 +33,12 @@ fn a_grant_survives_a_raise() {
 /// Raise against the end of the lease, and the next grant of the key. If the lease is live after the raise, the next
 /// one has a token above it.
 ///
-/// Fails if the lease is looked at before the raise, and not after it.
+/// Fails if the lease is checked before the raise, and not after it.
 #[test]
-fn whoever_is_live_after_a_raise_is_below_all_later_leases() {
+fn a_lease_that_is_live_after_a_raise_is_below_all_later_leases() {
     model(5, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| {
             assert_eq!(b.release(&held), Ok(()));

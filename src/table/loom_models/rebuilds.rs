@@ -10,10 +10,10 @@ use super::*;
 fn a_revocation_survives_a_rebuild() {
     model(5, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let gone = a.lease(1, 10);
         let stays = a.lease(2, 10);
-        let other = spawn(b, |b| b.shed(1));
+        let other = spawn(b, |b| b.rebuild(1));
         assert!(a.revoke(1).is_ok());
         let ((), mut b) = other.join().unwrap();
         assert_eq!(a.validate(&gone), Err(Ended::Expired));
@@ -30,9 +30,9 @@ fn a_revocation_survives_a_rebuild() {
 fn a_grant_survives_a_rebuild() {
     model(5, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
-        let other = spawn(b, |b| b.shed(1));
+        let other = spawn(b, |b| b.rebuild(1));
         let granted = a.lease(2, 20);
         let ((), mut b) = other.join().unwrap();
         assert!(granted.token > held.token);
@@ -49,10 +49,10 @@ fn a_grant_survives_a_rebuild() {
 fn a_growth_takes_over_a_rebuild() {
     model(4, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         start_resize(&table, 2);
-        let other = spawn(b, |b| b.shed(1));
+        let other = spawn(b, |b| b.rebuild(1));
         a.help();
         let renewed = a.renew(&held, 30).expect("held").0;
         let ((), mut b) = other.join().unwrap();
@@ -69,10 +69,10 @@ fn a_growth_takes_over_a_rebuild() {
 fn a_release_survives_a_rebuild() {
     model(5, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(2, 10);
         let other = spawn(b, |b| {
-            b.shed(2);
+            b.rebuild(2);
             b.grant(2, 20).is_ok()
         });
         assert_eq!(a.release(&held), Ok(()));
@@ -89,10 +89,10 @@ fn a_release_survives_a_rebuild() {
 fn the_lease_behind_a_release_survives_a_rebuild() {
     model(4, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let behind = a.lease(1, 10);
         let held = a.lease(2, 10);
-        let other = spawn(b, |b| b.shed(1));
+        let other = spawn(b, |b| b.rebuild(1));
         assert_eq!(a.release(&held), Ok(()));
         let ((), mut b) = other.join().unwrap();
         assert_eq!(b.validate(&behind), Ok(10));

@@ -1,4 +1,4 @@
-//! Cells that live again: sleepers with old handles, stale walks, and the wheel's registrations, which
+//! Cells that live again: paused threads with old handles, stale walks, and the wheel's registrations, which
 //! outlast a life.
 
 use super::*;
@@ -6,7 +6,7 @@ use super::*;
 /// A deadline one era later than those of the other grants.
 const NEXT_ERA: u64 = (1 << Wide::ERA_SHIFT) + 20;
 
-/// Recycling against a sleeper with an old handle: the cell is released and granted again to the same
+/// Recycling against a paused thread with an old handle: the cell is released and granted again to the same
 /// key while another thread renews by the old handle and token (I6).
 ///
 /// Fails if neither life nor token are compared, or if the renewal stores the state.
@@ -14,7 +14,7 @@ const NEXT_ERA: u64 = (1 << Wide::ERA_SHIFT) + 20;
 fn a_renewal_by_an_old_handle_does_not_touch_the_next_life() {
     model(3, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| b.renew(&held, 30).map(|(deadline, _)| deadline));
         a.release(&held).expect("held");
@@ -41,12 +41,12 @@ fn a_renewal_by_an_old_handle_does_not_touch_the_next_life() {
 /// The same with a release by the old handle.
 ///
 /// Fails if neither life nor token are compared, if a release compares only the first cell and not the
-/// version, or if a finisher does not look at the state again after loading the bucket.
+/// version, or if `finish_kill` does not reload the state after loading the bucket.
 #[test]
 fn a_release_by_an_old_handle_does_not_touch_the_next_life() {
     model(3, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| b.release(&held));
         let _ = a.release(&held);
@@ -61,7 +61,7 @@ fn a_release_by_an_old_handle_does_not_touch_the_next_life() {
     });
 }
 
-/// A renewal that need not change anything answers with a deadline that stood: not with the offset of
+/// A renewal that need not change anything answers with a deadline that existed: not with the offset of
 /// one life in the era of the next.
 ///
 /// Fails if the state is not loaded again after the era, or if the words of a cell are stored or
@@ -70,12 +70,12 @@ fn a_release_by_an_old_handle_does_not_touch_the_next_life() {
 fn a_renewal_does_not_mix_two_lives() {
     model(2, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| {
-            let stands = b.table.deadline_by_handle(held.handle, &b.name(&held));
+            let validated = b.table.deadline_by_handle(held.handle, &b.name(&held));
             let renewed = b.renew(&held, 30).map(|(deadline, _)| deadline);
-            (stands, renewed)
+            (validated, renewed)
         });
         a.release(&held).expect("held");
         let again = a.lease(1, NEXT_ERA);
@@ -84,28 +84,28 @@ fn a_renewal_does_not_mix_two_lives() {
             held.handle.cell(),
             "the cell is used again"
         );
-        let ((stands, renewed), mut b) = other.join().unwrap();
-        let deadline = stands.map(|(deadline, _)| deadline);
-        assert!(matches!(deadline, Some(10) | None), "{stands:?}");
+        let ((validated, renewed), mut b) = other.join().unwrap();
+        let deadline = validated.map(|(deadline, _)| deadline);
+        assert!(matches!(deadline, Some(10) | None), "{validated:?}");
         let over = Err(RenewalFailure::Ended(Ended::Expired));
         assert!(renewed == Ok(30) || renewed == over, "{renewed:?}");
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
 }
 
-/// The same for a look by key: token, owner and deadline are those of one lease.
+/// The same for a look-up by key: token, owner and deadline are those of one lease.
 ///
-/// Fails if the short look does not load its bucket again.
+/// Fails if the fast look-up does not load its bucket again.
 #[test]
-fn a_look_by_key_does_not_mix_two_lives() {
+fn a_look_up_by_key_does_not_mix_two_lives() {
     model(2, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| {
             let name = b.name(&held);
-            let place = (name.key, name.hash);
-            b.table.live_fast(&b.local, place, grant::FEW, |_| true)
+            let key = (name.key, name.hash);
+            b.table.live_fast(&b.local, key, grant::FEW, |_| true)
         });
         a.release(&held).expect("held");
         let again = a.lease(1, NEXT_ERA);
@@ -121,16 +121,16 @@ fn a_look_by_key_does_not_mix_two_lives() {
 }
 
 /// Recycling against a stale walk: a thread looks for a key at the end of a chain. The first cell of it is
-/// released and granted to another key meanwhile; it must find what stands there throughout.
+/// released and granted to another key meanwhile; it must find the lease that is there throughout.
 ///
-/// Fails if a walk that ends without a find does not look at its bucket again.
+/// Fails if a walk that ends without a match does not reload its bucket.
 #[test]
-fn a_stale_walk_still_finds_what_stands() {
+fn a_stale_walk_still_finds_a_held_lease() {
     model(4, |path| {
         let table = table(2);
         let [stays, goes] = keys_of(&table, 0);
         let [elsewhere] = keys_of(&table, 1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let stays = a.lease(stays, 10);
         let goes = a.lease(goes, 10);
         let other = spawn(b, move |b| {
@@ -150,7 +150,7 @@ fn a_stale_walk_still_finds_what_stands() {
     });
 }
 
-/// Release by a sleeper against theft of its lease and two more grants, the last of which puts its old
+/// Release by a paused thread against the expiry of its lease by a grant, and two more grants, the last of which puts its old
 /// cell first in the bucket again.
 ///
 /// Fails if a release compares only the first cell and not the version.
@@ -158,7 +158,7 @@ fn a_stale_walk_still_finds_what_stands() {
 fn a_release_knows_its_bucket_by_the_version() {
     model(4, |path| {
         let table = table(1);
-        let (mut a, mut b) = (Hand::new(&table, path, 9), Hand::new(&table, path, 10));
+        let (mut a, mut b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
         b.keep_one_cell(&mut a);
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| {
@@ -178,15 +178,15 @@ fn a_release_knows_its_bucket_by_the_version() {
     });
 }
 
-/// The wheel's look at a cell that is private: filled in for a grant, by a clock that is behind. The
-/// grant stands, and its expiry is reported by a later look.
+/// The wheel's visit to a cell that is private: filled in for a grant, by a clock that is behind. The
+/// grant succeeds, and its expiry is reported by a later visit.
 ///
 /// Fails if the wheel kills a cell without finding it in its bucket.
 #[test]
 fn the_wheel_leaves_a_private_cell_alone() {
     model(6, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 9), Hand::new(&table, path, 10));
+        let (mut a, b) = (Worker::new(&table, path, 9), Worker::new(&table, path, 10));
         let registered = a.lease(1, 10);
         a.release(&registered).expect("held");
         let other = spawn(b, move |b| b.visit(&registered));
@@ -202,7 +202,7 @@ fn the_wheel_leaves_a_private_cell_alone() {
     });
 }
 
-/// The wheel's look at a registration of an earlier life: it sees a deadline that stood, so that it
+/// The wheel's visit to a registration of an earlier life: it sees a deadline that existed, so that it
 /// neither ends the lease that lives in the cell now nor comes back too late for it.
 ///
 /// Fails if the state is not loaded again after the era, or if the state or the words of a cell are
@@ -211,7 +211,7 @@ fn the_wheel_leaves_a_private_cell_alone() {
 fn the_wheel_does_not_mix_two_lives() {
     model(3, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 25), Hand::new(&table, path, 25));
+        let (mut a, b) = (Worker::new(&table, path, 25), Worker::new(&table, path, 25));
         let registered = a.lease(1, 30);
         let other = spawn(b, move |b| b.visit(&registered));
         a.release(&registered).expect("held");
@@ -236,7 +236,7 @@ fn a_renewal_by_key_does_not_take_the_era_of_the_next_life() {
     model(3, |_| {
         let path = Path::Slow;
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         let other = spawn(b, move |b| b.renew(&held, 30).map(|(deadline, _)| deadline));
         a.release(&held).expect("held");

@@ -9,7 +9,7 @@ const HOLDER: InSession = InSession {
     place: 3,
 };
 
-impl Hand {
+impl Worker {
     /// `None` if the key is not free, or the case is not simple.
     fn grant_to_session(&mut self, raw: u128) -> Option<Lease> {
         let ask = self.ask(raw, 10, false);
@@ -72,7 +72,7 @@ fn a_lease_in_a_session_ends_or_goes_to_its_queue() {
     for neighbours in [0, 1] {
         model(3, move |path| {
             let table = table(1);
-            let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+            let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
             let held = a.grant_to_session(1).expect("the key is free");
             for _ in 0..neighbours {
                 a.lease(2, 50);
@@ -100,10 +100,10 @@ fn a_lease_in_a_session_moves_with_its_bucket() {
     for queue in [false, true] {
         model(2, move |path| {
             let table = table(1);
-            let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+            let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
             let held = a.grant_to_session(1).expect("the key is free");
             start_resize(&table, 2);
-            let helper = spawn(b, Hand::help);
+            let helper = spawn(b, Worker::help);
             if queue {
                 assert!(a.queue_session_lease(1));
                 a.unmark(1);
@@ -124,13 +124,13 @@ fn a_lease_in_a_session_moves_with_its_bucket() {
 fn a_session_and_another_caller_exclude_each_other() {
     model(3, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let other = spawn(b, |b| b.grant(1, 30));
         let held = a.grant_to_session(1);
         let (other, mut b) = other.join().unwrap();
         match (&held, &other) {
             (Some(_), Err(refused)) => assert_eq!(*refused, Refused::InSession),
-            // The session's short path gives up when it is disturbed.
+            // The session's fast path gives up when it is disturbed.
             (None, Ok(_)) => {}
             both => panic!("{both:?}"),
         }

@@ -9,7 +9,7 @@ fn indexed_table() -> Arc<Small> {
     table_of(routes.and_then(Routes::indexing_shards))
 }
 
-impl Hand {
+impl Worker {
     /// Settles the notes, and returns the keys of the shard.
     fn indexed_keys(&self) -> Vec<Key> {
         self.table.indexed_keys(&self.local, &[Span::from(0)])
@@ -35,7 +35,7 @@ fn a_key_whose_note_is_settled_before_its_grant_is_noted_again() {
     for resizes in [false, true] {
         model(if resizes { 2 } else { 4 }, move |path| {
             let table = indexed_table();
-            let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+            let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
             if resizes {
                 start_resize(&table, 2);
                 table.catch_up(&mut a.local);
@@ -60,7 +60,7 @@ fn a_grant_is_refused_or_found_in_the_index() {
     for resizes in [false, true] {
         model(if resizes { 2 } else { 4 }, move |path| {
             let table = indexed_table();
-            let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+            let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
             if resizes {
                 start_resize(&table, 2);
                 table.catch_up(&mut a.local);
@@ -84,7 +84,7 @@ fn a_grant_is_refused_or_found_in_the_index() {
 fn a_key_that_gets_a_mark_after_its_lease_has_ended_is_in_the_index() {
     explore(2, "", || {
         let table = indexed_table();
-        let [mut a, b, c] = [(); 3].map(|()| Hand::new(&table, Path::ByKey, 1));
+        let [mut a, b, c] = [(); 3].map(|()| Worker::new(&table, Path::ByKey, 1));
         let lease = a.grant_on_node(1).expect("the key is free");
         a.indexed_keys();
         let marker = spawn(b, |b| b.mark(1));

@@ -4,7 +4,7 @@ use loom::sync::Mutex;
 
 use super::*;
 
-impl Hand {
+impl Worker {
     fn share(&mut self, raw: u128, mode: Mode, deadline: u64) -> Result<Lease, Refused> {
         let ask = Ask {
             mode,
@@ -24,7 +24,7 @@ impl Hand {
                 local,
                 (&ask, Checks::All(Given::Pinned)),
                 &stamp,
-                |it| it > now,
+                |deadline| deadline > now,
                 || true,
             ) {
                 return Ok(lease(granted));
@@ -33,7 +33,7 @@ impl Hand {
         table.grant(local, &ask).map(lease)
     }
 
-    /// An exclusive lease in the place of a shared one.
+    /// An exclusive lease as a replacement of a shared one.
     fn upgrade(&mut self, held: &Lease) -> Option<Lease> {
         let (name, now) = (self.name(held), self.local.now);
         let terms = (Mode::Exclusive, held.deadline);
@@ -47,14 +47,14 @@ impl Hand {
     }
 }
 
-/// A shared grant against an exclusive one, and a release that makes room for either (I1).
+/// A shared grant against an exclusive one, and a release that frees the key for either (I1).
 ///
-/// Fails if an exclusive lease may stand beside a shared one.
+/// Fails if an exclusive lease may be held beside a shared one.
 #[test]
 fn no_lease_is_exclusive_beside_a_shared_one() {
     model(4, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.share(1, Mode::Shared, 10).expect("the key is free");
         let other = spawn(b, |b| b.share(1, Mode::Shared, 10).is_ok());
         assert_eq!(a.release(&held), Ok(()));
@@ -65,7 +65,7 @@ fn no_lease_is_exclusive_beside_a_shared_one() {
     });
 }
 
-/// Of two that ask for the last permit one gets it.
+/// Of two requests for the last permit, one is granted.
 ///
 /// Fails if the CAS that publishes is a store.
 #[test]
@@ -73,7 +73,7 @@ fn the_last_permit_is_granted_once() {
     model(4, |path| {
         let table = table(1);
         let two = Mode::Permit { of: 2 };
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         a.share(1, two, 10).expect("the key is free");
         let other = spawn(b, move |b| b.share(1, two, 10).is_ok());
         let mine = a.share(1, two, 10).is_ok();
@@ -88,16 +88,16 @@ fn the_last_permit_is_granted_once() {
 ///
 /// Fails if an upgrade does not look at the other leases of the key, or leaves the old lease where it is.
 #[test]
-fn an_upgrade_takes_the_place_of_the_shared_lease() {
+fn an_upgrade_replaces_the_shared_lease() {
     model(4, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.share(1, Mode::Shared, 10).expect("the key is free");
         let other = spawn(b, |b| {
             let shares = b.share(1, Mode::Shared, 10).is_ok();
             let key = Key::from_raw(1);
             let (seen, _) = b.table.all_live(&mut b.local, key, b.table.hash(key));
-            let modes: Vec<Mode> = seen.iter().map(|it| it.contents.mode.get()).collect();
+            let modes: Vec<Mode> = seen.iter().map(|lease| lease.contents.mode.get()).collect();
             let alone = modes.len() == 1 || !modes.contains(&Mode::Exclusive);
             assert!(alone, "{modes:?}");
             shares
@@ -119,13 +119,13 @@ fn an_upgrade_knows_of_what_comes_before_it() {
     for ends in [false, true] {
         model(4, move |path| {
             let table = table(1);
-            let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+            let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
             let held = a.share(1, Mode::Shared, 10).expect("the key is free");
             let name = a.name(&held);
             let other = spawn(b, move |b| {
                 if ends {
-                    let place = (name.key, name.hash);
-                    b.table.revoke(&mut b.local, place, name.token).is_ok()
+                    let key = (name.key, name.hash);
+                    b.table.revoke(&mut b.local, key, name.token).is_ok()
                 } else {
                     b.table.renew_by_key(&mut b.local, &name, 20).is_ok()
                 }
@@ -148,22 +148,22 @@ fn an_upgrade_knows_of_what_comes_before_it() {
 }
 
 /// A lease gets a weaker mode while another thread puts the mark for a waiter that would share it: one of them has the
-/// queue look (I7).
+/// queue check the key (I7).
 ///
-/// Fails if the change does not look for a mark, or if the marker does not compare the mode.
+/// Fails if the change does not look for a mark, or if the marking thread does not compare the mode.
 #[test]
 fn a_weaker_mode_and_a_mark_see_each_other() {
     model(4, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let held = a.lease(1, 10);
         let other = spawn(b, |b| b.mark(1));
         let name = a.name(&held);
         let weaker = a.table.weaken(&mut a.local, &name, Mode::Shared);
         assert!(weaker.is_ok_and(|(_, changed)| changed));
-        let told = !std::mem::take(&mut a.local.due).is_empty();
+        let notified = !std::mem::take(&mut a.local.due).is_empty();
         let (marked, mut b) = other.join().unwrap();
-        assert!(told || marked == Marked::Ended, "{marked:?}");
+        assert!(notified || marked == Marked::Ended, "{marked:?}");
         b.unmark(1);
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
     });
@@ -172,19 +172,19 @@ fn a_weaker_mode_and_a_mark_see_each_other() {
 /// Two that share a key leave it while a third puts its mark to wait: whichever end is the last, some thread grants
 /// the key to the waiter (I7). The thread that holds the queue's lock tries, as `serve` does.
 ///
-/// Fails if a kill does not look for a mark, or if the marker does not have the queue look.
+/// Fails if a kill does not look for a mark, or if the marking thread does not have the queue check the key.
 #[test]
 fn the_last_of_those_that_share_moves_the_queue_on() {
     model(2, |path| {
         let table = table(1);
-        let [mut a, b, mut c] = [(); 3].map(|()| Hand::new(&table, path, 1));
+        let [mut a, b, mut c] = [(); 3].map(|()| Worker::new(&table, path, 1));
         let first = a.share(1, Mode::Shared, 10).expect("the key is free");
         let second = a.share(1, Mode::Shared, 10).expect("it is shared");
         let served = Arc::new(Mutex::new(false));
-        let serve = |hand: &mut Hand, served: &Mutex<bool>| {
+        let serve = |worker: &mut Worker, served: &Mutex<bool>| {
             let mut served = served.lock().unwrap();
             if !*served {
-                *served = hand.grant_head(1, 20).is_ok();
+                *served = worker.grant_head(1, 20).is_ok();
             }
         };
         let theirs = Arc::clone(&served);

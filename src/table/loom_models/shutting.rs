@@ -2,23 +2,27 @@
 
 use super::*;
 
-/// What a thread finds of the key's lease.
-fn found(hand: &mut Hand, raw: u128) -> Option<u64> {
+/// The key's lease, as a thread finds it.
+fn found(worker: &mut Worker, raw: u128) -> Option<u64> {
     let key = Key::from_raw(raw);
-    let hash = hand.table.hash(key);
-    let found = hand.table.live(&mut hand.local, key, hash);
+    let hash = worker.table.hash(key);
+    let found = worker.table.live(&mut worker.local, key, hash);
     found.ok().map(|found| found.contents.token)
 }
 
-fn shut(hand: &mut Hand) {
+fn shut(worker: &mut Worker) {
     let mut steps = Steps::default();
-    let shut = std::iter::repeat_with(|| hand.table.shut(&mut hand.local, &mut steps));
+    let shut = std::iter::repeat_with(|| worker.table.shut(&mut worker.local, &mut steps));
     assert_eq!(shut.flatten().next(), Some(true));
 }
 
-fn open(hand: &mut Hand, first: u64, last: u64) {
+fn open(worker: &mut Worker, first: u64, last: u64) {
     let (mut steps, tokens) = (Steps::default(), (first, last));
-    let open = || hand.table.open(&mut hand.local, &mut steps, tokens, last);
+    let open = || {
+        worker
+            .table
+            .open(&mut worker.local, &mut steps, tokens, last)
+    };
     assert_eq!(std::iter::repeat_with(open).flatten().next(), Some(true));
 }
 
@@ -29,7 +33,7 @@ fn open(hand: &mut Hand, first: u64, last: u64) {
 fn no_lease_appears_in_a_table_that_is_shut() {
     model(3, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let other = spawn(b, |b| b.grant(1, 10));
         shut(&mut a);
         let seen = found(&mut a, 1);
@@ -51,7 +55,7 @@ fn no_lease_appears_in_a_table_that_is_shut() {
 fn no_token_is_issued_in_a_table_that_is_shut() {
     model(3, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let other = spawn(b, |b| b.issue(1, true));
         shut(&mut a);
         let key = Key::from_raw(1);
@@ -73,10 +77,10 @@ fn no_token_is_issued_in_a_table_that_is_shut() {
 fn a_token_is_of_the_block_before_or_of_the_one_after() {
     model(2, |path| {
         let table = table(1);
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         shut(&mut a);
         open(&mut a, 1, 2);
-        let other = spawn(b, |b: &mut Hand| {
+        let other = spawn(b, |b: &mut Worker| {
             let first = b.grant(1, 10);
             let second = b.grant(3, 10);
             [first, second].map(|granted| granted.map(|lease| lease.token).unwrap_or(0))

@@ -1,20 +1,20 @@
-//! The store of free cells: a stack of batches.
+//! The pool of free cells: a stack of batches.
 
 use super::*;
 
 /// A thread that owns the given free cells and no others.
-fn owner_of(table: &Arc<Small>, path: Path, cells: &[u32]) -> Hand {
-    let mut hand = Hand::empty(table, path, 1);
-    hand.local.free.extend(cells.iter().copied());
-    hand
+fn owner_of(table: &Arc<Small>, path: Path, cells: &[u32]) -> Worker {
+    let mut worker = Worker::empty(table, path, 1);
+    worker.local.free.extend(cells.iter().copied());
+    worker
 }
 
-fn spill(hand: &mut Hand) {
-    assert!(hand.table.spill(&mut hand.local));
+fn spill(worker: &mut Worker) {
+    assert!(worker.table.spill(&mut worker.local));
 }
 
-fn refill(hand: &mut Hand) -> u32 {
-    hand.table.refill(&mut hand.local).expect("a cell")
+fn refill(worker: &mut Worker) -> u32 {
+    worker.table.refill(&mut worker.local).expect("a cell")
 }
 
 /// A pop against pops and a push that bring the same batch to the top again: no cell has two owners.

@@ -24,7 +24,7 @@ pub(super) fn set_gate(table: &Small, epoch: u64, state: ShardState) {
     });
 }
 
-impl Hand {
+impl Worker {
     /// The lease, if the key is granted.
     pub(super) fn grant_on_node(&mut self, raw: u128) -> Option<Lease> {
         let (ask, stamp) = (self.ask(raw, 10, false), Stamp::new::<Wide>(10));
@@ -63,7 +63,7 @@ fn a_grant_is_refused_or_found_by_the_sweep() {
     for resizes in [false, true] {
         model(if resizes { 2 } else { 5 }, move |path| {
             let table = node_table();
-            let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+            let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
             if resizes {
                 start_resize(&table, 2);
                 table.catch_up(&mut a.local);
@@ -88,12 +88,12 @@ fn a_lease_that_is_copied_during_the_scan_is_found() {
     explore(3, "", || {
         let table = node_table();
         let (b, mut a) = (
-            Hand::new(&table, Path::Slow, 1),
-            Hand::new(&table, Path::Slow, 1),
+            Worker::new(&table, Path::Slow, 1),
+            Worker::new(&table, Path::Slow, 1),
         );
         a.grant_on_node(1).expect("the key is free");
-        let scanner = spawn(a, Hand::freeze);
-        let copier = spawn(b, |b| b.shed(1));
+        let scanner = spawn(a, Worker::freeze);
+        let copier = spawn(b, |b| b.rebuild(1));
         let ((found, mut a), ((), mut b)) = (scanner.join().unwrap(), copier.join().unwrap());
         assert!(found, "the lease is in no export");
         assert_eq!(settle(&mut [&mut a, &mut b]), totals(1, 0, 0));
@@ -105,7 +105,7 @@ fn a_lease_that_is_copied_during_the_scan_is_found() {
 fn no_token_of_an_old_epoch_follows_one_of_the_new() {
     model(5, |path| {
         let table = node_table();
-        let (mut a, b) = (Hand::new(&table, path, 1), Hand::new(&table, path, 1));
+        let (mut a, b) = (Worker::new(&table, path, 1), Worker::new(&table, path, 1));
         let granter = spawn(b, |b| b.grant_on_node(1));
         set_gate(&table, 2, ShardState::Open);
         let first = a.grant_on_node(1);

@@ -1,9 +1,7 @@
 //! The memory of labels: up to four more cache lines for each cell, at the cell's index in slabs of their own.
 //!
-//! | line | words |
-//! |---|---|
-//! | 0 | the length of the name plus 1, or 0 if there is none; the time of the grant; the first 48 bytes |
-//! | 1 to 3 | 64 more bytes each |
+//! Line 0 has the length of the name plus 1 (0 if there is none), the time of the grant, and the
+//! first 48 bytes. Lines 1 to 3 have 64 more bytes each.
 //!
 //! A slab is made when a name first needs it, and its pages when they are written. Like a cell's own words, these are stored
 //! with release and loaded with acquire (`cell.rs`). A reader may see the words of two lives, and so trusts no length.
@@ -28,14 +26,14 @@ const FIRST: usize = LINE - NAME * WORD;
 /// The longest name that a label holds.
 const LONGEST: usize = FIRST + (LINES - 1) * LINE;
 
-/// Room for the name of any label.
+/// A buffer for the name of any label.
 pub(super) type Buffer = [u8; LONGEST];
 pub(super) const EMPTY: Buffer = [0; LONGEST];
 
 /// Where the name of a label is.
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Stored {
-    /// In so many bytes of the buffer.
+    /// In the buffer, with this length.
     Here(usize),
     /// Only among the pins.
     TooLong,
@@ -94,7 +92,7 @@ impl<L: Layout> Labels<L> {
         Some(self.0[line].get()?.get(cell)?.0)
     }
 
-    /// `None` if the memory can't be had.
+    /// `None` if the allocation fails.
     #[inline(always)]
     fn line_or_new(&self, line: usize, cell: u32) -> Option<&Line> {
         self.line(line, cell).or_else(|| self.new_line(line, cell))
@@ -165,7 +163,9 @@ impl<L: Layout> Labels<L> {
 
     pub(super) fn time(&self, cell: u32) -> u64 {
         let first = self.line(0, cell);
-        first.map_or(super::UNKNOWN_TIME, |it| it[TIME].load(Ordering::Acquire))
+        first.map_or(super::UNKNOWN_TIME, |line| {
+            line[TIME].load(Ordering::Acquire)
+        })
     }
 
     pub(super) fn set_time(&self, cell: u32, time: u64) {
@@ -190,11 +190,11 @@ impl<L: Layout> Labels<L> {
         };
         let length = self
             .line(0, from)
-            .map(|it| it[LENGTH].load(Ordering::Acquire));
+            .map(|line| line[LENGTH].load(Ordering::Acquire));
         copy(0) && more_lines(length.unwrap_or(0).saturating_sub(1) as usize).all(copy)
     }
 
-    /// The most that a label has taken so far.
+    /// The largest size of a label so far.
     pub(super) fn bytes_per_cell(&self) -> usize {
         LINE * self.0.iter().filter_map(OnceLock::get).count()
     }

@@ -8,13 +8,13 @@ use crate::table::grant::{Opening, Walk};
 use crate::table::local::KEPT;
 use crate::types::Loss;
 
-/// Has the round done so often that a cell lost in each would be missed, and says how many cells were in use
-/// before and after.
+/// Repeats the round so often that a cell lost in each would show. Returns how many cells were in
+/// use before and after.
 fn cells_of_rounds(bench: &mut Bench, mut round: impl FnMut(&mut Bench)) -> (usize, usize) {
     let mut some = |bench: &mut Bench| {
         for _ in 0..100 {
             // Else the table would grow with them, and each key have a bucket of its own.
-            bench.table.handed.store(0, Ordering::Relaxed);
+            bench.table.cells_out.store(0, Ordering::Relaxed);
             round(bench);
         }
         bench.table.cells()
@@ -132,7 +132,7 @@ fn a_refused_request_gives_its_cell_back() {
     });
 }
 
-/// Rule C: the wheel may look at it.
+/// Rule C: the wheel may visit it.
 #[test]
 fn a_cell_that_was_filled_in_for_nothing_is_free_and_dead() {
     let mut bench = Bench::new(1);
@@ -163,7 +163,7 @@ fn a_cell_that_was_filled_in_for_nothing_is_free_and_dead() {
 }
 
 #[test]
-fn what_one_thread_gives_back_another_takes() {
+fn cells_that_one_thread_frees_are_reused_by_another() {
     const LEASES: u128 = 1_000;
     let mut bench = Bench::new(8_192);
     let mut cells = 0;
@@ -179,7 +179,7 @@ fn what_one_thread_gives_back_another_takes() {
         // Another thread, which keeps as many as any.
         while bench.table.spill(&mut bench.local) {}
         assert_eq!(bench.local.free.peek(), None);
-        assert_eq!(bench.table.handed.load(Ordering::Relaxed), 0);
+        assert_eq!(bench.table.cells_out.load(Ordering::Relaxed), 0);
         bench.local = bench.table.local(Arc::clone(&bench.local.counters));
     }
     assert_eq!(bench.table.cells(), cells);
@@ -307,9 +307,9 @@ fn the_end_of_a_lease_on_top_of_its_mark_is_noted() {
     ends(by_time, Loss::Expired);
 }
 
-/// The engine ends it under the lock of its queue, so that observers are told in order.
+/// The engine ends it under the lock of its queue, so that observers are notified in order.
 #[test]
-fn the_wheel_leaves_the_leases_of_an_observed_manager_to_their_records() {
+fn the_wheel_leaves_the_leases_of_an_observed_manager_to_their_queues() {
     let mut bench = Bench::new(1);
     bench.local.observed = true;
     let granted = bench.grant(1, 10);
@@ -366,7 +366,7 @@ fn as_many_cells_as_may_be_out_are_and_no_more() {
     let mut bench = Bench::new(1);
     let most = Narrow::MAX_LEASES;
     while bench.table.cell_for_grant(&mut bench.local).is_some() {}
-    assert_eq!(bench.table.handed.load(Ordering::Relaxed), most);
+    assert_eq!(bench.table.cells_out.load(Ordering::Relaxed), most);
     // The other half is for copies.
     assert!(bench.table.refill(&mut bench.local).is_some());
 }

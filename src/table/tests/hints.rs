@@ -7,7 +7,7 @@ fn head(bench: &Bench) -> Head {
     bench.local.array.at(0).load::<Narrow>().head()
 }
 
-/// As the engine does it: the short path first.
+/// As the engine does it: the fast path first.
 fn grant(bench: &mut Bench, key: u128) -> Option<Granted> {
     let (ask, stamp) = (ask(bench, key, 0), Stamp::new::<Narrow>(10));
     match bench
@@ -67,7 +67,7 @@ fn no_dead_cell_stays_in_whichever_order_leases_end() {
     }
 }
 
-/// I7: the queue hears of each end, wherever copies and other keys have put its mark.
+/// I7: the queue is notified of each end, wherever copies and other keys have put its mark.
 #[test]
 fn hints_stay_true_and_hide_no_mark() {
     for seed in 0..200 {
@@ -80,7 +80,7 @@ fn hints_stay_true_and_hide_no_mark() {
             let mut ask = ask(&bench, key, 0);
             let Bench { table, local } = &mut bench;
             match (random.u8(0..5), *held) {
-                (0, _) => assert!(table.shed_dead(local, ask.hash)),
+                (0, _) => assert!(table.rebuild_bucket(local, ask.hash)),
                 (1, _) if *marked => {
                     table.take_mark(local, ask.key, ask.hash);
                     *marked = false;
@@ -89,8 +89,8 @@ fn hints_stay_true_and_hide_no_mark() {
                 (_, Some(granted)) => {
                     release(&mut bench, key, granted);
                     *held = None;
-                    let told = bench.local.lease_ends.pop().is_some();
-                    assert_eq!(told, *marked, "seed {seed}");
+                    let notified = bench.local.lease_ends.pop().is_some();
+                    assert_eq!(notified, *marked, "seed {seed}");
                 }
                 (_, None) => {
                     *held = grant(&mut bench, key);

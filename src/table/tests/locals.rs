@@ -1,4 +1,4 @@
-//! What a thread keeps, and what it can tell by key.
+//! A thread's state, and its look-ups by key.
 
 use std::time::Duration;
 
@@ -70,7 +70,7 @@ fn a_deadline_is_remembered_for_one_tick_and_one_ttl() {
 }
 
 #[test]
-fn whatever_an_operation_leaves_to_do_is_a_chore() {
+fn unfinished_work_of_an_operation_is_deferred() {
     let do_deferred_work: [fn(&mut Local); 6] = [
         |local| local.spilled = true,
         |local| local.resized = true,
@@ -109,9 +109,9 @@ fn whatever_an_operation_leaves_to_do_is_a_chore() {
     }
 }
 
-/// The wheel looks at everything twice.
+/// The wheel visits everything twice.
 #[test]
-fn what_is_due_is_remembered_once() {
+fn a_due_timer_is_remembered_once() {
     let mut local = local();
     for id in [1, 1, 2, 2] {
         local.add_due(Due::Session(id));
@@ -123,25 +123,25 @@ fn what_is_due_is_remembered_once() {
 fn a_token_up_to_the_last_of_its_bucket_is_over_and_a_later_one_was_never_granted() {
     let mut bench = Bench::new(1);
     let (first, last) = (bench.grant(1, 10), bench.grant(2, 10));
-    let told = |bench: &mut Bench, key, token| {
+    let error_of = |bench: &mut Bench, key, token| {
         let name = bench.name(key, token);
         bench.table.validate(&mut bench.local, &name).err()
     };
-    assert_eq!(told(&mut bench, 1, first.token), None);
+    assert_eq!(error_of(&mut bench, 1, first.token), None);
     // Of the key that is held, of one that was, and of one that was not.
     assert_eq!(bench.release(2, last), Ok(()));
     for key in [1, 2, 3] {
-        assert_eq!(told(&mut bench, key, last.token), Some(Ended::Expired));
-        let beyond = told(&mut bench, key, last.token + 1);
+        assert_eq!(error_of(&mut bench, key, last.token), Some(Ended::Expired));
+        let beyond = error_of(&mut bench, key, last.token + 1);
         assert_eq!(beyond, Some(Ended::NeverGranted));
     }
     let name = bench.name(1, first.token);
     let marked = bench.table.put_mark(&mut bench.local, name.key, name.hash);
     assert_eq!(marked, Marked::Yes);
     assert_eq!(bench.release(1, first), Ok(()));
-    assert_eq!(told(&mut bench, 1, first.token), Some(Ended::Queued));
+    assert_eq!(error_of(&mut bench, 1, first.token), Some(Ended::Queued));
     for key in [2, 3] {
-        let other = told(&mut bench, key, first.token);
+        let other = error_of(&mut bench, key, first.token);
         assert_eq!(other, Some(Ended::Expired), "it has no queue");
     }
 }

@@ -6,13 +6,13 @@ use crate::sync::Ordering;
 use crate::table::bucket::REBUILD;
 
 /// A table of so many buckets, which may be fewer, and cells that threads have.
-fn sized(buckets: usize, handed: usize) -> Bench {
+fn sized(buckets: usize, cells_out: usize) -> Bench {
     let mut bench = Bench::new(1);
     for bits in 1..=buckets.ilog2() {
         assert!(bench.table.resize(&bench.table.newest(), 1 << bits));
         while bench.table.help_resize(&mut bench.local, buckets) {}
     }
-    bench.table.handed.store(handed, Ordering::Relaxed);
+    bench.table.cells_out.store(cells_out, Ordering::Relaxed);
     bench
 }
 
@@ -24,14 +24,14 @@ fn a_large_array_has_half_as_many_buckets_for_each_cell() {
 
 #[test]
 fn a_small_array_has_three_to_sixteen_buckets_for_each_cell() {
-    for (handed, buckets) in [(0, 32), (3, 32), (4, 64), (21, 64), (22, 128), (64, 128)] {
-        let mut bench = sized(64, handed);
+    for (cells_out, buckets) in [(0, 32), (3, 32), (4, 64), (21, 64), (22, 128), (64, 128)] {
+        let mut bench = sized(64, cells_out);
         let wants = bench.table.wants_resize();
         // The driver starts only a resize that shrinks. An operation that needs cells starts one that grows.
-        assert_eq!(wants, buckets < 64, "{handed} cells");
+        assert_eq!(wants, buckets < 64, "{cells_out} cells");
         bench.table.keep_sized(&mut bench.local);
         let started = buckets != 64;
-        assert_eq!(bench.table.size(), (buckets, started), "{handed} cells");
+        assert_eq!(bench.table.size(), (buckets, started), "{cells_out} cells");
         assert_eq!(bench.local.resized, started);
         assert_eq!(bench.table.wants_resize(), started);
         // The same call helps.
@@ -80,8 +80,8 @@ fn help_moves_as_many_groups_as_it_is_asked_for() {
         let (groups, new) = (from.min(to), bench.table.newest());
         for helped in 1..=groups {
             assert!(bench.table.help_resize(&mut bench.local, 1));
-            let stand = |index: &usize| new.at(*index).load::<Narrow>().is_normal();
-            assert_eq!((0..to).filter(stand).count(), helped * to / groups);
+            let is_published = |index: &usize| new.at(*index).load::<Narrow>().is_normal();
+            assert_eq!((0..to).filter(is_published).count(), helped * to / groups);
             assert_eq!(bench.table.size(), (to, helped < groups));
         }
         assert!(!bench.table.help_resize(&mut bench.local, 1));

@@ -1,4 +1,4 @@
-//! Leases that others may stand beside.
+//! Leases that can share a key.
 
 use super::*;
 
@@ -17,7 +17,7 @@ impl Bench {
             mode,
             permits_out: 0,
         };
-        // The short way and the long one agree.
+        // The fast path and the long one agree.
         let stamp = Stamp::new::<Narrow>(ask.deadline).of_mode(mode);
         let now = self.local.now;
         let short = self.table.grant_beside(
@@ -33,13 +33,13 @@ impl Bench {
     fn held(&mut self) -> Vec<(u64, Mode)> {
         let name = self.name(KEY, 0);
         let (found, _) = self.table.all_live(&mut self.local, name.key, name.hash);
-        let found = found.iter().map(|it| &it.contents);
-        found.map(|it| (it.token, it.mode.get())).collect()
+        let found = found.iter().map(|lease| &lease.contents);
+        found.map(|lease| (lease.token, lease.mode.get())).collect()
     }
 }
 
 #[test]
-fn sharers_stand_beside_each_other_and_in_the_way_of_others() {
+fn shared_leases_coexist_and_conflict_with_others() {
     let mut bench = Bench::new(1);
     let [short, long] = [10, 100].map(|ttl| bench.share(Mode::Shared, ttl).expect("free"));
     assert!(long.token > short.token);
@@ -47,7 +47,7 @@ fn sharers_stand_beside_each_other_and_in_the_way_of_others() {
         let refused = bench.grant_at_least(KEY, 10, 0);
         assert!(
             matches!(refused, Err(Refused::Held(held)) if held.token == long.token),
-            "the one that lasts longest is told: {refused:?}"
+            "the one that lasts longest is reported: {refused:?}"
         );
         let permit = bench.share(Mode::Permit { of: 5 }, 10);
         assert!(matches!(permit, Err(Refused::Held(_))));
@@ -133,7 +133,8 @@ fn copies_have_the_modes_of_their_leases() {
         let (gone, mode) = held.remove(round % held.len());
         assert_eq!(bench.release(KEY, gone), Ok(()));
         held.push((bench.share(mode, 400).expect("shared"), mode));
-        let expected: Vec<(u64, Mode)> = held.iter().map(|it| (it.0.token, it.1)).collect();
+        let expected: Vec<(u64, Mode)> =
+            held.iter().map(|lease| (lease.0.token, lease.1)).collect();
         assert_eq!(bench.held(), expected);
         assert!(bench.grant_at_least(KEY, 10, 0).is_err());
     }
@@ -146,12 +147,12 @@ fn no_lease_joins_those_of_a_key_that_others_wait_for() {
     let sharers = [(); 2].map(|()| bench.share(Mode::Shared, 100).expect("free"));
     let name = bench.name(KEY, 0);
     let marked = bench.table.put_mark(&mut bench.local, name.key, name.hash);
-    assert_eq!(marked, Marked::Ended, "the queue has to look at both");
+    assert_eq!(marked, Marked::Ended, "the queue has to check both");
     assert_eq!(bench.share(Mode::Shared, 100), Err(Refused::Marked));
     for (ended, lease) in sharers.into_iter().enumerate() {
         assert_eq!(bench.release(KEY, lease), Ok(()));
-        let told = bench.local.lease_ends.len();
-        assert_eq!(told, ended + 1, "the queue hears of each end");
+        let noted = bench.local.lease_ends.len();
+        assert_eq!(noted, ended + 1, "the queue is notified of each end");
     }
 }
 
@@ -165,7 +166,7 @@ fn the_queue_holds_the_leases_of_a_crowd() {
 }
 
 #[test]
-fn an_upgrade_takes_the_place_of_a_lease_that_is_alone() {
+fn an_upgrade_replaces_a_lease_that_is_alone() {
     let mut bench = Bench::new(1);
     let start = bench.local.now;
     let upgrade = |bench: &mut Bench, token, mode, tick| {
@@ -175,7 +176,7 @@ fn an_upgrade_takes_the_place_of_a_lease_that_is_alone() {
             .table
             .upgrade(&mut bench.local, &name, terms, || start + tick)?;
         let moved = &bench.local.moved;
-        assert!(moved.iter().any(|it| it.deadline == start + 120));
+        assert!(moved.iter().any(|copy| copy.deadline == start + 120));
         Some(upgraded.0)
     };
     let first = bench.share(Mode::Shared, 120).expect("free");
@@ -183,7 +184,7 @@ fn an_upgrade_takes_the_place_of_a_lease_that_is_alone() {
     assert_eq!(upgrade(&mut bench, first.token, Mode::Exclusive, 1), None);
     assert_eq!(bench.release(KEY, second), Ok(()));
     let beside = bench.grant(2, 100);
-    // It is over by the time at which the others have been looked at.
+    // It is over by the time at which the others have been read.
     assert_eq!(upgrade(&mut bench, first.token, Mode::Exclusive, 120), None);
     assert_eq!(bench.held(), [(first.token, Mode::Shared)]);
     let alone = upgrade(&mut bench, first.token, Mode::IntentionExclusive, 119);

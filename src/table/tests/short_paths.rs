@@ -1,4 +1,4 @@
-//! The paths of single operations where nothing is in their way: each does what the long way would, or nothing.
+//! The fast paths: each has the effect of the general path, or none.
 
 use super::*;
 use crate::table::grant::FEW;
@@ -20,7 +20,7 @@ pub(super) fn ask(bench: &Bench, key: u128, at_least: u64) -> Ask {
 
 /// Rule 1, without a walk.
 #[test]
-fn an_empty_bucket_is_granted_on_the_short_path_up_to_its_last_version() {
+fn an_empty_bucket_is_granted_on_the_fast_path_up_to_its_last_version() {
     let mut bench = Bench::new(1);
     let first = bench.grant(1, 10);
     assert_eq!(bench.release(1, first), Ok(()));
@@ -55,7 +55,7 @@ fn an_empty_bucket_is_granted_on_the_short_path_up_to_its_last_version() {
 }
 
 #[test]
-fn a_bucket_with_a_few_leases_is_looked_through_on_the_short_path() {
+fn a_bucket_with_a_few_leases_is_looked_through_on_the_fast_path() {
     for few in 0..FEW as u128 + 3 {
         let mut bench = Bench::new(1);
         for key in 0..few {
@@ -87,7 +87,7 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_short_path() {
             );
         }
         let ask = ask(&bench, 1_000, 0);
-        // The last cell needs no look if its fingerprint is another (rule M).
+        // The last cell is not read if its fingerprint is another (rule M).
         let oldest = Head::over(Head::EMPTY, 1, bench.name(0, 0).hash);
         let most = FEW as u128 + u128::from(oldest.rules_out(ask.hash));
         let last = bench
@@ -110,7 +110,7 @@ fn a_bucket_with_a_few_leases_is_looked_through_on_the_short_path() {
 }
 
 #[test]
-fn a_lease_is_released_by_key_on_the_short_path_if_it_is_live_and_the_one_that_is_meant() {
+fn a_lease_is_released_by_key_on_the_fast_path_if_it_is_live_and_the_one_that_is_meant() {
     let mut bench = Bench::new(1);
     let granted = bench.grant(1, 10);
     let name = bench.name(1, granted.token);
@@ -129,7 +129,7 @@ fn a_lease_is_released_by_key_on_the_short_path_if_it_is_live_and_the_one_that_i
     assert_eq!(bench.leases(), 0);
 }
 
-/// Rule G: no walk, and no look at the bucket.
+/// Rule G: no walk, and no load of the bucket.
 #[test]
 fn a_lease_alone_in_its_bucket_is_released_by_the_word_of_its_grant() {
     let mut bench = Bench::new(64);
@@ -165,23 +165,24 @@ fn a_lease_on_top_of_others_is_released_by_the_word_of_its_grant() {
 }
 
 #[test]
-fn a_handle_tells_of_its_lease_without_a_look_up() {
+fn a_handle_validates_its_lease_without_a_look_up() {
     let mut bench = Bench::new(1);
     let granted = bench.grant(1, 10);
     let name = bench.name(1, granted.token);
-    let told = |bench: &Bench, name: &Name| bench.table.deadline_by_handle(granted.handle, name);
-    assert_eq!(told(&bench, &name), Some((10, granted.handle)));
+    let by_handle =
+        |bench: &Bench, name: &Name| bench.table.deadline_by_handle(granted.handle, name);
+    assert_eq!(by_handle(&bench, &name), Some((10, granted.handle)));
     let mut renewed = granted;
     assert_eq!(bench.renew(1, &mut renewed, 20), Ok(20));
-    assert_eq!(told(&bench, &name), Some((20, renewed.handle)));
-    assert_eq!(told(&bench, &bench.name(1, granted.token + 1)), None);
-    assert_eq!(told(&bench, &bench.name(2, granted.token)), None);
+    assert_eq!(by_handle(&bench, &name), Some((20, renewed.handle)));
+    assert_eq!(by_handle(&bench, &bench.name(1, granted.token + 1)), None);
+    assert_eq!(by_handle(&bench, &bench.name(2, granted.token)), None);
     assert_eq!(bench.release(1, renewed), Ok(()));
-    assert_eq!(told(&bench, &name), None);
+    assert_eq!(by_handle(&bench, &name), None);
     let again = bench.grant(1, 10);
     assert_eq!(again.handle.cell(), granted.handle.cell());
     assert_eq!(
-        told(&bench, &bench.name(1, again.token)),
+        by_handle(&bench, &bench.name(1, again.token)),
         None,
         "a later life"
     );
@@ -288,9 +289,9 @@ fn a_lease_among_the_first_of_its_bucket_is_found_and_renewed_by_key() {
             None,
             "another era"
         );
-        let stands = if is_seen { 200 } else { 100 };
+        let is_current = if is_seen { 200 } else { 100 };
         let found = bench.table.validate(&mut bench.local, &name).expect("live");
-        assert_eq!(found.contents.deadline, stands);
+        assert_eq!(found.contents.deadline, is_current);
     }
 }
 
@@ -302,7 +303,7 @@ fn a_renewal_never_shortens() {
 }
 
 #[test]
-fn a_renewal_by_key_tells_where_the_lease_is_and_as_it_is() {
+fn a_renewal_by_key_returns_the_current_cell_and_state() {
     let mut bench = Bench::new(1);
     let granted = bench.grant(1, 100);
     let name = bench.name(1, granted.token);
@@ -328,18 +329,18 @@ fn a_deadline_out_of_all_bounds_is_refused() {
     assert_eq!(renew(200).map(|(deadline, _)| deadline), Ok(200));
 }
 
-/// A lease that was come upon counts only while its bucket stands.
+/// A lease from a short walk is valid only while its bucket is unchanged.
 #[test]
-fn a_bucket_that_has_changed_stands_no_more() {
+fn a_candidate_is_stale_once_its_bucket_has_changed() {
     let mut bench = Bench::new(1);
     let granted = bench.grant(1, 100);
     let name = bench.name(1, granted.token);
     let (table, array) = (&bench.table, bench.table.newest());
-    let spotted = table.spot(&array, (name.key, name.hash), FEW);
-    let spotted = spotted.expect("alone in its bucket");
-    assert!(spotted.stands());
+    let candidate = table.find_fast(&array, (name.key, name.hash), FEW);
+    let candidate = candidate.expect("alone in its bucket");
+    assert!(candidate.is_current());
     let released = table.release(&mut bench.local, granted.handle, &name);
-    assert!(released.is_ok() && !spotted.stands());
+    assert!(released.is_ok() && !candidate.is_current());
 }
 
 /// Rule 2, without the key.
@@ -359,7 +360,7 @@ fn leases_of_one_bucket_are_released_in_place_in_any_order() {
     }
 }
 
-/// I6: a guard may have the place of one copy of its lease, and the state of another.
+/// I6: a guard may have the `place` of one copy of its lease, and the state of another.
 #[test]
 fn a_handle_does_not_release_the_lease_of_another_bucket_in_place() {
     let mut bench = Bench::new(64);

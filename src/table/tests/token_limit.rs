@@ -117,12 +117,12 @@ fn a_bucket_that_rebuilds_have_left_no_versions_goes_on_in_another_array() {
     let name = bench.name(1, held.token);
     let last = (1 << Narrow::VERSION_BITS) - 1;
     for version in 2..=last {
-        assert!(bench.table.shed_dead(&mut bench.local, name.hash));
+        assert!(bench.table.rebuild_bucket(&mut bench.local, name.hash));
         let bucket = bench.local.array.bucket(name.hash);
         assert_eq!(bucket.load::<Narrow>().version(), version);
         assert_eq!(bench.table.base(), 0);
     }
-    assert!(bench.table.shed_dead(&mut bench.local, name.hash));
+    assert!(bench.table.rebuild_bucket(&mut bench.local, name.hash));
     assert_eq!(bench.table.base(), last, "it goes on where this one ends");
     let found = bench.table.validate(&mut bench.local, &name).expect("live");
     assert_eq!(found.contents.deadline, 400);
@@ -147,7 +147,7 @@ fn a_mark_takes_the_last_version_of_a_bucket_without_another_array() {
 }
 
 #[test]
-fn a_mark_finds_room_behind_the_last_version_of_a_bucket() {
+fn a_mark_is_put_after_the_last_version_of_a_bucket() {
     let mut bench = Bench::new(1);
     let limit = bench.local.array.version_limit;
     let held = bench.grant_at_least(1, 10, limit).expect("free");
@@ -199,7 +199,7 @@ fn a_lease_is_restored_where_versions_end_and_takes_one() {
             deadline: 400,
         };
         let put = bench.table.put(&mut bench.local, &contents, name.hash);
-        assert_eq!(put.expect("room").token, 5);
+        assert_eq!(put.expect("a free cell").token, 5);
         assert_eq!(bench.table.base() > 10_000, left == 0, "{left} are left");
         let newest = bench.table.newest_token(&mut bench.local, 0, 0);
         assert!(newest > last && (newest == last + 1 || left == 0));

@@ -11,7 +11,7 @@ use crate::table::cell::DEAD;
 const KEY: u128 = 1;
 const FIRST: u128 = 2;
 
-/// What a walk comes to in a chain of a lease of `FIRST` and two dead cells, each behind the other, once the
+/// The result of a walk in a chain of a lease of `FIRST` and two dead cells, each behind the other, once the
 /// bucket has moved on. It is given the name of `KEY`, and the bucket's word from before.
 fn led_in_circles<R: Send>(
     flag: u32,
@@ -46,7 +46,8 @@ fn led_in_circles<R: Send>(
         while !started.load(Ordering::SeqCst) {
             thread::yield_now();
         }
-        // A walk that looks at its bucket no more is far behind that look by now; no other minds.
+        // A walk that no longer reloads its bucket is far past that load by now; other walks are
+        // not affected.
         thread::sleep(std::time::Duration::from_millis(5));
         let changed = || {
             let word = bucket.load::<Narrow>();
@@ -108,7 +109,7 @@ fn a_grant_and_a_mark_that_are_led_in_circles_come_to_an_end() {
     assert!(granted.is_ok_and(|granted| granted.token > 1));
     led_in_circles(NORMAL, |table, local, name, _| {
         let first = crate::Key::from_raw(FIRST);
-        // The lease is found before the circle is; what is crowded is not.
+        // The lease is found before the cycle, but the count of dead cells runs into it.
         let _: Marked = table.put_mark(local, first, name.hash);
     });
 }
@@ -132,7 +133,7 @@ fn copies_of_a_bucket_that_another_has_rebuilt_are_thrown_away() {
 /// More leases than any bucket has for long: as if all cells were in it, and the table not yet grown.
 fn grant_deep(bench: &mut Bench, keys: std::ops::Range<u128>) -> Vec<(u128, Granted)> {
     keys.map(|key| {
-        bench.table.handed.store(0, Ordering::Relaxed);
+        bench.table.cells_out.store(0, Ordering::Relaxed);
         (key, bench.grant(key, 400))
     })
     .collect()

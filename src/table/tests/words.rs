@@ -1,4 +1,4 @@
-//! What stands in the words of buckets and cells, and what follows from it without a look-up.
+//! The contents of the words of buckets and cells, and what follows from them without a look-up.
 
 use super::*;
 use crate::table::bucket::{DONE, FROZEN, NORMAL, REBUILD, UNINIT};
@@ -119,7 +119,7 @@ fn a_cell_says_what_it_was_filled_with() {
     assert_eq!(state.life(), before + 1);
     assert_eq!(cell.contents(state), contents);
     assert_eq!((cell.next(), cell.era()), (0xffff, 9));
-    // A mark has the bucket's version in the place of the deadline.
+    // A mark has the bucket's version instead of the deadline.
     for version in [5, 200] {
         cell.prepare_mark::<Narrow>(contents.key, version, Head::plain(7));
         let mark = cell.state::<Narrow>();

@@ -29,12 +29,12 @@ proptest! {
     #[test]
     fn an_interval_has_the_strings_of_its_bounds(start in bounds(), end in bounds(), at in strings()) {
         use std::ops::RangeBounds;
-        let (start, end) = (start.as_ref().map(|it| &it[..]), end.as_ref().map(|it| &it[..]));
+        let (start, end) = (start.as_ref().map(|bytes| &bytes[..]), end.as_ref().map(|bytes| &bytes[..]));
         let position = Interval::of_bytes(Bound::Included(&at), Bound::Included(&at));
         let (interval, has) = (Interval::of_bytes(start, end), RangeBounds::<[u8]>::contains(&(start, end), &at[..]));
         prop_assert!(position.is_position());
         prop_assert_eq!(interval.within(&position).is_some(), has);
         let rest: Vec<_> = Interval::all().without(&interval).collect();
-        prop_assert_eq!(rest.iter().any(|it| position.starts_in(it)), !has);
+        prop_assert_eq!(rest.iter().any(|part| position.starts_in(part)), !has);
     }
 }

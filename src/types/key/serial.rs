@@ -26,7 +26,9 @@ impl Visitor<'_> for Hexadecimal {
     }
 
     fn visit_str<E: Error>(self, text: &str) -> Result<u128, E> {
-        let digits = text.strip_prefix("0x").filter(|it| !it.starts_with('+'));
+        let digits = text
+            .strip_prefix("0x")
+            .filter(|digits| !digits.starts_with('+'));
         let value = digits.and_then(|digits| u128::from_str_radix(digits, 16).ok());
         value.ok_or_else(|| E::invalid_value(serde::de::Unexpected::Str(text), &self))
     }

@@ -52,7 +52,7 @@ impl Key {
         }
     }
 
-    /// The key before it was put in its slot, if that can still be told.
+    /// The key before it was put in its slot, if that can be recovered.
     pub(super) fn outside_of_slot(self) -> Option<Self> {
         let kind = self.0 >> KIND_SHIFT & 0xff;
         (self.slot() < MAX_SLOTS && kind < 0x80).then_some(Self(kind << TAG_SHIFT | self.0 & EXACT))

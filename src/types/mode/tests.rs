@@ -19,7 +19,7 @@ fn modes_and_their_codes_are_one_to_one() {
     }
 }
 
-/// Whoever is in the way of a mode is in the way of every stronger one.
+/// A lease that conflicts with a mode conflicts with every stronger one.
 #[test]
 fn the_join_covers_both_and_nothing_weaker_does() {
     for (one, other) in ALL

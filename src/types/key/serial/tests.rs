@@ -21,7 +21,7 @@ fn keys_and_seeds_survive_text_and_bytes() {
 }
 
 #[test]
-fn what_is_no_identity_is_refused() {
+fn an_invalid_identity_is_refused() {
     for bad in ["7", "\"7\"", "\"0x\"", "\"0x+7\"", "\"0xg\"", "null"] {
         assert!(serde_json::from_str::<Key>(bad).is_err(), "{bad}");
     }
